@@ -355,6 +355,7 @@ impl NodeSupervisorState {
                 let wait = self.spec.clock.until(at);
                 tracing::warn!(%child, %exit, retry_in = ?wait, restarting = start.len(), "child ended, restarting");
                 self.stop_children(&stop).await;
+
                 self.directive_count += 1;
                 self.restart_timer.take().inspect(AbortHandle::abort);
                 let myself = myself.clone();

@@ -349,6 +349,7 @@ impl Config {
                 }
             }
         };
+
         let is_used = |name, file_name| {
             reading == Reading::Reload && rules::is_file_used(&self.origins, name, file_name)
         };
@@ -361,6 +362,7 @@ impl Config {
             operate,
         ];
         let tokens = tokens.map(|path| read("http_token", path));
+
         let tls = self.tls_files().and_then(|files| {
             let name = (reading != Reading::Check || self.is_given("name")).then_some(&self.name);
             let read = Credentials::read_for(&files, name);
@@ -368,6 +370,7 @@ impl Config {
             warnings.extend(is_open.then_some(Warning::ReadableSecret { path: files.key }));
             read.map_err(|faults| problems.extend(faults.into_iter().map(Problem::new))).ok()
         });
+
         if problems.is_empty() {
             Ok((FileSecrets { cookie, tokens, tls }, warnings))
         } else {

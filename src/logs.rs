@@ -76,12 +76,14 @@ pub fn init(format: LogFormat, filter: &str) -> Result<(), LogError> {
     #[cfg(not(feature = "otlp"))]
     let exporter = Ok::<Option<tracing_subscriber::layer::Identity>, String>(None);
     let (exporter, export_error) = exporter.map_or_else(|why| (None, Some(why)), |layer| (layer, None));
+
     let spans = if exporter.is_some() { "tumen::trace=trace," } else { "" };
     let directives = Directives::read(&format!("{spans}{filter}"));
     let parsed = directives.parse().map_err(LogError::Filter)?;
     let (levels, handle) = reload::Layer::new(parsed);
     let repeats = RepeatFilter::default();
     let tracked = repeats.tracked();
+
     let lines = fmt::layer().with_writer(Stderr).log_internal_errors(false);
     let lines = match format {
         LogFormat::Json => lines.with_ansi(false).json().flatten_event(true).boxed(),
@@ -90,11 +92,13 @@ pub fn init(format: LogFormat, filter: &str) -> Result<(), LogError> {
             lines.with_ansi(colours).boxed()
         }
     };
+
     let subscriber = tracing_subscriber::registry().with(levels).with(repeats).with(lines).with(exporter);
     subscriber.try_init().map_err(|_| LogError::NotOurs)?;
     if let Some(error) = export_error {
         tracing::error!(error, "traces are not exported");
     }
+
     let levels = Levels {
         handle,
         current: Mutex::new(directives.clone()),

@@ -137,6 +137,7 @@ impl ClusterState {
             replicas: partition.replica_nodes.iter().map(ToString::to_string).collect(),
             epoch: partition.epoch.0,
         });
+
         let spec = &snapshot.users().spec;
         Self {
             format: FORMAT,
@@ -216,6 +217,7 @@ impl Admin<'_> {
                 self.node.kv_data().refuse_existing(&partition.entries).await?;
             }
         }
+
         let mut done = Imported::default();
         for partition in &state.kv {
             let (one, failed) = match self.node.kv_data().import_entries(&partition.entries, overwrite).await
@@ -226,6 +228,7 @@ impl Admin<'_> {
             done.written += one.written;
             done.overwritten += one.overwritten;
             done.changed |= one.changed;
+
             match failed {
                 Some(why) if done.changed => {
                     let written = done.written;
@@ -237,6 +240,7 @@ impl Admin<'_> {
                 None => {}
             }
         }
+
         Ok(done)
     }
 }

@@ -84,9 +84,11 @@ impl<F: Copy> Timers<F> {
         if matches!(schedule, Schedule::Every(Duration::ZERO)) {
             return Err(refused("its period is zero"));
         }
+
         let body = encode(&message, Encoding::Named).map_err(|why| refused(&format!("its message {why}")))?;
         drop(message);
         let delay = schedule.next_delay(None).ok_or_else(|| refused("it would never fire"))?;
+
         if !self.cancel(name) && self.all().len() >= TIMERS_MAX {
             return Err(refused(&format!("an actor has at most {TIMERS_MAX} timers; cancel one")));
         }

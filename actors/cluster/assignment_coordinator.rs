@@ -406,6 +406,7 @@ impl AssignmentCoordinator {
             }
             Command::FoundCluster(_) | Command::InheritConfiguration(_) => return,
         };
+
         let committing = self.environment.commit(command, COMMIT_WITHIN);
         let myself = myself.clone();
         task::spawn(async move {
@@ -444,6 +445,7 @@ impl AssignmentCoordinator {
     ) -> Vec<Effect> {
         let now = self.now();
         let before = state.coordinator.control().snapshot.clone();
+
         let (result, condition) = match request {
             ClusterRequest::CreatePartitions => match state.coordinator.handle_create_request(now) {
                 Ok((effects, first)) => (Ok(effects), WaitCondition::Created { first }),
@@ -499,11 +501,13 @@ impl AssignmentCoordinator {
                 return Vec::new();
             }
         };
+
         match result {
             Ok(effects) => {
                 state.request_count += 1;
                 let number = state.request_count;
                 state.waiting.push(WaitingRequest { number, condition, reply_to, before });
+
                 let myself = myself.clone();
                 task::spawn(async move {
                     tokio::time::sleep(SETTLE_WITHIN).await;
@@ -528,6 +532,7 @@ impl AssignmentCoordinator {
                 remaining.push(waiting);
                 continue;
             };
+
             let done = match &waiting.condition {
                 WaitCondition::Created { .. } => true,
                 WaitCondition::Rebalanced => settled,
@@ -540,6 +545,7 @@ impl AssignmentCoordinator {
                 remaining.push(waiting);
                 continue;
             }
+
             drop(waiting.reply_to.send(Ok(completed_reply(
                 &waiting.condition,
                 waiting.before.as_deref(),
@@ -689,6 +695,7 @@ impl Actor for AssignmentCoordinator {
         let now = self.now();
         let coordinator = &mut state.coordinator;
         coordinator.set_known_kinds(self.environment.known_kinds());
+
         let effects = match message {
             AssignmentCoordinatorMsg::PeerUp(info) => {
                 state.peers.insert(info.id.clone(), info.clone());
@@ -802,9 +809,11 @@ impl Actor for AssignmentCoordinator {
                 effects
             }
         };
+
         self.run_effects(&myself, state, effects);
         self.environment.report_failbacks(state.coordinator.paused_failbacks(now.moment));
         log_failure(state);
+
         answer_loss_requests(state);
         answer_refused_settings(state);
         answer_upgrade_requests(state);
@@ -832,6 +841,7 @@ fn log_proposal(command: &Command, before: Option<&Snapshot>) {
     if !tracing::enabled!(tracing::Level::DEBUG) {
         return;
     }
+
     match command {
         Command::Publish { outline, .. } => {
             let version = outline.version();

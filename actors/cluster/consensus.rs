@@ -193,27 +193,32 @@ impl ConsensusState {
         if self.running.is_some() {
             return Ok(());
         }
+
         let shared = Arc::clone(&self.handle.shared);
         // An earlier boot, or a voter that this one replaces, may have confirmed an older leader until now.
         shared.connections.record_contact(false);
+
         let log = RaftLog::new(shared.store.clone(), Arc::clone(&shared.proposals));
         let mut log = tokio::time::timeout(CLAIM_MAX, log).await?;
         log.resign_leadership().await?;
         let state_machine =
             ControlStateMachine::open(shared.store.clone(), shared.published.applied.clone())?
                 .with_snapshot_channel(shared.published.snapshots.clone());
+
         let store_id = shared.store.store_id();
         let raft =
             Raft::new(store_id.0, shared.settings.openraft(), shared.connections.clone(), log, state_machine)
                 .await?;
         let raft = Arc::new(raft);
         shared.raft.store(Some(Arc::clone(&raft)));
+
         let tasks = vec![
             Task::spawn(background_tasks::publish_metrics(Arc::clone(&shared), Arc::clone(&raft))),
             Task::spawn(background_tasks::confirm_leadership(Arc::clone(&shared), Arc::clone(&raft))),
             Task::spawn(background_tasks::watch_log_behind(Arc::clone(&shared))),
             Task::spawn(voter_changes::complete_interrupted_changes(Arc::clone(&shared), Arc::clone(&raft))),
         ];
+
         let election =
             Election::new(shared.clock.now(), store_id, shared.settings.timing(), clock::random_u64());
         let vote = Vote::default();
@@ -255,6 +260,7 @@ impl ConsensusState {
         let now = shared.clock.now();
         running.update_last_message(shared.last_leader_message());
         running.election.set_round_trip(shared.majority_round_trip().unwrap_or_default());
+
         let mut effect = None;
         match message {
             ConsensusMsg::RaftStateChanged { electorate, leading, vote, membership } => {
@@ -292,6 +298,7 @@ impl ConsensusState {
             ConsensusMsg::Tick => running.timer = None,
             ConsensusMsg::Start { .. } | ConsensusMsg::Retire { .. } | ConsensusMsg::Failed { .. } => {}
         }
+
         let effects = effect.into_iter().chain(running.election.handle_tick(now)).collect::<Vec<_>>();
         running.yields_round &= effects.is_empty();
         for effect in effects {
@@ -321,6 +328,7 @@ impl ConsensusState {
             else {
                 continue;
             };
+
             let shared = Arc::clone(&self.handle.shared);
             let myself = self.myself.clone();
             task::spawn(async move {

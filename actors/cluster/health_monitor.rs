@@ -203,6 +203,7 @@ impl Health {
         reported.extend_from_slice(&self.shared.shortages.lock());
         reported.extend(self.actor_reports().iter().flat_map(|(node, report)| report.reasons(node)));
         let lone = inputs.snapshot.as_deref().and_then(|snapshot| self.with_one_replica(snapshot));
+
         let mut monitor = self.shared.monitor.lock();
         let (assessment, changes) = monitor.look_with(
             &Seen {
@@ -218,6 +219,7 @@ impl Health {
             },
             &reported,
         );
+
         self.shared.last.send_replace(Some((now, assessment)));
         (changes, monitor.next_look())
     }
@@ -275,10 +277,12 @@ impl HealthMonitor {
                 (Some(display(node)), Some(*from), *to, reasons, None)
             }
         };
+
         let is_first = was.is_none();
         let was = was.map(display);
         let subject = if node.is_some() { "node" } else { "cluster" };
         let reasons = listed(raised);
+
         match status {
             Some(Status::Critical) => {
                 tracing::error!(node, status = "critical", was, reasons, cleared, "{subject} health changed");

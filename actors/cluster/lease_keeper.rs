@@ -164,10 +164,12 @@ impl LeaseKeeper {
                 }
             }
         }
+
         let at = self.lease.with(|holder| holder.wake_at());
         if let Some(former) = state.timer.take() {
             former.abort();
         }
+
         // At least 1 ms, so that messages in the mailbox are handled between two timers.
         let wait = self.clock.until(at).max(Duration::from_millis(1));
         let myself = myself.clone();

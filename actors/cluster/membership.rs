@@ -260,6 +260,7 @@ impl Actor for Membership {
         let former = self.members.view();
         let (logic, effects) =
             MembershipLogic::new(self.config.clone(), info, Some(&former), seed, self.clock.now())?;
+
         let queued_packets = Arc::default();
         let mut state = MembershipState {
             logic,
@@ -271,6 +272,7 @@ impl Actor for Membership {
             searches_alone: 0,
             discovered: Vec::new(),
         };
+
         self.members.view.send_replace(state.logic.view().clone());
         self.run_effects(&myself, &mut state, effects);
         self.members.port.attach(myself.clone());
@@ -324,6 +326,7 @@ impl Actor for Membership {
                 Vec::new()
             }
         };
+
         self.run_effects(&myself, state, effects);
         Ok(())
     }
@@ -407,11 +410,13 @@ impl Membership {
     fn search(&self, myself: &ActorRef<MembershipMsg>, state: &mut MembershipState) {
         state.searches += 1;
         state.search_task.take().inspect(AbortHandle::abort);
+
         let seeds = self.members.seeds();
         let Some(discover) = seeds.discover.clone() else {
             return self.dial_seeds(myself, state, Vec::new());
         };
         self.update_dialled(state);
+
         let myself = myself.clone();
         let search = state.searches;
         let within = seeds.refresh.max(Duration::from_secs(5));

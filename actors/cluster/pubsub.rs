@@ -241,6 +241,7 @@ impl PubSub {
             });
         };
         self.hub.transport.on_control(Channel::Topic, Arc::new(handler));
+
         let hub = self.hub.clone();
         let members = self.members.clone();
         let listener = move |event| match event {

@@ -94,6 +94,7 @@ impl Actor for EntityWorker {
             // Dropped deliveries answer `NotReady`.
             (_, None) => {}
         }
+
         if state.log.must_wait() {
             state.log.wait_for_credit().await;
         }

@@ -139,6 +139,7 @@ impl DirectoryAgent {
         if let Some(Active { commands, directory }) = &mut state.active {
             state.troubles.update(commands, directory);
         }
+
         let mut changes = Vec::new();
         let mut wake = None;
         for effect in effects {
@@ -154,10 +155,12 @@ impl DirectoryAgent {
                 }
             }
         }
+
         while !changes.is_empty() {
             let rest = changes.split_off(changes.len().min(CHANGES_MAX));
             self.log(myself, std::mem::replace(&mut changes, rest));
         }
+
         let Some(wait) = wake.map(|at| self.context.clock.until(at)) else { return };
         if state.active.as_ref().is_some_and(|active| active.commands.awaits_only_audits(self.now())) {
             state.alarm.set_for_upkeep(wait);
@@ -289,12 +292,14 @@ impl Actor for DirectoryAgent {
         if matches!(message, DirectoryAgentMsg::Wake) {
             state.alarm.handle_received();
         }
+
         let Some(Active { commands, directory }) = &mut state.active else {
             if matches!(message, DirectoryAgentMsg::Begin) {
                 self.begin(&myself, state);
             }
             return Ok(());
         };
+
         let effects = match message {
             DirectoryAgentMsg::Begin => Vec::new(),
             DirectoryAgentMsg::Steps => {
@@ -332,6 +337,7 @@ impl Actor for DirectoryAgent {
             DirectoryAgentMsg::Restart(name) => commands.handle_restart(now, directory, &name),
             DirectoryAgentMsg::Wake => commands.handle_tick(now, directory),
         };
+
         self.perform(&myself, state, effects);
         Ok(())
     }

@@ -222,6 +222,7 @@ impl DistributedSupervisor {
                         effects.extend(more);
                         continue;
                     };
+
                     let stop_signal = StopSignal::default();
                     let start_info = ChildStartInfo {
                         name,
@@ -280,6 +281,7 @@ impl DistributedSupervisor {
         let tasks = start_info.tasks.clone();
         let child = ChildActor { tasks, name, lease_guard, factory, control: Arc::clone(&control) };
         let actor = start_info.actor;
+
         // The start takes this lock first. So the child is a local actor before it can join a group.
         let before_start = control.outcome.lock();
         // `spawn_linked_instant` doesn't wait for the start, so a slow child doesn't delay the others.
@@ -287,12 +289,14 @@ impl DistributedSupervisor {
             Ok((child, started)) => {
                 let woken = child.clone();
                 control.watched.on_restart(move |_| drop(woken.cast(ChildMsg::Alarm)));
+
                 let receiver = child.clone();
                 // A child that just stopped drops the delivery, which then answers.
                 let deliver = move |delivery: Delivery| drop(receiver.cast(ChildMsg::Deliver(delivery)));
                 let local = LocalActor::new(Arc::new(deliver), self.shared.context.clock.unix());
                 self.shared.actors.add(actor, local.watched_by(&control.watched));
                 drop(before_start);
+
                 state.by_actor.insert(child.get_id(), instance);
                 state.instances.insert(instance, Instance { child, actor, control });
                 task::spawn(report_not_started(myself.clone(), instance, started));
@@ -391,6 +395,7 @@ impl DistributedSupervisor {
             });
             return self.perform(myself, state, effects);
         }
+
         let agent = state.agents.iter().find(|(_, agent)| agent.actor.get_id() == actor);
         if let Some(directory) = agent.map(|(directory, _)| *directory) {
             if let Exit::Failed(why) = exit {
@@ -415,17 +420,20 @@ impl DistributedSupervisor {
             return;
         }
         state.snapshot = Some(Arc::clone(snapshot));
+
         let serves = self.may_serve(snapshot);
         self.shared.actors.set_may_claim(serves);
         if serves {
             self.shared.reclaims.handle_arrived();
         }
+
         let effects = self.with_children(|children| children.handle_membership(snapshot.version, serves));
         let is_stopping = self.with_children(|children| children.is_stopping_all());
         if is_stopping {
             self.replace_all(state);
         }
         self.perform(myself, state, effects);
+
         // If children have to end first, the snapshot counts as applied once they have ended.
         if !is_stopping {
             self.report_applied(snapshot);
@@ -516,6 +524,7 @@ impl DistributedSupervisor {
             is_primary.then(|| Fence { generation: snapshot.generation, partition, epoch: assignment.epoch })
         });
         let led: BTreeMap<PartitionId, Fence> = led.map(|fence| (fence.partition, fence)).collect();
+
         state.agents.retain(|directory, agent| {
             let stays = led.get(directory) == Some(&agent.fence);
             if stays {
@@ -526,10 +535,12 @@ impl DistributedSupervisor {
             }
             stays
         });
+
         for (directory, fence) in led {
             if state.agents.contains_key(&directory) {
                 continue;
             }
+
             let agent = DirectoryAgent::new(self.shared.context.clone(), fence);
             let cell = myself.get_cell();
             match ractor::ActorRuntime::spawn_linked_instant(None, agent, Arc::clone(&snapshot), cell) {

@@ -141,6 +141,7 @@ impl Registry {
         if let Some(registry) = self.shared.port.current() {
             registry.get_cell().monitor(cell.clone());
         }
+
         let registry = self.clone();
         let cell = cell.clone();
         task::spawn_on(&self.shared.runtime, async move {
@@ -172,6 +173,7 @@ impl Registry {
             .actors
             .add_name(name, actor, self.shared.clock.unix())
             .ok_or(NameFailure::NoSuchActor)?;
+
         let request = Request::Claim { name: name.clone(), holder: self.address(actor), value };
         let mut claimed = self.shared.directories.send(&request, deadline).await;
         // A supervisor may register a restarted actor before the directory has learnt that the former one ended.
@@ -181,6 +183,7 @@ impl Registry {
             drop(self.send_release(name, former.actor, reason, deadline - Instant::now()).await);
             claimed = self.shared.directories.send(&request, deadline).await;
         }
+
         match claimed {
             Ok(EntryState { number: Some(number) }) => {
                 if self.shared.actors.holds(name, actor) {

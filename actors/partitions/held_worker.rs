@@ -46,6 +46,7 @@ impl Actor for HeldWorker {
             PartitionWorkerMsg::Deliver(batch) => {
                 self.waiting.fetch_sub(batch.len(), Ordering::Relaxed);
                 let Some(slot) = state else { return Ok(()) };
+
                 let mut counters = BatchCounters::accept(Arc::clone(slot.counters()), batch.len());
                 for mut delivery in batch {
                     delivery.count_with(counters.detach_request());

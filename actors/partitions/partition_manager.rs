@@ -263,6 +263,7 @@ impl PartitionManager {
         let fence = Fence { generation: snapshot.generation, epoch, partition };
         let worker_info = WorkerInfo { fence, partition_name: name.into(), node: self.me.node.clone() };
         self.replication.leadership().become_primary(&snapshot, fence);
+
         let kinds = self.kinds.of(partition.group);
         let mut mailboxes = Vec::with_capacity(kinds.len());
         let mut workers = BTreeMap::new();
@@ -271,11 +272,13 @@ impl PartitionManager {
             if partition.group == GroupId::Users { state.held_kinds.get(&kind.name) } else { None }
         };
         let has_sessions = kinds.iter().any(|kind| kind.is_replicated() && held(kind).is_none());
+
         for kind in kinds.iter() {
             let index = KindIndex(replicated);
             replicated += u16::from(kind.is_replicated());
             let waiting = Arc::new(AtomicUsize::new(0));
             let watched = self.watch(kind, partition, Arc::clone(&waiting));
+
             let has_hooks = held(kind).is_none() && !kind.runs_entities();
             let needs_log = held(kind).is_none() && kind.is_replicated();
             let spawned = match held(kind) {
@@ -297,6 +300,7 @@ impl PartitionManager {
                     ractor::ActorRuntime::spawn_linked_instant(None, worker, (), myself.get_cell())
                 }
             };
+
             match spawned {
                 Ok((actor, started)) => {
                     task::spawn(report_start_failure(myself.clone(), actor.get_id(), started));
@@ -319,6 +323,7 @@ impl PartitionManager {
                 }
             }
         }
+
         let slot = Arc::new(WorkerSlot::new(
             fence,
             mailboxes,
@@ -328,6 +333,7 @@ impl PartitionManager {
             drop(worker.actor().cast(PartitionWorkerMsg::AssignSlot(Arc::clone(&slot))));
         }
         self.worker_table.open(Arc::clone(&slot));
+
         let (failures, named_at) = match state.remove(partition) {
             Some(running) => (running.failures, running.named_at),
             None => (0, Promotions::is_promotion(epoch).then_some(state.snapshot_received_at)),
@@ -373,6 +379,7 @@ impl PartitionManager {
         if kind.runs_entities() {
             return (self.spawn_entity_worker)(info, kind_index, waiting, myself.get_cell());
         }
+
         let lease_guard = self.lease_guard.clone();
         let replication = self.replication.clone();
         let merge_counters = self.worker_table.merge_counters().clone();
@@ -414,6 +421,7 @@ impl PartitionManager {
             // From here on no reply leaves, and no handler continues.
             self.worker_table.close(partition, epoch);
         }
+
         if let Some(running) = state.remove(partition) {
             running.workers.keys().for_each(|actor| {
                 state.by_actor.remove(actor);
@@ -421,6 +429,7 @@ impl PartitionManager {
         }
         self.progress.send_if_modified(|progress| progress.forget_failures(partition));
         self.replication.leadership().stop_opening(partition, epoch);
+
         let myself = myself.clone();
         let replication = self.replication.clone();
         let worker_table = self.worker_table.clone();
@@ -435,6 +444,7 @@ impl PartitionManager {
                 }
                 all_ended = stop_hooks::stop_actors(&slot).await;
             }
+
             // Before another node may continue, all accepted changes must be committed and answered.
             replication.leadership().release(partition, epoch).await;
             drop(handover);
@@ -527,6 +537,7 @@ impl PartitionManager {
                 tracing::info!(%kind, reason, "kind does not run yet, its messages are refused");
             }
         }
+
         let mut outdated = Vec::new();
         for (partition, running) in &mut state.running {
             let is_kept =
@@ -542,6 +553,7 @@ impl PartitionManager {
                 self.replication.leadership().become_primary(snapshot, slot.fence());
             }
         }
+
         for partition in outdated {
             self.restart_workers(myself, state, partition, Duration::ZERO);
         }
@@ -639,6 +651,7 @@ impl Actor for PartitionManager {
                 if state.snapshot.as_ref().is_none_or(|known| known.version < snapshot.version) {
                     self.replication.handle_snapshot(&snapshot);
                 }
+
                 let effects = state.reconciler.handle_snapshot(&snapshot);
                 if state.snapshot.as_ref().is_none_or(|known| known.version < snapshot.version) {
                     Promotions::log_promotions(&self.me, state.snapshot.as_deref(), &snapshot);
@@ -646,6 +659,7 @@ impl Actor for PartitionManager {
                     state.snapshot_received_at = received_at;
                     self.handle_kinds(&myself, state, &snapshot);
                 }
+
                 self.apply_effects(&myself, state, effects, StopReason::Reassigned);
                 self.close_overtaken(state);
                 self.listener.snapshot_applied(&snapshot);

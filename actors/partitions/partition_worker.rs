@@ -113,6 +113,7 @@ impl PartitionWorker {
         if self.must_advance(state) {
             Box::pin(self.advance(state)).await?;
         }
+
         let mut handled = Ok(());
         match message {
             PartitionWorkerMsg::AssignSlot(slot) => {
@@ -135,9 +136,11 @@ impl PartitionWorker {
                 drop(done);
             }
         }
+
         if handled.is_ok() && state.tasks.has_news() {
             handled = Box::pin(self.serve_tasks(state)).await;
         }
+
         if let Err(why) = handled {
             self.handle_failure(state, &why);
         }
@@ -145,6 +148,7 @@ impl PartitionWorker {
             Box::pin(self.end(state)).await;
             self.handle_failure(state, &Interrupted::Restarted);
         }
+
         if self.must_advance(state) {
             Box::pin(self.advance(state)).await?;
         }
@@ -207,8 +211,10 @@ impl Actor for PartitionWorker {
                 Some(self.replication.leadership().open_worker_log(info.fence, self.kind_index).await?)
             }
         };
+
         let actor = myself.clone();
         self.watched.on_restart(move |_| drop(actor.cast(PartitionWorkerMsg::Alarm)));
+
         let now = Instant::now();
         Ok(PartitionWorkerState {
             actor: myself.get_id(),

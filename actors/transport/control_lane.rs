@@ -283,6 +283,7 @@ impl ControlLane {
         let gateway = Gateway { has_user_groups: has_user_groups.clone() };
         let (gateway, gateway_handle) =
             Actor::spawn(None, gateway, Arc::downgrade(network)).await.map_err(failed)?;
+
         let (server, server_handle) = match Actor::spawn(None, server, ()).await {
             Ok(server) => server,
             Err(error) => {
@@ -290,9 +291,11 @@ impl ControlLane {
                 return Err(failed(error));
             }
         };
+
         let subscription = Box::new(SessionEvents { network: Arc::downgrade(network) });
         let subscribe = NodeServerMessage::SubscribeToEvents { id: "tumen".to_owned(), subscription };
         server.cast(subscribe).map_err(|error| OpenError::Start(error.to_string()))?;
+
         Ok(Self {
             has_user_groups,
             threads,
@@ -377,6 +380,7 @@ pub(super) async fn send(link: Arc<Link>) {
             .send_serialized(SerializedMessage::Cast { variant: String::new(), args, metadata: None })
             .is_ok()
     };
+
     let mut bypass = None;
     loop {
         tokio::select! {
@@ -385,12 +389,14 @@ pub(super) async fn send(link: Arc<Link>) {
         }
         // Other tasks may be about to send more. One batch then carries all of it.
         tokio::task::yield_now().await;
+
         if let (None, Some(socket)) = (&bypass, link.ractor.bypass.get()) {
             if !cast(link.outbox.system_batch(&codec::encode(&SystemMessage::BypassBegins))) {
                 return link.close(DownReason::Closed);
             }
             bypass = Some(socket.clone());
         }
+
         while let Some(batch) = link.outbox.next() {
             let is_sent = match &mut bypass {
                 Some(socket) => {

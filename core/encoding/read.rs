@@ -373,6 +373,7 @@ impl<'de> Reader<'de> {
         if self.is_level(&head) {
             self.enter()?;
         }
+
         match head {
             Head::Seq(mut left) => {
                 while self.has_next(&mut left) {
@@ -394,6 +395,7 @@ impl<'de> Reader<'de> {
             Head::Some | Head::Variant(_) => self.skip()?,
             _ => {}
         }
+
         self.depth = depth;
         Ok(())
     }

@@ -261,6 +261,7 @@ impl TreeWriter<'_> {
             (None, _) => value,
         };
         let children = value.stored_children();
+
         match &value.form {
             Form::Plain(bytes) => self.out.extend_from_slice(bytes),
             Form::Text(text) => self.text(text),
@@ -278,6 +279,7 @@ impl TreeWriter<'_> {
                 self.name(name);
             }
         }
+
         for child in children {
             match (&value.form, &child.name) {
                 (Form::Struct, Some(name)) => self.name(name),

@@ -187,6 +187,7 @@ impl Elements<'_> {
         if len == self.count || len > 2 * self.count {
             return;
         }
+
         let mut at = first;
         while at < out.len() {
             at += match out[at] {
@@ -195,6 +196,7 @@ impl Elements<'_> {
                 _ => return,
             };
         }
+
         let mut from = first;
         let mut to = first;
         while from < out.len() {

@@ -45,6 +45,7 @@ impl Method {
         let ty = &target.ty;
         let message = self.message_type(target);
         let body = self.handler_body(target);
+
         let implement = |handler: &str, head: TokenStream| {
             let handler = format_ident!("{handler}");
             let head = located(head, at(self.name.span()));
@@ -58,11 +59,13 @@ impl Method {
                 }
             }
         };
+
         let context = target.actor.context();
         let changes = quote!((&mut self, message: #message, cx: #context));
         let reads = quote!((&self, message: #message));
         let handle = quote!(async fn handle #changes);
         let query = quote!(fn query #reads);
+
         match target.actor {
             Actor::Entity if !self.is_query => implement("EntityHandler", handle),
             Actor::Entity if signature.asyncness.is_some() => {

@@ -51,6 +51,7 @@ impl Hook {
         prepare(hook, options)?;
         let argument = self.parameter.map(|it| format_ident!("{}", it.name).into_token_stream());
         let call = self.call(target, hook, argument)?;
+
         let parameter = self.parameter.map(|Parameter { name, ty }| format!("{name}: {ty},"));
         let parameter: TokenStream = parameter.unwrap_or_default().parse()?;
         let output = match self.output {
@@ -58,6 +59,7 @@ impl Hook {
             Output::Result => quote!(::tumen::Result<()>),
             Output::Bytes => quote!(::core::option::Option<::tumen::__private::Bytes>),
         };
+
         let cfg = copy(&hook.attrs, "cfg");
         let name = &hook.sig.ident;
         let context = target.actor.context();
@@ -89,6 +91,7 @@ impl Hook {
             Error::new(span, why)
         };
         signature.receiver().ok_or_else(|| mistake(signature.ident.span()))?;
+
         let arguments = function::parameters(signature).map(|parameter| {
             function::context_argument(parameter)
                 .or_else(|| argument.take())
@@ -96,6 +99,7 @@ impl Hook {
         });
         let arguments = arguments.collect::<Result<Vec<_>>>()?;
         let call = function::call(signature, &arguments);
+
         Ok(match self.output {
             Output::Nothing => call,
             Output::Result => function::fallible_call(target, signature, &arguments),

@@ -54,6 +54,7 @@ impl Method {
     pub(crate) fn parse_any(target: &Target, method: &mut ImplItemFn, options: &Options) -> Result<Self> {
         question_marks::widen(method);
         method.attrs.push(parse_quote!(#[allow(clippy::needless_pass_by_value, clippy::unit_arg)]));
+
         let signature = &method.sig;
         let name = method.sig.ident.unraw().to_string();
         let sent: Vec<_> = function::parameters(signature)
@@ -62,6 +63,7 @@ impl Method {
                 !function::is_context(parameter) && !handler::is_reply(target.actor, parameter)
             })
             .collect();
+
         let (wire_name, form) = match at_most_one(&options.was)? {
             Some(was) => former_name::parse(was, &target.kind, !sent.is_empty())?,
             None => (format!("{}.{name}", target.kind), Form::Named),
@@ -73,6 +75,7 @@ impl Method {
             Meta::Path(_) => check_name(&syn::LitStr::new(&name, http.span()), "a route"),
             _ => check_name(&http.parse_args()?, "a route"),
         };
+
         Ok(Self {
             name: signature.ident.clone(),
             wire_name,
@@ -158,10 +161,12 @@ impl Parameter {
             ));
         }
         check_owned(parameter.ty.to_token_stream(), "a parameter")?;
+
         let wire_name = match at_most_one(&options.was)? {
             Some(was) => was.parse_args_with(Ident::parse_any)?,
             None => pattern.ident.clone(),
         };
+
         let default = match at_most_one(&options.default)? {
             Some(Attribute { meta: Meta::Path(path), .. }) => {
                 Some(quote_spanned!(at(path.span())=> ::core::default::Default::default()))
@@ -172,6 +177,7 @@ impl Parameter {
             )),
             None => None,
         };
+
         // A parameter that is no longer used keeps its name. One that `#[was]` names keeps its underscores.
         let wire_name = wire_name.unraw().to_string();
         let unused = wire_name.strip_prefix('_').filter(|_| options.was.is_empty());
@@ -208,6 +214,7 @@ fn check_signature(actor: Actor, signature: &Signature) -> Result<bool> {
     if let ReturnType::Type(_, ty) = &signature.output {
         check_owned(ty.to_token_stream(), "a reply")?;
     }
+
     let Some(ReceiverKind::Reference(_, _, mutability)) = signature.receiver().map(|receiver| &receiver.kind)
     else {
         return Err(Error::new_spanned(
@@ -215,6 +222,7 @@ fn check_signature(actor: Actor, signature: &Signature) -> Result<bool> {
             format!("a handler takes `&mut self`, and a query `&self`; {HELPERS}"),
         ));
     };
+
     let only_reads = mutability.is_none();
     match (actor, function::parameters(signature).find(|parameter| function::is_context(parameter))) {
         (Actor::Entity, Some(context)) if only_reads => Err(Error::new_spanned(

@@ -48,11 +48,13 @@ impl Effects {
                 effects.extend(mistakes.check(found.parse(target, function, attribute)));
             }
         }
+
         for effect in effects {
             let cfg = &effect.method.cfg;
             let parameters = effect.method.parameters_type();
             found.declarations.extend(effect.declaration(target));
             found.registrations.extend(quote!(#(#cfg)* let handlers = handlers.effect::<#parameters>();));
+
             let Some(then) = &effect.then else { continue };
             let handler = prepare_then(items, then).and_then(|signature| effect.handler(target, &signature));
             if let Some(handler) = mistakes.check(handler) {
@@ -62,6 +64,7 @@ impl Effects {
                 });
             }
         }
+
         found
     }
 
@@ -158,6 +161,7 @@ impl Effect {
             "`{}` takes the result of `{}` in one parameter; the others are the context, an `EffectId`, or named as the effect's",
             then.ident, self.method.name
         );
+
         let mut result = Some(quote!(result));
         let arguments = function::parameters(then).map(|parameter| {
             let span = at(parameter.ty.span());
@@ -170,6 +174,7 @@ impl Effect {
         if result.is_some() {
             return Err(Error::new_spanned(&then.ident, usage));
         }
+
         let ty = &target.ty;
         let cfg = &self.method.cfg;
         let parameters = self.method.parameters_type();

@@ -27,11 +27,13 @@ impl Returns {
         options.check_no_message("a method with #[returned] is no message")?;
         question_marks::widen(method);
         method.attrs.push(syn::parse_quote!(#[allow(clippy::needless_pass_by_value, clippy::unit_arg)]));
+
         let signature = &method.sig;
         let cfg = copy(&method.attrs, "cfg");
         if signature.receiver().is_none() {
             return Err(Error::new_spanned(&signature.ident, "a method with #[returned] takes `&mut self`"));
         }
+
         let arguments = function::parameters(signature).map(|parameter| match &*parameter.pat {
             _ if function::is_context(parameter) => Ok(quote!(cx)),
             _ if function::has_type(parameter, "Returned") => Ok(function::returned_argument(parameter)),
@@ -44,6 +46,7 @@ impl Returns {
             }
         });
         let call = function::fallible_call(target, signature, &arguments.collect::<Result<Vec<_>>>()?);
+
         for attribute in &options.returned {
             let (entity, name) = split(target, attribute)?;
             let text = quote!(#(#cfg)* #entity::#name).to_string();
@@ -51,6 +54,7 @@ impl Returns {
                 return Err(Error::new_spanned(attribute, "another #[returned] names this method too"));
             }
             self.taken.push(text);
+
             self.cases.push(quote_spanned! {at(attribute.span())=>
                 #(#cfg)*
                 if let ::core::option::Option::Some(parameters) =

@@ -107,6 +107,7 @@ impl Seen {
                         fewer at once"
                 .into());
         }
+
         let mut places = vec![state];
         let read = self.add_unwritten(present, changed, &mut places);
         let first_written = places.len();
@@ -123,6 +124,7 @@ impl Seen {
                 }
             }));
         }
+
         let mut completed = keep_unknown_in(&places).map_err(|why| why.to_string())?;
         let mut values = completed.split_off(first_written).into_iter();
         for collection in changed {

@@ -110,6 +110,7 @@ impl Layer {
         let mut layer = Self::new(Source::File(path.to_owned()));
         let line = |span: Range<usize>| 1 + text.get(..span.start).unwrap_or_default().matches('\n').count();
         let location = |line: usize| format!("{} line {line}", path.display());
+
         // An error in one line does not hide errors in other lines.
         let (table, mut faults) = DeTable::parse_recoverable(text);
         faults.shared_sort_by_key(|fault| fault.span().map(|span| span.start));
@@ -122,6 +123,7 @@ impl Layer {
                 layer.problems.push(Problem::new(format!("{at}: {}", fault.message())));
             }
         }
+
         let mut entries: Vec<_> = table.get_ref().iter().collect();
         entries.shared_sort_by_key(|(key, _)| key.span().start);
         for (key, value) in entries {
@@ -132,6 +134,7 @@ impl Layer {
                 layer.unparsed.extend(find_setting(name).map(|setting| setting.name));
                 continue;
             }
+
             match (find_setting(name), value_texts(value.get_ref())) {
                 (None, _) => {
                     layer
@@ -142,6 +145,7 @@ impl Layer {
                 (Some(setting), Err(why)) => layer.refuse(setting, String::new(), at, &why),
             }
         }
+
         layer
     }
 
@@ -158,6 +162,7 @@ impl Layer {
                 set.insert(name.to_owned(), value);
             }
         }
+
         for setting in SETTINGS {
             let names = [Some(setting.variable()), setting.also.map(str::to_owned)];
             let Some((name, value)) = names.into_iter().flatten().find_map(|name| set.get_key_value(&name))
@@ -169,6 +174,7 @@ impl Layer {
                 None => layer.refuse(setting, String::new(), name.clone(), "is not valid Unicode"),
             }
         }
+
         for name in set.keys().filter(|name| name.starts_with("TUMEN_")) {
             let known = SETTINGS.iter().any(|setting| setting.variable() == *name);
             if !known && !OTHER_VARIABLES.contains(&name.as_str()) {
@@ -176,6 +182,7 @@ impl Layer {
                 layer.warnings.push(Warning::UnknownVariable { name: name.clone(), nearest });
             }
         }
+
         layer
     }
 

@@ -27,18 +27,21 @@ const LISTEN_DEFAULT: (&str, u16) = ("127.0.0.1", 7100);
 pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     layers.shared_sort_by(|a, b| a.source.cmp(&b.source));
     let own_strategies: Vec<String> = layers.iter().flat_map(|layer| layer.strategies.clone()).collect();
+
     let mut validator = Validator::default();
     let mut values = validator.merge_layers(layers);
     validator.check_bounds(&mut values);
     validator.check_name(&mut values);
     validator.read_secrets(&mut values);
     validator.choose_listen_address(&mut values);
+
     let has_lease = values.lease.is_some();
     let mut config = values.complete(validator.origins.clone(), Vec::new());
     if !has_lease {
         // This applies until a snapshot records a lease. Nodes of older versions accept only their own length.
         config.lease = lease::FORMER_DEFAULT.max(config.lease_min());
     }
+
     let mut config = validator.check_addresses(config);
     validator.restrict_caller(&mut config);
     validator.check_intervals(&config);
@@ -47,6 +50,7 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     validator.check_disk_and_log(&config);
     validator.check_expected_nodes(&config);
     validator.check_security(&config);
+
     if validator.problems.is_empty() {
         config.warnings = validator.warnings;
         Ok(config)
@@ -131,6 +135,7 @@ impl Validator {
             }
             _ => return self.warn_if_short(name, secret.as_ref()),
         };
+
         match secret_file::read(path) {
             Ok((read, readable_by_others)) => {
                 if readable_by_others {
@@ -185,6 +190,7 @@ impl Validator {
         if let Http::At(http) = &mut config.http {
             self.restrict_to_loopback("http", http, token, "http_token_file");
         }
+
         if let Some(http) = config.http.address() {
             let listen = &config.listen.0;
             let same_host = listen.host == http.host || listen.is_unspecified() || http.is_unspecified();
@@ -192,6 +198,7 @@ impl Validator {
                 self.require(&config, false, "listen", "must have a different port than", "http");
             }
         }
+
         // Splits the seeds by kind.
         let (http, cluster) =
             config.join.drain(..).partition::<Vec<_>, _>(|seed| matches!(seed, Seed::Http(_)));
@@ -204,6 +211,7 @@ impl Validator {
                 }
             }
         }
+
         config
     }
 
@@ -217,17 +225,20 @@ impl Validator {
         if address.is_loopback() {
             return;
         }
+
         if is_protected {
             if address.host.is_empty() {
                 "0.0.0.0".clone_into(&mut address.host);
             }
             return;
         }
+
         if !self.origins.contains_key(name) {
             // No source sets this port. It takes the host of the other port if the secrets permit that.
             "127.0.0.1".clone_into(&mut address.host);
             return;
         }
+
         let subject = self.subject(name, None);
         let secret = self.spelling(secret, name);
         if address.is_unspecified() {
@@ -277,6 +288,7 @@ impl Validator {
         self.require(c, has_six, "election_timeout_max", "must be at least six times", "heartbeat");
         self.require(c, c.lease >= c.lease_min(), "lease", "must be at least twice", "election_timeout_max");
         self.require(c, c.stop_deadline > c.lease, "stop_deadline", "must exceed", "lease");
+
         let probe = c.probe_interval;
         let gossip = c.gossip_interval.saturating_mul(3);
         self.require(c, probe >= twice(c.probe_rtt), "probe_interval", "must be at least twice", "probe_rtt");
@@ -288,9 +300,11 @@ impl Validator {
             "must be at least three times",
             "gossip_interval",
         );
+
         let node = c.handover_max;
         let all = c.handover_total;
         self.require(c, all >= node, "handover_total", "must be at least", "handover_max");
+
         let first = c.join_window;
         let busy = c.join_window_busy;
         let most = c.join_window_max;
@@ -359,6 +373,7 @@ impl Validator {
                 );
             }
         }
+
         for name in ["http_client_token_file", "http_read_token_file", "http_write_token_file"] {
             if config.is_given(name) && config.http_token.is_none() && !self.invalid.contains(&"http_token") {
                 let subject = self.subject(name, None);
@@ -366,6 +381,7 @@ impl Validator {
                 self.add_problem(name, format!("{subject} requires {other} for the role operate"));
             }
         }
+
         for name in ["join", "known_nodes"] {
             let subject = self.subject(name, None);
             if subject.contains("https://") && config.http_scheme() != "https" {

@@ -107,6 +107,7 @@ impl<E: Entity> EntityRef<E> {
         self.node.partition_client().check_not_restoring()?;
         let (body, moved) = self.envelope(&message)?;
         let node = &self.node;
+
         let read = |body| {
             node.runtime().replica_reads().read(&self.key, QUERY, body, max_age, node.config().call_deadline)
         };
@@ -121,6 +122,7 @@ impl<E: Entity> EntityRef<E> {
                 .await
             }
         };
+
         if read.as_ref().is_err_and(is_unknown_type) {
             let position = Mutex::default();
             if let Some(reply) = call_instead(node, body, None, node.call_options(), Some(&position)).await {
@@ -129,6 +131,7 @@ impl<E: Entity> EntityRef<E> {
                 return Ok(ReplicaRead { value, epoch, sequence, age: Duration::ZERO });
             }
         }
+
         let read = read.map_err(|failure| with_message_name(failure, M::name()))?;
         let value = EncodedMessage::reply(Encoding::Named, Ok(read.body)).decode::<M>()?;
         Ok(ReplicaRead { value, epoch: read.position.epoch, sequence: read.position.sequence, age: read.age })
@@ -151,11 +154,13 @@ impl<E: Entity> EntityRef<E> {
             })
             .map_err(Box::new);
         drop(message);
+
         async move {
             let node = &self.node;
             let key = &*self.key;
             let (body, forms, keyed) = prepared.map_err(|error| *error)?;
             node.partition_client().check_served(|| node.partition_client().partition_of(key))?;
+
             let query = (request == QUERY).then(|| body.clone());
             let first = || CallOptions {
                 idempotency_key: options.idempotency_key.filter(|_| request == CALL),
@@ -176,9 +181,11 @@ impl<E: Entity> EntityRef<E> {
                 }
                 None => node.runtime().router().call(key, request, body, first()).await,
             };
+
             if let Some(query) = query.filter(|_| reply.as_ref().is_err_and(is_unknown_type)) {
                 reply = call_instead(node, query, keyed, options, None).await.unwrap_or(reply);
             }
+
             node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
             EncodedMessage::reply(Encoding::Named, reply).decode::<M>()
         }

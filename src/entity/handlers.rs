@@ -152,6 +152,7 @@ pub(crate) fn register<E: Entity>(
     if application.json.states.insert(E::KIND, state_as_json::<E>).is_some() {
         return Err(format!("the kind of entity {kind} is registered twice: give one of them another KIND"));
     }
+
     let empty = EntityHandlers {
         handlers: MessageTable::empty(),
         queries: MessageTable::empty(),
@@ -162,6 +163,7 @@ pub(crate) fn register<E: Entity>(
     };
     let EntityHandlers { handlers, queries, called_queries, routes, events, effects } =
         messages(E::register_methods(empty));
+
     let same_name = |SameName { name, first, second }| {
         format!(
             "{kind} handles {first} and {second}, which have the same name {name:?}: give one of them another Message::name"
@@ -170,6 +172,7 @@ pub(crate) fn register<E: Entity>(
     let handlers = handlers.sorted().map_err(same_name)?;
     let queries = queries.sorted().map_err(same_name)?;
     let called_queries = called_queries.sorted().map_err(same_name)?;
+
     application.message_names.extend([names_of(&handlers), names_of(&queries)]);
     let effects = effects::register(application, &effects)?;
     let code = Box::new(TypedKind { handlers, queries, called_queries, node: application.node() });
@@ -251,6 +254,7 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
     fn handle(&mut self, trigger: Trigger) -> BoxFuture<'_, Reply> {
         let Self { state, cx, handlers, called_queries, .. } = self;
         let as_reply = |result: Result<()>| result.map(|()| Bytes::new()).map_err(Error::into_call_error);
+
         match trigger {
             Trigger::Message(message, body) => {
                 match find_message(handlers, message).or_else(|| find_message(called_queries, message)) {

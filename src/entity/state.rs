@@ -138,12 +138,14 @@ fn check_collections(
     if !created.is_empty() && !scope.log.has_tables() {
         return Err(needs_upgrade("a collection"));
     }
+
     collections.sort_unstable();
     created.sort_unstable();
     let is_own = |id| created.binary_search(id).is_ok() || stored.is_some_and(|stored| stored.owns(*id));
     if !collections.iter().all(is_own) || collections.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err("it has a collection twice, or one that belongs to another entity or was deleted".into());
     }
+
     // A field that only another version knows keeps its collection.
     let unseen = stored
         .into_iter()
@@ -172,6 +174,7 @@ fn complete<E: Entity>(
     let seen = seen.take().map(|seen| surplus.seen.get_or_init(|| seen).take()).unwrap_or_default();
     let stored = stored.filter(|stored| stored.version() == E::STATE_VERSION).map(EntityRecord::state);
     let is_unchanged = stored == Some(&saved.bytes[..]);
+
     if E::CHECKS_READ_BACK && !is_unchanged {
         encoding::decode::<E>(&saved.bytes).map_err(|why| {
             format!(
@@ -179,9 +182,11 @@ fn complete<E: Entity>(
             )
         })?;
     }
+
     if is_unchanged && changed.is_empty() || !surplus.has_unknown.get() && !seen.has_unknown(changed) {
         return Ok(());
     }
+
     let resolved = stored
         .filter(|_| surplus.has_duplicates)
         .and_then(|it| encoding::resolve_duplicates(it, rewrite::<E>));
@@ -198,6 +203,7 @@ fn complete<E: Entity>(
              drops a field that it declares with #[serde(default, skip_serializing)]"
         )
     })?;
+
     if let Some(bytes) = completed {
         surplus.has_unknown.set(true);
         saved.bytes = bytes;

@@ -66,9 +66,11 @@ impl Values {
             let with_key = ids(&[Put::name(), Get::name(), CompareAndSet::name(), Delete::name()]);
             [with_key, ids(&[Scan::name()]), vec![read_id(Kv::KIND)]]
         });
+
         let reader = Some(self.table.read()).filter(Reader::has_files)?;
         let of_type =
             |nth: usize| batch.iter().filter(move |it| IDS[nth].contains(&it.message)).map(|it| &it.body);
+
         // Each of these messages begins with its key, after the length.
         let key_of = |body: &Bytes| {
             let (len, rest) = body.split_first_chunk()?;
@@ -78,11 +80,13 @@ impl Values {
             of_type(0).filter_map(key_of).filter(|key| !reader.has_value_in_memory(key)).collect();
         drop(reader);
         keys.retain(|key| from_caches(|| self.table.value(key)).is_none());
+
         let scans = of_type(1).filter_map(|body| decode_positional(body).ok());
         let backups = of_type(2).filter_map(|body| decode_backup(body).ok());
         let scans: Vec<_> = (scans.map(|Scan { after }| (after, PAGE_LEN_MAX)))
             .chain(backups.map(|ReadParts { after, len_max, .. }| (Some(after), len_max as usize)))
             .collect();
+
         let table = self.table.clone();
         (!keys.is_empty() || !scans.is_empty()).then(|| {
             async move {
@@ -92,6 +96,7 @@ impl Values {
                     table.run(move |table| keys.iter().for_each(|key| drop(table.value(key))))
                 };
                 join_all(keys.chunks(READ_TOGETHER).map(read).collect::<Vec<_>>()).await;
+
                 for (after, len_max) in scans {
                     table
                         .run(move |table| {

@@ -162,6 +162,7 @@ impl Backups {
             *room = room.saturating_sub(len);
             calls.last_mut().expect("one was pushed").push(change);
         }
+
         let write = |(partition, calls): (PartitionId, Vec<Vec<Bytes>>)| async move {
             for changes in calls {
                 let (message, body) = match has_entities {
@@ -174,6 +175,7 @@ impl Backups {
             }
             Ok::<_, Error>(())
         };
+
         // All calls finish before an error is returned, so none of them is abandoned halfway.
         task::join_all(calls.into_iter().map(write)).await.into_iter().collect()
     }

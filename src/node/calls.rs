@@ -101,12 +101,14 @@ impl WorkerClient {
             .map_err(Box::new);
         drop(message);
         let options = with_idempotence::<M>(options);
+
         async move {
             let encoded = match prepared {
                 Ok(ref mut encoded) => encoded,
                 Err(error) => return Err(*error),
             };
             self.partitions.check_served(|| self.partitions.partition_of(key.as_ref()))?;
+
             // `EncodedMessage::send` does the same with a larger future.
             let reply = if let Some(forms) = encoded.forms.take() {
                 let message = Payload {
@@ -133,6 +135,7 @@ impl WorkerClient {
                     )
                     .await
             };
+
             self.partitions.check_cause(&reply, || self.partitions.partition_of(key.as_ref()))?;
             EncodedReply { body: reply, encoding: encoded.encoding }.decode::<M>()
         }

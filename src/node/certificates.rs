@@ -101,6 +101,7 @@ impl Reloader {
         let before = std::mem::replace(&mut self.seen, self.files.fingerprint());
         // Files that differ from the last look may still be written.
         let Some(fingerprint) = self.seen.filter(|_| self.seen == before) else { return };
+
         let is_in_force = |loaded: &LoadedFiles| {
             loaded.fingerprint == fingerprint && Arc::ptr_eq(&loaded.credentials, &self.tls.credentials())
         };
@@ -108,10 +109,12 @@ impl Reloader {
             self.logged = None;
             return;
         }
+
         let read = Credentials::read(&self.files, &self.node);
         if self.files.fingerprint() != self.seen {
             return;
         }
+
         match read {
             Ok(credentials) => {
                 let expiry = credentials.expiry.describe();

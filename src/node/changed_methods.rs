@@ -30,6 +30,7 @@ pub(crate) fn call_instead<'a>(
         if node.entity_client().entity_kinds().get(kind).is_ok_and(|own| own.code.handles(message)) {
             return None;
         }
+
         let target = Target::Key(key.as_bytes());
         let body = query.clone();
         let reply = match Forms::of(keyed, None) {
@@ -48,6 +49,7 @@ pub(crate) fn call_instead<'a>(
                 reply
             }
         };
+
         (!reply.as_ref().is_err_and(is_unknown_type)).then_some(reply)
     })
 }

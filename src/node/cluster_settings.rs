@@ -96,6 +96,7 @@ impl ClusterSettings {
                 return Err(AskError::OlderNodes(older).into());
             }
         }
+
         let reopens_partitions = matches!(setting, ClusterSetting::Mode(_));
         let (before, after) = self.lowered_before_and_after(&setting);
         if after.mode > before.mode || after.replication > before.replication {
@@ -103,6 +104,7 @@ impl ClusterSettings {
             // not ready for a moment.
             self.store_lowered(&after).await?;
         }
+
         match self.cluster.request_leader(ClusterRequest::ChangeSetting(setting), SET_WITHIN).await? {
             ClusterReply::SettingApplied { version, changed } => {
                 if (after.mode < before.mode || after.replication < before.replication)
@@ -230,10 +232,12 @@ pub(super) async fn watch_settings(node: Node, mut snapshots: Subscription<Assig
                 tracing::info!(setting, from, to, version = %snapshot.version, "cluster setting changed");
             }
         }
+
         let differences = node.cluster_settings().differences_to(&snapshot);
         if differences == differing {
             continue;
         }
+
         for difference in &differences {
             tracing::warn!(setting = difference.setting, "{difference}");
         }

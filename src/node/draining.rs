@@ -168,6 +168,7 @@ impl Admin<'_> {
                 "{node} is a caller, which holds no partitions; nothing changed; start it without --caller"
             )));
         }
+
         let make_order = |snapshot: &Snapshot, all: &Configuration| {
             let member =
                 snapshot.member(node.as_str()).ok_or_else(|| NodeOrderError::NoSuchNode(node.clone()))?;
@@ -177,6 +178,7 @@ impl Admin<'_> {
         let done = self.node.orders().commit_order(make_order).await;
         audit::record_program_call(self.node.name(), &format!("set the weight of {node} to {weight}"), &done);
         let changed = done?;
+
         if changed {
             let has_weight =
                 |snapshot: &Snapshot| snapshot.member(node.as_str()).is_none_or(|m| m.info.weight == weight);

@@ -53,11 +53,13 @@ impl EntityCopies {
         if !record.has_collections() {
             return Ok(Some(EntityCopy { record, items: CopiedItems::new() }));
         }
+
         let partition = self.partitions.partition_of(record.kind_and_key().1.as_bytes())?;
         let mut next = Some(Cursor::default());
         let mut found = None;
         let mut items = CopiedItems::new();
         let mut len = 0;
+
         while let Some(after) = next {
             let page = self
                 .export_page(
@@ -65,6 +67,7 @@ impl EntityCopies {
                     &Export { only: Some(record.id().to_owned()), after, len_max: u32::MAX },
                 )
                 .await?;
+
             for part in &page.parts {
                 if let Some(rows) = decode_gap(part) {
                     return Err(Error::failed(format!("no replica can read {rows}")));
@@ -81,6 +84,7 @@ impl EntityCopies {
                     }
                 }
             }
+
             if len > len_max {
                 return Err(Error::refused(format!(
                     "the collections of {:?} have more than {len_max} bytes; read them with a query, or export the entity",
@@ -89,6 +93,7 @@ impl EntityCopies {
             }
             next = page.next;
         }
+
         Ok(found.map(|record| EntityCopy { record, items }))
     }
 

@@ -133,10 +133,12 @@ impl EntityClient {
             let scan = Scan { prefix, after, len_max, with_records: false };
             let mut scans: Vec<_> =
                 partitions.iter().map(|partition| self.scan_entities(*partition, scan.clone())).collect();
+
             let mut first_ids = Vec::new();
             for chunk in scans.chunks_mut(CONCURRENCY) {
                 first_ids.extend(try_join_all(chunk.iter_mut().map(TryStreamExt::try_next)).await?);
             }
+
             let mut next_ids: BinaryHeap<_> =
                 (0..).zip(first_ids).filter_map(|(at, id)| Some(Reverse((id?, at)))).collect();
             let mut keys = Vec::new();

@@ -168,8 +168,10 @@ impl<M: Message> Group<M> {
         let moved = encoded.moved();
         let body = encoded.body;
         let deadline = Deadline::after(within);
+
         let replies =
             exchange.call_members(self.node.names(), &self.name, encoded.id, body.clone(), within).await;
+
         let mut outcome = GroupReplies { replies: Vec::new(), silent: Vec::new() };
         for (member, mut reply) in replies {
             if let Some(name) = moved.filter(|_| reply.as_ref().is_err_and(is_unknown_type)) {
@@ -179,6 +181,7 @@ impl<M: Message> Group<M> {
                 )
                 .await;
             }
+
             let member = RemoteRef::of(member);
             match EncodedMessage::reply(encoding, reply).decode::<M>() {
                 Ok(reply) => outcome.replies.push((member, reply)),

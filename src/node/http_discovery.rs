@@ -158,6 +158,7 @@ impl HttpInterface {
         let result = task::spawn_blocking_io(move || requests.request_addresses(&interface.address)).await;
         drop(slot);
         let result = result.unwrap_or_else(|_| Err("the request failed".to_owned()));
+
         let mut state = self.lock();
         state.is_request_open = false;
         match result {
@@ -224,12 +225,14 @@ impl RequestContext {
         if !response.status().is_success() {
             return Err(describe_rejection(&mut response));
         }
+
         let cluster: Cluster = response
             .body_mut()
             .with_config()
             .limit(RESPONSE_LEN_MAX)
             .read_json()
             .map_err(|_| "the process at this address is not a tumen node".to_owned())?;
+
         if cluster.name != self.cluster.as_str() {
             let there = cluster.name;
             let here = &self.cluster;

@@ -105,6 +105,7 @@ impl MessageSender {
         let message = keyed.message(path, id, body, encoding);
         let reply = send(message.clone()).await;
         let Some(conflict) = KeyConflict::of(&reply) else { return (reply, encoding) };
+
         if let Some(body) = keyed.positional.clone() {
             let id = self.message_address(keyed.name, Encoding::Positional).id;
             let reply = send(keyed.message(path, id, body, Encoding::Positional)).await;
@@ -112,6 +113,7 @@ impl MessageSender {
                 return (reply, Encoding::Positional);
             }
         }
+
         match conflict {
             KeyConflict::Undecided(fingerprint)
                 if encoding == Encoding::Named && keyed.had_fingerprint(&message, fingerprint) =>

@@ -161,6 +161,7 @@ impl Letters {
         let body = encode(posted, Encoding::Positional)
             .map_err(|why| Error::refused(format!("the message {why}")))?;
         self.partitions.check_served(|| self.partitions.partition_of(key))?;
+
         let reply = match Forms::of(keyed, None) {
             None => self.partitions.runtime().router().call(key, SEND, body, options).await,
             Some(forms) => {
@@ -176,6 +177,7 @@ impl Letters {
                     .0
             }
         };
+
         self.partitions.check_cause(&reply, || self.partitions.partition_of(key))?;
         match reply {
             Err(why) if is_unknown_type(&why) => Err(Error::refused(
@@ -253,6 +255,7 @@ impl Letters {
         let after = (!after.is_empty()).then(|| parse_id(after)).transpose()?;
         let mut found = Vec::new();
         let mut len = 0;
+
         for (index, backlog) in
             (0..).zip(self.backlogs().await?).skip(after.map_or(0, |(first, _)| first as usize))
         {
@@ -266,6 +269,7 @@ impl Letters {
                 let body = encode(&list, Encoding::Positional).map_err(Error::refused)?;
                 let page: Vec<Listed> =
                     self.ask_about_letters(PartitionId::user(index), LIST, body).await?.unwrap_or_default();
+
                 let Some(last) = page.last() else { break };
                 after = Some(last.number);
                 len += page.iter().map(|listed| listed.letter.len()).sum::<usize>();

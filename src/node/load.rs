@@ -54,11 +54,13 @@ impl Loads {
                 errors += durations.counts.iter().sum::<u64>();
             }
         }
+
         let requests = runtime.worker_table().request_counters().counts();
         let transfers = runtime.replication().local_transfers().into_iter().map(|transfer| transfer.handover);
         let snapshot = self.cluster.snapshot();
         let receiving = transfers.filter(|handover| handover.to == *self.cluster.own_name());
         let receiving = receiving.filter_map(|handover| Some(snapshot.as_ref()?.name_of(handover.partition)));
+
         json!({
             "boot": format!("{:x}", self.cluster.runtime().id().boot.0),
             "seconds": runtime.lease_guard().now().since(tumen_core::Moment::ZERO).as_secs_f64(),

@@ -27,6 +27,7 @@ impl Admin<'_> {
         snapshot.assignment(partition).ok_or(AskError::NoSuchPartition(partition))?;
         check_versions(&snapshot)?;
         self.node.cluster().check_majority()?;
+
         let (primary, _) = snapshot.primary_of(partition).ok_or(AskError::Unserved(partition))?;
         let unanswered = || AskError::Unanswered { partition, node: primary.node.clone() };
         let mut preview = LossPreview {
@@ -38,6 +39,7 @@ impl Admin<'_> {
             absent: Vec::new(),
             given_up_rows: Vec::new(),
         };
+
         match self.node.runtime().preview_loss(&primary.node, partition).await.ok_or_else(unanswered)? {
             Ok(remains) => {
                 let report = self.node.cluster().report(partition).await.ok_or_else(unanswered)?;

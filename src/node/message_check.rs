@@ -59,12 +59,14 @@ impl Admin<'_> {
             .iter()
             .map(|partition| partition.index)
             .collect();
+
         let before: BTreeMap<u32, Received> =
             node.letters().ask_each(COUNT_RECEIVED, without_body(&all)).await;
         let sent: BTreeMap<u32, BTreeMap<u32, Sent>> =
             node.letters().ask_each(COUNT_SENT, marks_by_sender(&before)?).await;
         let after: BTreeMap<u32, Received> =
             node.letters().ask_each(COUNT_RECEIVED, without_body(sent.keys())).await;
+
         let unanswered: BTreeSet<u32> = all.into_iter().filter(|index| !after.contains_key(index)).collect();
         let mut check = MessageCheck {
             unanswered: unanswered.iter().copied().map(name).collect(),
@@ -77,6 +79,7 @@ impl Admin<'_> {
                     check.uncounted += 1;
                     continue;
                 };
+
                 check.compared += 1;
                 let Gap { without_cause, missing } = sent.gap_between(before, after);
                 if without_cause > 0 || missing > 0 {
@@ -89,6 +92,7 @@ impl Admin<'_> {
                 }
             }
         }
+
         Ok(check)
     }
 }

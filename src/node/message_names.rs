@@ -175,6 +175,7 @@ impl MessageSender {
             let unused = Mutex::default();
             let router = self.runtime().router();
             let position = position.unwrap_or(&unused);
+
             let send = |path: Option<String>, id: MessageId, body: Bytes| async move {
                 let reply = match keyed {
                     Some(keyed) => {
@@ -187,10 +188,12 @@ impl MessageSender {
                 };
                 (reply, encoding)
             };
+
             let Some(name) = forms.moved else { return send(None, id, body).await };
             if let (Some(_), CALL, Target::Key(key)) = (keyed, id, target) {
                 self.find_path_for_entity(name, key, &body, options).await;
             }
+
             let send = |path, message| {
                 let (id, body) = readdressed(id, &body, message);
                 send(Some(path), id, body)
@@ -220,6 +223,7 @@ impl MessageSender {
         else {
             return;
         };
+
         let probe = Bytes::from([&envelope[..envelope.len() - body.len()], &[NO_VALUE]].concat());
         let options = CallOptions { idempotency_key: None, ..options };
         let send = |_, message| router.call(key, CALL, readdressed(CALL, &probe, message).1, options);

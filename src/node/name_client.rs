@@ -154,6 +154,7 @@ impl NameClient {
                 Err(_) => Outcome::Rejected,
             }
         }
+
         let call = async move {
             let begun = Instant::now();
             self.partitions.check_not_restoring()?;
@@ -162,6 +163,7 @@ impl NameClient {
                     "a child stores no idempotency keys, so the message was not sent; send it without a key",
                 ));
             }
+
             let (id, body) = self.with_call_chain(name, id, body)?;
             let result = match self.names().call_with(name, id, body, options).await {
                 Ok(body) => Ok(Ok(body)),
@@ -173,6 +175,7 @@ impl NameClient {
             self.partitions.runtime().router().durations().record(outcome(&result), begun.elapsed());
             result
         };
+
         if !trace::is_enabled() {
             return Box::pin(call);
         }

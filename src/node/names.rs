@@ -90,6 +90,7 @@ impl Node {
         let name = Name::new(name)?;
         let (spec, _) = ChildSpec::new().of_child::<C>(&args)?;
         drop(args);
+
         let deadline = Instant::now() + self.config().start_deadline;
         loop {
             let spec = match self.name_client().child_info(&name).filter(|child| child.spec.kind == spec.kind)
@@ -103,6 +104,7 @@ impl Node {
                 }
                 _ => spec.clone(),
             };
+
             let kind = spec.kind.clone();
             let started = self.name_client().start(&name, spec, Bytes::new()).await;
             let is_taken =
@@ -114,6 +116,7 @@ impl Node {
             if !is_taken || is_foreign || Instant::now() >= deadline {
                 return started.map(|_| ChildRef::of(name));
             }
+
             // Another node was faster, and this one learns of it in a moment.
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

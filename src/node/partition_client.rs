@@ -101,12 +101,14 @@ impl PartitionClient {
             if ![RESTORE, DROP_ALL, CONFIRM, write_id(kind)].contains(&message) && !Clear::is_id(message) {
                 self.check_not_restoring()?;
             }
+
             let options = CallOptions { idempotent: true, ..self.call_options() };
             let reply = self
                 .runtime
                 .router()
                 .call_partition_with_position(partition, message, body.clone(), options, &position)
                 .await;
+
             match reply {
                 Ok(reply) => {
                     return Ok((reply, position.into_inner()));

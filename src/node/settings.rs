@@ -126,6 +126,7 @@ pub(super) fn settings(
     let knows_others = !config.join.is_empty() || discover.is_some();
     let founds = !knows_others || config.bootstrap_expect.is_some();
     let is_for_development = !knows_others && config.cookie.is_none() && !config.is_given("replication");
+
     Settings {
         name: config.name.clone(),
         cluster: config.cluster.clone(),

@@ -29,9 +29,11 @@ impl Simulation {
         let connect: TransportFactory = Box::new(move |greet| {
             Box::pin(async move { Ok(network.node(greet, Cookie::none(), transport::Settings::default())) })
         });
+
         // All nodes are on one machine, so a refused dial proves a crash.
         let loopback = Some(Loopback::new("simulation", "network"));
         let addresses = Addresses { cluster: address, listens_on: loopback, http: None };
+
         let adapt = move |mut settings: Settings| {
             settings.coordinator.loopback = loopback;
             settings.capacity.measures_system = false;
@@ -56,6 +58,7 @@ impl Simulation {
                 ..settings
             }
         };
+
         Surroundings {
             ports: Ports { addresses, connect, listener: None, http: None },
             adapt: Box::new(adapt),

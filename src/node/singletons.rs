@@ -87,6 +87,7 @@ async fn request_start(node: &Node, Singleton { name, spec }: &Singleton) {
                 why.to_string()
             }
         };
+
         failures = failures.saturating_add(1);
         let pause = RETRIES.pause(failures, random_u64());
         tracing::warn!(%name, %why, retry_in = ?pause, "singleton not started, this node requests it again");
@@ -105,6 +106,7 @@ async fn request(node: &Node, name: &Name, spec: &Spec) -> Result<FencingToken, 
             .filter(|child| is_same_child(&child.spec, spec))
             .map(|child| child.fence)
     };
+
     // A wait for the restart of a known singleton would mistake its termination for a failed start.
     if node
         .name_client()
@@ -114,6 +116,7 @@ async fn request(node: &Node, name: &Name, spec: &Spec) -> Result<FencingToken, 
     {
         return Ok(number);
     }
+
     let started = node.name_client().start(name, spec.clone(), bytes::Bytes::new()).await;
     audit::record_program_call(node.name(), &format!("start singleton {name}"), &started);
     match started {

@@ -251,6 +251,7 @@ async fn open_ports(config: &Config, secrets: &Secrets) -> Result<Ports> {
         Some(address) => Some(bind("the HTTP port", address).await?),
         None => None,
     };
+
     let bound = |listener: &TcpListener| {
         listener.local_addr().map_err(system_error("cannot read the address of a port"))
     };
@@ -264,6 +265,7 @@ async fn open_ports(config: &Config, secrets: &Secrets) -> Result<Ports> {
             None => None,
         },
     };
+
     let listener = listener.into_std().map_err(system_error("cannot keep the cluster port open"))?;
     let listener_copy = listener.try_clone().map_err(system_error("cannot keep the cluster port open"))?;
     Ok(Ports {

@@ -24,6 +24,7 @@ impl NodeStorage {
                 ResourceRoom { limit_bytes: limit, free_bytes: free, room_bytes, full },
             )
         };
+
         Self {
             stored_bytes: usage.stored.total(),
             log_bytes: usage.stored.logs,

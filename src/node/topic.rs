@@ -275,6 +275,7 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         let mut subscription = self.subscribe();
         let actor = actor.clone();
         let permits = Arc::new(Semaphore::new(at_once_max.clamp(1, Semaphore::MAX_PERMITS)));
+
         task::spawn(async move {
             let cell = actor.get_cell();
             let forward = async {

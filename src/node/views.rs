@@ -50,6 +50,7 @@ impl Views {
             let list = if has_session { &mut connected } else { &mut disconnected };
             list.push(member.name().to_string());
         }
+
         let (health, _) = self.cluster.last_health();
         NodeView {
             name: self.cluster.own_name().to_string(),

@@ -80,9 +80,11 @@ fn prepare<'a, M: Message>(
         )));
     }
     node.partition_client().check_partition(partition)?;
+
     let EncodedMessage { id, body, .. } = EncodedMessage::new(node.message_sender(), &message)?;
     drop(message);
     let key = if M::WITH_KEY { Bytes::copy_from_slice(key) } else { Bytes::new() };
+
     Ok(move || -> Result<()> {
         node.partition_client().check_served(|| Ok(partition))?;
         let cast = Cast {

@@ -137,6 +137,7 @@ impl Trees {
                 }
             }
         }
+
         let owned = query
             .name
             .iter()

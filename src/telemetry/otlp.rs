@@ -48,11 +48,13 @@ pub fn otlp_layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> Result<Option<imp
     if is_set_to("OTEL_SDK_DISABLED", "true") || is_set_to("OTEL_TRACES_EXPORTER", "none") {
         return Ok(None);
     }
+
     let variable =
         |name| std::env::var(format!("OTEL_EXPORTER_OTLP_{name}")).ok().filter(|value| !value.is_empty());
     let Some(endpoint) = variable("TRACES_ENDPOINT").or_else(|| variable("ENDPOINT")) else {
         return Ok(None);
     };
+
     let authorities = match variable("CERTIFICATE") {
         Some(path) => read_certificates(path.as_ref()).map_err(Error::rejected)?,
         None if endpoint.starts_with("https://") => {
@@ -62,10 +64,12 @@ pub fn otlp_layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> Result<Option<imp
         }
         None => Vec::new(),
     };
+
     let agent = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(EXPORT_WITHIN));
     let collector = Collector(agent.proxy(None).tls_config(https::trusting(&authorities)).build().into());
     let exporter =
         SpanExporter::builder().with_http().with_http_client(collector).build().map_err(Error::rejected)?;
+
     let provider =
         PROVIDER.get_or_init(|| SdkTracerProvider::builder().with_batch_exporter(exporter).build());
     trace::EXPORTER.get_or_init(|| link);

@@ -135,12 +135,14 @@ impl TestClusterBuilder {
     pub async fn start(self, setup: impl Fn(Builder) -> Builder + Send + Sync + 'static) -> TestCluster {
         assert!(self.nodes > 0, "a TestCluster needs at least one node");
         time::pause_clock().await;
+
         let given = std::env::var(SEED_VARIABLE).ok();
         let given =
             given.map(|text| text.parse().unwrap_or_else(|_| panic!("{SEED_VARIABLE} must be a number")));
         let seed = given.or(self.seed).unwrap_or_else(clock::random_u64);
         clock::seed_thread(Some(seed));
         CLUSTERS.set(CLUSTERS.get() + 1);
+
         let state = State {
             setup: Arc::new(setup),
             members: Vec::new(),
@@ -168,6 +170,7 @@ impl TestClusterBuilder {
             injections: Injections::default(),
             state: Mutex::new(state),
         };
+
         for _ in 0..self.nodes {
             cluster.add_node().await;
         }
@@ -338,6 +341,7 @@ impl TestCluster {
             let state = self.lock();
             (Arc::clone(&state.setup), state.members.len().max(self.founders))
         };
+
         let address = |number: usize| format!("127.0.0.1:{}", 7000 + number);
         let seeds = (0..count).filter(|other| *other != number).map(address).collect();
         let network = self.network.clone();
@@ -353,11 +357,13 @@ impl TestCluster {
             disk: disk.clone(),
             always_uses_disk: self.has_disks,
         };
+
         let builder = Node::builder("test", format!("node-{number}")).partitions(8).mode(Mode::Sync);
         let builder = builder.replication(founders.min(3) as u32).min_nodes(founders as u32);
         let builder = builder
             .initial_format(self.initial_format.number())
             .running_handlers_twice(self.runs_handlers_twice);
+
         let node = setup(builder).simulated(simulation).start().await;
         let node = node.unwrap_or_else(|why| panic!("node-{number} did not start: {why}"));
         self.install_injector(number, &node);

@@ -50,6 +50,7 @@ impl Census<'_> {
         if self.reader.is_level(&head) {
             self.reader.enter()?;
         }
+
         match head {
             Head::Text(name) | Head::UnitVariant(name) => return Ok(self.count(path, hash_text(name))),
             Head::Variant(name) => self.named(path, name)?,
@@ -81,6 +82,7 @@ impl Census<'_> {
             Head::None | Head::Unit => {}
             _ => _ = self.count(path, NAMELESS),
         }
+
         self.reader.depth = depth;
         Ok(path)
     }

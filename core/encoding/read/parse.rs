@@ -49,6 +49,7 @@ impl<'a> Parser<'a> {
         if self.sampled.is_some() && self.values > SAMPLE_VALUES_MAX {
             return Err(Error::new("its sample is too large"));
         }
+
         let start = self.reader.input;
         let head = self.reader.head()?;
         let depth = self.reader.depth;
@@ -56,6 +57,7 @@ impl<'a> Parser<'a> {
         if self.reader.is_level(&head) {
             self.reader.enter()?;
         }
+
         let form = match head {
             Head::Struct(len) => {
                 for _ in 0..len {
@@ -92,6 +94,7 @@ impl<'a> Parser<'a> {
             Head::Text(text) => Form::Text(text.into()),
             _ => Form::Plain(start[..start.len() - self.reader.input.len()].into()),
         };
+
         self.reader.depth = depth;
         Ok(Value::new(form, children))
     }

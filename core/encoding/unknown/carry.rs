@@ -33,6 +33,7 @@ impl<'a> Carrier<'a> {
         if changed.is_settled() {
             return;
         }
+
         let is_equal = known.hash == changed.hash;
         match known.kept().map(|kept| (kept, &**kept)) {
             None if is_equal && !known.holds_kept() => return settle_whole(known, changed),
@@ -57,6 +58,7 @@ impl<'a> Carrier<'a> {
             }
             _ => changed.settle(None),
         }
+
         known.set_carried();
         self.path.extend(known.name.clone());
         self.carry_children(known, changed);

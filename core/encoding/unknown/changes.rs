@@ -151,6 +151,7 @@ impl KeptData {
                 replaced.iter().any(|(key, _)| self.touched.contains(&key.path) && places.holds_kept(*key))
             }
         };
+
         if is_outdated {
             self.merge(state()?, types);
             let mut places = Places::default();
@@ -161,6 +162,7 @@ impl KeptData {
             }
             self.places = Some(places);
         }
+
         let places = self.places.get_or_insert_default();
         let replaced = places.all_replaced_by(&tree, &self.touched, &changed_state)?;
         let mut carrier = Carrier::default();
@@ -173,6 +175,7 @@ impl KeptData {
             carrier.carry(former, value);
         }
         carrier.finish()?;
+
         let mut has_fallback = false;
         tree.walk(&mut |value| has_fallback |= places.fallbacks.contains(&value.hash) && !is_fallback(value));
         if has_fallback {
@@ -180,6 +183,7 @@ impl KeptData {
                 "it has an `other` variant in the place of one that this version doesn't know",
             ));
         }
+
         let completed = encode_checked(&tree, change.to_vec(), types.change)?;
         if replaced.is_empty() {
             self.touched.extend(Keys::all_paths_in(&tree));
@@ -227,6 +231,7 @@ impl Places {
             let found = signature(value, is_in_list)
                 .and_then(|signature| self.values.get_mut(&PlaceKey { path, signature }));
             let Some(found) = found else { continue };
+
             let target = match &found[..] {
                 // Later changes come first, and a list grows at its end.
                 _ if is_in_list => std::iter::from_fn(|| found.pop()).find(|it| !it.is_settled()),
@@ -239,6 +244,7 @@ impl Places {
                 return true;
             }
         }
+
         let is_variant = matches!(value.form, Form::Variant(_));
         let placed =
             keys.children_of(value).filter(|(child, keys)| self.place(child, keys, is_variant, carrier));

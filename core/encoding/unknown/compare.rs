@@ -50,6 +50,7 @@ impl Comparison<'_> {
         if stored.unordered == known.unordered || json_number::is_other_form(stored, known) {
             return;
         }
+
         let is_comparable = match (&stored.form, &known.form) {
             _ if stored.is_like(known) => true,
             (Form::Variant(_), Form::Variant(_)) | (Form::Text(_), Form::Text(_)) => {
@@ -57,6 +58,7 @@ impl Comparison<'_> {
             }
             _ => false,
         };
+
         match &known.form {
             Form::Struct | Form::Flattened if is_comparable => {
                 self.compare_fields(stored, &stored.children, known);
@@ -87,6 +89,7 @@ impl Comparison<'_> {
             let twice = || Value::new(known.form.clone(), fields.iter().chain([field]).cloned().collect());
             comparison.trial(known.shape(), field.name_hash(), stored, twice)
         };
+
         for field in fields {
             match unmatched.remove(field.field_name()) {
                 // The program writes this field and never reads it, as with `skip_deserializing`.
@@ -100,6 +103,7 @@ impl Comparison<'_> {
                 None => others.push(field),
             }
         }
+
         for field in others {
             let same = match meaning(self, field) {
                 Meaning::Unknown => {
@@ -112,6 +116,7 @@ impl Comparison<'_> {
             };
             same.into_iter().for_each(|same| self.compare(field, same));
         }
+
         if !unknown.is_empty() {
             known.settle(Some(Arc::new(Kept::More(unknown))));
             unmatched.values().for_each(|field| field.settle(Some(Arc::new(Kept::Absent))));
@@ -143,6 +148,7 @@ impl Comparison<'_> {
         if self.trials.len() >= TRIALS_MAX {
             return Meaning::Unknown;
         }
+
         let read = |bytes: &[u8]| Ok::<_, Error>(parse(&(self.rewrite)(bytes)?)?.unordered);
         let edited = self.stored.encode_edited(&|value| std::ptr::eq(value, place).then(&replacement));
         let meaning = match read(&edited) {
@@ -152,6 +158,7 @@ impl Comparison<'_> {
             Ok(_) if read(&self.stored.encode()).ok() != Some(self.known.unordered) => Meaning::Unknown,
             Ok(_) => Meaning::Known(None),
         };
+
         self.trials.insert(key, meaning);
         meaning
     }

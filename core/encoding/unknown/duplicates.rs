@@ -41,6 +41,7 @@ fn resolve(root: &Arc<Value>, name: &str, rewrite: Rewrite, keeps_other: bool) -
     let duplicate = find(root, name, rewrite)?;
     let read = |bytes: Vec<u8>| Some(parse(&rewrite(&bytes).ok()?).ok()?.unordered);
     let with_latest = read(duplicate.encode(root, |latest, _| vec![Arc::clone(latest)]));
+
     let mut is_default = BTreeMap::new();
     root.walk(&mut |value| {
         let Some((latest, _)) = duplicate.values_in(value) else { return };
@@ -53,6 +54,7 @@ fn resolve(root: &Arc<Value>, name: &str, rewrite: Rewrite, keeps_other: bool) -
             });
         }
     });
+
     Some(duplicate.encode(root, |latest, earlier| {
         if latest.is_blank() || is_default.get(&latest.hash) == Some(&true) {
             vec![Arc::clone(earlier)]
@@ -75,6 +77,7 @@ fn find<'a>(root: &'a Arc<Value>, name: &'a str, rewrite: Rewrite) -> Option<Dup
             }
         }
     });
+
     neighbours.into_iter().find_map(|(other, shapes)| {
         let in_shapes = |shapes| Duplicate { names: [name, other], shapes };
         let error_without = |shapes| {
@@ -86,6 +89,7 @@ fn find<'a>(root: &'a Arc<Value>, name: &'a str, rewrite: Rewrite) -> Option<Dup
         if error_without(shapes.clone()).is_some_and(|again| again.is_none_or(|again| again == name)) {
             return None;
         }
+
         // Another type may have two separate fields with these names.
         let is_affected =
             |shape: &u64| error_without(&shapes - &BTreeSet::from([*shape])) == Some(Some(name));

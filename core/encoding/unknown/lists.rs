@@ -106,19 +106,23 @@ impl<'a> Pairs<'a> {
                 added.entry(gap).or_default().push(element);
             }
         }
+
         let mut staying: BTreeMap<u64, Vec<&Value>> = BTreeMap::new();
         self.paired().for_each(|(element, _)| staying.entry(element.hash).or_default().push(element));
+
         let mut gap = 0;
         self.before.iter().zip(&self.partners).all(|(element, partner)| {
             if partner.is_some() {
                 gap += 1;
                 return true;
             }
+
             // The program can't tell two elements apart that differ in unknown data, so either may be the removed one.
             let mut twins = staying.get(&element.hash).into_iter().flatten().take(CANDIDATES_MAX);
             if twins.any(|twin| twin.encode() != element.encode()) {
                 return false;
             }
+
             // [1, 2] becomes [2, 3] by a removal and an addition, and by two increments.
             let is_anywhere = parts(element).len() == 1 && self.before.len() == self.after.len();
             let gaps = if is_anywhere { added.range(..) } else { added.range(gap..=gap) };

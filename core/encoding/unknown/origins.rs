@@ -79,14 +79,17 @@ impl Origins {
                     }
                 });
             }
+
             if place.container == Container::State {
                 trees.known.iter().chain(&trees.changed).for_each(|state| origins.add_fields(state));
             }
+
             let Some(known) = trees.known.as_ref().filter(|_| place.was_read) else { continue };
             known.walk(&mut |value| {
                 if !is_record(value) && (value.is_leaf() || !value.holds_kept()) {
                     return;
                 }
+
                 let fate = match place.outcome {
                     Outcome::Removed => Fate::Removed,
                     Outcome::Written(_) if !hashes.contains(&value.hash) => Fate::Overwritten,
@@ -99,6 +102,7 @@ impl Origins {
                 origins.by_hash.entry(value.hash).or_default().all.push(origin);
             });
         }
+
         origins
     }
 
@@ -128,12 +132,14 @@ impl Origins {
         if !is_record(changed) || id(known).is_some() && id(known) == id(changed) {
             return Arrival::InPlace;
         }
+
         let is_source = |origin: &Origin| id(changed).is_some() || origin.fate == Fate::Removed;
         if identity(known) != identity(changed)
             && (self.namesakes(changed).any(is_source) || self.has_left_other_field(changed))
         {
             return Arrival::FromElsewhere;
         }
+
         let twins = self.by_hash.get(&changed.hash).into_iter().flat_map(|twins| twins.outside(site));
         let Some(origin) = twins.max_by_key(|origin| origin.fate) else { return Arrival::InPlace };
         let is_renamed = label(known) != label(changed);

@@ -120,6 +120,7 @@ pub(super) fn differences(
     let mut moves = Moves { count: 0, trigger: RebalanceTrigger::Balance, nodes: Vec::new() };
     let mut arrived = Vec::new();
     let mut departed = Vec::new();
+
     for member in before.iter().flat_map(|before| &before.members) {
         if let Some(event) = member_down(member, after) {
             // Each node is reported as down only once.
@@ -133,11 +134,13 @@ pub(super) fn differences(
             events.extend(Some(event).filter(|_| !is_reported));
         }
     }
+
     for id in serving(after).filter(|id| !before.is_some_and(|before| serves(before, id))) {
         arrived.push(id.node.clone());
         events.push(node_up(id, absent.take(now, &id.node)));
     }
     events.push(snapshot_event(after));
+
     // The first snapshot describes the present state and moves nothing.
     let Some(before) = before else { return (events, moves) };
     for (id, is) in after.partitions().filter(|(id, _)| id.group == tumen_core::GroupId::Users) {
@@ -146,6 +149,7 @@ pub(super) fn differences(
         moves.count += count;
         events.extend(event);
     }
+
     let leaving = |member: &&Member| {
         let was = before.member(member.name().as_str());
         member.status == Status::Leaving && was.is_some_and(|was| was.status == Status::Up)
@@ -207,6 +211,7 @@ fn partition_event(
     let has = names(after, is);
     let added: Vec<_> = has.iter().filter(|name| !had.contains(name)).cloned().collect();
     let removed: Vec<_> = had.iter().filter(|name| !has.contains(name)).cloned().collect();
+
     // Nodes that may serve and already held a replica provide the data for the others.
     let holds_data = |name: &&NodeName| after.member(name.as_str()).is_some_and(|one| one.status.may_serve());
     let copies_from = had.iter().filter(holds_data).cloned().collect();
@@ -216,6 +221,7 @@ fn partition_event(
     let to = primary(after, is);
     let version = after.version;
     let count = added.len() as u64;
+
     // The same node may become primary in a new epoch. That is a different worker.
     if from != to || was.epoch != is.epoch {
         let reason = move_reason(before, after, was, to.is_some());
@@ -223,6 +229,7 @@ fn partition_event(
         let event = EventKind::PartitionMoved { partition, from, to, epoch, version, copies_from, reason };
         return (Some(event), count + 1);
     }
+
     if added.is_empty() && removed.is_empty() {
         return (None, 0);
     }

@@ -50,18 +50,21 @@ impl Places {
         let mut replaced = self.replaced_by(change, &Keys::default());
         let mut candidates = Vec::new();
         collect(change, &Keys::default(), 0, 0, &replaced, &mut candidates);
+
         let mut changed: Option<Self> = None;
         for Candidate { list, position, mut paths } in candidates {
             paths.retain(|path| self.lists.with_unknown.contains(path));
             if paths.is_empty() {
                 continue;
             }
+
             if let Some(target) = self.lists.targets.get(&position) {
                 let mut places =
                     paths.iter().filter_map(|&path| target.map(|signature| PlaceKey { path, signature }));
                 replaced.extend(places.find(|place| self.values.contains_key(place)).map(|it| (it, list)));
                 continue;
             }
+
             let changed = match &mut changed {
                 Some(changed) => changed,
                 None => {
@@ -74,6 +77,7 @@ impl Places {
                 self.lists.targets.insert(position, None);
                 continue;
             };
+
             // Appending to an empty list has the same result as replacing it, and so proves nothing.
             if self.values.get(&place).is_some_and(|former| former.iter().all(|it| !it.children.is_empty())) {
                 if !touched.contains(&place.path) {
@@ -82,6 +86,7 @@ impl Places {
                 replaced.push((place, list));
             }
         }
+
         Ok(replaced)
     }
 
@@ -107,6 +112,7 @@ fn collect(
     if value.children.is_empty() || replaced.iter().any(|(_, it)| Arc::ptr_eq(it, value)) {
         return;
     }
+
     if value.form == Form::Seq {
         candidates.push(Candidate { list: Arc::clone(value), position, paths: keys.paths_of(value) });
     }
@@ -114,6 +120,7 @@ fn collect(
     if value.form == Form::Seq && depth > 1 {
         return;
     }
+
     for (index, (child, keys)) in (0..).zip(keys.children_of(value)) {
         let step = match &value.form {
             Form::Variant(name) => hash_text(name),
