@@ -100,8 +100,10 @@ fn parse_block(actor: Actor, kind: String, input: TokenStream) -> Result<(Target
             format!("each {actor} has one kind, so its block cannot be generic"),
         ));
     }
-    let name =
-        function::last_segment(&block.self_ty).filter(|_| block.trait_.is_none()).ok_or_else(misplaced)?;
+    if block.trait_.is_some() {
+        return Err(misplaced());
+    }
+    let name = function::last_segment(&block.self_ty).ok_or_else(misplaced)?;
     Ok((Target { actor, kind, ty: block.self_ty.to_token_stream(), name: name.ident.clone() }, block))
 }
 

@@ -353,8 +353,10 @@ impl Config {
         let is_used = |name, file_name| {
             reading == Reading::Reload && rules::is_file_used(&self.origins, name, file_name)
         };
-        let cookie = read("cookie", self.cookie_file.as_ref().filter(|_| is_used("cookie", "cookie_file")));
-        let operate = self.http_token_file.as_ref().filter(|_| is_used("http_token", "http_token_file"));
+        let cookie =
+            if is_used("cookie", "cookie_file") { read("cookie", self.cookie_file.as_ref()) } else { None };
+        let operate =
+            if is_used("http_token", "http_token_file") { self.http_token_file.as_ref() } else { None };
         let tokens = [
             self.http_client_token_file.as_ref(),
             self.http_read_token_file.as_ref(),

@@ -180,7 +180,7 @@ impl Parameter {
 
         // A parameter that is no longer used keeps its name. One that `#[was]` names keeps its underscores.
         let wire_name = wire_name.unraw().to_string();
-        let unused = wire_name.strip_prefix('_').filter(|_| options.was.is_empty());
+        let unused = if options.was.is_empty() { wire_name.strip_prefix('_') } else { None };
         Ok(Self {
             name: pattern.ident.clone(),
             ty: target.resolve(&parameter.ty),

@@ -106,7 +106,10 @@ fn split(target: &Target, attribute: &Attribute) -> Result<(TokenStream, syn::Id
     let mistake = || Error::new_spanned(attribute, USAGE);
     let path: Path = attribute.parse_args().map_err(|_| mistake())?;
     let mut segments: Vec<_> = path.segments.into_iter().collect();
-    let method = segments.pop().filter(|_| !segments.is_empty()).ok_or_else(mistake)?;
+    let method = segments.pop().ok_or_else(mistake)?;
+    if segments.is_empty() {
+        return Err(mistake());
+    }
     let entity = Path { leading_colon: path.leading_colon, segments: segments.into_iter().collect() };
     Ok((replace_self(entity.into_token_stream(), &target.ty), method.ident))
 }

@@ -109,7 +109,9 @@ impl Items {
     pub(super) fn decode<T: Serialize + DeserializeOwned>(&self, shape: Shape, row: &Row) -> Result<T> {
         let (item, reading) = read_item(row)?;
         let inner = self.lock();
-        if let Some((id, seen)) = inner.id.zip(inner.seen.as_ref()).filter(|_| !inner.changes.contains(row)) {
+        if let Some((id, seen)) = inner.id.zip(inner.seen.as_ref())
+            && !inner.changes.contains(row)
+        {
             seen.add(StoredItem::new(shape.container(id), row, rewrite::<T>, reading));
         }
         Ok(item)
@@ -125,7 +127,8 @@ impl Items {
         let is_stored = !self.inner.get_mut().changes.contains(&former);
         self.write(row)?;
         let inner = self.inner.get_mut();
-        if let Some(id) = inner.id.filter(|_| is_stored)
+        if is_stored
+            && let Some(id) = inner.id
             && let Ok((_, reading)) = read_item::<T>(&former)
         {
             let item = StoredItem::new(shape.container(id), &former, rewrite::<T>, reading);
@@ -213,7 +216,9 @@ impl Items {
         let changes = self.changes_in(bounds, is_descending, limit);
         let rows = self.read_with(changes, bounds, is_descending, limit).await?;
         let mut inner = self.lock();
-        if let Some(first) = rows.first().filter(|_| !inner.changes.is_empty()) {
+        if let Some(first) = rows.first()
+            && !inner.changes.is_empty()
+        {
             let shortcut = Shortcut { start: start.map(<[u8]>::to_vec), first: first.clone() };
             inner.shortcuts[usize::from(is_descending)] = Some(Box::new(shortcut));
         }
@@ -262,7 +267,9 @@ impl Items {
 
     /// All items in a range that has room for only `count` keys. If memory has that many, no file is read.
     pub(super) async fn read_numbered(&self, bounds: Bounds<'_>, count: usize) -> Result<Vec<Row>> {
-        if let Some((id, table)) = self.stored()?.filter(|_| (1..=READ_AT_ONCE).contains(&count)) {
+        if let Some((id, table)) = self.stored()?
+            && (1..=READ_AT_ONCE).contains(&count)
+        {
             let in_memory = table.read().items_in_memory(id, bounds).into_iter().map(Ok);
             let rows = combine(in_memory, self.changes_in(bounds, false, count), false, count)?;
             if rows.len() == count {

@@ -62,7 +62,8 @@ pub(super) fn have_same_parts(one: &[u8], other: &[u8]) -> bool {
 
 /// Reads a key that takes all these bytes.
 pub(super) fn read_whole<K: Key>(mut bytes: &[u8]) -> Option<K> {
-    K::read_key(&mut bytes).filter(|_| bytes.is_empty())
+    let key = K::read_key(&mut bytes)?;
+    if bytes.is_empty() { Some(key) } else { None }
 }
 
 macro_rules! integer_keys {

@@ -149,7 +149,7 @@ impl<E: Entity> EntityRef<E> {
             .envelope(&message)
             .and_then(|(body, moved)| {
                 let mut keyed = keyed?;
-                let forms = Forms::of(keyed.take_if(|_| request == CALL), moved);
+                let forms = Forms::of(if request == CALL { keyed.take() } else { None }, moved);
                 Ok((body, forms, keyed))
             })
             .map_err(Box::new);
@@ -163,7 +163,7 @@ impl<E: Entity> EntityRef<E> {
 
             let query = (request == QUERY).then(|| body.clone());
             let first = || CallOptions {
-                idempotency_key: options.idempotency_key.filter(|_| request == CALL),
+                idempotency_key: if request == CALL { options.idempotency_key } else { None },
                 ..options
             };
             let mut reply = match forms {
@@ -182,7 +182,9 @@ impl<E: Entity> EntityRef<E> {
                 None => node.runtime().router().call(key, request, body, first()).await,
             };
 
-            if let Some(query) = query.filter(|_| reply.as_ref().is_err_and(is_unknown_type)) {
+            if let Some(query) = query
+                && reply.as_ref().is_err_and(is_unknown_type)
+            {
                 reply = call_instead(node, query, keyed, options, None).await.unwrap_or(reply);
             }
 

@@ -187,9 +187,11 @@ fn complete<E: Entity>(
         return Ok(());
     }
 
-    let resolved = stored
-        .filter(|_| surplus.has_duplicates)
-        .and_then(|it| encoding::resolve_duplicates(it, rewrite::<E>));
+    let resolved = if surplus.has_duplicates {
+        stored.and_then(|it| encoding::resolve_duplicates(it, rewrite::<E>))
+    } else {
+        None
+    };
     let place = Place {
         container: Container::State,
         rewrite: rewrite::<E>,

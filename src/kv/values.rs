@@ -194,10 +194,13 @@ impl Serialize for Values {
         }
 
         let rows = self.table.committed();
-        let Some(sorted) = rows.sorted_values().filter(|_| !self.table.is_ahead()) else {
-            let copy = self.clone();
-            self.take_failure().map_err(serde::ser::Error::custom)?;
-            return copy.serialize(to);
+        let sorted = match rows.sorted_values() {
+            Some(sorted) if !self.table.is_ahead() => sorted,
+            _ => {
+                let copy = self.clone();
+                self.take_failure().map_err(serde::ser::Error::custom)?;
+                return copy.serialize(to);
+            }
         };
         let mut fields = to.serialize_struct("Kv", 2)?;
         fields.serialize_field("values", &Entries(sorted))?;

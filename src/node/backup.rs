@@ -106,7 +106,7 @@ impl Backups {
         let page: Parts = decode_backup(&reply)
             .map_err(|why| Error::failed(format!("parts of {kind} cannot be read: {why}")))?;
         Ok(Parts {
-            next: page.parts.last().filter(|_| page.more).map(|part| part.key.clone()),
+            next: if page.more { page.parts.last().map(|part| part.key.clone()) } else { None },
             position,
             ..page
         })

@@ -100,7 +100,10 @@ impl Reloader {
     fn look(&mut self) {
         let before = std::mem::replace(&mut self.seen, self.files.fingerprint());
         // Files that differ from the last look may still be written.
-        let Some(fingerprint) = self.seen.filter(|_| self.seen == before) else { return };
+        if self.seen != before {
+            return;
+        }
+        let Some(fingerprint) = self.seen else { return };
 
         let is_in_force = |loaded: &LoadedFiles| {
             loaded.fingerprint == fingerprint && Arc::ptr_eq(&loaded.credentials, &self.tls.credentials())

@@ -133,8 +133,11 @@ impl EntityCopies {
         let (reply, _) = self.partitions.call_until_served(WORKER_KIND, partition, SCAN, body).await?;
         let Page { items, more } = decode(&reply, Encoding::Positional).map_err(Error::refused)?;
         let records: Vec<_> = items.iter().map(|item| read_record(item)).collect::<Result<_>>()?;
-        let next =
-            records.last().filter(|_| more).map(|last| Cursor { id: last.id().to_owned(), within: None });
+        let next = if more {
+            records.last().map(|last| Cursor { id: last.id().to_owned(), within: None })
+        } else {
+            None
+        };
         Ok((!records.iter().any(EntityRecord::has_collections)).then_some(ExportPage { parts: items, next }))
     }
 

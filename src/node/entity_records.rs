@@ -142,7 +142,9 @@ impl EntityClient {
             let mut next_ids: BinaryHeap<_> =
                 (0..).zip(first_ids).filter_map(|(at, id)| Some(Reverse((id?, at)))).collect();
             let mut keys = Vec::new();
-            while let Some(Reverse((id, at))) = next_ids.pop().filter(|_| keys.len() < limit) {
+            while keys.len() < limit
+                && let Some(Reverse((id, at))) = next_ids.pop()
+            {
                 keys.push(String::from_utf8_lossy(id.get(kind.len() + 1..).unwrap_or_default()).into_owned());
                 next_ids.extend(scans[at].try_next().await?.map(|id| Reverse((id, at))));
             }
@@ -186,7 +188,10 @@ impl EntityClient {
     /// The users' partitions, if this node has entities.
     pub(super) fn partitions_with_entities(&self) -> Result<Vec<PartitionId>> {
         let count = self.partitions.snapshot().ok_or(RouteError::NoPlan)?.users().spec.partitions;
-        Ok((0..count).filter(|_| !self.entity_kinds().all.is_empty()).map(PartitionId::user).collect())
+        if self.entity_kinds().all.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok((0..count).map(PartitionId::user).collect())
     }
 
     fn entity_partitions(&self, kind: &str) -> Result<Vec<PartitionId>> {

@@ -152,8 +152,10 @@ impl EventLog {
     /// Adds an event about one of the users' partitions.
     fn handle_partition(&self, id: PartitionId, event: impl FnOnce(PartitionRef) -> EventKind) {
         let buffer = self.lock();
-        let users = buffer.snapshot.as_deref().filter(|_| id.group == GroupId::Users);
-        let Some(snapshot) = users.filter(|snapshot| snapshot.assignment(id).is_some()) else { return };
+        let Some(snapshot) = buffer.snapshot.as_deref() else { return };
+        if id.group != GroupId::Users || snapshot.assignment(id).is_none() {
+            return;
+        }
         let event = event(PartitionRef::of(snapshot, id));
         self.append(buffer, vec![event], STORED_MIN);
     }
@@ -187,7 +189,7 @@ impl EventLog {
     /// snapshot and then all future events.
     pub(crate) fn listen(&self, after: Option<u64>) -> Listener {
         let buffer = self.lock();
-        let present = buffer.snapshot.as_deref().map(snapshot_event).filter(|_| after.is_none());
+        let present = if after.is_none() { buffer.snapshot.as_deref().map(snapshot_event) } else { None };
         // A number that does not exist yet comes from another boot. Such a listener receives only future events.
         let at = after.filter(|after| *after <= buffer.count).unwrap_or(buffer.count);
         Listener { log: self.clone(), newest: self.shared.newest.subscribe(), at, present }

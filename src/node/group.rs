@@ -174,7 +174,9 @@ impl<M: Message> Group<M> {
 
         let mut outcome = GroupReplies { replies: Vec::new(), silent: Vec::new() };
         for (member, mut reply) in replies {
-            if let Some(name) = moved.filter(|_| reply.as_ref().is_err_and(is_unknown_type)) {
+            if let Some(name) = moved
+                && reply.as_ref().is_err_and(is_unknown_type)
+            {
                 let call = |_, id| self.node.names().call_actor(&member, id, body.clone(), deadline);
                 reply = Box::pin(
                     self.node.message_sender().try_paths(name, encoding, call, |reply| reply.as_ref().err()),

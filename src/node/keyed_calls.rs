@@ -79,7 +79,8 @@ impl KeyedContent {
     ) -> (MessageId, Vec<u8>, usize) {
         let message = MessageId::of(path).in_encoding(encoding);
         let mut start = Vec::new();
-        let Some(envelope) = Envelope::decode(body).filter(|_| id == CALL) else {
+        let envelope = if id == CALL { Envelope::decode(body) } else { None };
+        let Some(envelope) = envelope else {
             return (message, start, 0);
         };
         Envelope::begin(envelope.kind, envelope.key, message, &mut start);

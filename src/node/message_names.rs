@@ -219,10 +219,10 @@ impl MessageSender {
             names.always_sends_paths || primary.is_ok_and(|it| !table.reads_key_notes(it.primary))
         };
         let is_known = names.former().contains_key(name);
-        let Some(Envelope { body, .. }) = Envelope::decode(envelope).filter(|_| has_old_primary && !is_known)
-        else {
+        if !has_old_primary || is_known {
             return;
-        };
+        }
+        let Some(Envelope { body, .. }) = Envelope::decode(envelope) else { return };
 
         let probe = Bytes::from([&envelope[..envelope.len() - body.len()], &[NO_VALUE]].concat());
         let options = CallOptions { idempotency_key: None, ..options };
@@ -236,7 +236,8 @@ impl MessageSender {
 
 /// Returns a request with another id for its message.
 pub(crate) fn readdressed(request: MessageId, body: &Bytes, message: MessageId) -> (MessageId, Bytes) {
-    let Some(envelope) = Envelope::decode(body).filter(|_| matches!(request, CALL | QUERY)) else {
+    let envelope = if matches!(request, CALL | QUERY) { Envelope::decode(body) } else { None };
+    let Some(envelope) = envelope else {
         return (message, body.clone());
     };
     let mut bytes = Vec::with_capacity(body.len());

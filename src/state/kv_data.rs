@@ -111,7 +111,8 @@ impl KvData {
 
     fn kv_kind(&self) -> Result<Kind> {
         let services = &self.partitions.runtime().info().services;
-        let hosted = Kind::new(Kv::KIND).ok().filter(|_| services.iter().any(|kind| kind == Kv::KIND));
+        let hosted =
+            if services.iter().any(|kind| kind == Kv::KIND) { Kind::new(Kv::KIND).ok() } else { None };
         hosted.ok_or_else(|| Error::NotFound("this node does not host kv; add .kv() to its builder".into()))
     }
 

@@ -129,7 +129,7 @@ impl Trees {
                 for Case { actor, detail, age } in kind.cases() {
                     // A directory reports the failures of a child that may run on another node.
                     let is_of_instance = matches!(kind.trouble, Trouble::Stuck | Trouble::Blocking);
-                    let child = self.child_named(actor.role, &actor.name).filter(|_| !is_of_instance);
+                    let child = if is_of_instance { None } else { self.child_named(actor.role, &actor.name) };
                     let host = child.as_ref().and_then(|it| it.stage.node()).map_or(reporter, |it| &it.node);
                     if host == self.cluster.own_name() {
                         troubles.push(Finding { actor, trouble: kind.trouble, detail, age: *age });

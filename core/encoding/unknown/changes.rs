@@ -118,8 +118,8 @@ impl KeptData {
             let known = (types.change)(change)?;
             let change = find_unknown(change, &known, types.change)?.map_or_else(|| parse(&known), Ok)?;
             let is_placed = places.place(&change, &Keys::default(), false, &mut carrier);
-            let payload = change.children.iter().filter(|_| matches!(change.form, Form::Variant(_)));
-            if !is_placed && payload.chain([&change]).any(|it| has_unknown_content(it)) {
+            let payload = if matches!(change.form, Form::Variant(_)) { &change.children[..] } else { &[] };
+            if !is_placed && payload.iter().chain([&change]).any(|it| has_unknown_content(it)) {
                 carrier.note_doubt("a change has a field or is a variant that this version doesn't know");
             }
         }

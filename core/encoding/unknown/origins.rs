@@ -84,7 +84,10 @@ impl Origins {
                 trees.known.iter().chain(&trees.changed).for_each(|state| origins.add_fields(state));
             }
 
-            let Some(known) = trees.known.as_ref().filter(|_| place.was_read) else { continue };
+            if !place.was_read {
+                continue;
+            }
+            let Some(known) = &trees.known else { continue };
             known.walk(&mut |value| {
                 if !is_record(value) && (value.is_leaf() || !value.holds_kept()) {
                     return;
@@ -275,7 +278,10 @@ fn sort(value: &Value) -> u64 {
 
 /// Hash of the part that names a record: its id, or a first field that is a text or has a name such as `order_id`.
 fn identity(value: &Value) -> Option<u64> {
-    let first = parts(value).first().filter(|_| is_record(value))?;
+    if !is_record(value) {
+        return None;
+    }
+    let first = parts(value).first()?;
     let is_name = matches!(first.form, Form::Text(_)) || first.field_name().ends_with("_id");
     id(value).or(is_name.then_some(first.hash))
 }

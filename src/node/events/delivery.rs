@@ -84,7 +84,7 @@ impl EventSource {
 
 fn numbered_event(number: u64, kind: EventKind) -> ClusterEvent {
     // The count of missed events has no number of its own.
-    let number = Some(number).filter(|_| !matches!(kind, EventKind::Missed { .. }));
+    let number = if matches!(kind, EventKind::Missed { .. }) { None } else { Some(number) };
     ClusterEvent { number, kind }
 }
 

@@ -131,7 +131,9 @@ pub(super) fn differences(
             if member.status.may_serve() && !is_reported {
                 before.into_iter().for_each(|before| absent.add(now, member.name(), before));
             }
-            events.extend(Some(event).filter(|_| !is_reported));
+            if !is_reported {
+                events.push(event);
+            }
         }
     }
 
