@@ -22,18 +22,18 @@ pub struct Closed;
 
 /// Changes the value. Cheap to clone.
 #[derive(Debug)]
-pub struct Sender<T>(Arc<Shared<T>>);
+pub struct Sender<T>(Arc<Channel<T>>);
 
 /// Reads the value, and waits for changes that it has not seen. Cheap to clone.
 #[derive(Debug)]
 pub struct Receiver<T> {
-    shared: Arc<Shared<T>>,
+    channel: Arc<Channel<T>>,
     /// The last version that it has seen.
     seen: u64,
 }
 
 #[derive(Debug)]
-struct Shared<T> {
+struct Channel<T> {
     value: RwLock<T>,
     /// Number of changes. It rises under the lock of the value.
     version: AtomicU64,
@@ -52,7 +52,7 @@ pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
 impl<T> Sender<T> {
     /// Creates a sender without receivers.
     pub fn new(value: T) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(Channel {
             value: RwLock::new(value),
             version: AtomicU64::new(0),
             senders: AtomicUsize::new(1),
@@ -104,20 +104,20 @@ impl<T> Sender<T> {
 }
 
 impl<T> Receiver<T> {
-    fn new(shared: &Arc<Shared<T>>, seen: u64) -> Self {
-        shared.receivers.fetch_add(1, Ordering::SeqCst);
-        Self { shared: Arc::clone(shared), seen }
+    fn new(channel: &Arc<Channel<T>>, seen: u64) -> Self {
+        channel.receivers.fetch_add(1, Ordering::SeqCst);
+        Self { channel: Arc::clone(channel), seen }
     }
 
     /// Returns the present value, which does not count as seen.
     pub fn borrow(&self) -> Ref<'_, T> {
-        self.shared.read()
+        self.channel.read()
     }
 
     /// Returns the present value, which counts as seen.
     pub fn borrow_and_update(&mut self) -> Ref<'_, T> {
-        let value = self.shared.read();
-        self.seen = self.shared.version();
+        let value = self.channel.read();
+        self.seen = self.channel.version();
         value
     }
 
@@ -128,7 +128,7 @@ impl<T> Receiver<T> {
 
     /// Counts the present value as seen.
     pub fn mark_unchanged(&mut self) {
-        self.seen = self.shared.version();
+        self.seen = self.channel.version();
     }
 
     /// Waits for a value that this receiver has not seen, and counts it as seen. A wait that is cancelled loses no change.
@@ -136,7 +136,7 @@ impl<T> Receiver<T> {
     /// # Errors
     /// The receiver has seen the last value.
     pub async fn changed(&mut self) -> Result<(), Closed> {
-        self.seen = cooperative(self.shared.version_after(self.seen)).await?;
+        self.seen = cooperative(self.channel.version_after(self.seen)).await?;
         Ok(())
     }
 
@@ -145,25 +145,25 @@ impl<T> Receiver<T> {
     /// # Errors
     /// The last value does not meet the condition.
     pub async fn wait_for(&mut self, mut is_met: impl FnMut(&T) -> bool) -> Result<Ref<'_, T>, Closed> {
-        let Self { shared, seen } = self;
-        let shared = &**shared;
+        let Self { channel, seen } = self;
+        let channel = &**channel;
         cooperative(async move {
             loop {
                 {
-                    let value = shared.read();
-                    *seen = shared.version();
+                    let value = channel.read();
+                    *seen = channel.version();
                     if is_met(&value) {
                         return Ok(value);
                     }
                 }
-                shared.version_after(*seen).await?;
+                channel.version_after(*seen).await?;
             }
         })
         .await
     }
 }
 
-impl<T> Shared<T> {
+impl<T> Channel<T> {
     fn read(&self) -> Ref<'_, T> {
         Ref(self.value.read())
     }
@@ -218,13 +218,13 @@ impl<T> Drop for Sender<T> {
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        Self::new(&self.shared, self.seen)
+        Self::new(&self.channel, self.seen)
     }
 }
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        self.shared.receivers.fetch_sub(1, Ordering::SeqCst);
+        self.channel.receivers.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
