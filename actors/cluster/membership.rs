@@ -222,6 +222,7 @@ impl Membership {
             }
         };
         self.transport.on_control(Channel::Gossip, Arc::new(handler));
+
         let port = self.members.port.clone();
         let listener = move |event| {
             port.cast(MembershipMsg::Session(event));
@@ -445,11 +446,13 @@ impl Membership {
             state.discovered = found;
         }
         self.update_dialled(state);
+
         let seeds = self.members.seeds();
         let alone =
             self.members.sessions.up().is_empty() || seeds.still_alone.as_ref().is_some_and(|is| is());
         let wait = seeds.wait(alone.then_some(state.searches_alone));
         state.searches_alone = if alone { state.searches_alone.saturating_add(1) } else { 0 };
+
         let myself = myself.clone();
         let search = state.searches;
         let looking = task::spawn(async move {

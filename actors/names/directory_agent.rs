@@ -118,12 +118,14 @@ impl DirectoryAgent {
             tracing::debug!(partition = %self.fence.partition, "newer primary found, directory agent stops");
             return myself.stop(None);
         }
+
         let directory = directory.indexed();
         let config = Config { batch_commands_max: BATCH_COMMANDS_MAX, ..Config::default() };
         let now = self.now();
         let Fence { partition, epoch, .. } = self.fence;
         let placements = self.context.placements.clone();
         let mut commands = StartCommands::new(now, partition, epoch, config, placements, &directory);
+
         let facts = member_facts(&state.snapshot);
         let effects = commands.handle_members(now, &directory, state.snapshot.version, facts);
         state.active = Some(Active { commands, directory });
@@ -186,6 +188,7 @@ impl DirectoryAgent {
             // If the mailbox is full, the dropped delivery answers.
             drop(mailbox.deliver(vec![delivery]));
         }
+
         let myself = myself.clone();
         task::spawn(async move {
             let reply = tokio::time::timeout_at(deadline, reply).await;
@@ -268,6 +271,7 @@ impl Actor for DirectoryAgent {
         let epoch = self.fence.epoch;
         let alarm = Alarm::new(myself.clone(), || DirectoryAgentMsg::Wake);
         let troubles = ChildTroubles::new(self.context.lease_guard.overseer().clone(), myself.clone());
+
         task::spawn(async move {
             // The opening entry of this epoch is in the table, so all entries before it are committed.
             if positions.wait_for(|known| known.epoch >= epoch).await.is_ok() {

@@ -328,9 +328,11 @@ impl DistributedSupervisor {
             _ => None,
         });
         let stopped: Vec<InstanceId> = stopped.collect();
+
         let holds = |name: &Name, actor| self.shared.actors.holds(name, actor);
         let effects = self.with_children(|children| children.handle_commands(batch, holds));
         self.perform(myself, state, effects);
+
         // A start sees the signal too, and has no more time than a handler.
         for id in stopped {
             if let Some(moves) = self.with_children(|children| children.pending_stop(id))
@@ -354,9 +356,11 @@ impl DistributedSupervisor {
             ChildStartError::Ignored => Reason::Ignored,
             why => Reason::StartFailed(why.to_string()),
         };
+
         if let Some(running) = self.remove_instance(state, instance, reason) {
             running.child.kill();
         }
+
         let effects = self.with_children(|children| match outcome.is_restarted {
             true => children.handle_restarted(instance, outcome.handed),
             false => children.handle_not_started(instance, why),
@@ -451,6 +455,7 @@ impl DistributedSupervisor {
             agent.actor.stop(None);
             self.shared.link.agents.remove(&directory);
         }
+
         let effects = if self.shared.each_side_serves {
             self.with_children(|children| children.handle_side_changed())
         } else {
@@ -602,6 +607,7 @@ impl Actor for DistributedSupervisor {
             reports: BTreeMap::new(),
         };
         self.shared.link.agents.clear();
+
         // The children of a former run of this actor ended with it.
         let failed = Exit::Failed("the supervisor failed".into());
         let former = self.with_children(|children| children.instance_ids());

@@ -107,10 +107,12 @@ impl EventLog {
         if before.as_ref().is_some_and(|known| known.version >= snapshot.version) {
             return;
         }
+
         if before.is_none() {
             buffer.absent = AbsentNodes::default();
             buffer.rebalancing.reset();
         }
+
         let now = Instant::now();
         let (mut events, moves) = differences(before.as_deref(), &snapshot, &mut buffer.absent, now);
         if let Some(started) = buffer.rebalancing.handle_snapshot(now, snapshot.version, moves) {
@@ -118,6 +120,7 @@ impl EventLog {
             let at = events.iter().position(|event| matches!(event, EventKind::Snapshot { .. })).unwrap_or(0);
             events.insert(at + 1, started);
         }
+
         // The buffer must be able to hold all events of a snapshot that moves every partition.
         let stored_max = STORED_MIN.max(2 * snapshot.users().assignments.len());
         buffer.snapshot = Some(snapshot);
@@ -233,8 +236,10 @@ impl Listener {
         if let Some(present) = self.present.take() {
             return Some((self.at, present));
         }
+
         let at = self.at;
         self.newest.wait_for(|newest| *newest > at).await.ok()?;
+
         let buffer = self.log.lock();
         let dropped = buffer.count - buffer.events.len() as u64;
         if self.at < dropped {
@@ -242,6 +247,7 @@ impl Listener {
             self.at = dropped;
             return Some((self.at, EventKind::Missed { count }));
         }
+
         let (_, event) = buffer.events.get(usize::try_from(self.at - dropped).ok()?).cloned()?;
         self.at += 1;
         Some((self.at, event))

@@ -304,11 +304,13 @@ impl Node {
             // A node that has ended by itself serves nothing, so there is no reason to wait.
             drop(tokio::time::timeout(delay, self.ended()).await);
         }
+
         let begun = Instant::now();
         self.inner.stopping.cancel();
         // The HTTP interface keeps running meanwhile. `GET /ready` reports that the node is not ready; workers on other
         // nodes answer all other requests.
         self.runtime().stop().await;
+
         if let Some(http) = self.inner.http.get() {
             let left = self.config().stop_deadline.saturating_sub(begun.elapsed());
             http.stop(left.max(HTTP_STOP_MIN)).await;
