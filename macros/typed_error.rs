@@ -37,6 +37,7 @@ fn expand_enum(name: Option<LitStr>, mut item: ItemEnum, mistakes: &mut Mistakes
         let others = paths.into_iter().flatten().filter_map(|path| mistakes.check(other_derive(path))?);
         item.attrs.insert(0, parse_quote!(#[derive(#(#others),*)]));
     }
+
     let mut texts = Vec::new();
     let mut conversions = Vec::new();
     let mut variants = Punctuated::new();
@@ -48,6 +49,7 @@ fn expand_enum(name: Option<LitStr>, mut item: ItemEnum, mistakes: &mut Mistakes
             ));
             continue;
         }
+
         let (text, status) = mistakes.check(options(&mut variant)).unwrap_or((None, DEFAULT_STATUS));
         let cfg = copy(&variant.attrs, "cfg");
         let own = &variant.ident;
@@ -56,12 +58,14 @@ fn expand_enum(name: Option<LitStr>, mut item: ItemEnum, mistakes: &mut Mistakes
         conversions.push(quote!(#(#cfg)* #ident::#own { .. } => Self::typed(#name, #status, &error),));
         variants.push(variant);
     }
+
     variants.push(parse_quote! {
         /// Any other error: the call failed, or the handler passed on an error of another type.
         #[serde(skip)]
         Tumen(::tumen::Error)
     });
     item.variants = variants;
+
     quote! {
         #[derive(::core::fmt::Debug, ::tumen::__private::serde::Serialize, ::tumen::__private::serde::Deserialize)]
         #[serde(crate = "::tumen::__private::serde")]

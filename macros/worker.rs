@@ -41,12 +41,14 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
             other => block.items.extend(items.add(target, other, mistakes)),
         }
     }
+
     let Target { kind, ty, .. } = target;
     let (of_worker, of_replicated): (Vec<_>, Vec<_>) =
         items.of_traits.iter().partition(|item| OF_WORKER.iter().any(|name| item.name == name));
     let registrations = items.registrations(target);
     let replicated = is_replicated.then(|| replicated(target, &of_replicated, mistakes));
     let register = if is_replicated { quote!(replicated) } else { quote!(worker) };
+
     // With `for`, a worker without `Default` is an error only where `register` is called. It has `worker_with`.
     let traits = quote_spanned! {at(ty.span())=>
         impl ::tumen::Worker for #ty {

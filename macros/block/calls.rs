@@ -24,6 +24,7 @@ pub(super) fn expand(target: &Target, methods: &[Method], ways: &[Way]) -> Token
     let calls = target.item("Calls");
     let via = target.item("Methods");
     let all: Vec<Typed<'_>> = methods.iter().map(|method| Typed::of(target, method)).collect();
+
     let reference = format_ident!("{}", target.actor.reference_name());
     let references = [quote!(::tumen::#reference<#ty>), quote!(::tumen::Myself<#ty>)];
     let direct = references.iter().map(|reference| direct(target, &all, reference));
@@ -38,6 +39,7 @@ pub(super) fn expand(target: &Target, methods: &[Method], ways: &[Way]) -> Token
         typed.method(&quote!(self), &output, &quote!(<__Way as #deliver>::deliver(self.0.0, #message)))
     });
     let others = ways.iter().map(|way| way(target, &all));
+
     let shared = quote!(::core::marker::Send + ::core::marker::Sync);
     quote! {
         /// The typed calls of the actor.

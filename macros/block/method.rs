@@ -106,6 +106,7 @@ impl Method {
     pub(crate) fn declaration(&self) -> TokenStream {
         let Self { cfg, visibility, .. } = self;
         let name = self.parameters_type();
+
         let mut fields = Vec::new();
         let mut defaults = Vec::new();
         for (position, Parameter { ty, member, wire_name, default, serde, .. }) in
@@ -122,11 +123,13 @@ impl Method {
                 Member::Unnamed(_) => quote!(#default #(#serde)* #visibility #ty),
             });
         }
+
         let fields = match self.form {
             Form::Named => quote!({ #(#fields),* }),
             Form::Tuple => quote!((#(#fields),*);),
             Form::Unit => quote!(;),
         };
+
         let expecting = format!("the parameters of {}", self.name.unraw());
         quote_spanned! {name.span()=>
             #(#cfg)*

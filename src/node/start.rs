@@ -86,6 +86,7 @@ async fn start_node(
     config.check_seeds(hooks.discover.is_some() || hooks.surroundings.is_some())?;
     application.check()?;
     application.own_routes.check().await?;
+
     let hosting = Arc::new(Hosting { runs_twice: application.runs_handlers_twice, ..Hosting::default() });
     let node_cell = application.node();
     let entity_kinds = EntityKinds { all: application.entities.into(), hosting };
@@ -97,6 +98,7 @@ async fn start_node(
         }
         kinds.push(entities::worker_kind(entity_kinds.clone()));
     }
+
     let kinds = Kinds::new(kinds)?;
     application
         .message_names
@@ -108,6 +110,7 @@ async fn start_node(
             return Err(Error::Unmergeable { kinds });
         }
     }
+
     let child_types = children.kinds.into_iter().collect::<Result<Vec<_>, _>>()?;
     let singletons = children.singletons.into_iter().collect::<Result<Vec<_>>>()?;
     let read_args: BTreeMap<_, _> =
@@ -116,9 +119,11 @@ async fn start_node(
     let child_kinds = ChildKinds::new(child_types.into_iter().map(|one| (one.kind, one.start)).collect())
         .map_err(ChildError::from)?
         .with_policies(policies);
+
     let callback_guard = CallbackGuard::default();
     let strategies = strategies.into_iter().map(|it| callback_guard.strategy(it)).collect();
     let placements = placements(children.placements, &callback_guard)?;
+
     let secrets = Secrets::new(&config)?;
     let resources = application.providers.create(&config.name);
     let Surroundings { ports, adapt } = match hooks.surroundings.take() {
@@ -133,6 +138,7 @@ async fn start_node(
             "the application's routes are not served, because the node has no HTTP port; set `http`"
         );
     }
+
     let http_seeds = HttpDiscovery::new(&config, addresses.http.as_deref(), &secrets);
     let discover =
         http_discovery::combine(http_seeds.clone().map(HttpDiscovery::into_function), hooks.discover);
@@ -142,12 +148,14 @@ async fn start_node(
     let resolver = children.resolver.unwrap_or_else(|| config.conflicts.into());
     let hosted_code = HostedCode { replicated, children: child_kinds, placements, resolver };
     let settings = adapt(settings(&config, addresses, hooks, connect, strategies, hosted_code));
+
     let replicated_kinds = backup::replicated_kinds(&kinds);
     let runtime = Runtime::start(settings, kinds).await?;
     let overseer = runtime.lease_guard().overseer();
     overseer.name_messages(application.message_names.iter().flatten().copied());
     runtime.log_last_crash();
     callback_guard.report_to(overseer);
+
     let stopping = CancellationToken::new();
     let partitions = PartitionClient::new(runtime.clone(), config.call_deadline);
     let entity_copies = EntityCopies::new(partitions.clone());
@@ -174,6 +182,7 @@ async fn start_node(
         trees: Trees::new(cluster.clone(), Arc::clone(&names)),
         restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
     });
+
     let inner = Inner {
         config_client: ConfigClient::new(runtime.clone(), config.call_deadline),
         exchange: ExchangeGate::new(runtime.clone(), stopping.clone()),
@@ -208,9 +217,11 @@ async fn start_node(
     };
     let node = Node { inner: Arc::new(inner) };
     node_cell.set(&node);
+
     node.inner.inquiries.serve(node.runtime());
     node.event_log().record_events(&node, stopping.clone());
     delivery::start(&node, listeners, &stopping);
+
     for singleton in singletons {
         let keeping = singletons::keep_running(node.clone(), singleton);
         task::spawn(stopping.clone().run_until_cancelled_owned(keeping));
@@ -223,6 +234,7 @@ async fn start_node(
         task::spawn(stopping.clone().run_until_cancelled_owned(round_trips.measure()));
     }
     task::spawn(stopping.run_until_cancelled_owned(warn_about_node_count(node.clone(), node.subscribe())));
+
     if let Some(listener) = http {
         let server = http::serve(&node, listener).map_err(system_error("cannot serve the HTTP port"))?;
         // The server is set only here, so this cannot fail.
