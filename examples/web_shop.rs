@@ -9,6 +9,8 @@
 //! curl -b session=s3cret -d '{"item": "tea"}' http://127.0.0.1:8101/entities/cart/bob/add    # forbidden
 //! ```
 
+use std::time::Duration;
+
 use tumen::http::Access;
 use tumen::prelude::*;
 
@@ -81,6 +83,7 @@ fn shop<S>(node: tumen::Builder<S>) -> tumen::Builder<S> {
         .register::<Session>()
         .allow_origins(["http://localhost:5173"])
         .authorize(owns_cart)
+        .allow_sending(Duration::from_secs(1))
 }
 
 #[tokio::main]

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::Method;
 use axum::http::header::{COOKIE, HeaderMap, ORIGIN};
@@ -12,7 +13,7 @@ use futures_util::future::BoxFuture;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
 
-use super::messages::segment;
+use super::messages::{segment, sending_delay};
 use crate::error::{Error, Result};
 use crate::json::{JsonInterface, Receiver};
 use crate::node::Node;
@@ -47,6 +48,12 @@ impl Access {
     /// The name of the message in the path. `None`: the client wants to watch the events.
     pub const fn message(&self) -> Option<&str> {
         self.target.message
+    }
+
+    /// The delay of a message that the client [sends](crate::Builder::allow_sending), which may be zero. `None`: the client
+    /// calls or watches.
+    pub const fn delay(&self) -> Option<Duration> {
+        self.target.delay
     }
 
     /// The value of a cookie. `None` also if it has different values, because a page of a sibling domain can add one.
@@ -102,6 +109,7 @@ pub(super) struct Target {
     kind: &'static str,
     key: String,
     message: Option<&'static str>,
+    delay: Option<Duration>,
 }
 
 impl Target {
@@ -113,7 +121,7 @@ impl Target {
         let name = segment(uri, 3).ok()?;
         if method == Method::GET && root == "entities" && name == "events" {
             let (&kind, _) = json.events.get_key_value(kind.as_str())?;
-            return Some(Self { role: Role::Entity, kind, key, message: None });
+            return Some(Self { role: Role::Entity, kind, key, message: None, delay: None });
         }
         if method != Method::POST {
             return None;
@@ -124,7 +132,9 @@ impl Target {
             Receiver::Child => Role::Child,
             Receiver::EntityHandler | Receiver::EntityQuery => Role::Entity,
         };
-        Some(Self { role, kind: route.kind, key, message: Some(route.name) })
+        // The handler refuses invalid parameters.
+        let delay = sending_delay(route, uri).unwrap_or_default();
+        Some(Self { role, kind: route.kind, key, message: Some(route.name), delay })
     }
 }
 
@@ -133,10 +143,12 @@ impl Target {
 pub(crate) struct AccessRules {
     pub(crate) origins: Vec<String>,
     pub(crate) hook: Option<Hook>,
+    /// The longest delay of a sent message that the hook can admit. `None`: it admits no sent message.
+    pub(crate) delay_max: Option<Duration>,
 }
 
 impl AccessRules {
-    pub(crate) const NONE: Self = Self { origins: Vec::new(), hook: None };
+    pub(crate) const NONE: Self = Self { origins: Vec::new(), hook: None, delay_max: None };
 
     /// Refuses an origin that no browser would send.
     pub(crate) fn check(&self) -> Result<()> {
@@ -145,6 +157,22 @@ impl AccessRules {
             "{wrong:?} is no origin; write each as a browser sends it, such as \"https://shop.example\" or \
              \"http://localhost:5173\", without a wildcard, a path, a final slash or the default port"
         )))
+    }
+
+    /// Returns the reason why the hook can't admit a request, if that sends a message which the application has not allowed.
+    pub(super) fn sending_refusal(&self, target: &Target) -> Option<String> {
+        let delay = target.delay?;
+        match self.delay_max {
+            Some(max) if delay <= max => None,
+            Some(max) => Some(format!(
+                "the delay is too long; the application allows delay_ms up to {}",
+                max.as_millis()
+            )),
+            None => Some(
+                "the application does not allow send=true; omit it, or allow it with Builder::allow_sending"
+                    .to_owned(),
+            ),
+        }
     }
 
     /// Returns whether a request comes from a page of an allowed origin.

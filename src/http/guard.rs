@@ -3,6 +3,8 @@
 //! Without a token the node listens only on this machine. That does not protect it from web pages, because a browser on the
 //! machine lets them send requests to `http://127.0.0.1`. The node therefore rejects requests from pages of another origin.
 //! It also rejects requests for a host name that an attacker may have pointed to this machine.
+//!
+//! A node with a hook serves users, usually through a proxy on its machine. Being on that machine therefore permits nothing.
 
 mod browsers;
 mod web_sockets;
@@ -23,7 +25,7 @@ use subtle::ConstantTimeEq;
 use tumen_actors::log_limit::LogLimit;
 
 pub(super) use self::browsers::cors;
-use self::wrong_tokens::{WINDOW, WRONG_MAX, WrongTokens};
+use self::wrong_tokens::{LONG_TOKEN_LEN, WINDOW, WRONG_MAX, WrongTokens};
 use super::audit_layer::{self, ClientIdentity, Encrypted};
 use super::console::files::console_file;
 use super::error_response::ErrorResponse;
@@ -42,6 +44,7 @@ const LOGGED_EVERY: Duration = Duration::from_secs(10);
 pub(super) struct Guard {
     secrets: Secrets,
     port: Port,
+    has_hook: bool,
     wrong_tokens: Arc<Mutex<WrongTokens>>,
     log_limit: Arc<LogLimit>,
 }
@@ -58,22 +61,26 @@ enum Port {
 impl Guard {
     /// Creates the guard of a node's own port.
     pub(super) fn of(node: &Node) -> Self {
-        if node.json().access.hook.is_some() && node.secrets().tokens(Role::Operate).is_none() {
+        let has_hook = node.json().access.hook.is_some();
+        if has_hook && node.secrets().tokens(Role::Operate).is_none() {
             tracing::warn!(
-                "node has an authorize hook but no HTTP token, a proxy on this machine reaches all states and orders"
+                "node has an authorize hook but no HTTP token, the command, the dashboard and metrics are closed until it has one"
             );
         }
-        Self::new(node.secrets().clone(), Port::Node { requires_https: node.config().requires_https() })
+
+        let port = Port::Node { requires_https: node.config().requires_https() };
+        Self { has_hook, ..Self::new(node.secrets().clone(), port) }
     }
 
     /// Creates the guard of a node's routes in a server of the application.
     pub(super) fn in_own_server(node: &Node) -> Self {
-        Self::new(node.secrets().clone(), Port::Application)
+        let has_hook = node.json().access.hook.is_some();
+        Self { has_hook, ..Self::new(node.secrets().clone(), Port::Application) }
     }
 
     fn new(secrets: Secrets, port: Port) -> Self {
         let log_limit = Arc::new(LogLimit::new(LOGGED_EVERY));
-        Self { secrets, port, wrong_tokens: Arc::default(), log_limit }
+        Self { secrets, port, has_hook: false, wrong_tokens: Arc::default(), log_limit }
     }
 
     /// Checks that the request has one of the required roles, and returns the client's identity.
@@ -105,15 +112,6 @@ impl Guard {
         ))
     }
 
-    /// Returns whether a token or the application's server grants a required role. Being on this machine is not enough, because
-    /// a proxy is too.
-    fn has_credentials(&self, request: &mut Request, required: &[Role]) -> bool {
-        matches!(
-            self.authorize(request, required),
-            Ok(ClientIdentity::Token(_) | ClientIdentity::Application)
-        )
-    }
-
     fn identify(&self, request: &Request) -> Result<(Role, ClientIdentity), ErrorResponse> {
         let is_in_own_server = self.port == Port::Application;
         if is_in_own_server && let Some(role) = request.extensions().get::<Role>() {
@@ -121,6 +119,12 @@ impl Guard {
         }
         if self.secrets.tokens(Role::Operate).is_some() {
             return self.find_token(request).map(|(role, nth)| (role, ClientIdentity::Token(nth)));
+        }
+
+        if self.has_hook {
+            let why = "a node with an authorize hook requires an HTTP token for this route, and has none; start it with \
+                TUMEN_HTTP_TOKEN or Builder::http_token";
+            return Err(forbidden("forbidden", why));
         }
         if is_in_own_server && !audit_layer::client_ip(request).is_some_and(|client| client.is_loopback()) {
             let why = "a node without an HTTP token answers only clients on its machine; set a token, or let the server pass the \
@@ -151,9 +155,14 @@ impl Guard {
         let presented = presented_token(headers)
             .or_else(|| web_sockets::presented_token(headers))
             .ok_or_else(unauthorized)?;
-        let is_presented =
-            |token: &str| bool::from(presented.ct_eq(without_byte_order_mark(token.trim().as_bytes())));
-        let find = |role| Some((role, self.secrets.tokens(role)?.accepted().position(is_presented)?));
+
+        let found = self.find_accepted(|token| presented.ct_eq(token).into());
+        if presented.len() >= LONG_TOKEN_LEN
+            && let Some(found) = found
+        {
+            return Ok(found);
+        }
+
         let now = Instant::now();
         let client = audit_layer::client_ip(request);
         let mut wrong_tokens = self.wrong_tokens.lock();
@@ -162,9 +171,26 @@ impl Guard {
                 format!("{WRONG_MAX} different wrong tokens came from this address; retry in {WINDOW:?}");
             return Err(ErrorResponse::new(StatusCode::TOO_MANY_REQUESTS, "too_many_tries", why));
         }
-        [Role::Operate, Role::Write, Role::Read, Role::Client].into_iter().find_map(find).ok_or_else(|| {
+
+        if found.is_none() && self.may_be_guess(presented) {
             wrong_tokens.record(now, client, presented);
-            unauthorized()
+        }
+        found.ok_or_else(unauthorized)
+    }
+
+    /// Under a hook, users present tokens of the application. One of another length could not have been the node's.
+    fn may_be_guess(&self, presented: &[u8]) -> bool {
+        !self.has_hook || self.find_accepted(|token| token.len() == presented.len()).is_some()
+    }
+
+    /// Returns the role and the index of the first of the node's tokens that matches.
+    fn find_accepted(&self, matches: impl Fn(&[u8]) -> bool) -> Option<(Role, usize)> {
+        [Role::Operate, Role::Write, Role::Read, Role::Client].into_iter().find_map(|role| {
+            let tokens = self.secrets.tokens(role)?;
+            let nth = tokens
+                .accepted()
+                .position(|token| matches(without_byte_order_mark(token.trim().as_bytes())))?;
+            Some((role, nth))
         })
     }
 

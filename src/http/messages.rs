@@ -128,7 +128,7 @@ fn respond(route: &JsonRoute, reply: Reply, encoding: Encoding) -> Result<Respon
 }
 
 /// Returns the delay if the message is to be stored, and not to be called.
-fn sending_delay(route: &JsonRoute, uri: &Uri) -> Result<Option<Duration>, ErrorResponse> {
+pub(super) fn sending_delay(route: &JsonRoute, uri: &Uri) -> Result<Option<Duration>, ErrorResponse> {
     /// Other parameters have always been ignored.
     #[derive(Default, Deserialize)]
     #[serde(default)]

@@ -497,8 +497,8 @@ impl<C> Builder<C> {
     }
 
     /// Sets the hook that admits clients without a token to the application's HTTP messages and events, and to nothing else.
-    /// A token keeps the permissions of its role. Give the node one before a proxy leads to it, because a node without a token
-    /// serves all its other routes to its machine.
+    /// A token keeps the permissions of its role. With a hook, every other route that needs a role needs a token, also on the
+    /// node's machine. The hook admits `?send=true` only with [`Self::allow_sending`].
     ///
     /// The hook receives no request of a foreign page, unless [`Self::allow_origins`] lists it. It has the time of a call, and
     /// decides again every 30 s on an open stream. An error or a panic admits nobody.
@@ -516,6 +516,16 @@ impl<C> Builder<C> {
         F: Future<Output = Result<bool>> + Send + 'static,
     {
         self.application.json.access.hook = Some(Arc::new(move |access| Box::pin(hook(access))));
+        self
+    }
+
+    /// Lets the hook of [`Self::authorize`] admit sent messages (`?send=true`) with a delay of up to `delay_max`. By default it
+    /// admits only calls and watches. Clients with a token are not limited.
+    ///
+    /// A sent message takes room until it runs, which can be after a logout or after its entity was deleted. The hook
+    /// recognises one by [`Access::delay`].
+    pub fn allow_sending(mut self, delay_max: Duration) -> Self {
+        self.application.json.access.delay_max = Some(delay_max);
         self
     }
 

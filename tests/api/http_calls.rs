@@ -85,6 +85,21 @@ fn tokens_and_roles_are_checked() {
 }
 
 #[test]
+fn guessing_is_limited_under_a_hook() {
+    if own_process::has_passed() {
+        return;
+    }
+    let operator = format!("authorization: Bearer {TOKEN}");
+    let guesses: Vec<String> =
+        (0..20).map(|guess| format!("authorization: Bearer {guess:0width$}", width = TOKEN.len())).collect();
+
+    let mut cases = vec![Case { path: "a/light", header: &operator, status: 200 }];
+    cases.extend(guesses.iter().map(|guess| Case { path: "a/light", header: guess.as_str(), status: 403 }));
+    cases.push(Case { path: "a/light", header: &operator, status: 403 });
+    check_both_ways(|node| node.http_token(TOKEN).authorize(async |_| Ok(false)), &cases);
+}
+
+#[test]
 fn the_hook_of_the_application_decides() {
     if own_process::has_passed() {
         return;

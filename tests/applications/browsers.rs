@@ -142,6 +142,61 @@ async fn a_node_without_a_token_stays_closed_to_pages_until_it_lists_them() {
 }
 
 #[tokio::test]
+async fn a_hook_closes_the_routes_of_operators_on_a_node_without_a_token() {
+    let cluster = TestCluster::new(1).seed(1).start(|node| shop(node).authorize(is_own)).await;
+    for line in include_str!("../../src/http/openapi/operations.txt").lines().skip(1) {
+        let request = line.split(" |").next().unwrap().replace("{kind}", "cart").replace(['{', '}'], "");
+        let expected = if ["GET /health", "GET /ready"].contains(&&*request) { "200" } else { "403" };
+        assert_eq!(outcome(&cluster, &request, &[("cookie", "user=all")]).await, expected, "{request}");
+    }
+}
+
+#[tokio::test]
+async fn expired_tokens_of_users_lock_nobody_out() {
+    const LONG: &str = "a-token-that-is-too-long-to-guess-at";
+    // The expired tokens have the length of the long one, so they count as guesses at it.
+    for token in ["a-token-of-an-operator", LONG] {
+        let cluster = TestCluster::new(1)
+            .seed(1)
+            .start(move |node| shop(node).http_token(token).authorize(is_own))
+            .await;
+        // The counts belong to the routes of one client.
+        let client = HttpClient::of(&cluster);
+        let status = async |request: &str, token: &str| {
+            let header = format!("Bearer {token}");
+            client.open(request, &[("authorization", header.as_str())], "").await.status().as_u16()
+        };
+
+        for user in 0..30 {
+            let expired = format!("{user:0width$}", width = LONG.len());
+            assert_eq!(status(ADD, &expired).await, 403);
+            assert!(matches!(status("GET /cluster", &expired).await, 401 | 429));
+        }
+
+        assert_eq!(status("GET /cluster", token).await, 200);
+        assert_eq!(status(ADD, token).await, 200);
+        assert_eq!(status(ADD, "ann").await, 200);
+    }
+}
+
+#[tokio::test]
+async fn under_a_hook_sending_has_to_be_allowed() {
+    let closed = TestCluster::new(1).seed(1).start(guarded).await;
+    for query in ["send=true", "s%65nd=true", "delay_ms=1&send=true"] {
+        let request = format!("{ADD}?{query}");
+        assert_eq!(outcome(&closed, &request, &[ANN]).await, "403", "{query}");
+        assert_eq!(outcome(&closed, &request, &[OPERATOR]).await, "202", "{query}");
+    }
+
+    let open =
+        TestCluster::new(1).seed(1).start(|node| guarded(node).allow_sending(Duration::from_secs(1))).await;
+    let longest = format!("{ADD}?send=true&delay_ms=1000");
+    assert_eq!(outcome(&open, &longest, &[ANN]).await, "202");
+    assert_eq!(outcome(&open, &longest, &[("cookie", "user=bob")]).await, "403");
+    assert_eq!(outcome(&open, &format!("{ADD}?send=true&delay_ms=1001"), &[ANN]).await, "403");
+}
+
+#[tokio::test]
 async fn a_hook_that_fails_admits_nobody_and_one_that_changes_its_mind_ends_the_stream() {
     let cluster = TestCluster::new(1).seed(1).start(guarded).await;
     for cookie in ["user=panic", "user=hang"] {

@@ -84,6 +84,15 @@ pub(super) async fn serve(
             Err(rejection) => guard.reject(&request, rejection),
         };
     }
+
+    // A sent message is stored, and runs when the hook's decision may no longer hold.
+    if let Some(why) = node.json().access.sending_refusal(&target) {
+        return match guard.authorize(&mut request, required) {
+            Ok(_) => next.run(request).await,
+            Err(_) => guard.reject(&request, forbidden("forbidden", &why)),
+        };
+    }
+
     // A browser adds its cookies to the requests of any page, so the hook must never see those of a foreign one.
     let is_trusted =
         node.json().access.lists_origin(request.headers()) || !is_of_other_page(request.headers());
@@ -101,7 +110,7 @@ pub(super) async fn serve(
             _ => response,
         };
     }
-    if guard.has_credentials(&mut request, required) {
+    if guard.authorize(&mut request, required).is_ok() {
         return next.run(request).await;
     }
     let rejection = match decision {

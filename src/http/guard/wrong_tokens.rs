@@ -8,6 +8,9 @@ use std::time::{Duration, Instant};
 
 /// Number of different wrong tokens from one address in one window.
 pub(super) const WRONG_MAX: usize = 20;
+/// A right token of this many bytes passes from a locked address too. It is too long to guess, and otherwise anybody behind
+/// the same proxy could lock its holder out.
+pub(super) const LONG_TOKEN_LEN: usize = 32;
 /// All counts start again after this time.
 pub(super) const WINDOW: Duration = Duration::from_secs(60);
 /// Number of addresses with a count of their own. All further ones share one.
@@ -21,7 +24,7 @@ pub(super) struct WrongTokens {
 }
 
 impl WrongTokens {
-    /// True if no token of this client may be checked now.
+    /// True if no short token of this client may pass now.
     pub(super) fn is_locked(&mut self, now: Instant, client: Option<IpAddr>) -> bool {
         if self.window_ends.is_some_and(|end| end <= now) {
             *self = Self::default();
