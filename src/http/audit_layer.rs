@@ -57,13 +57,30 @@ pub(super) async fn handle_and_audit(
     if !is_admin_request(required, request.uri().path()) {
         return next.run(request).await;
     }
-    let from = client_ip(&request).map_or_else(|| "unknown".to_owned(), |address| address.to_string());
+    let from = client_text(&request);
     let what = format!("{} {}", request.method(), request.uri().path());
     let (response, description) = audit::capture_description(next.run(request)).await;
     let what =
         if description.is_empty() { what } else { format!("{} {description}", audit::truncate(&what)) };
     audit::write_line(&identity.to_string(), &from, &what, &status_text(&response));
     response
+}
+
+/// Writes an audit line if a request that was refused for its content is an order.
+pub(super) fn audit_refused(
+    identity: ClientIdentity,
+    required: &[Role],
+    request: &Request,
+    response: &Response,
+) {
+    if is_admin_request(required, request.uri().path()) {
+        let what = format!("{} {}", request.method(), request.uri().path());
+        audit::write_line(&identity.to_string(), &client_text(request), &what, &status_text(response));
+    }
+}
+
+fn client_text(request: &Request) -> String {
+    client_ip(request).map_or_else(|| "unknown".to_owned(), |address| address.to_string())
 }
 
 /// Returns the status of a response, with the code of its error.

@@ -4,22 +4,19 @@
 use axum::extract::Request;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_RANGE, HeaderMap};
 use axum::http::{Method, StatusCode};
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
 
 use super::error_response::ErrorResponse;
 use super::parameters;
 
-/// Middleware for all routes. It checks their parameters too.
-pub(super) async fn check(mut request: Request, next: Next) -> Response {
-    match check_headers(request.method(), request.headers()).or_else(|| parameters::check(&mut request).err())
-    {
-        Some(rejection) => rejection.into_response(),
-        None => next.run(request).await,
+/// Checks the headers and the parameters of a request to one of tumen's routes.
+pub(super) fn check(request: &mut Request) -> Result<(), ErrorResponse> {
+    match check_headers(request.method(), request.headers()) {
+        Some(rejection) => Err(rejection),
+        None => parameters::check(request),
     }
 }
 
-pub(super) fn check_headers(method: &Method, headers: &HeaderMap) -> Option<ErrorResponse> {
+fn check_headers(method: &Method, headers: &HeaderMap) -> Option<ErrorResponse> {
     if !matches!(*method, Method::PUT | Method::POST | Method::PATCH) {
         return None;
     }
@@ -47,6 +44,7 @@ pub(super) fn check_headers(method: &Method, headers: &HeaderMap) -> Option<Erro
 #[cfg(test)]
 mod tests {
     use axum::http::HeaderValue;
+    use axum::response::IntoResponse;
 
     use super::*;
 

@@ -28,6 +28,7 @@ pub(super) use self::browsers::cors;
 use self::wrong_tokens::{LONG_TOKEN_LEN, WINDOW, WRONG_MAX, WrongTokens};
 use super::audit_layer::{self, ClientIdentity, Encrypted};
 use super::console::files::console_file;
+use super::content;
 use super::error_response::ErrorResponse;
 use super::role::{MayChange, Role, required_roles};
 use crate::audit;
@@ -83,12 +84,27 @@ impl Guard {
         Self { secrets, port, has_hook: false, wrong_tokens: Arc::default(), log_limit }
     }
 
-    /// Checks that the request has one of the required roles, and returns the client's identity.
-    pub(super) fn authorize(
+    /// Checks a request's client and then its content, for the router and for the shortcut. It logs and returns a refusal.
+    pub(super) fn admit(
         &self,
         request: &mut Request,
         required: &[Role],
-    ) -> Result<ClientIdentity, ErrorResponse> {
+    ) -> Result<ClientIdentity, Box<Response>> {
+        let client = match self.authorize(request, required) {
+            Ok(client) => client,
+            Err(rejection) => return Err(Box::new(self.reject(request, rejection))),
+        };
+
+        if let Err(rejection) = content::check(request) {
+            let response = rejection.into_response();
+            audit_layer::audit_refused(client, required, request, &response);
+            return Err(Box::new(response));
+        }
+        Ok(client)
+    }
+
+    /// Checks that the request has one of the required roles, and returns the client's identity.
+    fn authorize(&self, request: &mut Request, required: &[Role]) -> Result<ClientIdentity, ErrorResponse> {
         if OPEN_PATHS.contains(&request.uri().path()) {
             return Ok(ClientIdentity::Anybody);
         }
@@ -230,9 +246,9 @@ pub(super) async fn guard(
     if let Some(target) = browsers::ruled_target(&node, &request) {
         return Box::pin(browsers::serve(&guard, node, target, required, request, next)).await;
     }
-    match guard.authorize(&mut request, required) {
+    match guard.admit(&mut request, required) {
         Ok(client) => audit_layer::handle_and_audit(client, required, request, next).await,
-        Err(rejection) => guard.reject(&request, rejection),
+        Err(refusal) => *refusal,
     }
 }
 

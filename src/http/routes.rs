@@ -19,7 +19,6 @@ use super::backup;
 use super::children;
 use super::cluster_config;
 use super::console;
-use super::content;
 use super::draining;
 use super::entities;
 use super::entity_events;
@@ -194,7 +193,6 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/kv/{*key}", kv())
         .fallback(unknown_route)
         .method_not_allowed_fallback(wrong_method)
-        .layer(from_fn(content::check))
         .layer(from_fn(measuring::trace))
         .layer(from_fn_with_state((access_guard, node.clone()), guard));
     if !node.json().access.origins.is_empty() {

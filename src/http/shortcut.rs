@@ -13,7 +13,7 @@ use tumen_actors::trace;
 use super::app::AppState;
 use super::guard::Guard;
 use super::role::{required_roles, segments};
-use super::{content, measuring, messages};
+use super::{measuring, messages};
 
 /// The state and the guard of the router's routes.
 pub(super) struct Shortcut {
@@ -41,12 +41,9 @@ impl Shortcut {
     pub(super) async fn serve(&self, mut request: Request) -> Response {
         let begun = Instant::now();
         let required = required_roles(request.method(), request.uri(), &self.app.node.json().routes);
-        let response = if let Err(rejection) = self.guard.authorize(&mut request, required) {
-            self.guard.reject(&request, rejection)
-        } else if let Some(rejection) = content::check_headers(request.method(), request.headers()) {
-            rejection.into_response()
-        } else {
-            messages::answer(&self.app, request).await.into_response()
+        let response = match self.guard.admit(&mut request, required) {
+            Ok(_) => messages::answer(&self.app, request).await.into_response(),
+            Err(refusal) => *refusal,
         };
         self.app.durations.record(measuring::outcome(&response), begun.elapsed());
         response

@@ -22,6 +22,7 @@ use tumen_actors::task;
 
 use super::{Guard, forbidden, is_of_other_origin};
 use crate::http::access::{Access, Target};
+use crate::http::content;
 use crate::http::entity_events;
 use crate::http::error_response::ErrorResponse;
 use crate::http::role::{MayChange, Role};
@@ -80,7 +81,7 @@ pub(super) async fn serve(
         // The origin is listed, so its page counts as any other client does.
         request.headers_mut().remove(ORIGIN);
         return match guard.authorize(&mut request, required) {
-            Ok(_) => next.run(request).await,
+            Ok(_) => run_checked(request, next).await,
             Err(rejection) => guard.reject(&request, rejection),
         };
     }
@@ -88,7 +89,7 @@ pub(super) async fn serve(
     // A sent message is stored, and runs when the hook's decision may no longer hold.
     if let Some(why) = node.json().access.sending_refusal(&target) {
         return match guard.authorize(&mut request, required) {
-            Ok(_) => next.run(request).await,
+            Ok(_) => run_checked(request, next).await,
             Err(_) => guard.reject(&request, forbidden("forbidden", &why)),
         };
     }
@@ -104,14 +105,14 @@ pub(super) async fn serve(
     let decision = if is_trusted { access.decide().await } else { Ok(false) };
     if matches!(decision, Ok(true)) {
         request.extensions_mut().insert(MayChange);
-        let response = next.run(request).await;
+        let response = run_checked(request, next).await;
         return match watch {
             Some(access) if response.status() == StatusCode::OK => while_allowed(response, access),
             _ => response,
         };
     }
     if guard.authorize(&mut request, required).is_ok() {
-        return next.run(request).await;
+        return run_checked(request, next).await;
     }
     let rejection = match decision {
         Ok(_) if is_trusted => forbidden(
@@ -137,6 +138,14 @@ pub(super) async fn serve(
         }
     };
     guard.reject(&request, rejection)
+}
+
+/// Runs the handler for an admitted client, unless the request's content is refused.
+async fn run_checked(mut request: Request, next: Next) -> Response {
+    if let Err(rejection) = content::check(&mut request) {
+        return rejection.into_response();
+    }
+    next.run(request).await
 }
 
 /// The browser's own statement comes first, because a proxy may have replaced `Host`.
