@@ -63,7 +63,10 @@ impl Access {
         let mut values =
             pairs.filter_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="));
         let first = values.next()?;
-        std::str::from_utf8(first).ok().filter(|_| values.all(|other| other == first))
+        if values.any(|other| other != first) {
+            return None;
+        }
+        std::str::from_utf8(first).ok()
     }
 
     /// The value of a header.

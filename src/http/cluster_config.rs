@@ -149,8 +149,8 @@ async fn compare_and_set(
         tries -= 1;
         if let Err(Error::ClusterConfig(ConfigFailure::Refused(Refused::Differs { found }))) = &written
             && let ExpectedVersion::Version(version) = expected
-            && let Some(other) =
-                condition.also_allows(version.0, found.map(|found| found.0)).filter(|_| tries > 0)
+            && let Some(other) = condition.also_allows(version.0, found.map(|found| found.0))
+            && tries > 0
         {
             expected = ExpectedVersion::Version(ConfigVersion(other));
             continue;
@@ -222,7 +222,10 @@ fn watch(app: AppState, prefix: String, headers: &HeaderMap) -> Result<Response,
 /// Returns the last change that a reconnecting client received. Numbers from another cluster are ignored.
 fn last_event_version(headers: &HeaderMap, cluster: &str) -> Option<ConfigVersion> {
     let (of, number) = headers.get("last-event-id")?.to_str().ok()?.split_once('-')?;
-    number.parse().ok().filter(|_| of == cluster).map(ConfigVersion)
+    if of != cluster {
+        return None;
+    }
+    number.parse().ok().map(ConfigVersion)
 }
 
 fn sse_event(cluster: &str, event: ConfigEvent) -> Event {

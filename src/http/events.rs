@@ -55,7 +55,10 @@ pub(super) async fn events(
         name_events::requested_prefix(&uri)?.map(|prefix| NameSubscription::listen(&app.node, prefix));
     let boot = format!("{:x}", app.node.id().boot.0);
     let last = last_event_number(&headers, &boot);
-    let listener = match requested_start(&uri, &boot)?.filter(|_| last.is_none()) {
+    let requested = requested_start(&uri, &boot)?;
+    let start = if last.is_none() { requested } else { None };
+
+    let listener = match start {
         None => app.node.event_log().listen(last),
         Some(from) => {
             // A number from another run is never kept. 0 stands for it and is rejected below.
@@ -106,7 +109,7 @@ fn requested_start(uri: &Uri, boot: &str) -> Result<Option<Option<u64>>, ErrorRe
             "from={text} is not an event number; expected N or the id of an event"
         ))
     })?;
-    Ok(Some(Some(number).filter(|_| of == boot)))
+    Ok(Some(if of == boot { Some(number) } else { None }))
 }
 
 /// Rejects a number that is not kept. The response contains the numbers that are.
@@ -124,7 +127,10 @@ fn not_stored(why: &NotStored, boot: &str) -> Response {
 /// Returns the number of the last event that a reconnecting client received. Numbers of an earlier boot are ignored.
 fn last_event_number(headers: &HeaderMap, boot: &str) -> Option<u64> {
     let (of, number) = headers.get("last-event-id")?.to_str().ok()?.split_once('-')?;
-    number.parse().ok().filter(|_| of == boot)
+    if of != boot {
+        return None;
+    }
+    number.parse().ok()
 }
 
 fn sse_event(boot: &str, number: u64, event: &EventKind) -> Event {

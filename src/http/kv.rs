@@ -211,7 +211,8 @@ async fn compare_and_set(
             split_position(app.node.call_with_position(key.clone(), message, options).await?);
         tries -= 1;
         if let (Compared::Differs(found), Precondition::Version(version)) = (compared, expected)
-            && let Some(other) = condition.also_allows(version, found).filter(|_| tries > 0)
+            && let Some(other) = condition.also_allows(version, found)
+            && tries > 0
         {
             expected = Precondition::Version(other);
             continue;

@@ -90,7 +90,7 @@ pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response,
     let query = (message == QUERY && may_change).then(|| body.clone());
     let call_options = options;
     // Some clients send a key with every POST. A query needs it only if it is repeated as a call.
-    let unused_key = keyed.take_if(|_| route.is_query);
+    let unused_key = if route.is_query { keyed.take() } else { None };
     if route.is_query {
         options.idempotency_key = None;
     }
@@ -113,7 +113,9 @@ pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response,
                 .await
         }
     };
-    if let Some(query) = query.filter(|_| reply.as_ref().is_err_and(is_unknown_type)) {
+    if let Some(query) = query
+        && reply.as_ref().is_err_and(is_unknown_type)
+    {
         reply = call_instead(node, query, unused_key, call_options, None).await.unwrap_or(reply);
     }
     node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;

@@ -45,8 +45,10 @@ impl Node {
 
 /// Redirects `/prefix` to `/prefix/`, because the addresses in the dashboard are relative.
 async fn add_slash(State(prefix): State<String>, request: Request, next: Next) -> Response {
-    match prefix.rsplit_once('/').filter(|_| request.uri().path() == prefix) {
-        Some((_, last)) => Redirect::temporary(&format!("./{last}/")).into_response(),
-        None => next.run(request).await,
+    match prefix.rsplit_once('/') {
+        Some((_, last)) if request.uri().path() == prefix => {
+            Redirect::temporary(&format!("./{last}/")).into_response()
+        }
+        _ => next.run(request).await,
     }
 }

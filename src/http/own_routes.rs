@@ -122,9 +122,9 @@ async fn serve(State(shared): State<Shared>, mut request: Request, next: Next) -
 
 async fn no_own_route(request: Request, _: Next) -> Response {
     let is_get = matches!(*request.method(), Method::GET | Method::HEAD);
-    match console_file(request.uri().path()).filter(|_| is_get) {
-        Some(dashboard) => dashboard,
-        None => unknown_route(request.uri().clone()).await.into_response(),
+    match console_file(request.uri().path()) {
+        Some(dashboard) if is_get => dashboard,
+        _ => unknown_route(request.uri().clone()).await.into_response(),
     }
 }
 

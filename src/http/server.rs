@@ -216,7 +216,8 @@ impl Acceptor {
 
     fn reserve_slot(&self) -> Option<OwnedSemaphorePermit> {
         let used = self.limits.connections_max - self.slots.available_permits();
-        Arc::clone(&self.slots).try_acquire_owned().ok().filter(|_| used < self.limits.connections_allowed())
+        let slot = Arc::clone(&self.slots).try_acquire_owned().ok()?;
+        if used < self.limits.connections_allowed() { Some(slot) } else { None }
     }
 
     async fn serve(self, stream: TcpStream, client: SocketAddr, slot: Option<OwnedSemaphorePermit>) {

@@ -216,7 +216,10 @@ impl AsyncWrite for Socket {
 /// Returns the complete response that replaces `bytes` if they are one of the library's own answers: a client error with an
 /// empty body.
 fn with_error_body(bytes: &[u8]) -> Option<Bytes> {
-    let head = bytes.strip_prefix(b"HTTP/1.1 4").filter(|_| bytes.ends_with(b"\r\n\r\n"))?;
+    let head = bytes.strip_prefix(b"HTTP/1.1 4")?;
+    if !bytes.ends_with(b"\r\n\r\n") {
+        return None;
+    }
     let head = std::str::from_utf8(head).ok()?.to_ascii_lowercase();
     if !head.contains("\r\ncontent-length: 0\r\n") {
         return None;

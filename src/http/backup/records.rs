@@ -201,23 +201,27 @@ impl Page {
                     page.push(&ValueRecord { key: text(key.as_bytes()), value: TextBytes(meta.value) })?;
                     page.next = Some(Bytes::copy_from_slice(key.as_bytes()));
                 }
-                page.next = page.next.filter(|_| rest.next().is_some());
+                if rest.next().is_none() {
+                    page.next = None;
+                }
             }
             Subject::Children | Subject::Names => {
                 let children = *subject == Subject::Children;
                 let found = node.names().table().select(b"", PAGE_RECORDS, |name, standing| {
                     *name.as_bytes() > *after && standing.child().is_some() == children
                 });
-                let last_name = found.last().filter(|_| found.len() == PAGE_RECORDS);
+                let last_name = if found.len() == PAGE_RECORDS { found.last() } else { None };
                 page.next = last_name.map(|(name, _)| Bytes::copy_from_slice(name.as_bytes()));
                 for (name, claim) in &found {
                     if children {
                         let table = node.names().table();
                         let in_tree = table.tree_entry(name).map(|entry| entry.record);
                         // A child that has ended since the page was selected would be restored without its owner.
-                        let child =
-                            ChildRecord::of(name, claim, in_tree).filter(|_| table.claim(name).is_some());
-                        child.map_or(Ok(()), |child| page.push(&child))?;
+                        if let Some(child) = ChildRecord::of(name, claim, in_tree)
+                            && table.claim(name).is_some()
+                        {
+                            page.push(&child)?;
+                        }
                     } else if let Some(found) = node.lookup(name.as_bytes()) {
                         let node = found.node.node.to_string();
                         page.push(&NameRecord {

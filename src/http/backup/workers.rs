@@ -51,7 +51,7 @@ impl Target<'_> {
             let reply = state
                 .query(read_id(self.kind.as_str()), encode_backup(&request).map_err(Error::rejected)?)?;
             let Parts { parts, more, .. } = decode_backup(&reply).map_err(Error::rejected)?;
-            next = parts.last().filter(|_| more).map(|part| part.key.clone());
+            next = if more { parts.last().map(|part| part.key.clone()) } else { None };
             written += self.write(parts).await?;
             tokio::task::yield_now().await;
         }

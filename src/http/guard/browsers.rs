@@ -35,8 +35,11 @@ const DECIDE_AGAIN_EVERY: Duration = Duration::from_secs(30);
 
 /// Middleware outside the guard, so that a page can also read its refusals.
 pub(in crate::http) async fn cors(State(node): State<Node>, request: Request, next: Next) -> Response {
-    let announced =
-        request.headers().get(ACCESS_CONTROL_REQUEST_METHOD).filter(|_| request.method() == Method::OPTIONS);
+    let announced = if request.method() == Method::OPTIONS {
+        request.headers().get(ACCESS_CONTROL_REQUEST_METHOD)
+    } else {
+        None
+    };
     let announced = announced.and_then(|method| Method::from_bytes(method.as_bytes()).ok());
     let method = announced.unwrap_or_else(|| request.method().clone());
     if !node.json().access.lists_origin(request.headers())

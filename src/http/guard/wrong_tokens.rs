@@ -47,7 +47,7 @@ impl WrongTokens {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
             IpAddr::V4(_) => client,
         });
-        key.filter(|_| self.by_address.len() < ADDRESSES_MAX || self.by_address.contains_key(&key))
+        if self.by_address.len() < ADDRESSES_MAX || self.by_address.contains_key(&key) { key } else { None }
     }
 }
 
