@@ -51,6 +51,7 @@ impl<R> ReplyTo<R> {
 
     /// Returns whether nobody waits: the call's deadline has passed, the instance has ended, or the message was a cast or a
     /// timer. A caller on this node that drops its call, or a caller whose node has ended, is usually noticed earlier.
+    /// A schedule waits until it is cancelled.
     pub fn is_abandoned(&self) -> bool {
         self.kept.is_abandoned()
     }

@@ -24,7 +24,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::names::schedules::{Times, key_of};
 use tumen_core::partitions::request::Reply;
 
-use self::driver::{Board, Driver, Offer, SCHEDULES_MAX};
+use self::driver::{Board, Driver, Offer, Outcome, SCHEDULES_MAX};
 pub use self::times::{Schedule, ScheduledRun};
 use super::child::Receive;
 use super::context::{ChildContext, RunHandler, run_handler};
@@ -56,6 +56,8 @@ impl<C> ChildContext<C> {
     /// the schedule's name, so moves, deploys and failovers neither skip a run nor restart the wait. Each instance has to set
     /// the schedule, so call this in [`Child::start`](super::Child::start).
     ///
+    /// A run ends with its reply, which the handler may [keep](Self::reply_later) for a task. A dropped reply is a failure.
+    ///
     /// A run that fails or is interrupted is repeated with the same [id](ScheduledRun::id), until it has had 5 attempts and the
     /// next one is due. The last of several missed runs is made up, unless [`Schedule::skip_if_later_than`] forbids it.
     ///
@@ -80,6 +82,8 @@ impl<C> ChildContext<C> {
     }
 
     /// Ends a schedule that this instance has set, and forgets its last run. Returns whether it existed.
+    ///
+    /// A reply that its run has kept is [abandoned](crate::ReplyTo::abandoned).
     pub fn cancel_schedule(&mut self, name: &str) -> bool {
         let Some(active) = &mut self.schedules.active else { return false };
         active.board.remove(name);
@@ -187,8 +191,13 @@ pub(super) fn run_offered<'a, C: Send>(
             active.running = Some(run);
             let reply = handler(child, cx, body, Encoding::Named).await;
             cx.schedules.active.iter_mut().for_each(|active| active.running = None);
+
+            let outcome = match cx.replies.take_present() {
+                Some(kept) => Outcome::Kept(kept),
+                None => Outcome::Replied(reply),
+            };
             // The driver reports a failure.
-            drop(done.send(cx.replies.without_caller(reply)));
+            drop(done.send(outcome));
         }
         Ok(Bytes::new())
     })

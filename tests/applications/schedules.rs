@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::sleep;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Schedule, ScheduledRun};
+use tumen::{ReplyTo, Schedule, ScheduledRun};
 
 use crate::http_client::http;
 use crate::{SECOND, assert_fails};
@@ -20,12 +20,15 @@ enum Conduct {
     Takes(Duration),
     Fails,
     Panics,
+    KeepsReply,
+    Spawns(Duration),
 }
 
 thread_local! {
     /// What the next instance sets.
     static TIMES: RefCell<Option<Schedule>> = const { RefCell::new(None) };
     static CONDUCT: Cell<Conduct> = const { Cell::new(Conduct::Takes(Duration::ZERO)) };
+    static REPLIES: RefCell<Vec<ReplyTo<()>>> = RefCell::default();
     static RUNS: RefCell<Vec<ScheduledRun>> = RefCell::default();
 }
 
@@ -56,6 +59,18 @@ impl Receive<Work> for Job {
             Conduct::Takes(time) => sleep(time).await,
             Conduct::Fails => return Err(Error::rejected("the printer is off")),
             Conduct::Panics => panic!("the printer burns"),
+            Conduct::KeepsReply => {
+                return cx.reply_later(|reply| REPLIES.with_borrow_mut(|all| all.push(reply)));
+            }
+            Conduct::Spawns(time) => {
+                let reply = cx.keep_reply::<()>()?;
+                cx.spawn("work", async move {
+                    sleep(time).await;
+                    reply.send(());
+                    Ok(())
+                })?;
+                return Err(Error::ReplyLater);
+            }
         }
         Ok(())
     }
@@ -254,4 +269,53 @@ async fn mistakes_are_refused_and_the_largest_record_is_stored() {
     assert_fails(set("a", HOUR.into()).await, "at most 32");
     cluster.advance(HOUR + MINUTE).await;
     assert_eq!(RUNS.take().len(), 32);
+}
+
+#[tokio::test]
+async fn a_run_in_a_task_is_repeated_after_a_deploy_until_it_has_replied() {
+    CONDUCT.set(Conduct::Spawns(HOUR));
+    let (cluster, begun) = start(1, 6 * HOUR).await;
+    cluster.advance(6 * HOUR + 30 * MINUTE).await;
+    cluster.rolling_restart().await;
+    cluster.advance(2 * HOUR).await;
+    assert_eq!(dues(begun, HOUR), [6, 6]);
+
+    cluster.rolling_restart().await;
+    cluster.advance(4 * HOUR).await;
+    assert_eq!(dues(begun, HOUR), [12]);
+}
+
+#[tokio::test]
+async fn a_missing_reply_delays_only_its_own_schedule_and_a_dropped_one_fails_the_run() {
+    CONDUCT.set(Conduct::KeepsReply);
+    let (cluster, begun) = start(1, HOUR).await;
+    let node = cluster.node(0);
+    let health = || format!("{:?}", node.health().reasons);
+    cluster.advance(90 * MINUTE).await;
+    drop(REPLIES.take());
+    sleep(SECOND).await;
+    assert_eq!(dues(begun, MINUTE), [60, 60]);
+
+    CONDUCT.set(Conduct::Takes(Duration::ZERO));
+    node.call_name("job", Set("work".into())).await.unwrap();
+    node.call_name("job", Set("other".into())).await.unwrap();
+    cluster.advance(70 * MINUTE).await;
+    sleep(6 * SECOND).await;
+    assert_eq!(dues(begun, MINUTE), [150]);
+    assert!(health().contains("waits for the reply"), "{}", health());
+
+    let reply = REPLIES.take().remove(0);
+    assert!(!reply.is_abandoned());
+    assert!(node.call_name("job", Cancel).await.unwrap());
+    sleep(6 * SECOND).await;
+    assert!(!reply.send(()));
+    assert!(!health().contains("waits for the reply"), "{}", health());
+}
+
+#[tokio::test]
+async fn a_step_of_a_cron_expression_may_begin_at_a_number() {
+    let (cluster, _) = start(1, "0/15 * * * *").await;
+    cluster.advance(HOUR + MINUTE).await;
+    let minutes: BTreeSet<_> = dues(UNIX_EPOCH, MINUTE).iter().map(|due| due % 60).collect();
+    assert_eq!(minutes, BTreeSet::from([0, 15, 30, 45]));
 }

@@ -6,9 +6,11 @@ use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
+use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::cluster::LeaseGuard;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::child::{ChildStartInfo, actor_name};
@@ -18,7 +20,7 @@ use tumen_actors::upkeep;
 use tumen_core::NodeBoot;
 use tumen_core::backoff::Backoff;
 use tumen_core::names::directory::Refused;
-use tumen_core::names::schedules::{Progress, Turn, key_of};
+use tumen_core::names::schedules::{Progress, Times, Turn, key_of};
 use tumen_core::names::{FencingToken, Name};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::{ActorName, Trouble};
@@ -34,6 +36,8 @@ const REVIEW_EVERY: Duration = Duration::from_secs(5);
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// Health shows this many failures in a row.
 const FAILURES_SHOWN: u32 = 3;
+/// Health shows a missing reply once it delays the next run, but not before this time.
+const MISSING_REPLY_SHOWN_AFTER_MS: u64 = 60_000;
 
 /// The stored form, as JSON.
 type Record = BTreeMap<String, Progress>;
@@ -63,8 +67,15 @@ struct Declared {
 /// A run whose beginning is stored.
 pub(super) struct Offer {
     pub(super) run: ScheduledRun,
-    pub(super) done: oneshot::Sender<Reply>,
+    pub(super) done: oneshot::Sender<Outcome>,
     at: Instant,
+}
+
+/// The result of a run's handler.
+pub(super) enum Outcome {
+    Replied(Reply),
+    /// The run continues until this reply is sent or dropped.
+    Kept(Arc<KeptReply>),
 }
 
 impl Board {
@@ -77,7 +88,9 @@ impl Board {
     }
 
     pub(super) fn remove(&self, name: &str) {
-        self.state.lock().declared.remove(name);
+        let mut state = self.state.lock();
+        state.declared.remove(name);
+        state.offer.take_if(|offer| offer.run.schedule() == name);
         self.changed.notify_one();
     }
 
@@ -96,7 +109,7 @@ impl Board {
         self.state.lock().offer.as_ref().map(|offer| offer.at)
     }
 
-    fn offer(&self, run: ScheduledRun) -> oneshot::Receiver<Reply> {
+    fn offer(&self, run: ScheduledRun) -> oneshot::Receiver<Outcome> {
         let (done, result) = oneshot::channel();
         let mut state = self.state.lock();
         state.offer = (!state.is_finishing).then(|| Offer { run, done, at: Instant::now() });
@@ -115,10 +128,24 @@ pub(super) struct Driver {
     waker: Waker,
     /// The schedules of the last round that was stored.
     known: BTreeMap<String, Declared>,
-    /// A run whose success is not stored yet.
-    succeeded: Option<ScheduledRun>,
+    /// By schedule. These schedules begin no further run, while the others continue.
+    pending: BTreeMap<String, PendingRun>,
+    /// The runs whose success is not stored yet.
+    succeeded: Vec<ScheduledRun>,
     /// Keeps failing schedules in the cluster's health.
     failing: BTreeMap<String, Reported>,
+}
+
+/// A run whose handler has kept the reply.
+struct PendingRun {
+    run: ScheduledRun,
+    /// No call is attached to it, so it holds a sent value until that is withdrawn.
+    reply: Arc<KeptReply>,
+    /// See [`Declared::serial`].
+    serial: u64,
+    /// Time from which health shows the run, in milliseconds since 1970.
+    overdue_ms: u64,
+    reported: Option<Reported>,
 }
 
 /// What follows a round.
@@ -139,7 +166,8 @@ impl Driver {
             board,
             waker,
             known: BTreeMap::new(),
-            succeeded: None,
+            pending: BTreeMap::new(),
+            succeeded: Vec::new(),
             failing: BTreeMap::new(),
         }
     }
@@ -148,6 +176,8 @@ impl Driver {
         let mut pause = PAUSES.first;
         loop {
             let is_last = self.board.state.lock().is_finishing;
+            self.review_pending();
+
             let next = match self.own_actor() {
                 Some(actor) => self.round(&actor, !is_last && !self.stop_signal.is_stopping()).await,
                 None => None,
@@ -165,8 +195,14 @@ impl Driver {
     }
 
     async fn wait(&self, wait: Duration, review_after: Duration) {
+        let mut replies = FuturesUnordered::new();
+        for pending in self.pending.values() {
+            replies.push(pending.reply.ended());
+        }
+
         tokio::select! {
             biased;
+            Some(()) = replies.next() => {}
             () = self.board.changed.notified() => {}
             () = sleep_until(Deadline::after(wait).instant()) => {}
             () = upkeep::sleep(review_after) => {}
@@ -200,7 +236,7 @@ impl Driver {
         if record != stored {
             self.store(actor, &record).await?;
         }
-        self.succeeded = None;
+        self.succeeded.clear();
         self.failing.retain(|name, _| declared.contains_key(name));
         self.known = declared;
         Some(match next {
@@ -228,7 +264,7 @@ impl Driver {
         });
         for (name, Declared { times, .. }) in declared {
             let progress = record.entry(name.clone()).or_insert_with(|| Progress::new(&**times, now));
-            if let Some(run) = self.succeeded.as_ref().filter(|run| run.schedule() == name) {
+            if let Some(run) = self.succeeded.iter().find(|run| run.schedule() == name) {
                 progress.handle_ended(&**times, run.due_ms);
             }
             progress.adjust(&**times, now);
@@ -248,6 +284,7 @@ impl Driver {
     ) -> Option<Next> {
         let all = record
             .iter_mut()
+            .filter(|(name, _)| !self.pending.contains_key(name.as_str()))
             .filter_map(|(name, progress)| Some((name, progress, &*declared.get(name)?.times)));
         let (schedule, progress, times) = all.min_by_key(|(_, progress, times)| progress.ready_at(*times))?;
         let wait = Duration::from_millis(progress.ready_at(times).saturating_sub(now));
@@ -304,11 +341,59 @@ impl Driver {
         let result = self.board.offer(run.clone());
         self.waker.wake_by_ref();
         match result.await {
-            Ok(Ok(_)) => {
-                self.failing.remove(run.schedule());
-                self.succeeded = Some(run);
+            Ok(Outcome::Replied(reply)) => self.handle_reply(run, reply),
+            Ok(Outcome::Kept(reply)) => self.add_pending(run, reply),
+            // The handler did not begin, or the overseer has reported its interruption.
+            Err(_) => {}
+        }
+    }
+
+    fn add_pending(&mut self, run: ScheduledRun, reply: Arc<KeptReply>) {
+        let Some(declared) = self.known.get(run.schedule()) else { return };
+        let now = self.lease_guard().clock().unix().0;
+        let next_ms = declared.times.after(run.due_ms, now);
+        let overdue_ms = next_ms.max(now.saturating_add(MISSING_REPLY_SHOWN_AFTER_MS));
+
+        let pending = PendingRun { run, reply, serial: declared.serial, overdue_ms, reported: None };
+        self.pending.insert(pending.run.schedule().to_owned(), pending);
+    }
+
+    /// Ends each run whose schedule was cancelled, or whose reply was sent or dropped.
+    fn review_pending(&mut self) {
+        for (name, mut pending) in std::mem::take(&mut self.pending) {
+            let serial = self.board.state.lock().declared.get(&name).map(|declared| declared.serial);
+            if serial != Some(pending.serial) {
+                pending.reply.close();
+            } else if !pending.reply.is_abandoned() {
+                self.report_if_overdue(&mut pending);
+                self.pending.insert(name, pending);
+            } else if let Some(reply) = pending.reply.withdraw() {
+                self.handle_reply(pending.run, reply);
+            } else if !self.stop_signal.is_stopping() {
+                let why = "the run dropped its reply; send it when the work is done";
+                self.handle_reply(pending.run, Err(CallError::WorkerFailed(why.to_owned())));
             }
-            Ok(Err(error)) => {
+        }
+    }
+
+    fn report_if_overdue(&mut self, pending: &mut PendingRun) {
+        if pending.reported.is_some() || self.lease_guard().clock().unix().0 < pending.overdue_ms {
+            return;
+        }
+        let Some(actor) = self.own_actor() else { return };
+
+        tracing::warn!(name = %self.child, run = pending.run.id(), "scheduled run has not replied, the next one waits");
+        let detail = format!("its schedule {} waits for the reply of its last run", pending.run.schedule());
+        pending.reported = Some(self.report(actor, detail));
+    }
+
+    fn handle_reply(&mut self, run: ScheduledRun, reply: Reply) {
+        match reply {
+            Ok(_) => {
+                self.failing.remove(run.schedule());
+                self.succeeded.push(run);
+            }
+            Err(error) => {
                 tracing::warn!(name = %self.child, run = run.id(), attempt = run.attempt(), %error, "scheduled run failed");
                 if let Some(actor) = self.own_actor().filter(|_| run.attempt() >= FAILURES_SHOWN) {
                     let reported =
@@ -316,8 +401,6 @@ impl Driver {
                     self.failing.insert(run.schedule().to_owned(), reported);
                 }
             }
-            // The handler did not begin, or the overseer has reported its interruption.
-            Err(_) => {}
         }
     }
 

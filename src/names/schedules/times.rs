@@ -31,7 +31,7 @@ impl Schedule {
     }
 
     /// Runs at the times of a cron expression in UTC. `"30 4 * * MON"` is each Monday at 04:30, and a sixth field in front is
-    /// the second. Needs the feature `cron`.
+    /// the second. The dialect is Vixie cron's, so Sunday is 0 or 7, with steps such as `0/15`. Needs the feature `cron`.
     pub fn cron(expression: impl Into<String>) -> Self {
         Self { source: Source::Cron(expression.into()), lateness_max: Duration::MAX }
     }
@@ -65,7 +65,9 @@ impl Schedule {
             }
             #[cfg(feature = "cron")]
             Source::Cron(text) => {
-                let rule = Rule::Cron(Box::new(text.parse().map_err(|why| {
+                // This accepts `0/15` for `0-59/15`.
+                let parser = croner::parser::CronParser::builder().sloppy_ranges(true).build();
+                let rule = Rule::Cron(Box::new(parser.parse(&text).map_err(|why| {
                     format!("{text:?} is no cron expression: {why}; \"30 4 * * MON\" is an example")
                 })?));
                 Ok(CheckedTimes { text, rule, lateness_max })
