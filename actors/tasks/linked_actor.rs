@@ -87,6 +87,12 @@ impl<M: ractor::Message> LinkedActor<M> {
         wait_until_handled(self.actor.get_cell())
     }
 
+    /// Returns whether the actor handles messages now: it has not ended, is not replaced, and its node has a lease.
+    pub fn is_active(&self) -> bool {
+        let owner = &self.shared.owner;
+        self.exit().is_none() && !owner.is_replaced() && !owner.overseer().lease_left().is_zero()
+    }
+
     /// Returns how the actor has ended, if it has.
     pub fn exit(&self) -> Option<Result<(), String>> {
         let has_ended =

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use ractor::{Actor, RpcReplyPort};
+use ractor::{Actor, ActorRef, RpcReplyPort};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot::{self, error::TryRecvError};
@@ -42,6 +42,16 @@ pub trait RactorChild: Sized + 'static {
         args: Self::Args,
         cx: &mut ChildContext<Ractor<Self>>,
     ) -> Result<(Self::Actor, <Self::Actor as Actor>::Arguments)>;
+
+    /// Lets the actor finish its work before an orderly move or stop, while the actors below it still run. For a ractor
+    /// `Factory`, send `DrainRequests` and wait for its end.
+    ///
+    /// The hook and the actor's stop share the time of [`Supervision::stop_within`], after which the actor is killed. The hook
+    /// is not called if the actor has ended or was replaced, or if its node has no lease.
+    fn before_stop(actor: ActorRef<<Self::Actor as Actor>::Msg>) -> impl Future<Output = ()> + Send {
+        drop(actor);
+        async {}
+    }
 }
 
 /// Converts a message from any node into a message of a ractor actor.
@@ -63,6 +73,13 @@ impl<K: RactorChild> Child for Ractor<K> {
     async fn start(args: K::Args, cx: &mut ChildContext<Self>) -> Result<Self> {
         let (actor, arguments) = K::create(args, cx)?;
         cx.spawner.spawn_actor(K::KIND, actor, arguments, true).await.map(Self).map_err(Error::refused)
+    }
+
+    async fn on_stop(&mut self, _: &mut ChildContext<Self>) {
+        if self.0.is_active() {
+            let actor = self.0.actor.clone();
+            K::before_stop(actor).await;
+        }
     }
 }
 

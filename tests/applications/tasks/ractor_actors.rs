@@ -3,6 +3,9 @@
 use tokio::time::sleep;
 use tumen::names::{ChildSpec, Restart};
 use tumen::prelude::*;
+use tumen::ractor::factory::queues::DefaultQueue;
+use tumen::ractor::factory::routing::QueuerRouting;
+use tumen::ractor::factory::{self, Factory, FactoryArguments, FactoryMessage, Job, JobOptions};
 use tumen::ractor::{self, Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use tumen::testing::TestCluster;
 use tumen::{Forward, Ractor, RactorChild};
@@ -212,4 +215,94 @@ async fn a_linked_actor_fails_its_worker_and_outlasts_its_stop_hook() {
     cluster.stop(0).await;
     assert_eq!(outside(|it| it.notes.clone()), [0, 3]);
     assert!(stepping().await.is_empty());
+}
+
+/// A worker of a factory, which takes a tick for each page.
+struct Printer;
+
+type PrinterMsg = FactoryMessage<(), u64>;
+type Printers = Factory<(), u64, (), Printer, QueuerRouting<(), u64>, DefaultQueue<(), u64>>;
+
+#[derive(Serialize, Deserialize)]
+struct Print(u64);
+
+impl Message for Print {
+    type Reply = ();
+}
+
+impl factory::Worker for Printer {
+    type Key = ();
+    type Message = u64;
+    type State = ();
+    type Arguments = ();
+
+    async fn pre_start(&self, _: usize, _: &ActorRef<PrinterMsg>, (): ()) -> Result<(), ActorProcessingErr> {
+        Ok(())
+    }
+
+    async fn handle(
+        &self,
+        _: usize,
+        _: &ActorRef<PrinterMsg>,
+        job: Job<(), u64>,
+        _state: &mut (),
+    ) -> Result<(), ActorProcessingErr> {
+        sleep(TICK).await;
+        outside(|it| it.notes.push(usize::try_from(job.msg).unwrap()));
+        Ok(())
+    }
+}
+
+impl factory::WorkerBuilder<Self, ()> for Printer {
+    fn build(&mut self, _: usize) -> (Self, ()) {
+        (Self, ())
+    }
+}
+
+impl RactorChild for Printer {
+    const KIND: &'static str = "printers";
+    type Actor = Printers;
+    type Args = ();
+
+    fn create(
+        (): (),
+        _: &mut ChildContext<Ractor<Self>>,
+    ) -> Result<(Printers, <Printers as Actor>::Arguments)> {
+        let arguments = FactoryArguments::builder()
+            .worker_builder(Box::new(Self))
+            .num_initial_workers(2)
+            .router(QueuerRouting::default())
+            .queue(DefaultQueue::default())
+            .build();
+        Ok((Printers::default(), arguments))
+    }
+
+    async fn before_stop(factory: ActorRef<PrinterMsg>) {
+        assert!(factory.cast(FactoryMessage::DrainRequests).is_ok());
+        factory.wait(None).await.unwrap();
+    }
+}
+
+impl Forward<Print> for Printer {
+    fn forward(Print(page): Print, _: RpcReplyPort<()>) -> PrinterMsg {
+        FactoryMessage::Dispatch(Job { key: (), msg: page, options: JobOptions::default(), accepted: None })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_factory_finishes_its_accepted_jobs_in_a_deploy() {
+    let cluster = TestCluster::new(3)
+        .start(|node| node.partitions(1).child::<Ractor<Printer>>(|c| c.receives::<Print>()))
+        .await;
+    cluster.node(0).start_singleton::<Ractor<Printer>>(KEY, ()).await.unwrap();
+
+    for number in 0..3 {
+        for page in 0..40 {
+            cluster.node(number).call_name(KEY, Print(page)).await.unwrap();
+        }
+        cluster.stop(number).await;
+        cluster.restart_all().await;
+        sleep(3 * SECOND).await;
+        assert_eq!(outside(|it| it.notes.len()), 40 * (number + 1));
+    }
 }
