@@ -2,7 +2,7 @@
 //! so each line counts once, whatever fails.
 //!
 //! ```sh
-//! mkdir shards && TUMEN_PARTITIONS=4 HTTP_ADDR=127.0.0.1:8101 cargo run --example consumer
+//! mkdir shards && HTTP_ADDR=127.0.0.1:8101 cargo run --example consumer
 //! echo tea >> shards/2.log
 //! touch shards/2.panic    # the loop of this shard panics once
 //! touch shards/2.reads    # each of its reads is listed here
@@ -22,6 +22,8 @@ use tumen::config::LogFormat;
 use tumen::prelude::*;
 use tumen::{Myself, PartitionId};
 
+/// The cluster spreads partitions evenly, so it gets exactly one for each shard.
+const SHARD_COUNT: u32 = 12;
 const BATCH_LEN: usize = 500;
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
@@ -117,6 +119,7 @@ async fn main() -> Result<()> {
         node.worker_of::<Shard>(PartitionId::user(number)).counts().await.map(Json)
     };
 
-    let node = Node::builder("consumer", "node-1").env().provide(folder).register::<Shard>();
+    let node =
+        Node::builder("consumer", "node-1").partitions(SHARD_COUNT).env().provide(folder).register::<Shard>();
     node.routes(Router::new().route("/shards/{number}", get(counts))).start().await?.run_until_signal().await
 }

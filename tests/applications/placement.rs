@@ -232,3 +232,15 @@ async fn a_deploy_that_adds_a_kind_moves_no_data_until_it_stalls_and_health_name
     .await;
     sums.add_and_check(&cluster.node(0), new).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn twelve_shards_with_a_partition_each_are_spread_evenly_also_after_a_deploy() {
+    let (cluster, _) = start_pools(3, |_, _| false, |node| node.partitions(12)).await;
+    let shards_of = |number: usize| rows(&cluster).iter().filter(|row| row[0] == number).count();
+    sleep(10 * SECOND).await;
+    assert_eq!([0, 1, 2].map(shards_of), [4, 4, 4]);
+
+    cluster.rolling_restart().await;
+    sleep(10 * SECOND).await;
+    assert_eq!([0, 1, 2].map(shards_of), [4, 4, 4]);
+}
