@@ -232,7 +232,10 @@ impl Keeping {
         if std::mem::take(&mut self.is_refused) && matches!(error, Some(Error::Call(CallError::Overloaded))) {
             return Some(Err(CallError::Overloaded));
         }
-        self.present.take_if(|_| !matches!(error, Some(Error::ReplyLater)))?.withdraw()
+        if matches!(error, Some(Error::ReplyLater)) {
+            return None;
+        }
+        self.present.take()?.withdraw()
     }
 }
 

@@ -88,21 +88,25 @@ impl<K: Forward<M>, M: Message> Receive<M> for Ractor<K> {
         let caller = cx.keep_reply::<M::Reply>()?;
         let (port, mut reply) = oneshot::channel();
         let message = K::forward(message, port.into());
+
         // A port that is dropped later may have ended with a failing actor, which is no success.
         let mut replied = reply.try_recv();
         if matches!(replied, Err(TryRecvError::Closed)) {
             replied = unit().ok_or(TryRecvError::Closed);
         }
         let has_port = matches!(replied, Err(TryRecvError::Empty));
+
         let is_sent = self.0.actor.cast(message).is_ok();
         // ractor's mailbox has no limit, so further messages wait in the child's.
         self.0.wait_until_handled().await;
+
         let exit = self.0.exit();
         match &exit {
             Some(Ok(())) => cx.stop(),
             Some(Err(why)) => cx.fail(why),
             None => {}
         }
+
         match (if has_port { reply.try_recv() } else { replied }, exit) {
             (Ok(value), _) if has_port => caller.send(value),
             _ if !is_sent => caller.fail(Error::refused("the actor has ended; nothing changed; retry")),

@@ -108,6 +108,7 @@ impl<C> ChildContext<C> {
         if times.after(now, now) == u64::MAX {
             return Err("it would never run".into());
         }
+
         // An older node that joins later must not keep the child from starting.
         if let Some(older) =
             node.snapshot().and_then(|snapshot| snapshot.members_before(Release::V0_1_5).pop())
@@ -115,6 +116,7 @@ impl<C> ChildContext<C> {
         {
             return Err(format!("schedules need tumen 0.1.5 on all nodes; upgrade {older} first"));
         }
+
         let active = self.schedules.active.get_or_insert_with(|| {
             Box::new(AssertUnwindSafe(Active {
                 messages: BTreeMap::new(),
@@ -126,6 +128,7 @@ impl<C> ChildContext<C> {
         if active.messages.len() >= SCHEDULES_MAX && !active.messages.contains_key(name) {
             return Err(format!("a child has at most {SCHEDULES_MAX} schedules; cancel one"));
         }
+
         active.messages.insert(name.to_owned(), message);
         active.board.set(name, times);
         self.start_driver();

@@ -259,8 +259,10 @@ impl<W: Replicated> Context<W> {
 
     /// Refuses the present message if a replica of the partition is on a full node.
     pub(crate) fn check_room(&self) -> Result<()> {
-        let changes = self.changes.as_ref().filter(|_| self.is_handling_message);
-        changes.map_or(Ok(()), ChangeBuffer::check_room).map_err(Error::from_refusal)
+        if !self.is_handling_message {
+            return Ok(());
+        }
+        self.changes.as_ref().map_or(Ok(()), ChangeBuffer::check_room).map_err(Error::from_refusal)
     }
 
     /// True if changes may be rows.

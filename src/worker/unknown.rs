@@ -80,8 +80,9 @@ impl UnknownData {
             }
             return data;
         }
+
         let resolved =
-            reading.has_duplicates.then(|| encoding::resolve_duplicates(stored, rewrite::<W>)).flatten();
+            if reading.has_duplicates { encoding::resolve_duplicates(stored, rewrite::<W>) } else { None };
         let stored = resolved.as_deref().unwrap_or(stored);
         if encoding::encode(worker).is_ok_and(|known| encoding::has_unknown(stored, &known, rewrite::<W>)) {
             data.kept = Some(Box::new(KeptData::new(stored.len(), Some(stored))));
@@ -149,7 +150,10 @@ impl UnknownData {
             Some(parts) => self.apply_unknown(worker, decoded, &parts),
             None => worker.apply(decoded),
         }
-        if let Some(kept) = self.kept.as_mut().filter(|_| reading.is_some()) {
+
+        if reading.is_some()
+            && let Some(kept) = &mut self.kept
+        {
             kept.record(&change.payload.bytes());
         }
         if let Some(replay) = &mut self.replay {
@@ -168,9 +172,11 @@ impl UnknownData {
         let paths = parts.paths();
         let needs_check = self.replay.is_none() && !paths.is_subset(&self.stored_paths);
         // A state that can't be written gets no snapshot, so its log stays.
-        let former = needs_check.then(|| self.write_state(worker, Encoding::Named).ok()).flatten();
+        let former = if needs_check { self.write_state(worker, Encoding::Named).ok() } else { None };
+
         worker.apply(change);
         self.kept.get_or_insert_with(|| Box::new(KeptData::new(self.state_len, None)));
+
         let Some(former) = former else { return };
         if former.bytes.len() > STATE_LEN_MAX {
             self.begin_replay(former);
@@ -243,7 +249,9 @@ impl UnknownData {
         let encoding = if W::STATE_VERSION > 0 { Encoding::Named } else { encoding_of::<W>(encoding) };
         let (bytes, reading) = with_encoding(encoding, || worker.snapshot());
         let mut bytes = bytes.map_err(|why| why.to_string())?;
-        if let Some(kept) = self.kept.as_ref().filter(|_| reading.is_some()) {
+        if reading.is_some()
+            && let Some(kept) = &self.kept
+        {
             bytes = merge::<W>(&mut kept.clone(), bytes.into()).into();
         }
         let format =

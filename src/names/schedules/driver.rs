@@ -112,7 +112,7 @@ impl Board {
     fn offer(&self, run: ScheduledRun) -> oneshot::Receiver<Outcome> {
         let (done, result) = oneshot::channel();
         let mut state = self.state.lock();
-        state.offer = (!state.is_finishing).then(|| Offer { run, done, at: Instant::now() });
+        state.offer = if state.is_finishing { None } else { Some(Offer { run, done, at: Instant::now() }) };
         result
     }
 }
@@ -227,18 +227,22 @@ impl Driver {
         if !lease_guard.allows_timers_at(lease_guard.now()) {
             return None;
         }
+
         let now = lease_guard.clock().unix().0;
         let declared = self.board.state.lock().declared.clone();
         let stored = self.read();
+
         let mut record = stored.clone();
         self.update(&mut record, &declared, now);
-        let next = may_begin.then(|| self.take_turn(&mut record, &declared, now)).flatten();
+        let next = if may_begin { self.take_turn(&mut record, &declared, now) } else { None };
         if record != stored {
             self.store(actor, &record).await?;
         }
+
         self.succeeded.clear();
         self.failing.retain(|name, _| declared.contains_key(name));
         self.known = declared;
+
         Some(match next {
             // The write has taken some of the time.
             Some(Next::Wait(wait)) => {
@@ -287,6 +291,7 @@ impl Driver {
             .filter(|(name, _)| !self.pending.contains_key(name.as_str()))
             .filter_map(|(name, progress)| Some((name, progress, &*declared.get(name)?.times)));
         let (schedule, progress, times) = all.min_by_key(|(_, progress, times)| progress.ready_at(*times))?;
+
         let wait = Duration::from_millis(progress.ready_at(times).saturating_sub(now));
         if wait.is_zero() {
             match progress.take_turn(times, now) {
@@ -311,6 +316,7 @@ impl Driver {
         let within = self.node.config().call_deadline;
         let mut failures = 0_u32;
         let mut reported = None;
+
         while !self.lease_guard().restore_pause().blocks_calls() {
             let why = match self
                 .node
@@ -325,6 +331,7 @@ impl Driver {
                 }
                 Err(why) => why.to_string(),
             };
+
             failures = failures.saturating_add(1);
             if failures == FAILURES_SHOWN {
                 tracing::warn!(name = %self.child, error = why, "schedules cannot be stored, their runs wait");
@@ -395,7 +402,9 @@ impl Driver {
             }
             Err(error) => {
                 tracing::warn!(name = %self.child, run = run.id(), attempt = run.attempt(), %error, "scheduled run failed");
-                if let Some(actor) = self.own_actor().filter(|_| run.attempt() >= FAILURES_SHOWN) {
+                if let Some(actor) = self.own_actor()
+                    && run.attempt() >= FAILURES_SHOWN
+                {
                     let reported =
                         self.report(actor, format!("its schedule {} fails: {error}", run.schedule()));
                     self.failing.insert(run.schedule().to_owned(), reported);

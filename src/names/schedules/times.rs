@@ -48,6 +48,7 @@ impl Schedule {
         if lateness_max < PERIOD_MIN {
             return Err(format!("it would skip punctual runs; allow a lateness of at least {PERIOD_MIN:?}"));
         }
+
         match self.source {
             Source::Every(period) if period < PERIOD_MIN => {
                 Err(format!("its period is below {PERIOD_MIN:?}; use a timer"))
