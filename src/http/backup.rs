@@ -99,6 +99,7 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
              nothing changed; use another node",
         ));
     }
+
     let kinds = app.node.backups().replicated_kinds().iter();
     let kinds =
         kinds.map(|(kind, backs_up)| shapes::BackupKind { kind: kind.to_string(), backs_up: *backs_up });
@@ -111,6 +112,7 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
         mode: snapshot.users().spec.mode.to_string(),
         kinds: kinds.collect(),
     };
+
     let unregistered = app.node.backups().unregistered_kinds().await;
     let unregistered = unregistered.iter().map(ToString::to_string).collect();
     let support = shapes::RestoreSupport { can_replace: can_replace(&app) };
@@ -309,12 +311,14 @@ pub(super) async fn restore_subject(
                 return Err(ErrorResponse::bad_request(message));
             }
         };
+
     let (lines, _permit) = kv::read_body(&app, body, RECORDS_LEN_MAX, "this part of the backup").await?;
     match (existing, &subject) {
         (Existing::Remove, _) => restore::require_writing(&app, &uri).map(drop),
         (_, Subject::Children) => restore::check_piece(&app, &uri, Stage::Children),
         _ => restore::check_piece(&app, &uri, Stage::Data),
     }?;
+
     match restoring::restore(&app.node, &subject, &lines, existing, &Selection::of(&app.node, &uri)?).await {
         Ok(done) => Ok(Json(done)),
         Err(failed) => {
@@ -369,6 +373,7 @@ async fn stream_records(
 ) -> Result<Response, ErrorResponse> {
     let page = read_page(&app, &subject, Bytes::new(), accepts_gaps).await?;
     let first = Some(RecordStream { app, subject, page, records: 0 });
+
     let pages = stream::unfold(first, move |previous| async move {
         let RecordStream { app, subject, page: Page { mut lines, records, next, .. }, records: before } =
             previous?;
@@ -392,6 +397,7 @@ async fn stream_records(
         };
         Some((Ok(lines), rest))
     });
+
     let lines = HeaderValue::from_static("application/x-ndjson");
     Ok(([(CONTENT_TYPE, lines)], Body::from_stream(pages)).into_response())
 }

@@ -83,6 +83,7 @@ impl Viewer {
             drop(tokio::time::timeout(FRAME_EVERY - FRAME_PAUSE, listener.next()).await);
             tokio::time::sleep(FRAME_PAUSE).await;
         }
+
         let loads = self.loads().await;
         let health = health::cluster(State(self.app.clone())).await.0;
         let (newest, events) = node.event_log().since(self.last_event, EVENTS_MAX);
@@ -90,6 +91,7 @@ impl Viewer {
         let events = events.iter().map(|(at, event)| json!([at.0, shapes::Event::from(event)]));
         let now = node.runtime().lease_guard().clock().unix().0;
         let mut frame = format!("{{\"now\":{now},\"events\":{}", Value::from_iter(events));
+
         let known = node.cluster().view();
         let view = known.as_ref().map(|known| known.view());
         if let Some(view) = view {
@@ -106,6 +108,7 @@ impl Viewer {
             let map = views.map(|(view, counted)| partition_map(view, counted));
             self.add_changed(&mut frame, "map", &json!(map).to_string());
         }
+
         let kinds: Vec<_> = node.json().states.keys().collect();
         for (name, part) in [
             ("source", json!({ "name": node.name(), "bounds_us": BUCKET_BOUNDS_US, "kinds": kinds })),

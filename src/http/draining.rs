@@ -100,6 +100,7 @@ async fn read_json<T: DeserializeOwned>(
 
 async fn progress_of(node: &Node, name: &NodeName) -> Result<shapes::DrainProgress, ErrorResponse> {
     let progress = node.admin().drain_progress(name).await?;
+
     let mut bytes_done = 0;
     let mut bytes_total = 0;
     if !progress.is_done()
@@ -110,6 +111,7 @@ async fn progress_of(node: &Node, name: &NodeName) -> Result<shapes::DrainProgre
             bytes_total += one.bytes_total.unwrap_or(0);
         }
     }
+
     Ok(shapes::DrainProgress {
         version: node.admin().current_epoch().0,
         node: name.to_string(),
@@ -151,6 +153,7 @@ pub(super) async fn departed_shape(
     };
     let members = snapshot.map(|snapshot| &snapshot.members[..]).unwrap_or_default();
     let drained: Vec<&Member> = members.iter().filter(is_drained).collect();
+
     let mut drains = BTreeMap::new();
     if !drained.is_empty()
         && let Ok(snapshot) = node.cluster().counted_snapshot().await
@@ -163,6 +166,7 @@ pub(super) async fn departed_shape(
             }
         }
     }
+
     let left = left.iter().map(|info| responses::node(info, Stage::Left.name(), false)).collect();
     shapes::Departed { drains, left }
 }

@@ -73,6 +73,7 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
 pub(super) async fn export(State(app): State<AppState>, uri: Uri) -> Result<Response, ErrorResponse> {
     let (kind, write_state) = find_kind(&app, &uri, 2)?;
     let PrefixQuery { prefix } = query(&uri)?;
+
     let lines = stream::unfold(
         Some((app.node.entity_client().entity_records(&kind, &prefix), 0_u64, 0_u64)),
         move |next| async move {
@@ -98,6 +99,7 @@ pub(super) async fn export(State(app): State<AppState>, uri: Uri) -> Result<Resp
             Some((Ok::<_, Infallible>(line + "\n"), next))
         },
     );
+
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response())
 }
 

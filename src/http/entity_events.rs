@@ -57,16 +57,19 @@ pub(super) async fn watch(
     if segment(&uri, 3)? != "events" {
         return Ok(([("allow", "POST")], wrong_method(Method::GET, uri).await).into_response());
     }
+
     let write = app.node.json().events.get(&*kind).map(|events| events.write).ok_or_else(|| {
         ErrorResponse::not_found(format!(
             "entities of the kind {kind:?} offer no events over HTTP; register them with events_http"
         ))
     })?;
     app.node.entity_client().check_entity(&kind, &key)?;
+
     let resumed = headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
     let after = resumed.filter(|id| !id.is_empty()).or(query::<WatchQuery>(&uri)?.after);
     let after: Option<EventId> =
         after.map(|id| id.parse().map_err(|why| ErrorResponse::bad_request(format!("{why}")))).transpose()?;
+
     let slot = Arc::clone(&app.watchers).try_acquire_owned().map_err(|_| {
         let message = format!(
             "this node has reached its limit of {} watchers; use another node, or retry later",
@@ -75,6 +78,7 @@ pub(super) async fn watch(
         ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message)
     })?;
     let watched = app.node.event_requests().watch_entity(&kind, &key, after);
+
     let events = stream::unfold(Some((watched, after.is_none(), slot)), move |next| async move {
         let (mut watched, is_first, slot) = next?;
         let event = match watched.next().await? {

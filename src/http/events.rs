@@ -69,6 +69,7 @@ pub(super) async fn events(
             }
         }
     };
+
     let slot = reserve_slot(&app)?;
     // The slot becomes free when the stream is dropped.
     let stream = stream::unfold((listener, names, slot), move |(mut listener, mut names, slot)| {

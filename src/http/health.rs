@@ -77,6 +77,7 @@ fn cluster_shape(
     let (healthy, total) = health.replicas(GroupId::Users);
     let balance = health.balance.iter().find(|(group, _)| *group == GroupId::Users);
     let balance = balance.map(|(_, balance)| *balance).unwrap_or_default();
+
     shapes::ClusterHealth {
         status: health.status,
         reasons: health.reasons.iter().map(|reason| reason_shape(snapshot, reason)).collect(),

@@ -89,6 +89,7 @@ pub(super) async fn get(
         }
     };
     let Some(Kept { value, version }) = found else { return Err(no_value()) };
+
     let Value { bytes, content_type } = value;
     let content_type =
         HeaderValue::from_str(&content_type).unwrap_or(HeaderValue::from_static(CONTENT_TYPE_DEFAULT));
@@ -101,6 +102,7 @@ pub(super) async fn get(
         (CACHE_CONTROL, HeaderValue::from_static("no-store")),
         (ETAG, etag.clone()),
     ];
+
     if headers.get_all(IF_NONE_MATCH).iter().any(|known| responses::contains_tag(known, &etag)) {
         return Ok((StatusCode::NOT_MODIFIED, security_headers, position).into_response());
     }
@@ -162,6 +164,7 @@ fn max_age(uri: &Uri) -> Result<Option<Duration>, ErrorResponse> {
             }
         }
     }
+
     if max_age.is_some() && !replica {
         return Err(ErrorResponse::bad_request(
             "max_age_ms requires read=replica, because the primary always returns the present value",
@@ -205,6 +208,7 @@ async fn compare_and_set(
         }
         Condition::OneOf(versions) => (Precondition::Version(versions[0]), versions.len()),
     };
+
     loop {
         let message = CompareAndSet { key: key.clone(), expected, value: value.clone() };
         let (compared, position) =
@@ -296,6 +300,7 @@ pub(super) async fn read_body(
     if body.size_hint().lower() > len_max as u64 {
         return Err(too_long());
     }
+
     let declared_len = body.size_hint().exact().and_then(|len| usize::try_from(len).ok());
     let mut buffer = BodyBuffer::new(&app.bodies, declared_len, len_max)?;
     let reading = async {
@@ -314,6 +319,7 @@ pub(super) async fn read_body(
         }
         Ok((bytes, permit))
     };
+
     let timeout_error = || {
         ErrorResponse::new(StatusCode::REQUEST_TIMEOUT, "timeout", "the body did not arrive in time; retry")
     };

@@ -39,6 +39,7 @@ pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response,
     let mut options = kv::change_options(app, request.headers())?;
     options.idempotent = route.is_idempotent;
     let may_change = request.extensions().get::<MayChange>().is_some();
+
     let (json, _permit) = kv::read_body(app, request.into_body(), BODY_LEN_MAX, "the message").await?;
     let json =
         text::decode(json.into()).map_err(|why| ErrorResponse::bad_request(format!("the message {why}")))?;
@@ -52,6 +53,7 @@ pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response,
             route.name
         ))
     })?;
+
     if route.receiver == Receiver::Child {
         let reply = child_messages::call(&app.node, route, &key, body, encoding, options).await?;
         return respond(route, reply, encoding);
@@ -64,6 +66,7 @@ pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response,
     }
     let Address { id: message, moved } =
         app.node.message_sender().message_address(route.message_name, encoding);
+
     if let Some(delay) = delay {
         app.node.entity_client().check_entity(route.kind, &key)?;
         let to = &format!("{}/{key}", route.kind);
@@ -73,6 +76,7 @@ pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response,
             .await?;
         return Ok(StatusCode::ACCEPTED.into_response());
     }
+
     let (message, body) = if route.receiver == Receiver::Worker {
         check_key(key.as_bytes())?;
         (message, body)
@@ -83,10 +87,12 @@ pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response,
         envelope.extend_from_slice(&body);
         (if route.receiver == Receiver::EntityQuery { QUERY } else { CALL }, envelope.into())
     };
+
     let key = key.as_bytes();
     let node = &app.node;
     node.partition_client().check_served(|| node.partition_client().partition_of(key))?;
     let target = if route.receiver == Receiver::Worker { Target::SentKey(key) } else { Target::Key(key) };
+
     let query = (message == QUERY && may_change).then(|| body.clone());
     let call_options = options;
     // Some clients send a key with every POST. A query needs it only if it is repeated as a call.
@@ -94,6 +100,7 @@ pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response,
     if route.is_query {
         options.idempotency_key = None;
     }
+
     let mut last_event = None;
     let (mut reply, encoding) = match Forms::of(keyed, moved) {
         None if message == QUERY && node.json().events.contains_key(route.kind) => {
@@ -118,6 +125,7 @@ pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response,
     {
         reply = call_instead(node, query, unused_key, call_options, None).await.unwrap_or(reply);
     }
+
     node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
     Ok(with_event_id(respond(route, reply, encoding)?, last_event))
 }

@@ -145,6 +145,7 @@ fn put_entities(page: &mut Page, node: &Node) {
         page.family(name, metric_kind, help);
         kinds.iter().for_each(|kind| page.sample(&[("kind", kind.name)], read(&kind.counters)));
     };
+
     let help = "Stored entities in the partitions that this node leads.";
     put("tumen_entities", Kind::Gauge, help, |of| of.stored.load(Relaxed).unsigned_abs());
     let help = "Stored entities in these partitions that this program can't read.";
@@ -153,18 +154,21 @@ fn put_entities(page: &mut Page, node: &Node) {
     put("tumen_entities_active", Kind::Gauge, help, |of| of.active.load(Relaxed).unsigned_abs());
     let help = "Entities that this node has loaded or created.";
     put("tumen_entity_activations_total", Kind::Counter, help, |of| of.activations.load(Relaxed));
+
     let help = "Calls that handlers of entities have received, without queries.";
     put("tumen_entity_calls_total", Kind::Counter, help, |of| of.calls.load(Relaxed));
     let help = "Reminders that have fired, including retries.";
     put("tumen_entity_reminders_total", Kind::Counter, help, |of| of.reminders.load(Relaxed));
     let help = "Handlers of entities that returned an error, panicked or were cancelled.";
     put("tumen_entity_failures_total", Kind::Counter, help, |of| of.failures.load(Relaxed));
+
     let help = "Sent messages that entities of this kind have taken or rejected.";
     put("tumen_messages_delivered_total", Kind::Counter, help, |of| of.delivered.load(Relaxed));
     let help = "Sent messages that entities of this kind have rejected.";
     put("tumen_messages_rejected_total", Kind::Counter, help, |of| of.rejected.load(Relaxed));
     let help = "Events that entities have emitted.";
     put("tumen_entity_events_total", Kind::Counter, help, |of| of.events.load(Relaxed));
+
     put_effects(
         page,
         &kinds.iter().flat_map(|kind| &kind.effects).map(|effect| &**effect).collect::<Vec<_>>(),
@@ -217,8 +221,10 @@ fn put_node(page: &mut Page, node: &Node) {
         ("version", env!("CARGO_PKG_VERSION")),
     ];
     page.sample(&labels, 1);
+
     let ready = u64::from(node.not_ready().is_none());
     page.gauge("tumen_ready", "1 if this node is ready, as GET /ready reports.", ready);
+
     let lease = runtime.lease_guard();
     page.gauge(
         "tumen_lease_held",
@@ -246,6 +252,7 @@ fn put_cluster(page: &mut Page, node: &Node) {
     let view = known.as_ref().map(|known| known.view());
     let snapshot = view.map(|view| view.snapshot());
     let consensus = consensus.borrow().clone();
+
     page.gauge(
         "tumen_plan_version",
         "Version of the newest snapshot that this node knows.",
@@ -258,6 +265,7 @@ fn put_cluster(page: &mut Page, node: &Node) {
         "Newest format that this node knows.",
         Format::NEWEST.number().into(),
     );
+
     page.gauge("tumen_term", "Newest term of a leader that this node knows.", runtime.term().0);
     let is_leader = node.cluster().leader().as_ref() == Some(node.name());
     page.gauge("tumen_leader", "1 if this node is the leader.", u64::from(is_leader));
@@ -276,6 +284,7 @@ fn put_cluster(page: &mut Page, node: &Node) {
         "Number of live nodes, including this one.",
         to_u64(node.live_nodes().len()),
     );
+
     let help = "Members in the newest snapshot, by state. unreachable: this node is cut off from the majority and from these members. restarted: a new process runs, and is not admitted yet.";
     page.family("tumen_members", Kind::Gauge, help);
     for state in ["up", "leaving", "away", "lost", "unreachable", "restarted"] {
@@ -284,12 +293,14 @@ fn put_cluster(page: &mut Page, node: &Node) {
             |view: LocalView<'_>| view.snapshot().members.iter().filter(|one| has_state(&view, one)).count();
         page.sample(&[("state", state)], to_u64(view.map_or(0, of)));
     }
+
     let stats = view.map(PartitionStats::of).unwrap_or_default();
     page.gauge("tumen_partitions", "Number of partitions.", stats.total_partitions.into());
     let served: u32 = stats.partitions_per_node.values().sum();
     let unserved = stats.total_partitions.saturating_sub(served);
     let help = "Partitions that are not served, because they are lost or have no primary. All partitions if this node is cut off.";
     page.gauge("tumen_partitions_unserved", help, unserved.into());
+
     let help = "Difference between the highest and the lowest number of primaries on a node. Different weights increase it.";
     let is_candidate = |name: &&str| {
         let member = snapshot.and_then(|snapshot| snapshot.member(name));
@@ -308,16 +319,19 @@ fn put_health(page: &mut Page, node: &Node) {
         let node = reason.node().map_or("", |node| node.as_str());
         page.sample(&[("code", code), ("status", reason.status().name()), ("node", node)], 1);
     }
+
     page.family("tumen_health_nodes", Kind::Gauge, "Members by health status.");
     for status in [Status::Healthy, Status::Degraded, Status::Critical] {
         let count = health.nodes.iter().filter(|node| node.status == status).count();
         page.sample(&[("status", status.name())], to_u64(count));
     }
+
     page.family("tumen_health_partitions", Kind::Gauge, "Partitions by health status.");
     let tally = health.tally(GroupId::Users);
     for status in [Status::Healthy, Status::Degraded, Status::Critical] {
         page.sample(&[("status", status.name())], tally[status as usize]);
     }
+
     let (healthy, wanted) = health.replicas(GroupId::Users);
     page.gauge("tumen_copies_wanted", "Number of replicas that the partitions should have.", wanted);
     page.gauge(
@@ -397,6 +411,7 @@ fn put_replication(page: &mut Page, node: &Node) {
     let figures: BTreeMap<String, ReplicationStats> =
         MODES.iter().map(ToString::to_string).zip(replication.stats()).collect_map();
     let status = replication.status();
+
     let help = "Log entries of primaries on this node: stored by a write quorum of replicas (prepared), announced to another replica as such (pre_committed), and applied on this node (committed).";
     page.family("tumen_replication_entries_total", Kind::Counter, help);
     for (mode, ReplicationStats { phases, .. }) in &figures {
@@ -415,11 +430,13 @@ fn put_replication(page: &mut Page, node: &Node) {
         "Log entries applied by other replicas on this node.",
     );
     figures.iter().for_each(|(mode, one)| page.sample(&[("mode", mode)], one.phases.applied));
+
     let help = "Time from the append of a log entry until a write quorum of replicas has stored it. Sampled for one entry per partition at a time.";
     page.family("tumen_replication_prepare_seconds", Kind::Histogram, help);
     figures.iter().for_each(|(mode, one)| {
         page.histogram(&[("mode", mode)], &one.prepare_durations, &phases::BUCKET_BOUNDS_US);
     });
+
     let gauges: [(_, _, Select); 6] = [
         (
             "tumen_replication_lag_entries",
@@ -442,6 +459,7 @@ fn put_replication(page: &mut Page, node: &Node) {
     }
     let help = "Limit of such entries in one partition. Beyond it writes are rejected as overloaded.";
     page.gauge("tumen_replication_lag_entries_limit", help, replication.lag_max());
+
     let packing = replication.compression_stats();
     page.counter(
         "tumen_states_sent_total",
@@ -461,6 +479,7 @@ fn put_replication(page: &mut Page, node: &Node) {
         "Compression ratio of these state snapshots since the start of the node.",
     );
     page.sample(&[], compression_ratio(packing.uncompressed, packing.sent));
+
     let help = "Replicas that were missing on disk when the node started.";
     page.gauge("tumen_copies_rebuilt", help, status.replicas_rebuilt);
     let failed = u64::from(status.disk_failed.is_some());

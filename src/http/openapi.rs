@@ -53,6 +53,7 @@ fn describe(application: &JsonInterface) -> Value {
         let ending = if path.ends_with('/') { "keys" } else { "" };
         paths.add(&method, path, &format!("{method} {} {ending}", path.replace('{', "by ")), operation);
     }
+
     for route in &application.routes {
         paths.add("post", &route.path(), &format!("{} {}", route.kind, route.name), message(route));
     }
@@ -63,6 +64,7 @@ fn describe(application: &JsonInterface) -> Value {
             operation(&path, WATCH_PARAMETERS, [None, Some(stream)], &format!("Follow the events of {kind}"));
         paths.add("get", &path, &format!("{kind} events"), operation);
     }
+
     json!({
         "openapi": "3.1.0",
         "info": { "title": "tumen", "version": env!("CARGO_PKG_VERSION") },

@@ -21,6 +21,7 @@ pub(super) fn check(request: &mut Request) -> Result<(), ErrorResponse> {
     let uri = request.uri();
     let Some(query) = uri.query() else { return Ok(()) };
     let Some(operation) = Operation::find(request.method(), uri.path()) else { return Ok(()) };
+
     let mut last_event = None;
     let mut others = Vec::new();
     for pair in query.split('&') {
@@ -37,6 +38,7 @@ pub(super) fn check(request: &mut Request) -> Result<(), ErrorResponse> {
         }
         others.push(pair);
     }
+
     let Some(id) = last_event else { return Ok(()) };
     let invalid = || ErrorResponse::bad_request("lastEventId must be the id of an event");
     let id = HeaderValue::try_from(id).map_err(|_| invalid())?;

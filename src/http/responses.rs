@@ -93,6 +93,7 @@ pub(super) fn partition_detail(
     let replicated = snapshot.group(id.group).is_some_and(|group| group.spec.replicated);
     let committed = snapshot.assignment(id).map(Assignment::record).unwrap_or_default();
     let record = report.map_or(&committed, |report| &report.record);
+
     let state = match report {
         // This node is the primary, but may not answer clients without a lease.
         Some(report) if view.is_cut_off() && report.state != State::Lost => "unserved",
@@ -101,12 +102,14 @@ pub(super) fn partition_detail(
         None if replicated => "unknown",
         None => "serving",
     };
+
     let copies: Vec<shapes::CopyDetail> = match report {
         Some(report) => report.copies.iter().map(reported_replica).collect(),
         None => record.members.iter().map(|id| replica_detail(id, "unknown", None)).collect(),
     };
     let is_waiting = matches!(state, "opening" | "stalled" | "lost");
     let awaited = copies.iter().filter(|replica| is_waiting && replica.state != "here");
+
     shapes::PartitionDetail {
         state: state.to_owned(),
         waits_for: awaited.map(|replica| replica.node.clone()).collect(),

@@ -36,11 +36,13 @@ pub(super) async fn begin(
             r#"the body is invalid ({why}); send for example {{"backup": "monday"}}"#
         ))
     })?;
+
     check_members(&app)?;
     // A lost partition cannot confirm the pause, which would then stop all others in vain.
     if let Some(lost) = app.node.admin().lost_partitions().into_iter().next() {
         return Err(crate::error::Error::Lost(lost.name).into());
     }
+
     let former = app.node.restores().restore();
     let overwrite = match &former {
         // The application may have changed the data since, so no record is written again.
@@ -62,6 +64,7 @@ pub(super) async fn begin(
         }
         Some(_) | None => overwrite,
     };
+
     let source = source.unwrap_or_else(|| backup.clone());
     let next = Restore { id: ConfigVersion::ZERO, stage: Stage::Data, overwrite, backup, source };
     commit(&app, former.map(|former| former.id), next).await

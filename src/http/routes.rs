@@ -74,6 +74,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
     if node.json().routes.iter().any(|route| route.receiver == Receiver::Child) {
         routes = routes.route("/children/{kind}/{key}/{message}", post(messages::call));
     }
+
     // The guard serves the files. Their routes only keep these paths from the application.
     routes = console::files::reserved_paths()
         .fold(routes, |routes, path| routes.route_service(path, any(unknown_route)))
@@ -195,6 +196,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .method_not_allowed_fallback(wrong_method)
         .layer(from_fn(measuring::trace))
         .layer(from_fn_with_state((access_guard, node.clone()), guard));
+
     if !node.json().access.origins.is_empty() {
         routes = routes.layer(from_fn_with_state(node.clone(), cors));
     }

@@ -135,6 +135,7 @@ impl Server {
                 "HTTP connections limited to fit the limit of open files; raise it with `ulimit -n` or LimitNOFILE"
             );
         }
+
         let server = Self { address, stopping, tasks: TaskTracker::new(), abort: CancellationToken::new() };
         let acceptor = Acceptor {
             routes,
@@ -253,10 +254,12 @@ impl Acceptor {
         let is_encrypted = matches!(stream, Stream::Right(_));
         let socket = Socket::new(stream, self.limits.stalled_after);
         let closer = Closer(socket.shared());
+
         let limits = self.limits;
         let slots = self.slots;
         let shared = &*closer.0;
         let timer = HeadTimer { limits, received: socket.received(), slots: Arc::clone(&slots) };
+
         let routes = TowerToHyperService::new(self.routes);
         let shortcut = self.shortcut.as_deref();
         let service = service_fn(move |mut request: Request<Incoming>| {
@@ -284,6 +287,7 @@ impl Acceptor {
                 _ => shared.begin_response(),
             }))
         });
+
         let mut connection = http1::Builder::new()
             .keep_alive(has_slot)
             .timer(timer)
@@ -296,6 +300,7 @@ impl Acceptor {
             drop(connection.await);
             return;
         };
+
         match (connection.into_parts().map(|parts| parts.io.into_inner()), ended) {
             (_, Err(error)) if !error.is_parse() && !error.is_parse_too_large() => {
                 tracing::debug!(%error, "HTTP connection ended");

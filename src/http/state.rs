@@ -62,11 +62,13 @@ pub(super) async fn import(State(app): State<AppState>, body: Body) -> Result<Js
     if !app.node.hosts(Kv::KIND) {
         return Err(ErrorResponse::not_found("this node does not host kv; add .kv() to its builder"));
     }
+
     let (body, _permit) = kv::read_body(&app, body, PIECE_LEN_MAX, "this part of the state").await?;
     let Import { format, entries, overwrite, dry_run } = serde_json::from_slice(&body).map_err(|why| {
         ErrorResponse::bad_request(format!("the body is not part of an exported state: {why}"))
     })?;
     ClusterState { format, ..ClusterState::default() }.check()?;
+
     if !overwrite {
         let error_response = |why: Error| match why.code() {
             "rejected" => ErrorResponse::new(StatusCode::CONFLICT, "exists", why.to_string()),
@@ -74,6 +76,7 @@ pub(super) async fn import(State(app): State<AppState>, body: Body) -> Result<Js
         };
         app.node.kv_data().refuse_existing(&entries).await.map_err(error_response)?;
     }
+
     if dry_run {
         return Ok(Json(Imported::default()));
     }

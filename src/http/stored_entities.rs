@@ -27,10 +27,12 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
     let reminders: Vec<_> =
         reminders.iter().map(|it| json!({ "name": it.name, "due_unix_ms": it.due.0 })).collect();
     let partition = app.node.partition_for_key(key).ok();
+
     // Collections that are too large to read at once are shown as their handles.
     let copy = app.node.entity_copies().copy_entity(record.clone(), READ_LEN_MAX).await.ok().flatten();
     let item_bytes: Option<usize> =
         copy.as_ref().map(|copy| copy.items.values().flatten().map(|item| item.as_bytes().len()).sum());
+
     let mut shown = json!({
         "kind": kind,
         "key": key,

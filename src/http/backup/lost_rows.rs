@@ -136,6 +136,7 @@ pub fn compare(
         Ok(_) => Some(Err(unexpected())),
         Err(error) => Some(Err(error)),
     });
+
     let parts = rows.compare(pages, older_rows, scratch, &mut |difference| {
         sink(match difference {
             Difference::Value(row) => value_record(&row)?,
@@ -144,6 +145,7 @@ pub fn compare(
             Difference::Changed(name) => Finding::Changed(name),
         })
     })?;
+
     for part in parts {
         let page = entity_parts(vec![part.map_err(io::Error::other)?], None).map_err(io::Error::other)?;
         page.parts.iter().try_for_each(|part| sink(record(WORKER_KIND, &part.key, &part.change)?))?;

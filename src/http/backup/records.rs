@@ -175,6 +175,7 @@ impl Page {
             let what = "metadata and children that this node doesn't know, because the directory is lost";
             page.missing.extend(directories.map(|directory| MissingData::new(directory, what)));
         }
+
         match subject {
             Subject::Worker(kind, partition) => {
                 page.push_parts(

@@ -94,6 +94,7 @@ where
 {
     let mut done = Restored::default();
     let mut failed = None;
+
     let mut writes = stream::iter(records).map(write).buffer_unordered(CONCURRENCY);
     while let Some(written) = writes.next().await {
         match written {
@@ -112,6 +113,7 @@ where
             Err(why) => failed = failed.or(Some(why)),
         }
     }
+
     match failed {
         Some(why) => Err(Box::new((done, why))),
         None => Ok(done),
@@ -143,11 +145,13 @@ async fn restore_config(
     if existing == Existing::Remove {
         node.config_client().write(&key, ExpectedVersion::Anything, None).await?;
     }
+
     let present = match node.cluster_config().value(&key) {
         None => PresentValue::Nothing,
         Some(found) if found.json() == value => PresentValue::Same,
         Some(_) => PresentValue::Other,
     };
+
     let written = must_write(&present, existing);
     if written {
         serde_json::from_str::<serde::de::IgnoredAny>(&value)
@@ -196,6 +200,7 @@ async fn restore_child(
         }
         return Ok((text_of(name.as_bytes()), PresentValue::Nothing, false));
     }
+
     let trees = node.names().trees();
     let link = record.link()?;
     if link.is_some() {
@@ -206,22 +211,26 @@ async fn restore_child(
             (Some(link), Some(present)) => link.matches(&present),
             (link, present) => link.is_none() && present.is_none(),
         };
+
     let (spec, value) = record.spec();
     let known = node.names().child_kinds();
     if !known.contains(&spec.kind) {
         // This check also applies if records are only counted, so that the problem is found before anything is written.
         return Err(NameFailure::NoSuchKind { kind: spec.kind, known }.into());
     }
+
     let present = match node.name_client().child_info(&name) {
         Some(found) if *found.spec == spec && has_same_owner() => PresentValue::Same,
         Some(_) => PresentValue::Other,
         None if node.lookup(name.as_bytes()).is_some() => PresentValue::Other,
         None => PresentValue::Nothing,
     };
+
     let written = must_write(&present, existing);
     if written && matches!(present, PresentValue::Other) && node.name_client().child_info(&name).is_some() {
         node.terminate_child(name.as_bytes()).await?;
     }
+
     // A child that stays needs its link again, because the restore may replace its owner.
     let stays = matches!(present, PresentValue::Same) && existing != Existing::Count;
     match link {

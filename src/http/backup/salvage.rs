@@ -147,6 +147,7 @@ impl Salvage<'_> {
             .check_files()
             .and_then(|()| partition.table.readable_with(self.older_rows))
             .map_err(io::Error::other)?;
+
         let warning = match self.older_rows {
             OlderRows::Omit => "",
             OlderRows::Include => "; those that are saved may be outdated or deleted",
@@ -156,6 +157,7 @@ impl Salvage<'_> {
             .missing
             .extend(readable.missing.iter().map(|range| MissingData::new(id, format!("{range}{warning}"))));
         partition.table = readable.table;
+
         let values = partition.table.values(Unbounded).map(|row| {
             let part = value_part(&row.map_err(Error::rejected)?).map_err(Error::rejected)?;
             Ok(Parts { parts: vec![part], ..Parts::default() })
@@ -166,6 +168,7 @@ impl Salvage<'_> {
             id,
             partition.entity_parts().map(|part| entity_parts(vec![part?], None)),
         )?;
+
         for (kind, lines) in partition.workers {
             self.send(Content::State { kind, partition: id }, Page { lines, records: 1, ..Page::default() })?;
         }

@@ -47,6 +47,7 @@ pub(in crate::http) async fn cors(State(node): State<Node>, request: Request, ne
     {
         return next.run(request).await;
     }
+
     let cors = Cors::new(next)
         .allow_origin(AllowOrigin::mirror_request())
         .allow_credentials(true)
@@ -80,6 +81,7 @@ pub(super) async fn serve(
     if let Err(rejection) = guard.check_tls(&request) {
         return guard.reject(&request, rejection);
     }
+
     if node.json().access.hook.is_none() {
         // The origin is listed, so its page counts as any other client does.
         request.headers_mut().remove(ORIGIN);
@@ -104,6 +106,7 @@ pub(super) async fn serve(
     let access = Access { node, request: head.clone(), target };
     let mut request = Request::from_parts(head, body);
     let watch = access.message().is_none().then(|| access.clone());
+
     // The hook comes first, so that the application's own bearer tokens don't count as wrong ones.
     let decision = if is_trusted { access.decide().await } else { Ok(false) };
     if matches!(decision, Ok(true)) {
@@ -114,9 +117,11 @@ pub(super) async fn serve(
             _ => response,
         };
     }
+
     if guard.authorize(&mut request, required).is_ok() {
         return run_checked(request, next).await;
     }
+
     let rejection = match decision {
         Ok(_) if is_trusted => forbidden(
             "forbidden",
