@@ -159,6 +159,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
             _ => encode_backup(&page).map_err(refused),
         };
     }
+
     let mut page = Parts::default();
     // Each page is checked, because a primary of another version may have answered the one before.
     match unknown.check_complete(worker) {
@@ -166,6 +167,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
         Err(data) if accepts_gaps => page.missing.push(data),
         Err(data) => return Err(refused(format!("its parts would lack {data}"))),
     }
+
     let mut room = len_max as usize;
     let mut before: Option<Vec<u8>> = None;
     for (key, change) in worker.parts(&after) {
@@ -180,6 +182,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
         if *key <= *after {
             continue;
         }
+
         let change = encode_backup(&change)
             .map_err(|why| refused(format!("the change for the key \"{}\" {why}", key.escape_ascii())))?;
         let len = key.len() + change.len();
@@ -190,6 +193,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
         room = room.saturating_sub(len);
         page.parts.push(Part { key: key.into(), change });
     }
+
     worker.check_parts().map_err(Error::into_call_error)?;
     encode_backup(&page).map_err(|why| refused(format!("a part {why}")))
 }

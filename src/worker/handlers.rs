@@ -163,6 +163,7 @@ where
     if merge.is_some() {
         return Err(WorkerError::Merges { kind: W::KIND });
     }
+
     let start = move |info: WorkerInfo| -> BoxFuture<'static, Result<Box<dyn RunningWorker>, String>> {
         let table = Arc::clone(&table);
         let node = node.clone();
@@ -173,6 +174,7 @@ where
             Ok(Box::new(TypedWorker { worker, cx, table }) as Box<dyn RunningWorker>)
         })
     };
+
     let begin = WorkerFactory::Unreplicated(Arc::new(start));
     Ok(WorkerKind {
         name: kind,
@@ -293,6 +295,7 @@ fn backup_handlers<W: Backup>() -> [MessageEntry<Handler<W>>; 3] {
             query: Some(read_parts::<W>),
         },
     };
+
     let writes = MessageEntry {
         id: write_id(W::KIND),
         name: "tumen.backup.write",
@@ -300,6 +303,7 @@ fn backup_handlers<W: Backup>() -> [MessageEntry<Handler<W>>; 3] {
         function: Handler { run: write_parts::<W>, query: None },
         ..reads
     };
+
     let clears = MessageEntry {
         id: Clear::id(W::KIND),
         name: "tumen.backup.clear",
@@ -310,6 +314,7 @@ fn backup_handlers<W: Backup>() -> [MessageEntry<Handler<W>>; 3] {
         },
         ..reads
     };
+
     [reads, writes, clears]
 }
 

@@ -48,6 +48,7 @@ pub(crate) fn replicated_kind<W: Replicated>(
             node: node.clone(),
         })
     };
+
     let begin = WorkerFactory::Replicated(Arc::new(move || GuardedMachine::around(create())));
     Ok(WorkerKind {
         name: kind,
@@ -96,6 +97,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
             return Ok(Completeness::Complete);
         }
         self.unknown.check_room()?;
+
         let mut completeness = Completeness::Complete;
         let mut read = |change: &Change| match change.encoding {
             Encoding::Positional => {
@@ -111,6 +113,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
                 Ok((read.value, Some(reading)))
             }
         };
+
         if let [change] = changes {
             let (decoded, reading) = read(change)?;
             self.apply_decoded(change, decoded, reading);
@@ -121,6 +124,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
                 self.apply_decoded(change, decoded, reading);
             }
         }
+
         self.unknown.compact(&self.worker);
         Ok(completeness)
     }
@@ -170,6 +174,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
             ))),
         });
         let worker = worker.map_err(|why| why.to_string())?;
+
         // A migration drops unknown data.
         let may_have_unknown = version == W::STATE_VERSION && encoding == Encoding::Named;
         let reading = if may_have_unknown { reading } else { Some(Reading::default()) };
@@ -177,6 +182,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
             Some(reading) => UnknownData::of_state(&worker, bytes, reading),
             None => UnknownData::of_own_format(&worker, bytes),
         };
+
         self.replace_worker(worker);
         Ok(if reading.is_some_and(Reading::lacks_data) {
             Completeness::Partial

@@ -253,6 +253,7 @@ async fn a_worker_that_merges_says_what_is_missing_and_takes_it() {
     let add = |n| (MessageId::of(Add::name()), super::encode(&Add(n), Encoding::Positional).unwrap());
     let (message, body) = add(1);
     host.handle(message, body).await.unwrap();
+
     let changes = host.changes_to_merge(&encoded_state([1, 2, 3])).unwrap();
     assert_eq!(changes.len(), 2, "one was there");
     assert!(
@@ -260,15 +261,18 @@ async fn a_worker_that_merges_says_what_is_missing_and_takes_it() {
         "what the handler did; planning changes nothing"
     );
     assert!(host.change_buffer().unwrap().take().is_empty());
+
     for change in changes {
         host.apply_change(change).unwrap();
     }
     assert_eq!(host.change_buffer().unwrap().take().as_slice().len(), 2);
     assert_eq!(host.changes_to_merge(&encoded_state([3, 2])).unwrap(), Vec::<Bytes>::new());
+
     let unreadable = host.changes_to_merge(b"no set").unwrap_err();
     assert!(unreadable.starts_with("the other state cannot be read"), "{unreadable}");
     assert!(host.apply_change(Bytes::from_static(b"\xff")).is_err());
     assert!(host.change_buffer().unwrap().take().is_empty());
+
     let (message, body) = add(4);
     let count: u32 = tumen_actors::codec::decode_body(&host.handle(message, body).await.unwrap()).unwrap();
     assert_eq!(count, 4);
