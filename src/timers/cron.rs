@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use chrono::DateTime;
 use croner::Cron;
+use croner::errors::CronError;
+use croner::parser::CronParser;
 use tumen_actors::clock::Clock;
 
 use crate::error::{Error, Result};
@@ -18,7 +20,7 @@ pub(crate) struct CronSchedule {
 
 impl CronSchedule {
     pub(crate) fn new(expression: &str, clock: Clock) -> Result<Self> {
-        let cron = expression.parse().map_err(|why| {
+        let cron = parse(expression).map_err(|why| {
             Error::refused(format!(
                 "{expression:?} is no cron expression: {why}; the timer was not set; \"30 4 * * MON\" is an example"
             ))
@@ -33,6 +35,11 @@ impl CronSchedule {
         self.last = if next == self.last { next_after(&self.cron, next)? } else { next };
         Some(Duration::from_secs(self.last.try_into().ok()?).saturating_sub(now))
     }
+}
+
+/// Reads an expression. It accepts `0/15` for `0-59/15`.
+pub(crate) fn parse(expression: &str) -> Result<Cron, CronError> {
+    CronParser::builder().sloppy_ranges(true).build().parse(expression)
 }
 
 /// Returns the first match after a time, both in seconds since 1970.

@@ -66,9 +66,7 @@ impl Schedule {
             }
             #[cfg(feature = "cron")]
             Source::Cron(text) => {
-                // This accepts `0/15` for `0-59/15`.
-                let parser = croner::parser::CronParser::builder().sloppy_ranges(true).build();
-                let rule = Rule::Cron(Box::new(parser.parse(&text).map_err(|why| {
+                let rule = Rule::Cron(Box::new(crate::timers::cron::parse(&text).map_err(|why| {
                     format!("{text:?} is no cron expression: {why}; \"30 4 * * MON\" is an example")
                 })?));
                 Ok(CheckedTimes { text, rule, lateness_max })
