@@ -63,7 +63,8 @@ impl Application {
     /// For actors that run without a node.
     #[cfg(test)]
     pub(crate) fn without_node() -> Self {
-        Self { node: Some(NodeCell(Arc::new(SetOnce::from(Weak::new())))), ..Self::new() }
+        let no_node: Weak<Opaque<Inner>> = Weak::<Inner>::new();
+        Self { node: Some(NodeCell(Arc::new(SetOnce::from(no_node)))), ..Self::new() }
     }
 
     pub(crate) fn node(&mut self) -> NodeCell {
