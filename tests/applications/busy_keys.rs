@@ -66,6 +66,7 @@ async fn busy_keys(cluster: &TestCluster) -> Vec<(String, String, f64)> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_key_with_much_of_the_traffic_stands_out_among_many_and_is_forgotten_afterwards() {
     let cluster = cluster().await;
     let node = cluster.node(0);

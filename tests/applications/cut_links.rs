@@ -46,27 +46,32 @@ async fn serves_through(count: usize, cuts: &[(usize, usize)]) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn two_followers_serve_through_the_leader() {
     serves_through(3, &[(1, 2), (2, 1)]).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_cut_in_one_direction_is_relayed() {
     serves_through(3, &[(1, 2)]).await;
     serves_through(3, &[(2, 1)]).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_follower_reaches_the_leader_through_another() {
     serves_through(3, &[(0, 1), (1, 0)]).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn one_of_five_nodes_reaches_only_one_follower() {
     serves_through(5, &[(1, 0), (0, 1), (1, 2), (2, 1), (3, 1)]).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn another_node_relays_when_the_relay_crashes() {
     let cluster = TestCluster::new(5).start(setup).await;
     let nodes = leader_first(&cluster, 5);
@@ -84,6 +89,7 @@ async fn another_node_relays_when_the_relay_crashes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_node_that_starts_behind_a_cut_receives_its_data_and_serves_names_and_topics() {
     let cluster = TestCluster::new(3).start(|node| setup(node).echo()).await;
     let [leader, a, b] = leader_first(&cluster, 3)[..] else { unreachable!() };

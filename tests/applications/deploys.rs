@@ -71,6 +71,7 @@ fn grown(node: Builder) -> Builder {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_field_is_added_and_the_deploy_is_taken_back_and_nothing_is_lost() {
     let cluster = TestCluster::new(3).seed(3).start(first).await;
     let mut visits = 0;
@@ -104,6 +105,7 @@ async fn a_field_is_added_and_the_deploy_is_taken_back_and_nothing_is_lost() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_state_is_migrated_when_it_is_used_and_only_that_entity_is_closed_to_the_former_version() {
     let cluster = TestCluster::new(3).seed(4).start(first).await;
     let visit = async |guest: &str| cluster.node(0).entity::<First>(guest).call(Visit).await;

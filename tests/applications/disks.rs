@@ -137,21 +137,25 @@ async fn stall_one(mode: Mode, replication: u32, is_leader: bool) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_follower_with_a_stalled_disk_hands_its_partitions_over_and_gets_them_back() {
     stall_one(Mode::Strong, 3, false).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_leader_with_a_stalled_disk_hands_its_leadership_over_too() {
     stall_one(Mode::Sync, 3, true).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn with_two_replicas_writes_continue_without_the_stalled_one() {
     stall_one(Mode::Sync, 2, false).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn in_strong_power_cuts_of_all_nodes_around_the_switch_of_formats_lose_nothing() {
     let setup = |node: tumen::Builder| {
         node.mode(Mode::Strong).entity::<Values>(|e| e.handles::<Push>().queries::<Last>())
@@ -186,6 +190,7 @@ async fn an_idle_node_notices_its_stalled_disk() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn nothing_moves_while_all_disks_stall() {
     let cluster = start(Mode::Sync, 3).await;
     let before = (cluster.node(0).current_epoch(), leader(&cluster, 0));
@@ -204,6 +209,7 @@ async fn nothing_moves_while_all_disks_stall() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_power_cut_after_all_disks_stalled_loses_about_a_second_of_writes() {
     let cluster = start(Mode::Sync, 3).await;
     let faults = async {

@@ -165,6 +165,7 @@ async fn drain(cluster: &TestCluster) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn effects_of_one_entity_end_independently_and_each_result_counts_once() {
     use Card::*;
     let bank = Bank::default();
@@ -291,6 +292,7 @@ async fn in_async_no_effect_runs_for_a_change_that_a_failover_loses() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn stops_and_moves_repeat_no_effect_and_calls_continue_meanwhile() {
     move_partitions(Mode::Async, &[Move::Restart(0), Move::Join]).await;
 }

@@ -237,6 +237,7 @@ async fn entities_are_listed_counted_and_exported_in_pages() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn full_queues_refuse_immediately_and_recover() {
     let cluster = start(1, 1).await;
     let begun = Instant::now();

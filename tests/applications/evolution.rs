@@ -350,6 +350,7 @@ async fn visit_with(cluster: &TestCluster, version: fn(Builder) -> Builder, key:
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_renamed_field_survives_a_version_that_lacks_the_alias() {
     let cluster = TestCluster::new(3).seed(35).start(Renamed::register).await;
     assert_eq!(cluster.node(0).entity::<Renamed>("ann").call(Visit).await.unwrap(), 1);
@@ -358,6 +359,7 @@ async fn a_renamed_field_survives_a_version_that_lacks_the_alias() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_state_with_both_names_of_a_field_opens_and_migrates() {
     let cluster = TestCluster::new(3).seed(36).start(BothNames::register).await;
     for key in ["ann", "ben"] {
@@ -369,6 +371,7 @@ async fn a_state_with_both_names_of_a_field_opens_and_migrates() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn the_state_version_is_raised() {
     let cluster = TestCluster::new(3).seed(37).start(Renamed::register).await;
     let keys: Vec<String> = (0..KEYS).map(|key| key.to_string()).collect();

@@ -101,6 +101,7 @@ async fn carts_leak_no_stock_through_faults() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn carts_leak_no_stock_when_handlers_run_twice_and_get_no_more_than_there_is() {
     let cluster = TestCluster::new(3).seed(1).handlers_twice().start(shop).await;
     shop_during(&cluster, sleep(3 * SECOND)).await;
@@ -119,6 +120,7 @@ async fn carts_leak_no_stock_when_handlers_run_twice_and_get_no_more_than_there_
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_successor_is_enqueued_once_or_becomes_a_dead_letter_of_its_sender() {
     let queues = |node: Builder| node.partitions(4).register::<task_queue::Queue>();
     let cluster = TestCluster::new(1).seed(1).handlers_twice().start(queues).await;

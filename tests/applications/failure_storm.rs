@@ -73,6 +73,7 @@ fn health_explains_failing_calls_and_everything_runs_once_afterwards() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn health_names_handlers_that_are_too_slow_for_their_calls_and_not_stuck() {
     let storm = Storm::<false>::start(0).await;
     storm.cluster.inject(Injection::slow(6 * SECOND).hook(Hook::Message));

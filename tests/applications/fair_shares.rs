@@ -111,6 +111,7 @@ async fn quick_work_passes_a_crowd(cluster: TestCluster, way: Way, ballast: usiz
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn slow_handlers_of_one_kind_delay_no_other_kind() -> Result<()> {
     for way in WAYS {
         quick_work_passes_a_crowd(TestCluster::new(1).start(application).await, way, 0).await?;
@@ -119,6 +120,7 @@ async fn slow_handlers_of_one_kind_delay_no_other_kind() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_reminder_in_a_file_passes_those_of_a_slow_kind() -> Result<()> {
     let cluster = TestCluster::new(1).disks().start(|node| application(node).memory_budget(1_500_000)).await;
     quick_work_passes_a_crowd(cluster, Way::Reminder, 100).await

@@ -96,6 +96,7 @@ async fn a_pause_ends_by_itself_or_on_request_and_outlasts_its_leader() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn orderly_restarts_cause_no_pause() {
     let cluster = TestCluster::new(3).start(setup).await;
     for _ in 0..3 {

@@ -28,6 +28,7 @@ async fn a_new_cluster_has_the_newest_format_whatever_later_nodes_are_started_wi
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn the_old_format_stays_until_the_switch_and_never_returns() {
     let cluster = TestCluster::new(3).start(|node| register(node.initial_format(2), KINDS)).await;
     let mut sums = Sums::default();
@@ -72,6 +73,7 @@ async fn the_next_leader_completes_a_switch_that_has_begun() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn sides_keep_their_format_and_a_switch_on_one_of_them_holds_after_they_meet() {
     let available = |node: tumen::Builder| node.mode(Mode::Async).consistency(SplitPolicy::Available);
     let cluster = TestCluster::new(3).old_format().start(available).await;

@@ -191,12 +191,14 @@ async fn refuses_and_resumes(cluster: TestCluster, resource: &str, setting: &'st
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn full_disks_of_a_majority_refuse_growth_until_data_is_deleted() {
     refuses_and_resumes(TestCluster::new(3).seed(1).disks().start(application).await, "disk", "disk_limit")
         .await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn full_memory_of_a_majority_refuses_growth_until_data_is_deleted() {
     refuses_and_resumes(TestCluster::new(3).seed(2).start(application).await, "memory", "memory_limit").await;
 }

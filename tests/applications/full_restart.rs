@@ -10,6 +10,7 @@ use crate::SECOND;
 use crate::clients::{reason, setup};
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn restarted_nodes_are_neither_lost_nor_unreachable() {
     for proof in ["loopback", "never"] {
         let setup = move |node| setup(node).mode(Mode::Strong).set("crash_proof", proof);
@@ -35,6 +36,7 @@ async fn restarted_nodes_are_neither_lost_nor_unreachable() {
 
 /// The first node hands its partitions to the others while they stop too.
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn nodes_that_stop_almost_together_do_not_wait_for_each_other() {
     for first in 0..3 {
         for delay in [0, 2, 5, 10, 20, 50].map(Duration::from_millis) {

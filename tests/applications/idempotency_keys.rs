@@ -218,6 +218,7 @@ async fn a_retry_with_maps_and_sets_gets_the_first_reply_and_another_message_is_
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_retry_gets_the_first_reply_after_a_deploy_has_added_a_field_or_taken_it_back() {
     let cluster = TestCluster::new(3).seed(2).start(first).await;
     let json = r#"{"steps": [1], "channel": "app"}"#;
@@ -313,6 +314,7 @@ async fn full_keys_refuse_only_new_keys_and_health_names_the_limit() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn keys_stay_for_their_retention_and_failovers_do_not_keep_them_for_ever() {
     let setup = |node| first(node).idempotency_retention(20 * SECOND);
     let cluster = TestCluster::new(3).seed(6).old_format().start(setup).await;

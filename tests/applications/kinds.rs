@@ -174,6 +174,7 @@ impl Deploys {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_worker_is_added_before_another_of_the_same_types_and_both_are_removed_and_return() {
     let mut deploys = Deploys::start(1, 4, &[Kind::Credits]).await;
     deploys.deploy(&[Kind::Bonus, Kind::Credits]).await;
@@ -183,6 +184,7 @@ async fn a_worker_is_added_before_another_of_the_same_types_and_both_are_removed
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn an_application_with_stored_entities_adds_a_worker_and_loses_and_regains_its_entities() {
     let mut deploys = Deploys::start(2, 4, &[Kind::Wallet]).await;
     deploys.deploy(&[Kind::Bonus, Kind::Wallet]).await;
@@ -191,6 +193,7 @@ async fn an_application_with_stored_entities_adds_a_worker_and_loses_and_regains
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_cluster_that_was_founded_without_replicated_state_gets_entities_or_workers() {
     for kinds in [&[Kind::Wallet], &[Kind::Credits]] {
         let mut deploys = Deploys::start(3, 4, &[]).await;

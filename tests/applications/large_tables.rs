@@ -405,6 +405,7 @@ async fn restore(cluster: &TestCluster, lines: &[String]) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn entities_in_files_keep_all_their_features_after_a_failover() {
     let cluster = TestCluster::new(3).seed(1).disks().start(application).await;
     let mut models: BTreeMap<_, _> = (0..24).map(|nth| (format!("b{nth:02}"), Model::default())).collect();

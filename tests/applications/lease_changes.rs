@@ -42,6 +42,7 @@ async fn pause_after_kill(cluster: &TestCluster, victim: usize, client: usize) -
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_killed_node_pauses_its_keys_for_little_more_than_a_short_lease() {
     let cluster = TestCluster::new(3).disks().start(between_hosts).await;
     for round in 0..8 {
@@ -71,6 +72,7 @@ async fn a_successor_waits_for_the_long_leases_of_an_unfinished_change() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_chosen_lease_outlasts_restarts_until_all_nodes_have_a_new_one() {
     let cluster = TestCluster::new(3).disks().start(|node| setup(node).lease(ms(1500))).await;
     assert_eq!(lease(&cluster), ms(1500));
@@ -171,6 +173,7 @@ async fn nodes_found_join_and_fail_over_on_slow_links() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn only_repeated_lapses_lengthen_the_lease() {
     let cluster = TestCluster::new(3).start(between_hosts).await;
     let follower = leader_first(&cluster, 3)[1];

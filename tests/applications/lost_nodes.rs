@@ -66,6 +66,7 @@ async fn stalled(keeps_primary: bool) -> TestCluster {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_stalled_partition_continues_with_all_its_writes_once_its_loss_is_accepted() {
     for keeps_primary in [true, false] {
         let cluster = stalled(keeps_primary).await;
@@ -86,6 +87,7 @@ async fn a_stalled_partition_continues_with_all_its_writes_once_its_loss_is_acce
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_write_that_waits_in_a_stalled_partition_is_answered_once_after_the_loss_is_accepted() {
     let cluster = stalled(true).await;
     let accept = async {
@@ -98,6 +100,7 @@ async fn a_write_that_waits_in_a_stalled_partition_is_answered_once_after_the_lo
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_lower_replication_ends_a_stall() {
     for keeps_primary in [true, false] {
         let cluster = stalled(keeps_primary).await;
@@ -109,6 +112,7 @@ async fn a_lower_replication_ends_a_stall() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn the_write_quorum_follows_a_lower_replication_and_not_the_loss_of_nodes() {
     let cluster = start(5, 2, 2 * SECOND).await;
     remove(&cluster, 4).await;

@@ -107,6 +107,7 @@ async fn a_slow_child_handles_all_casts_from_its_own_node_and_from_another() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn senders_wait_for_room_and_a_full_mailbox_loses_no_accepted_cast() {
     let (cluster, host) = start(2).await;
     let hang = cluster.inject(Injection::hang().message::<Grind>().times(1));
@@ -151,6 +152,7 @@ async fn a_backlog_outlasts_an_expired_call_a_move_and_failed_starts() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_backlog_outlasts_the_stop_of_the_senders_node_the_receivers_or_both() {
     for (sender, stopped) in [(0, 0), (1, 0), (1, 1)] {
         let (cluster, host) = start(4).await;
@@ -206,6 +208,7 @@ async fn each_dropped_cast_is_counted_with_its_reason() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn health_names_a_child_whose_calls_expire_behind_casts() {
     let (cluster, host) = start(7).await;
     let sender = cluster.node((host + 1) % 3);

@@ -231,6 +231,7 @@ async fn a_renamed_type_keeps_its_former_name() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn types_move_into_a_module_while_a_member_knows_only_paths() {
     deploy!(first => first::inner, Builder::send_message_paths);
 }

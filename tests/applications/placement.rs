@@ -111,6 +111,7 @@ async fn assert_rests(cluster: &TestCluster, seconds: u32) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn partitions_leave_a_node_where_a_worker_does_not_start_and_return_once_it_is_cured() {
     let stored: &[Kind] = &[Kind::Credits];
     for (replication, kinds) in [(3, stored), (1, stored), (1, &[])] {
@@ -144,6 +145,7 @@ async fn a_node_that_stays_broken_tries_one_partition_after_growing_pauses_even_
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn nothing_circles_if_a_start_fails_everywhere_or_for_one_partition() {
     let cases: [Fails; 2] = [|_, _| true, |_, partition| partition == 0];
     for fails in cases {
@@ -206,6 +208,7 @@ async fn primaries_avoid_a_node_that_lacks_a_worker_or_an_entity() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_deploy_that_adds_a_kind_moves_no_data_until_it_stalls_and_health_names_what_is_lacking() {
     let program = |node: Builder, kinds| register(node.replication(1).rebuild_after(5 * SECOND), kinds);
     let old: &[Kind] = &[Kind::Credits];
@@ -234,6 +237,7 @@ async fn a_deploy_that_adds_a_kind_moves_no_data_until_it_stalls_and_health_name
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn twelve_shards_with_a_partition_each_are_spread_evenly_also_after_a_deploy() {
     let (cluster, _) = start_pools(3, |_, _| false, |node| node.partitions(12)).await;
     let shards_of = |number: usize| rows(&cluster).iter().filter(|row| row[0] == number).count();

@@ -73,6 +73,7 @@ async fn stop_quickly(cluster: &TestCluster, number: usize) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn strong_acknowledges_nothing_on_one_of_three_disks() {
     for is_orderly in [true, false] {
         let cluster = with_witnesses().await;
@@ -141,6 +142,7 @@ async fn sync_has_a_floor_if_an_operator_sets_one_or_a_kind_is_strong() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_strong_cluster_grows_restarts_stops_and_is_scaled_down() {
     let cluster = TestCluster::new(1).disks().start(|node| setup(node).replication(3)).await;
     for count in 1..3 {
@@ -183,6 +185,7 @@ async fn start_again(cluster: &TestCluster, number: usize) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn an_accepted_loss_continues_from_the_best_replica_even_if_it_is_not_wanted() {
     for is_wanted in [true, false] {
         let cluster = with_one_counted_replica().await;
@@ -236,6 +239,7 @@ async fn partitions_open_after_a_power_cut_that_follows_an_unacknowledged_one() 
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn health_names_the_partitions_after_a_power_cut_until_an_operator_acknowledges_it() {
     let cluster = TestCluster::new(3).disks().start(|node| setup(node).partitions(6).mode(Mode::Sync)).await;
     write(&cluster, 1).await.unwrap();

@@ -129,6 +129,7 @@ impl NewShop {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_refusal_that_a_handler_passes_on_leaves_the_key_unused_and_lets_messages_wait() -> Result<()> {
     let cluster = TestCluster::new(3).start(|node| node.partitions(1).register::<NewShop>()).await;
     cluster.node(0).entity::<NewShop>("Item").fill().await?;

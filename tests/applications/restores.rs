@@ -308,6 +308,7 @@ async fn assert_whole(cluster: &TestCluster) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn nothing_runs_until_a_restore_has_ended_although_nodes_fail_and_it_is_continued() {
     let records = back_up().await;
     let cluster = later_cluster(2, Mode::Sync).await;
@@ -367,6 +368,7 @@ async fn nothing_runs_until_a_restore_has_ended_although_nodes_fail_and_it_is_co
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_failover_loses_no_record_of_a_restore_in_the_mode_async() {
     let records = back_up().await;
     let cluster = later_cluster(3, Mode::Async).await;

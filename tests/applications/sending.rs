@@ -218,6 +218,7 @@ async fn delayed_messages_come_on_time_through_a_restart_of_all_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_rejected_message_returns_once_and_is_then_a_dead_letter_for_an_operator() {
     let cluster = TestCluster::new(3).seed(3).start(desks).await;
     let ann = desk(&cluster, "ann");

@@ -36,6 +36,7 @@ impl EntityHandler<Count> for Counter {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn neighbours_of_a_slow_handler_get_more_replies_than_a_partition_can_keep() {
     let setup = |node: tumen::Builder| {
         node.partitions(1).entity::<Counter>(|e| e.handles::<Wait>().handles::<Count>())

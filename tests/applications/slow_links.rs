@@ -185,6 +185,7 @@ fn assert_leads_some(cluster: &TestCluster, number: usize) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn an_added_node_catches_up() {
     let cluster = start(TestCluster::new(3), 8).await;
     fill(&cluster.node(0), 1).await;

@@ -31,16 +31,19 @@ async fn serves_and_fails_over(lease: Duration, round_trip: Duration) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn round_trips_up_to_a_third_of_the_lease_allow_requests_and_elections() {
     serves_and_fails_over(3 * SECOND / 2, Duration::from_millis(480)).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_longer_lease_allows_slower_round_trips() {
     serves_and_fails_over(3 * SECOND, Duration::from_millis(800)).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn health_names_round_trips_that_are_too_slow_for_the_lease() {
     let cluster = start(3 * SECOND / 2).await;
     under_load(&cluster, 3, async |load| {

@@ -96,6 +96,7 @@ async fn a_lone_node_deactivates_each_entity_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn nodes_that_stop_together_or_in_turn_deactivate_each_entity_once() {
     let all = keys("", 60);
     for (seed, gap_ms) in [(1, 0), (2, 3), (3, 30), (4, 400), (5, 3000)] {

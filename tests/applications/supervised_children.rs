@@ -159,6 +159,7 @@ async fn count(node: &Node, name: &str) -> u8 {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn children_outlast_an_outage_of_minutes_in_which_a_node_stops() {
     let cluster = TestCluster::new(3).seed(1).start(setup).await;
     let node = cluster.node(0);
@@ -235,6 +236,7 @@ async fn a_singleton_whose_first_start_fails_is_reported_and_runs_later() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_drain_during_an_outage_waits_for_the_children_and_says_why() {
     let cluster = TestCluster::new(3).seed(4).start(setup).await;
     let node = cluster.node(0);
@@ -317,6 +319,7 @@ async fn a_handler_never_runs_beside_its_successor() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_slow_handler_finishes_and_its_state_is_handed_over() {
     for how in ["stop", "drain", "leave"] {
         let cluster = TestCluster::new(4).seed(8).start(setup).await;
@@ -363,6 +366,7 @@ async fn the_bytes_of_an_earlier_move_are_never_handed_on() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_kind_that_only_a_node_of_weight_0_has_runs_there_under_its_own_policy() {
     let cluster = TestCluster::new(3).seed(10).start(|node| node.partitions(4).child::<Plain>(|c| c)).await;
     cluster.deploy(|node| setup(node).set("weight", "0").singleton::<Tuned>("pinned", ()));

@@ -366,6 +366,7 @@ async fn a_given_up_child_keeps_its_owner_and_its_report_ends_with_it() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_tree_survives_a_power_cut_and_a_restore() {
     const ALL: &str = "a b z z/0 z/1";
     let cluster = TestCluster::new(3).disks().start(|node| setup(node).mode(Mode::Strong)).await;
@@ -411,6 +412,7 @@ async fn a_tree_survives_a_power_cut_and_a_restore() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn trees_stay_whole_when_the_sides_of_a_split_merge() {
     let available = |node| setup(node).mode(Mode::Async).consistency(SplitPolicy::Available);
     let cluster = TestCluster::new(3).start(available).await;

@@ -195,6 +195,7 @@ async fn waste(cluster: &TestCluster, mebibytes: usize) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn the_effect_of_an_unknown_field_or_variant_of_a_change_outlasts_the_log() {
     for (change, as_old, as_new) in [
         (ADD_TIP, "12 {}", "17 {}"),
@@ -237,6 +238,7 @@ async fn only_data_without_a_place_in_the_state_limits_further_changes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_large_state_keeps_unknown_fields_and_refuses_changes() {
     // The old version finds the field in a state snapshot, or in the log.
     for wasted in [17, 0] {
@@ -265,6 +267,7 @@ async fn a_large_state_keeps_unknown_fields_and_refuses_changes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_worker_with_its_own_format_keeps_unknown_fields_and_then_refuses_changes() {
     // The old version finds the field in a state snapshot, or in the log.
     for wasted in [6, 0] {
@@ -372,6 +375,7 @@ large_version!(lacks_variant, { radius: u8, fill: u8 }, { Line { fill: u8, dash:
 large_version!(renames, { #[serde(alias = "radius")] r: u8, fill: u8 }, { Line { fill: u8, dash: u8 }, Dot });
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn one_unknown_field_or_variant_with_a_tag_is_found_in_a_very_large_state() {
     let cluster = TestCluster::new(1).seed(1).disks().start(drawn::register).await;
     let circles = r#"{"type": "Circle", "radius": 1, "fill": 2},"#.repeat(500);

@@ -108,6 +108,7 @@ async fn with_unreadable_entities() -> TestCluster {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn health_counts_unreadable_entities_after_a_call_and_after_a_deploy() {
     let cluster = with_unreadable_entities().await;
     assert_fails(cluster.node(1).entity::<Tags<false>>("0").query(Len).await, "`tumen entity`");
@@ -142,6 +143,7 @@ async fn metric(cluster: &TestCluster, nodes: &[usize], name: &str) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_new_primary_counts_and_checks_the_entities_in_files_and_those_since() {
     let setup = |node: Builder| tags::<false>(node).partitions(1).mode(Mode::Sync);
     let cluster = TestCluster::new(3).seed(14).disks().start(setup).await;
@@ -171,6 +173,7 @@ async fn a_new_primary_counts_and_checks_the_entities_in_files_and_those_since()
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn an_operator_exports_shows_and_deletes_unreadable_entities() {
     let cluster = with_unreadable_entities().await;
     cluster.rolling_restart().await;

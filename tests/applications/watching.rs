@@ -135,6 +135,7 @@ async fn a_thousand_watchers_see_every_event_once_through_faults() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_reader_begins_where_its_query_ended_and_is_told_if_it_is_too_late() {
     let cluster = TestCluster::new(3).seed(3).start(tickers::<5>).await;
     let ticker = cluster.node(0).entity::<Short>("a");

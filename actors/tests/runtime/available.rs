@@ -38,6 +38,7 @@ fn show_names(node: &Runtime, holder: &ActorAddress) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn both_sides_of_a_split_serve_all_partitions_and_merge() {
     for (seed, at, all) in [(1, 2, 4), (2, 3, 4), (3, 1, 4), (4, 2, 5), (5, 1, 2)] {
         let world = SimulatedNetwork::new(seed, NetworkConditions::default());
@@ -187,6 +188,7 @@ async fn agreed(nodes: &[Runtime], text: &str) -> Option<ActorAddress> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn the_conflict_rule_picks_one_holder_and_the_other_is_notified_and_keeps_running() {
     for (rule, elder_keeps) in [(ConflictPolicy::Oldest, true), (ConflictPolicy::Newest, false)] {
         for elder_on in [0, 2].into_iter().take(tumen_harness::quick_or_long(1, 2)) {
@@ -379,6 +381,7 @@ fn set_of(texts: &[&str]) -> gatherer::Set {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn mergeable_workers_keep_the_writes_of_both_sides() {
     for at in [2, 3] {
         let world = SimulatedNetwork::new(40 + at as u64, NetworkConditions::default());

@@ -37,6 +37,7 @@ async fn until_shown(nodes: &[Runtime], expected: &[(&str, u64, String)], versio
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn each_side_starts_with_the_clusters_configuration_and_one_of_them_remains() {
     for (seed, at, all) in [(1, 2, 4), (2, 1, 2), (3, 1, 4)] {
         let world = SimulatedNetwork::new(seed, NetworkConditions::default());
@@ -100,6 +101,7 @@ async fn each_side_starts_with_the_clusters_configuration_and_one_of_them_remain
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_side_starts_with_the_newest_configuration_that_any_of_its_nodes_has() {
     for seed in 1..=3 {
         let world = SimulatedNetwork::new(seed, NetworkConditions::default());

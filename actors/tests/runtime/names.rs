@@ -201,6 +201,7 @@ async fn a_caller_can_wait_until_all_nodes_see_a_name_also_without_local_replica
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_monitor_learns_how_an_actor_ended_and_never_confuses_it_with_a_later_one() {
     let world = SimulatedNetwork::new(107, NetworkConditions::default());
     let nodes = named_cluster(&world, 3).await;

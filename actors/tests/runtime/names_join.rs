@@ -96,6 +96,7 @@ fn name_events(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn two_clusters_that_run_the_same_singleton_join_split_and_heal_and_one_remains_seen_from_both() {
     for seed in 0..3 {
         let world = SimulatedNetwork::new(700 + seed, NetworkConditions::default());

@@ -77,6 +77,7 @@ impl Prober {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_frozen_holder_then_the_new_one_killed_always_exactly_one_and_it_comes_back() {
     for seed in 0..troubles(3, 20) {
         let world = SimulatedNetwork::new(300 + seed, NetworkConditions::default());
@@ -206,11 +207,13 @@ async fn split(seed: u64, count: usize, cut_off: usize) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_split_of_three_and_one_never_shows_two_holders() {
     split(401, 4, 1).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_split_of_three_and_two_never_shows_two_holders() {
     split(402, 5, 2).await;
 }
@@ -276,6 +279,7 @@ async fn a_crash_at_any_moment_of_a_start_leaves_one_instance_and_no_orphan() {
 /// Claims and releases the same names repeatedly while nodes join and leave. No directory loses a name or keeps one of
 /// a node that is gone.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn starts_and_stops_in_a_row_leave_no_residue() {
     let world = SimulatedNetwork::new(601, NetworkConditions::default());
     let mut nodes = named_cluster(&world, 3).await;

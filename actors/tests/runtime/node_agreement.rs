@@ -204,6 +204,7 @@ async fn a_silent_node_is_gone_for_all_parts_within_its_lease_and_comes_back() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_minority_of_two_publishes_nothing() {
     let world = SimulatedNetwork::new(33, NetworkConditions::default());
     let nodes = cluster(&world, 5).await;

@@ -106,6 +106,7 @@ fn record_finished(events: &mut broadcast::Receiver<TransferEvent>, arrived: &mu
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn state_transfers_wait_for_their_turn_are_listed_and_give_equal_replicas() {
     let world = SimulatedNetwork::new(33, NetworkConditions::default());
     let limits = Limits { from_node_max: 2, to_node_max: 1, total_max: 16 };

@@ -74,6 +74,7 @@ fn names(of: &str, count: usize) -> Set {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn the_states_of_two_clusters_merge_while_requests_continue() {
     for (seed, mode) in [(51, Mode::Async), (52, Mode::Sync)] {
         let left = SimulatedNetwork::new(seed, NetworkConditions::default());
@@ -252,6 +253,7 @@ async fn a_replica_that_cannot_serialise_its_state_is_left_out() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn the_next_primary_receives_the_rest_of_an_interrupted_merge() {
     for (seed, mode) in [(56, Mode::Sync), (57, Mode::Async)] {
         let world = SimulatedNetwork::new(seed, NetworkConditions::default());

@@ -121,6 +121,7 @@ async fn a_frame_that_comes_twice_takes_effect_once_and_is_answered_the_same() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn increments_count_once_while_primaries_are_killed() {
     // Slow enough that many messages are on their way at any moment. Sometimes a session breaks and loses all of its
     // messages.
@@ -303,6 +304,7 @@ async fn with_short_lease(world: &SimulatedNetwork) -> Vec<Runtime> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_call_to_a_frozen_primary_is_retried_when_another_node_takes_over() {
     for has_session in [false, true] {
         let world = SimulatedNetwork::new(22, NetworkConditions::default());

@@ -192,6 +192,7 @@ async fn a_node_alone_yields_to_the_cluster_that_it_meets() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn every_node_receives_every_snapshot_in_order() {
     let world = SimulatedNetwork::new(8, NetworkConditions::default());
     let mut nodes = cluster(&world, 1).await;

@@ -136,6 +136,7 @@ fn placements(world: &World) -> BTreeMap<PartitionId, (NodeBoot, Epoch, Vec<Node
 }
 
 #[test]
+#[ignore = "slow: .ci/system-tests runs it"]
 fn with_manual_rebalance_a_join_moves_nothing_until_requested() {
     for replicated in [false, true] {
         let mut world = cluster_with_manual_rebalance(12, replicated);
@@ -312,6 +313,7 @@ fn a_drained_node_that_leaves_hands_over_its_replicas_and_is_removed() {
 }
 
 #[test]
+#[ignore = "slow: .ci/system-tests runs it"]
 fn the_next_leader_knows_the_announced_departures() {
     for seed in 0..3 {
         let mut world = cluster_of(4, seed);
@@ -354,6 +356,7 @@ fn the_next_leader_knows_the_announced_departures() {
 }
 
 #[test]
+#[ignore = "slow: .ci/system-tests runs it"]
 fn storms_never_make_two_primaries_and_always_clear() {
     for seed in crate::storms::seeds(20) {
         storm(seed);
@@ -502,6 +505,7 @@ fn a_single_replica_moves_only_with_its_state() {
 }
 
 #[test]
+#[ignore = "slow: .ci/system-tests runs it"]
 fn storms_over_replicated_partitions_end_with_in_sync_replicas() {
     let given_up: usize = crate::storms::seeds(12).map(storm_of_replicated_partitions).sum();
     assert!(given_up > 0, "nothing was ever lost");

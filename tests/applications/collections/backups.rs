@@ -81,6 +81,7 @@ async fn restore(cluster: &TestCluster, lines: &[&str]) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_backup_under_load_is_restored_in_any_order_and_replaces_later_changes() {
     let cluster = loaded(1).await;
     let large = cluster.node(0).entity::<Mill>("large");

@@ -53,6 +53,7 @@ room!(ReadingRoom, false);
 room!(MovingRoom, true);
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_vec_becomes_a_list_in_two_deploys_that_can_be_taken_back() -> Result<()> {
     let plain: fn(Builder) -> Builder = Builder::register::<VecRoom>;
     let reading = Builder::register::<ReadingRoom>;

@@ -86,6 +86,7 @@ impl EntityAsyncQuery<Show> for Second {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_vec_becomes_a_list_and_an_older_version_keeps_what_it_does_not_know() {
     let cluster =
         TestCluster::new(2).seed(1).start(|node| node.entity::<Plain>(|e| e.handles::<Say>())).await;

@@ -147,11 +147,13 @@ async fn deploy_methods_and_take_them_back(sends_paths: bool) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_hand_written_entity_gets_methods_and_goes_back() -> Result<()> {
     deploy_methods_and_take_them_back(false).await
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn it_does_so_with_the_ids_of_0_1_1() -> Result<()> {
     deploy_methods_and_take_them_back(true).await
 }

@@ -225,11 +225,13 @@ async fn deploy_methods_and_take_them_back(sends_paths: bool) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn hand_written_workers_and_children_get_methods_and_go_back() -> Result<()> {
     deploy_methods_and_take_them_back(false).await
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn they_do_so_with_the_ids_of_0_1_1() -> Result<()> {
     deploy_methods_and_take_them_back(true).await
 }

@@ -41,6 +41,7 @@ pub(crate) async fn restore(cluster: &TestCluster, lines: &[String]) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_bank_under_load_is_restored_exactly_in_place_and_into_other_partitions() {
     let cluster = TestCluster::new(3).seed(1).start(bank::accounts).await;
     bank::open(&cluster).await;

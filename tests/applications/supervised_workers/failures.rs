@@ -68,6 +68,7 @@ async fn a_change_that_panics_on_one_replica_counts_once_on_all() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn sound_kinds_serve_while_a_start_fails_panics_or_hangs() {
     let cluster = start(1).await;
     let node = cluster.node(0);

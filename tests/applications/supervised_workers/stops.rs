@@ -30,6 +30,7 @@ async fn a_stop_waits_for_a_handler_that_calls_its_own_partition() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_drain_moves_idle_partitions_at_once_and_gives_a_kind_its_stop_time() {
     let cluster = start(3).await;
     let primary = cluster.primary_of("k");

@@ -168,11 +168,13 @@ async fn lose_leases(below: u8) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_single_actor_pauses_without_a_lease() {
     assert_eq!(lose_leases(0).await, 0);
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_tree_of_actors_is_killed_without_a_lease() {
     assert_eq!(lose_leases(2).await, 1);
 }
@@ -290,6 +292,7 @@ impl Forward<Print> for Printer {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_factory_finishes_its_accepted_jobs_in_a_deploy() {
     let cluster = TestCluster::new(3)
         .start(|node| node.partitions(1).child::<Ractor<Printer>>(|c| c.receives::<Print>()))

@@ -42,6 +42,7 @@ async fn only_a_power_cut_loses_what_no_fsync_has_covered() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn strong_keeps_every_write_through_power_cuts_of_all_nodes_and_lost_disks() {
     let cluster = TestCluster::new(3).disks().start(|node| counters(node).mode(Mode::Strong)).await;
     for number in 0..3 {

@@ -72,6 +72,7 @@ fn run_alone(seed: u64) -> (u64, u64) {
 
 /// `TUMEN_REPLAY_SEEDS` sets the number of seeds, and `TUMEN_REPLAY_RUNS` that of the runs of each.
 #[test]
+#[ignore = "slow: .ci/system-tests runs it"]
 fn a_seed_gives_the_same_run_each_time_and_another_seed_does_not() {
     let mut former = None;
     for seed in 0..number("TUMEN_REPLAY_SEEDS", 2) {

@@ -141,6 +141,7 @@ fn unmoved(world: &World, before: &BTreeMap<PartitionId, Vec<NodeName>>, gone: &
 }
 
 #[test]
+#[ignore = "slow: .ci/system-tests runs it"]
 fn with_manual_rebalance_lost_replicas_are_replaced_and_nothing_else_moves() {
     for replicated in [false, true] {
         let mut world = with_manual_rebalance(4, replicated);
@@ -213,6 +214,7 @@ fn with_manual_rebalance_a_rolling_restart_without_disks_keeps_all_replicas() {
 /// Nodes fail, freeze and return while they are drained, undrained and given other weights. In the end all partitions
 /// are served and have their replicas, and each node matches its latest request.
 #[test]
+#[ignore = "slow: .ci/system-tests runs it"]
 fn storms_of_drains_and_weights_end_as_requested() {
     for seed in crate::storms::seeds(4) {
         let mut world =
