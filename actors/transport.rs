@@ -43,6 +43,7 @@ mod socket;
 pub mod tls;
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,6 +116,10 @@ pub trait Backend: Send + Sync + 'static {
         service: Service,
         header: Bytes,
     ) -> BoxFuture<'_, Result<BulkSink, LaneError>>;
+    /// See [`Transport::resolve`].
+    fn resolve(&self, address: String) -> BoxFuture<'_, Vec<SocketAddr>>;
+    /// See [`Transport::node_at_seed`].
+    fn node_at_seed(&self, address: &str) -> Option<NodeName>;
     /// See [`Transport::add_seed`].
     fn add_seed(&self, address: &str);
     /// See [`Transport::remove_seed`].
@@ -335,6 +340,16 @@ impl Transport {
             Some(link) => link.open_bulk(&*self.backend, service, &header).await,
             None => self.backend.open_bulk(to, service, header).await,
         }
+    }
+
+    /// Returns all addresses of `host:port`, or none if the lookup fails.
+    pub async fn resolve(&self, address: &str) -> Vec<SocketAddr> {
+        self.backend.resolve(address.to_owned()).await
+    }
+
+    /// Returns the node that was last found at a seed.
+    pub fn node_at_seed(&self, address: &str) -> Option<NodeName> {
+        self.backend.node_at_seed(address)
     }
 
     /// Dials `address` repeatedly, with a growing delay, until the node there is known.

@@ -19,6 +19,7 @@ mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +42,9 @@ use tumen_actors::transport::{
     Backend, Channel, Cookie, Counts, Deadline, GreetingFactory, Handler, LaneError, Probe, ReplyHandler,
     SendError, Serve, Service, Session, Settings, Subscriber, Transport,
 };
+
+/// A name that resolves to the addresses of all running nodes, as that of a headless service does.
+pub const ALL_NODES: &str = "all-nodes:7000";
 
 /// A network of simulated nodes. Cheap to clone; it ends with the last of its handles and nodes.
 #[derive(Clone)]
@@ -280,6 +284,17 @@ impl Backend for SimulatedBackend {
     ) -> BoxFuture<'_, Result<BulkSink, LaneError>> {
         let opened = driver::open_bulk(&self.network, self.index, to, service, header);
         async move { opened }.boxed()
+    }
+
+    fn resolve(&self, address: String) -> BoxFuture<'_, Vec<SocketAddr>> {
+        let state = self.network.lock();
+        let listed = state.nodes.iter().filter(|node| node.alive && address == ALL_NODES);
+        let found: Vec<SocketAddr> = listed.filter_map(|node| node.address.parse().ok()).collect();
+        std::future::ready(found).boxed()
+    }
+
+    fn node_at_seed(&self, address: &str) -> Option<NodeName> {
+        self.network.lock().nodes[self.index].dial_schedule.node_at_seed(address)
     }
 
     fn add_seed(&self, address: &str) {

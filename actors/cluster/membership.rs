@@ -8,6 +8,7 @@
 //!
 //! [`Members`] belongs to the node. A restarted actor finds its view there, so the view is never empty.
 
+mod search;
 mod seeds;
 mod sessions;
 
@@ -15,20 +16,21 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tumen_core::Moment;
+use tumen_core::cluster::founding::Search;
+use tumen_core::cluster::greeting::Greeting;
 use tumen_core::cluster::member::NodeInfo;
 use tumen_core::cluster::membership::{Config, ConfigError, Effect, Membership as MembershipLogic, View};
 use tumen_core::ids::NodeName;
 use tumen_core::wire::stable_hash;
 
+pub use self::search::Findings;
 pub use self::seeds::{ALONE_WAIT_MAX, AloneCheck, SEEDS_MAX, SeedDiscovery, Seeds};
 pub use self::sessions::PeerSessions;
 use crate::actor_port::ActorPort;
@@ -47,10 +49,16 @@ pub struct Members {
     info: Arc<NodeInfo>,
     view: Arc<watch::Sender<Arc<View>>>,
     seeds: Arc<watch::Sender<Seeds>>,
-    /// Addresses that the transport was requested to dial.
-    dialled: Arc<Mutex<BTreeSet<String>>>,
+    dialled: Arc<Mutex<Dialled>>,
     sessions: PeerSessions,
     port: ActorPort<MembershipMsg>,
+}
+
+/// The addresses that the transport was requested to dial, and the findings from which they follow.
+#[derive(Default)]
+struct Dialled {
+    addresses: BTreeSet<String>,
+    findings: Findings,
 }
 
 impl Members {
@@ -107,7 +115,35 @@ impl Members {
         self.port.cast(MembershipMsg::SeedsChanged);
     }
 
-    fn lock_dialled(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    /// Returns the seeds at which a node may be that is not among `peers`. `vacant` addresses are known to have none.
+    pub(crate) fn search(
+        &self,
+        transport: &Transport,
+        peers: &[Greeting],
+        vacant: &BTreeSet<String>,
+    ) -> Search {
+        let dialled = self.lock_dialled();
+        if !dialled.findings.is_complete {
+            return Search::Unfinished;
+        }
+
+        let has_answered = |seed: &str| {
+            if peers.iter().any(|peer| peer.info.address == seed) {
+                return true;
+            }
+            // A dial of such a name may have reached one of its many addresses.
+            if dialled.findings.is_unresolved(seed) {
+                return false;
+            }
+            match transport.node_at_seed(seed) {
+                Some(node) if peers.iter().any(|peer| *peer.info.name() == node) => true,
+                _ => vacant.contains(seed),
+            }
+        };
+        Search::Unanswered(dialled.addresses.iter().filter(|seed| !has_answered(seed)).cloned().collect())
+    }
+
+    fn lock_dialled(&self) -> MutexGuard<'_, Dialled> {
         // No code panics while it holds this lock.
         self.dialled.lock()
     }
@@ -160,7 +196,7 @@ pub enum MembershipMsg {
         /// Number of the search.
         search: u64,
         /// Addresses of their cluster ports.
-        addresses: Vec<String>,
+        findings: Findings,
     },
     /// The seeds were replaced.
     SeedsChanged,
@@ -242,7 +278,7 @@ pub struct MembershipState {
     search_task: Option<AbortHandle>,
     /// Number of searches since the node was last connected to another one.
     searches_alone: u32,
-    discovered: Vec<String>,
+    findings: Findings,
 }
 
 #[cfg_attr(feature = "async-trait", ractor::async_trait)]
@@ -271,7 +307,7 @@ impl Actor for Membership {
             searches: 0,
             search_task: None,
             searches_alone: 0,
-            discovered: Vec::new(),
+            findings: Findings::default(),
         };
 
         self.members.view.send_replace(state.logic.view().clone());
@@ -306,14 +342,14 @@ impl Actor for Membership {
                 }
                 Vec::new()
             }
-            MembershipMsg::SearchFinished { search, addresses } => {
+            MembershipMsg::SearchFinished { search, findings } => {
                 if search == state.searches {
-                    self.dial_seeds(&myself, state, addresses);
+                    self.dial_seeds(&myself, state, findings);
                 }
                 Vec::new()
             }
             MembershipMsg::SeedsChanged => {
-                state.discovered.clear();
+                state.findings = Findings::default();
                 self.search(&myself, state);
                 Vec::new()
             }
@@ -407,44 +443,32 @@ impl Membership {
         state.wake_timer = Some(waking.abort_handle());
     }
 
-    /// Dials the known seeds, and calls the discovery function if there is one.
+    /// Dials the known seeds, and looks for further ones.
     fn search(&self, myself: &ActorRef<MembershipMsg>, state: &mut MembershipState) {
         state.searches += 1;
         state.search_task.take().inspect(AbortHandle::abort);
 
         let seeds = self.members.seeds();
-        let Some(discover) = seeds.discover.clone() else {
-            return self.dial_seeds(myself, state, Vec::new());
-        };
+        if let Some(findings) = Findings::without_search(&seeds) {
+            return self.dial_seeds(myself, state, findings);
+        }
         self.update_dialled(state);
 
         let myself = myself.clone();
         let search = state.searches;
-        let within = seeds.refresh.max(Duration::from_secs(5));
+        let mut findings = state.findings.clone();
+        let transport = self.transport.clone();
+        let own = self.members.info.address.clone();
         let looking = task::spawn(async move {
-            // This is the user's code. If it panics or hangs, the next search calls it again.
-            let discovery = std::panic::AssertUnwindSafe(async { discover().await }).catch_unwind();
-            let addresses = match tokio::time::timeout(within, discovery).await {
-                Ok(Ok(addresses)) => addresses,
-                Ok(Err(_)) => {
-                    tracing::error!("discovery function panicked");
-                    Vec::new()
-                }
-                Err(_) => {
-                    tracing::warn!(?within, "discovery function did not return in time");
-                    Vec::new()
-                }
-            };
+            findings.refresh(&seeds, &transport, &own).await;
             // If the actor has ended, there is no search to complete.
-            drop(myself.cast(MembershipMsg::SearchFinished { search, addresses }));
+            drop(myself.cast(MembershipMsg::SearchFinished { search, findings }));
         });
         state.search_task = Some(looking.abort_handle());
     }
 
-    fn dial_seeds(&self, myself: &ActorRef<MembershipMsg>, state: &mut MembershipState, found: Vec<String>) {
-        if !found.is_empty() {
-            state.discovered = found;
-        }
+    fn dial_seeds(&self, myself: &ActorRef<MembershipMsg>, state: &mut MembershipState, findings: Findings) {
+        state.findings = findings;
         self.update_dialled(state);
 
         let seeds = self.members.seeds();
@@ -466,8 +490,9 @@ impl Membership {
     fn update_dialled(&self, state: &MembershipState) {
         let peers = self.members.sessions.up();
         let connected: BTreeSet<_> = peers.iter().map(|peer| peer.info.address.as_str()).collect();
-        let addresses = self.members.seeds().addresses(&state.discovered, &self.members.info.address);
-        let former = std::mem::replace(&mut *self.members.lock_dialled(), addresses.clone());
+        let addresses = state.findings.addresses(&self.members.seeds(), &self.members.info.address);
+        let dialled = Dialled { addresses: addresses.clone(), findings: state.findings.clone() };
+        let former = std::mem::replace(&mut *self.members.lock_dialled(), dialled).addresses;
         former.difference(&addresses).for_each(|address| self.transport.remove_seed(address));
         // An address that is dialled already keeps its growing delay.
         addresses

@@ -9,8 +9,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tumen_core::Moment;
 use tumen_core::cluster::coordinator::CrashDetection;
 use tumen_core::cluster::founding::members_file::KnownMember;
-use tumen_core::cluster::founding::{FoundingAction, FoundingDecision};
-use tumen_core::cluster::greeting::{Greeting, PeerRefusal};
+use tumen_core::cluster::founding::{FoundingAction, FoundingDecision, Search};
+use tumen_core::cluster::greeting::PeerRefusal;
 use tumen_core::cluster::loopback::Loopback;
 use tumen_core::cluster::member::NodeInfo;
 use tumen_core::cluster::seed_refusals::SeedRefusals;
@@ -20,6 +20,8 @@ use tumen_core::ids::{ClusterId, ClusterName, GroupId};
 use super::cluster_identity::ClusterIdentity;
 use super::members_store::MembersStore;
 use crate::clock::Clock;
+use crate::cluster::membership::{Members, SEEDS_MAX};
+use crate::transport::Transport;
 
 /// Time after the last refusal for which the other cluster counts as met. Its nodes are dialled about once a second.
 const RIVAL_VALID_FOR: Duration = Duration::from_secs(10);
@@ -65,6 +67,8 @@ struct Inner {
     logic: FoundingDecision,
     /// Addresses without a listener, or with a node of another cluster.
     vacant_addresses: BTreeSet<String>,
+    /// Addresses whose last dial showed that no other node of this cluster's name is there.
+    vacant_seeds: BTreeSet<String>,
     /// The last verdict, while this node does not found a cluster.
     last_action: Option<FoundingAction>,
 }
@@ -76,7 +80,12 @@ impl Founder {
         was_interrupted: bool,
         logic: FoundingDecision,
     ) -> Self {
-        let inner = Inner { logic, vacant_addresses: BTreeSet::new(), last_action: None };
+        let inner = Inner {
+            logic,
+            vacant_addresses: BTreeSet::new(),
+            vacant_seeds: BTreeSet::new(),
+            last_action: None,
+        };
         Self { cluster, groups, was_interrupted, inner: Mutex::new(inner) }
     }
 
@@ -120,25 +129,49 @@ impl Admission {
         }
     }
 
+    /// Records the end of a dial that led to no peer. `is_vacant` is false if a member of a cluster may still be there.
+    pub(super) fn handle_failed_dial(&self, address: &str, is_vacant: bool) {
+        let Some(founder) = &self.founder else { return };
+        let mut inner = founder.lock();
+        if !is_vacant {
+            inner.vacant_seeds.remove(address);
+            return;
+        }
+
+        // Present seeds are dialled again, so only former ones are forgotten for good.
+        if inner.vacant_seeds.len() >= 2 * SEEDS_MAX {
+            inner.vacant_seeds.clear();
+        }
+        inner.vacant_seeds.insert(address.to_owned());
+    }
+
     /// Returns the reason why this node founds no cluster yet, if it may found one.
     pub(super) fn founding_obstacle(&self) -> Option<String> {
         let founder = self.founder.as_ref()?;
         let action = founder.lock().last_action.clone()?;
+        let http = self
+            .identity
+            .info
+            .http
+            .as_ref()
+            .map_or_else(String::new, |http| format!(" --http http://{http}"));
         match action {
             FoundingAction::WaitForMembers(members) => {
                 let names: Vec<String> = members.iter().map(ToString::to_string).collect();
-                let http = self
-                    .identity
-                    .info
-                    .http
-                    .as_ref()
-                    .map_or_else(String::new, |http| format!(" --http http://{http}"));
                 Some(format!(
                     "members of this node's former cluster do not answer: {}. Start them, then this node rejoins. \
                      If they are lost for good, `tumen cluster found{http}` founds a new, empty cluster without them",
                     names.join(", ")
                 ))
             }
+            FoundingAction::WaitForSeeds(Search::Unfinished) => {
+                Some("this node founds no cluster before the discovery of its seeds has succeeded".to_owned())
+            }
+            FoundingAction::WaitForSeeds(Search::Unanswered(seeds)) => Some(format!(
+                "a cluster may run at seeds that have not accepted this node: {}. If none runs there, \
+                 `tumen cluster found{http}` founds a new, empty cluster without them",
+                seeds.join(", ")
+            )),
             FoundingAction::Listen => Some(
                 "this node waits for members of an existing cluster before it founds a new one".to_owned(),
             ),
@@ -149,12 +182,15 @@ impl Admission {
         }
     }
 
-    /// Stops waiting for unreachable members of this node's former cluster, on an operator's order. The node then founds a
+    /// Stops waiting for silent seeds and for members of a former cluster, on an operator's order. The node then founds a
     /// new cluster, unless it meets a living one. Returns true if it was waiting.
     pub(super) fn ignore_missing_members(&self) -> bool {
         let Some(founder) = &self.founder else { return false };
         let mut inner = founder.lock();
-        let waited = matches!(inner.last_action, Some(FoundingAction::WaitForMembers(_)));
+        let waited = matches!(
+            inner.last_action,
+            Some(FoundingAction::WaitForMembers(_) | FoundingAction::WaitForSeeds(_))
+        );
         if waited {
             tracing::warn!(
                 members = ?inner.logic.members(),
@@ -165,9 +201,20 @@ impl Admission {
         waited
     }
 
-    /// Checks once whether this node may found a cluster. `peers` are the greetings of the connected nodes.
-    pub(super) fn check_founding(&self, founder: &Founder, peers: &[Greeting]) -> FoundingAction {
+    /// Checks once whether this node may found a cluster.
+    pub(super) fn check_founding(
+        &self,
+        founder: &Founder,
+        members: &Members,
+        transport: &Transport,
+    ) -> FoundingAction {
+        let peers = members.sessions().up();
+        // The transport reports to the founder, so it is not called under the founder's lock.
+        let vacant = founder.lock().vacant_seeds.clone();
+        let search = members.search(transport, &peers, &vacant);
+
         let mut inner = founder.lock();
+        inner.logic.set_search(search);
         for address in std::mem::take(&mut inner.vacant_addresses) {
             let is_data_gone = |member: &KnownMember| {
                 member.durable
@@ -177,7 +224,7 @@ impl Admission {
                 inner.logic.members().iter().find(|member| member.address == address).map(is_data_gone);
             inner.logic.handle_process_gone(&address, gone == Some(true));
         }
-        let action = inner.logic.check(peers);
+        let action = inner.logic.check(&peers);
         let previous = inner.last_action.replace(action.clone());
         drop(inner);
         if let FoundingAction::WaitForMembers(members) = &action

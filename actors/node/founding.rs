@@ -3,7 +3,7 @@
 //! ```text
 //!  data of a cluster on its disk ▶ never founds: continues with that cluster, and includes it in its greeting
 //!  has seeds ────────────────────▶ never founds: requests a lease until a cluster admits it
-//!  --bootstrap-expect N ─────────▶ waits for N nodes; the first by name founds, unless one of them has a cluster already
+//!  --bootstrap-expect N ─────────▶ waits for N nodes and all seeds; the first by name founds, unless one has a cluster
 //!  neither ──────────────────────▶ founds once no living node knows it; drops that cluster for an older one of its name
 //! ```
 //!
@@ -82,7 +82,7 @@ pub(super) async fn found_cluster(parts: Arc<Opaque<NodeParts>>) {
             founder.handle_cluster_found();
             return;
         }
-        if parts.admission.check_founding(founder, &parts.members.sessions().up())
+        if parts.admission.check_founding(founder, &parts.members, &parts.transport)
             == FoundingAction::FoundCluster
         {
             break;

@@ -178,6 +178,8 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
             tracing::debug!(%address, %refusal, by_us, "session refused");
             handle_refused(parts, &address, &refusal);
             parts.admission.record_rival(&address, &refusal, by_us);
+            let is_vacant = matches!(refusal, PeerRefusal::Cluster { .. } | PeerRefusal::Itself);
+            parts.admission.handle_failed_dial(&address, is_vacant);
             if matches!(refusal, PeerRefusal::Cluster { .. }) {
                 parts.admission.handle_vacant_address(&address);
             }
@@ -185,6 +187,7 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
         }
         Session::DialFailed { address, probe, .. } => {
             parts.admission.handle_not_refused(&address);
+            parts.admission.handle_failed_dial(&address, probe == transport::Probe::Refused);
             if probe == transport::Probe::Refused {
                 parts.admission.handle_vacant_address(&address);
             }

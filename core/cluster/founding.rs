@@ -3,6 +3,7 @@
 //! ```text
 //!  a connected node belongs to a cluster ───────────▶ Join      this node asks for a lease there
 //!  a member of its former cluster may still live ───▶ WaitForMembers  dialled until they answer or are proven gone
+//!  a seed may still answer ─────────────────────────▶ WaitForSeeds    a member of a running cluster may be there
 //!  other nodes may know this node's address ────────▶ Listen    for LISTEN_CHECKS checks
 //!  fewer nodes than expected, or another one founds ▶ WaitForNodes
 //!  none of these ───────────────────────────────────▶ FoundCluster
@@ -36,6 +37,15 @@ pub struct Config {
     pub waits_for_members: bool,
 }
 
+/// Progress of a node's search for others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Search {
+    /// The seeds are not known yet, or their discovery has failed.
+    Unfinished,
+    /// No peer was met at these seeds. Names that could not be resolved are among them.
+    Unanswered(Vec<String>),
+}
+
 /// Next action of a founder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FoundingAction {
@@ -45,6 +55,8 @@ pub enum FoundingAction {
     Join,
     /// Dial these members of the former cluster. They may still live, or their disks may hold its data.
     WaitForMembers(Vec<KnownMember>),
+    /// Wait for the seeds. Members of a running cluster may be there.
+    WaitForSeeds(Search),
     /// Wait for nodes that know this one.
     Listen,
     /// Wait for more nodes, or for another founder.
@@ -59,12 +71,18 @@ pub struct FoundingDecision {
     checks: u32,
     /// The members of the former cluster that are not proven gone.
     members: Vec<KnownMember>,
+    search: Search,
+    /// True after an operator's order to found without the nodes that do not answer.
+    ignores_seeds: bool,
+    /// Number of checks in a row that found no obstacle.
+    clear_checks: u32,
 }
 
 impl FoundingDecision {
     /// Creates a founder named `me` that was in a cluster with `members` before.
     pub const fn new(me: NodeName, config: Config, members: Vec<KnownMember>) -> Self {
-        Self { me, config, checks: 0, members }
+        let search = Search::Unanswered(Vec::new());
+        Self { me, config, checks: 0, members, search, ignores_seeds: false, clear_checks: 0 }
     }
 
     /// The members of the former cluster that are not proven gone.
@@ -77,13 +95,20 @@ impl FoundingDecision {
         self.members.retain(|member| member.address != address || (member.durable && !with_data));
     }
 
-    /// An operator abandons the members that do not answer.
+    /// Sets the progress of the search, for the next checks.
+    pub fn set_search(&mut self, search: Search) {
+        self.search = search;
+    }
+
+    /// An operator abandons the members and seeds that do not answer.
     pub fn abandon_members(&mut self) {
         self.members.clear();
+        self.ignores_seeds = true;
     }
 
     /// Runs one check. `peers` holds the greetings of the nodes that this one has a session with.
     pub fn check(&mut self, peers: &[Greeting]) -> FoundingAction {
+        let clear_checks = std::mem::take(&mut self.clear_checks);
         // A caller neither founds nor keeps a cluster.
         let peers: Vec<&Greeting> = peers.iter().filter(|peer| !peer.info.is_caller()).collect();
         if peers.iter().any(|peer| peer.member_of.is_some()) {
@@ -102,9 +127,21 @@ impl FoundingDecision {
             || peers.iter().any(|peer| self.yields_to(peer))
         {
             FoundingAction::WaitForNodes
+        } else if self.waits_for_seeds() {
+            FoundingAction::WaitForSeeds(self.search.clone())
+        } else if together && peers.len() >= self.config.expected_nodes && clear_checks < LISTEN_CHECKS {
+            // The peers are enough without this node, and may have founded just after they sent their greetings.
+            self.clear_checks = clear_checks + 1;
+            FoundingAction::Listen
         } else {
             FoundingAction::FoundCluster
         }
+    }
+
+    fn waits_for_seeds(&self) -> bool {
+        let all_answered = matches!(&self.search, Search::Unanswered(seeds) if seeds.is_empty());
+        let is_patient = self.config.waits_for_members || self.checks <= LISTEN_CHECKS;
+        !all_answered && is_patient && !self.ignores_seeds
     }
 
     /// Returns whether `peer` is to found the cluster instead: the founder with the lowest name does. If several nodes are

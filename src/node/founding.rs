@@ -3,7 +3,7 @@
 use super::admin::Admin;
 
 impl Admin<'_> {
-    /// Founds a new, empty cluster without the missing members of this node's former cluster.
+    /// Founds a new, empty cluster without the missing members of this node's former cluster, and without silent seeds.
     /// [`Node::not_ready`](crate::Node::not_ready) names the members for which the node waits. If the node finds a running
     /// cluster, it joins that instead. Returns `false` if the node was not waiting. Nothing changed then.
     ///

@@ -6,6 +6,7 @@
 //! ```
 
 use std::collections::BTreeSet;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -240,8 +241,25 @@ impl RequestContext {
                 "the node belongs to cluster {there} and this node to {here}, check --cluster and the address"
             ));
         }
-        Ok(cluster.nodes.into_iter().map(|node| node.address).collect())
+
+        let mut addresses: Vec<String> = cluster.nodes.into_iter().map(|node| node.address).collect();
+        addresses.extend(shared_name(interface, &addresses));
+        Ok(addresses)
     }
+}
+
+/// Returns the name of an interface with the cluster port, if the name stands for several nodes. A request reaches only one
+/// of them, which may be this node.
+fn shared_name(interface: &Address, nodes: &[String]) -> Option<String> {
+    let hosts: Vec<SocketAddr> = (interface.host.as_str(), interface.port).to_socket_addrs().ok()?.collect();
+    if hosts.len() < 2 || interface.is_loopback() {
+        return None;
+    }
+
+    // The addresses of a load balancer belong to no node.
+    let mut nodes = nodes.iter().filter_map(|node| node.parse::<SocketAddr>().ok());
+    let node = nodes.find(|node| hosts.iter().any(|host| host.ip() == node.ip()))?;
+    Some(format!("{}:{}", interface.host, node.port()))
 }
 
 /// Describes an error response.

@@ -1,6 +1,5 @@
 //! The addresses by which a node finds others: a list, a discovery function that is called repeatedly, or both.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +24,8 @@ const ALONE_WAITS: (Duration, Duration) = (Duration::from_millis(50), ALONE_WAIT
 /// The addresses at which a node looks for others.
 #[derive(Clone)]
 pub struct Seeds {
-    /// Addresses of cluster ports, as `host:port`. An address without an answer is dialled forever, with a growing delay.
+    /// Addresses of cluster ports, as `host:port`. Each search resolves the names among them. An address without an answer
+    /// is dialled forever, with a growing delay.
     pub fixed: Vec<String>,
     /// Finds more addresses, for as long as the node runs.
     pub discover: Option<SeedDiscovery>,
@@ -65,20 +65,6 @@ impl Seeds {
             None => self.refresh,
         };
         wait.max(Duration::from_millis(10))
-    }
-
-    /// Returns all addresses, including those in `found`, without this node's own.
-    pub(super) fn addresses(&self, found: &[String], own: &str) -> BTreeSet<String> {
-        let all: BTreeSet<_> =
-            self.fixed.iter().chain(found).filter(|address| *address != own).cloned().collect();
-        if all.len() > SEEDS_MAX {
-            tracing::warn!(
-                seeds = all.len(),
-                limit = SEEDS_MAX,
-                "too many seed addresses, the others are ignored"
-            );
-        }
-        all.into_iter().take(SEEDS_MAX).collect()
     }
 }
 

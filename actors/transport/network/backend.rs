@@ -1,5 +1,6 @@
 //! The real network's implementation of the transport's interface.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,6 +20,8 @@ use crate::transport::{
     SendError, Serve, ServeBulk, Service, Session, Subscriber, bulk, dialler, listener,
 };
 
+/// Deadline for the lookup of a seed. Resolvers repeat a lost query after 5 s.
+const RESOLVE_WITHIN: Duration = Duration::from_secs(6);
 /// Deadline for the peers to receive this node's last messages.
 const GOODBYE_WITHIN: Duration = Duration::from_millis(500);
 
@@ -131,6 +134,21 @@ impl Backend for Arc<Network> {
     ) -> BoxFuture<'_, Result<BulkSink, LaneError>> {
         let link = self.route(to);
         async move { bulk::open(self, link.ok_or(SendError::NoSession)?, service, header).await }.boxed()
+    }
+
+    fn resolve(&self, address: String) -> BoxFuture<'_, Vec<SocketAddr>> {
+        async move {
+            match tokio::time::timeout(RESOLVE_WITHIN, tokio::net::lookup_host(address)).await {
+                Ok(Ok(found)) => found.collect(),
+                // The dials of the name report the cause.
+                Ok(Err(_)) | Err(_) => Vec::new(),
+            }
+        }
+        .boxed()
+    }
+
+    fn node_at_seed(&self, address: &str) -> Option<NodeName> {
+        self.dial_schedule().node_at_seed(address)
     }
 
     fn add_seed(&self, address: &str) {

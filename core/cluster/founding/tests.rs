@@ -125,6 +125,27 @@ fn of_several_founders_the_first_by_name_founds() {
 }
 
 #[test]
+fn only_an_operator_ends_the_wait_for_a_silent_seed() {
+    let peers = [peer("c", &[])];
+    for search in [Search::Unfinished, Search::Unanswered(vec!["old:1".into()])] {
+        let mut decision = founding(Config { expected_nodes: 2, ..ALONE }, &[]);
+        decision.set_search(search.clone());
+        assert!((0..1_000).all(|_| decision.check(&peers) == FoundingAction::WaitForSeeds(search.clone())));
+
+        decision.abandon_members();
+        assert_eq!(decision.check(&peers), FoundingAction::FoundCluster);
+    }
+}
+
+#[test]
+fn a_founder_listens_if_its_peers_could_have_founded_without_it() {
+    let peers = [peer("c", &[]), peer("d", &[])];
+    let mut decision = founding(Config { expected_nodes: 2, ..ALONE }, &[]);
+    assert!((0..LISTEN_CHECKS).all(|_| decision.check(&peers) == FoundingAction::Listen));
+    assert_eq!(decision.check(&peers), FoundingAction::FoundCluster);
+}
+
+#[test]
 fn what_is_written_down_is_read_back_and_the_rest_is_ignored() {
     let file = MembersFile {
         join: vec!["a:1".into(), "[::1]:7".into()],

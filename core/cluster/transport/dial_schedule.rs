@@ -100,13 +100,22 @@ pub struct DialSchedule {
     dial_delay: Duration,
     entries: BTreeMap<Target, Entry>,
     connected: BTreeSet<NodeName>,
+    /// The node that was last found at each seed. It outlasts the seed's entry.
+    seed_nodes: BTreeMap<String, NodeName>,
 }
 
 impl DialSchedule {
     /// Creates the state of a node named `me` that knows no other node. Of two nodes that know each other, the larger name
     /// waits for `dial_delay`, because the smaller one dials.
     pub const fn new(me: NodeName, backoff: Backoff, dial_delay: Duration) -> Self {
-        Self { me, backoff, dial_delay, entries: BTreeMap::new(), connected: BTreeSet::new() }
+        Self {
+            me,
+            backoff,
+            dial_delay,
+            entries: BTreeMap::new(),
+            connected: BTreeSet::new(),
+            seed_nodes: BTreeMap::new(),
+        }
     }
 
     /// Adds a seed address.
@@ -118,6 +127,12 @@ impl DialSchedule {
     /// Removes a seed address. A node that was found there stays known.
     pub fn handle_seed_removed(&mut self, address: &str) {
         self.entries.remove(&Target::Seed(address.to_owned()));
+        self.seed_nodes.remove(address);
+    }
+
+    /// The node that was last found at a seed. It may advertise another address.
+    pub fn node_at_seed(&self, address: &str) -> Option<NodeName> {
+        self.seed_nodes.get(address).cloned()
     }
 
     /// `node` is known to be at `address`.
@@ -166,6 +181,12 @@ impl DialSchedule {
     /// A dial found `node`, which is or will become a peer. A seed address has done its part once there is a session. If
     /// none opens for a while, or if another node was expected there, the target is dialled again.
     pub fn handle_found(&mut self, now: Moment, target: &Target, node: &NodeName) {
+        if let Target::Seed(address) = target
+            && self.entries.contains_key(target)
+        {
+            self.seed_nodes.insert(address.clone(), node.clone());
+        }
+
         match target {
             Target::Seed(_) if self.connected.contains(node) => drop(self.entries.remove(target)),
             Target::Seed(_) => {
