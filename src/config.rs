@@ -50,7 +50,8 @@ pub use warning::Warning;
 
 settings_table! {
     "Identity and directories" {
-        /// Name of this node, unique among the running nodes of the cluster. It must stay the same across restarts.
+        /// Name of this node, unique among the running nodes of the cluster. It must stay the same across restarts. If missing,
+        /// with `bootstrap_expect` and without `data_dir`: the name of the host.
         needed name: NodeName [also "NODE_ID"];
         /// Name of the cluster. The node rejects nodes of other clusters.
         plain cluster: ClusterName = "tumen";
@@ -73,7 +74,8 @@ settings_table! {
         /// Address of the cluster port, to which other nodes connect. `:PORT`, `0.0.0.0` and `[::]` mean every address of
         /// this machine. Without a cookie the node then listens on 127.0.0.1, and it refuses to start with any other address
         /// that is not local. Port 0 takes a free port. If missing: the host of `http` and its port + 10000, so that a
-        /// restarted node has the same address.
+        /// restarted node has the same address. A node that is named after its host listens on every address, at the port
+        /// of its first seed.
         needed listen: Listen;
         /// Address that this node gives to other nodes for its cluster port. If missing: the address of `listen`. If that
         /// means every address: the one from which this machine reaches the first seed.
@@ -94,12 +96,13 @@ settings_table! {
     }
     "Joining a cluster" {
         /// Nodes to join, given by their cluster ports (`HOST:PORT`) or HTTP interfaces (`http://HOST:PORT`). A node with
-        /// seeds never founds a cluster just because the seeds do not answer.
+        /// seeds never founds a cluster just because the seeds do not answer. Every address of a host name is a seed.
         plain join: Vec<Seed> = "";
         /// HTTP interfaces of nodes to join. The list may contain the node's own interface.
         plain known_nodes: Vec<HttpSeed> = "" [also "KNOWN_NODES"];
         /// Number of nodes that create the cluster together at its first start. Each of them needs the others among its
-        /// seeds. If missing: a node without seeds founds a cluster alone.
+        /// seeds, and they wait while any seed is silent. Without `replication`, a cluster of this size is healthy. If
+        /// missing: a node without seeds founds a cluster alone.
         maybe bootstrap_expect: u32 [in "1" to "1000"];
         /// Number of nodes that must be present before the partitions are first assigned.
         plain min_nodes: u32 = "1" [in "1" to "1000"];
@@ -196,7 +199,7 @@ settings_table! {
         plain election_timeout_min: Duration = "150ms" [in "2ms" to "30s"];
         /// Longest time without a heartbeat after which a voter starts an election. Must exceed `election_timeout_min`,
         /// because the difference keeps two voters from standing at the same time. At least six times `heartbeat`, and
-        /// at most half of `lease`. A round trip between voters, with its fsync, must take less than this.
+        /// at most half of `lease`. A voter with a slow disk waits longer.
         plain election_timeout_max: Duration = "300ms" [in "3ms" to "30s"];
         /// Interval at which a node probes other nodes. At least twice `probe_rtt`, which leaves time for an indirect probe.
         plain probe_interval: Duration = "250ms" [in "2ms" to "60s"];
@@ -457,23 +460,26 @@ impl Config {
     }
 
     fn reachable(&self, bound: std::net::SocketAddr) -> Address {
-        let ip = if bound.ip().is_unspecified() { self.outgoing_ip() } else { None };
+        let ip = if bound.ip().is_unspecified() { self.outgoing_ip(bound.ip()) } else { None };
         Address::new(ip.unwrap_or(bound.ip()).to_canonical().to_string(), bound.port())
     }
 
     /// Returns the local address of connections to the first seed. No packet is sent.
-    fn outgoing_ip(&self) -> Option<std::net::IpAddr> {
+    fn outgoing_ip(&self, bound: std::net::IpAddr) -> Option<std::net::IpAddr> {
         let joined = self.join.iter().map(|seed| match seed {
             Seed::Cluster(address) | Seed::Http(address) => address,
         });
         let seeds = joined.chain(self.known_nodes.iter().map(|seed| &seed.0));
         // Without a seed, an address that is reserved for documentation selects the default route.
-        let nobody = Address::new("192.0.2.1", 9);
-        seeds.chain([&nobody]).find_map(|Address { host, port }| {
-            let socket = std::net::UdpSocket::bind("0.0.0.0:0").ok()?;
-            socket.connect((host.as_str(), *port)).ok()?;
-            socket.local_addr().ok().map(|local| local.ip())
-        })
+        let nobody = [Address::new("192.0.2.1", 9), Address::new("2001:db8::1", 9)];
+        let from = |local: std::net::IpAddr| {
+            seeds.clone().chain(&nobody).find_map(|Address { host, port }| {
+                let socket = std::net::UdpSocket::bind((local, 0)).ok()?;
+                socket.connect((host.as_str(), *port)).ok()?;
+                socket.local_addr().ok().map(|local| local.ip())
+            })
+        };
+        from(std::net::Ipv4Addr::UNSPECIFIED.into()).or_else(|| from(bound))
     }
 }
 

@@ -25,6 +25,11 @@ pub(super) fn machine_boot() -> Option<String> {
     Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
 }
 
+/// Returns the name of the host, which in a container is that of the container or its pod.
+pub fn host_name() -> Option<String> {
+    Some(fs::read_to_string("/proc/sys/kernel/hostname").ok()?.trim().to_owned())
+}
+
 /// Returns the loopback interface of this process. `None` if the system does not identify it. A refused dial of a loopback
 /// address then proves nothing, and other nodes wait until the lease has expired.
 pub fn loopback() -> Option<Loopback> {

@@ -18,6 +18,11 @@ pub(super) fn machine_boot() -> Option<String> {
     kernel_value("kern.bootsessionuuid")
 }
 
+/// Returns the name of the host.
+pub fn host_name() -> Option<String> {
+    kernel_value("kern.hostname")
+}
+
 /// Always `None`, so other nodes wait until the lease has expired. Apple's `listen(2)` allows a full queue to refuse a dial,
 /// and a frozen node would then pass for a crashed one.
 pub fn loopback() -> Option<Loopback> {

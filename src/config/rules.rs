@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tracing_subscriber::EnvFilter;
+use tumen_actors::platform;
 use tumen_core::NodeName;
 use tumen_core::assignment::strategies;
 use tumen_core::cluster::lease;
@@ -31,6 +32,7 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     let mut validator = Validator::default();
     let mut values = validator.merge_layers(layers);
     validator.check_bounds(&mut values);
+    complete_fleet_node(&mut values);
     validator.check_name(&mut values);
     validator.read_secrets(&mut values);
     validator.choose_listen_address(&mut values);
@@ -58,6 +60,23 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
         // No node will start and read the remaining files, so their problems are listed here.
         validator.problems.extend(config.check_files().err().into_iter().flat_map(|errors| errors.0));
         Err(ConfigErrors(validator.problems))
+    }
+}
+
+/// Completes the settings that all nodes of a fleet share: they have `bootstrap_expect`, and neither a name nor a disk. Such
+/// a node takes the name of its host, and listens at the port at which it looks for the others.
+fn complete_fleet_node(values: &mut Values) {
+    if values.name.is_some() || values.data_dir.is_some() || values.bootstrap_expect.is_none() {
+        return;
+    }
+    values.name = platform::host_name().and_then(|host| NodeName::new(&host).ok());
+
+    // Without a cookie the address is narrowed to loopback later.
+    if let Some(Seed::Cluster(seed)) = values.join.as_ref().and_then(|seeds| seeds.first())
+        && values.listen.is_none()
+        && !seed.is_loopback()
+    {
+        values.listen = Some(Listen(Address::new("", seed.port)));
     }
 }
 
