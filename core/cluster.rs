@@ -45,6 +45,7 @@ pub mod configuration;
 pub mod control;
 pub mod coordinator;
 pub mod departures;
+mod directory_replicas;
 pub mod disk_stalls;
 pub mod draft;
 pub mod drains;

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use super::configuration::{Configuration, ExpectedVersion, Json, Key};
 use super::coordinator::Departure;
 use super::departures::{self, Departures};
+use super::directory_replicas;
 use super::member::Member;
 use super::snapshot::{Assignment, Snapshot};
 use crate::ids::{NodeName, PartitionId};
@@ -175,7 +176,8 @@ impl Progress {
 
         let mut progress = Self { has_receiver: receiver_count > 0, ..Self::none() };
         for group in &snapshot.groups {
-            let wanted = group.spec.replication as usize;
+            let wanted = directory_replicas::wanted(group.id, &group.spec, receiver_count)
+                .min(group.spec.replication) as usize;
             for (index, assignment) in (0..).zip(&group.assignments) {
                 let is_assigned = assignment.copies.iter().any(|at| Some(*at as usize) == own);
                 if !is_assigned && !assignment.is_in_sync(member.name()) {

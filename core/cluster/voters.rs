@@ -49,7 +49,7 @@ impl MemberState {
 }
 
 /// Maximum number of voters in a cluster.
-const VOTERS_MAX: usize = 5;
+pub(super) const VOTERS_MAX: usize = 5;
 
 /// Returns the number of voters for `members` members.
 pub const fn voter_count(members: usize) -> usize {

@@ -42,7 +42,7 @@ pub(super) enum OperatorCommand {
         /// Increase --timeout if much data has to be copied.
         #[arg(long, conflicts_with_all = ["node", "moves"])]
         verify: bool,
-        /// Only lost partitions: those with too few replicas left to determine what was written.
+        /// Only lost partitions and name directories: those with too few replicas left to determine what was written.
         #[arg(long, conflicts_with_all = ["node", "moves", "verify"])]
         lost: bool,
         /// Show the partitions of the name registry instead.
@@ -535,10 +535,22 @@ fn nodes(client: &Client, json: bool) -> Result<(), CliError> {
 fn partitions(client: &Client, json: bool, node: Option<&str>, lost: bool) -> Result<(), CliError> {
     let path = match node {
         Some(node) => format!("/nodes/{}/partitions", encoded(node)),
-        None if lost => "/partitions?lost=true".into(),
+        None if lost => return lost_of_all_groups(client, json),
         None => "/partitions".into(),
     };
     show(&client.get::<Partitions>(&path)?, json, |all| partition_table(&all.partitions))
+}
+
+/// Prints the lost partitions, and then the lost name directories.
+fn lost_of_all_groups(client: &Client, json: bool) -> Result<(), CliError> {
+    let mut lost = client.get::<Partitions>("/partitions?lost=true")?;
+    let directories = client.get::<Partitions>("/partitions?lost=true&group=names")?.value;
+    if !directories.partitions.is_empty() {
+        lost.value.count += directories.count;
+        lost.value.partitions.extend(directories.partitions);
+        lost.raw = serde_json::json!(lost.value).to_string();
+    }
+    show(&lost, json, |all| partition_table(&all.partitions))
 }
 
 fn partition_table(partitions: &[Partition]) -> String {

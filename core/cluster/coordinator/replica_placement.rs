@@ -10,11 +10,29 @@ use std::collections::BTreeMap;
 
 use super::departure_tracker::DepartureTracker;
 use crate::assignment::{Candidate, Layout};
+use crate::cluster::directory_replicas;
 use crate::cluster::draft::{Draft, Row};
 use crate::cluster::member::{Member, Status};
 use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::ids::{GroupId, NodeName};
 use crate::sorting::{CollectOrdered, SharedSort};
+
+/// Returns the number of replicas that a group should have with these members.
+pub(super) fn wanted_replicas(
+    departures: &DepartureTracker,
+    snapshot: &Snapshot,
+    group: GroupId,
+    spec: &GroupSpec,
+    members: &[Member],
+) -> u32 {
+    // Before the switch of formats a write quorum could not fall again.
+    if !snapshot.has_tables() {
+        return spec.replication;
+    }
+    let hands_over = departures.handover_filter(members);
+    let holders = members.iter().filter(|member| member.info.weight > 0 && !hands_over(member));
+    directory_replicas::wanted(group, spec, holders.count())
+}
 
 /// Returns the members as candidates for a strategy. Members that hand their replicas over, or that are left out,
 /// have weight 0.
@@ -108,6 +126,10 @@ pub(super) fn replace_replicas(
     };
 
     for ((group, rows), spec) in snapshot.groups.iter().zip(rows).zip(specs) {
+        // Only a rebalance adds replicas.
+        spec.replication =
+            wanted_replicas(departures, snapshot, group.id, spec, members).min(spec.replication);
+
         let left_out = left_out(departures, group.id, spec, members, Some(&layout_of(snapshot, group)));
         let receivers: Vec<&Member> =
             members.iter().filter(can_receive).filter(|member| !left_out.contains(&member.name())).collect();

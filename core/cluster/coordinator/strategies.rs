@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::ask_error::AskError;
 use super::departure_tracker::DepartureTracker;
 use super::primaries::Primaries;
-use super::replica_placement::{candidates, layout_of, with_drained_replicas};
+use super::replica_placement::{candidates, layout_of, wanted_replicas, with_drained_replicas};
 use crate::assignment::{self, Candidate, Layout, Problem, Strategy, certificate};
 use crate::cluster::control::Founding;
 use crate::cluster::draft::{Draft, Row};
@@ -56,6 +56,8 @@ impl Strategies {
     ) -> Result<(), AskError> {
         let members = &snapshot.members;
         for (id, spec) in &founding.groups {
+            let replication = wanted_replicas(departures, snapshot, *id, spec, members);
+            let spec = &GroupSpec { replication, ..spec.clone() };
             let nodes = candidates(departures, *id, spec, members, None);
             let layout = self.compute_layout(nodes, spec, members, None, None, primaries)?;
             let assignments = rows_of(&layout).iter().map(|row| first_assignment(row, members)).collect();
@@ -81,6 +83,8 @@ impl Strategies {
         for (at, group) in promotable.groups.iter().enumerate() {
             let previous = layout_of(snapshot, group);
             let in_sync = group.spec.replicated.then(|| in_sync_of(snapshot, group));
+            draft.specs[at].replication =
+                wanted_replicas(departures, snapshot, group.id, &draft.specs[at], &draft.members);
             let spec = &draft.specs[at];
             let nodes = candidates(departures, group.id, spec, &draft.members, Some(&previous));
             let layout = self.compute_layout(
