@@ -635,11 +635,21 @@ impl Runtime {
         if members == 1 || self.parts.identity.info.is_caller() {
             return true;
         }
-        if voters::voter_count(members) < members {
-            let up = snapshot.servers().filter(|member| member.status == Status::Up).count();
-            return self.parts.view.voters(&self.parts.raft.consensus()).len() >= voters::voter_count(up);
-        }
+
         let consensus = self.parts.raft.consensus();
+        let voting = self.parts.view.voters(&consensus);
+        let up = || snapshot.servers().filter(|member| member.status == Status::Up);
+        let needed = voters::voter_count(up().count());
+        if voters::voter_count(members) < members {
+            return voting.len() >= needed;
+        }
+
+        // This node replaces a lost member that had no vote, so it gets none either.
+        let are_all_up = up().filter(|member| voting.contains(member.name())).count() == voting.len();
+        if are_all_up && voting.len() == needed && !voting.contains(&self.parts.id.node) {
+            return true;
+        }
+
         let metrics = consensus.metrics();
         let metrics = metrics.borrow();
         !metrics.joint && metrics.voters.contains_key(&consensus.store_id())

@@ -89,11 +89,19 @@ struct HealthParts {
     actors: Mutex<BTreeMap<NodeName, Arc<TroubleReport>>>,
     /// True for a development node that has seen no other member.
     is_meant_to_be_alone: AtomicBool,
+    /// Number of nodes with which the cluster is complete, if that is too few for the default number of replicas.
+    small_size: Option<u32>,
 }
 
 impl Health {
     /// Creates the health of a node before its first check.
-    pub fn new(me: NodeBoot, config: Config, clock: Clock, is_for_development: bool) -> Self {
+    pub fn new(
+        me: NodeBoot,
+        config: Config,
+        clock: Clock,
+        is_for_development: bool,
+        small_size: Option<u32>,
+    ) -> Self {
         let monitor = Mutex::new(Monitor::new(config));
         let last = watch::Sender::default();
         let check_requested = Notify::new();
@@ -113,6 +121,7 @@ impl Health {
                 shortages: Mutex::default(),
                 actors: Mutex::default(),
                 is_meant_to_be_alone: AtomicBool::new(is_for_development),
+                small_size,
             }),
         }
     }
@@ -202,14 +211,14 @@ impl Health {
         reported.extend_from_slice(&self.shared.disks.lock());
         reported.extend_from_slice(&self.shared.shortages.lock());
         reported.extend(self.actor_reports().iter().flat_map(|(node, report)| report.reasons(node)));
-        let lone = inputs.snapshot.as_deref().and_then(|snapshot| self.with_one_replica(snapshot));
+        let small = inputs.snapshot.as_deref().and_then(|snapshot| self.with_fewer_replicas(snapshot));
 
         let mut monitor = self.shared.monitor.lock();
         let (assessment, changes) = monitor.look_with(
             &Seen {
                 now,
                 me: &self.shared.me,
-                plan: lone.as_ref().or(inputs.snapshot.as_deref()),
+                plan: small.as_ref().or(inputs.snapshot.as_deref()),
                 led: inputs.has_leader,
                 leased: inputs.has_lease,
                 reached: &inputs.reachable,
@@ -224,17 +233,25 @@ impl Health {
         (changes, monitor.next_look())
     }
 
-    /// Returns the snapshot that a lone development node is measured against. Its user has asked for no replicas, so none is
-    /// missing. That ends for good with a second member, or with a recovery, which follows the loss of members.
-    fn with_one_replica(&self, snapshot: &Snapshot) -> Option<Snapshot> {
-        let is_alone = snapshot.members.iter().filter(|it| !it.info.is_caller()).count() == 1
-            && snapshot.generation == Generation::ZERO;
+    /// Returns the snapshot that a cluster is measured against if it is meant to be small. Its user has asked for no more
+    /// replicas than it has nodes, so none is missing.
+    fn with_fewer_replicas(&self, snapshot: &Snapshot) -> Option<Snapshot> {
+        let holders = snapshot.servers().filter(|it| it.info.weight > 0).count() as u32;
+        let replicas = self.intended_size(snapshot)?.max(holders);
+
+        let mut small = snapshot.clone();
+        for group in &mut small.groups {
+            group.spec.replication = group.spec.replication.min(replicas);
+        }
+        Some(small)
+    }
+
+    /// A development node is meant to be alone. That ends for good with a second member, or with a recovery, which follows the
+    /// loss of members.
+    fn intended_size(&self, snapshot: &Snapshot) -> Option<u32> {
+        let is_alone = snapshot.servers().count() == 1 && snapshot.generation == Generation::ZERO;
         let was_alone = self.shared.is_meant_to_be_alone.fetch_and(is_alone, Ordering::Relaxed);
-        (was_alone && is_alone).then(|| {
-            let mut lone = snapshot.clone();
-            lone.groups.iter_mut().for_each(|group| group.spec.replication = 1);
-            lone
-        })
+        if was_alone && is_alone { Some(1) } else { self.shared.small_size }
     }
 }
 

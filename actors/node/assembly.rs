@@ -250,7 +250,8 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
     let rejoin_grace = if has_disk { settings.rejoin_grace } else { Duration::ZERO };
     let lifecycle =
         Arc::new(Lifecycle::new(id.clone(), worker_table.clone(), settings.stop_within, rejoin_grace));
-    let health = Health::new(id.clone(), settings.health, clock, settings.is_for_development);
+    let health =
+        Health::new(id.clone(), settings.health, clock, settings.is_for_development, settings.small_size);
     let view = Arc::new(ClusterView::new(snapshots.clone(), applied_snapshot, health));
 
     let founder = settings.may_found.then(|| {

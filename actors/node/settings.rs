@@ -110,6 +110,8 @@ pub struct Settings {
     pub health: health::Config,
     /// True if health expects one replica, until the node has seen another member.
     pub is_for_development: bool,
+    /// Number of nodes with which the cluster is complete, if that is too few for the default number of replicas.
+    pub small_size: Option<u32>,
     /// Creates the transport.
     pub connect: TransportFactory,
 }

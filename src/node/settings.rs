@@ -178,6 +178,9 @@ pub(super) fn settings(
         placements,
         health: config.health(),
         is_for_development,
+        small_size: config
+            .bootstrap_expect
+            .filter(|nodes| *nodes < config.replication && !config.is_given("replication")),
         clock: Clock::system(),
         connect,
     }

@@ -35,6 +35,7 @@ struct NodeConfig {
     partitions: u32,
     replication: u32,
     min_nodes: u32,
+    bootstrap_expect: Option<u32>,
     create: String,
 }
 
@@ -75,6 +76,11 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     let mut found = findings(&cluster, &stats, count(&lost), &config, unready.as_deref(), &seeds);
     if !found.iter().any(|finding| matches!(finding.code, "too_few_copies" | "drain_lacks_nodes")) {
         found.extend(missing_replicas(client)?);
+    }
+    let is_small = config.bootstrap_expect.is_some_and(|nodes| nodes < config.replication);
+    if is_small && unready.is_none() && missing_replicas(client)?.is_none() {
+        // The cluster is as large as it is meant to be.
+        found.retain(|finding| finding.code != "too_few_copies");
     }
     comparison::correct(&mut found, &cluster, &survey);
     add_unstable_links(client, &mut found)?;
@@ -505,7 +511,13 @@ mod tests {
     }
 
     fn node_config() -> NodeConfig {
-        NodeConfig { partitions: 16, replication: 3, min_nodes: 1, create: "auto".into() }
+        NodeConfig {
+            partitions: 16,
+            replication: 3,
+            min_nodes: 1,
+            bootstrap_expect: None,
+            create: "auto".into(),
+        }
     }
 
     fn codes(found: &[Finding]) -> Vec<&'static str> {

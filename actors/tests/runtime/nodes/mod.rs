@@ -117,6 +117,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         simulated_disk: None,
         is_findable: false,
         is_for_development: false,
+        small_size: None,
         own_lease: None,
         state_dir: None,
         rejoin_grace: Duration::from_secs(60),
