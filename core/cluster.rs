@@ -75,6 +75,7 @@ pub mod restore;
 pub mod seed_refusals;
 pub mod settings;
 pub mod sides;
+pub mod slow_disks;
 pub mod snapshot;
 pub mod store_rollback;
 pub mod topics;

@@ -1,10 +1,12 @@
 //! The memory that storage may use, and the progress that it reports to its node.
 
 mod memory_budget;
+mod write_times;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::memory_budget::{MemoryBudget, Pressure};
+pub use self::write_times::WriteTimes;
 use crate::ids::{Boot, Life};
 
 /// Progress of one writer to the disk.

@@ -258,6 +258,7 @@ impl ConsensusState {
         let shared = Arc::clone(&self.handle.shared);
         let Some(running) = &mut self.running else { return };
         let now = shared.clock.now();
+        running.election.set_allowance(shared.connections.allowance());
         running.update_last_message(shared.last_leader_message());
         running.election.set_round_trip(shared.majority_round_trip().unwrap_or_default());
 

@@ -56,7 +56,7 @@ pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>) {
         let is_calm = reported.is_empty();
         let has_changed = disks.handle_check(reported);
         // Disks often stall together, so a report about another one is a reason to test this one.
-        if has_changed || watch.needs_probe() {
+        if watch.take_measurement(votes.write_time()) || has_changed || watch.needs_probe() {
             votes.probe().await;
         }
         if is_calm && !has_changed && avoided.is_empty() {

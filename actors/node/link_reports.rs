@@ -1,23 +1,27 @@
-//! Reports about links that are cut, flap or are slow. Only some nodes can observe such a fact, and the health of every node shows it.
+//! Reports about links that are cut, flap or are slow, and about slow disks. Only some nodes can observe such a fact, and
+//! the health of every node shows it.
 //!
 //! ```text
 //!  relayed sessions here ──────────▶ topic `cut-links` ───┐
 //!  the leader's pauses ────────────▶ topic `failbacks` ───┼─▶ every node: HealthMonitor
+//!  durations of this node's writes ▶ topic `slow-disks` ──┤
 //!  round trips to the other voters ▶ topic `slow-voters` ─┘
 //! ```
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tumen_core::cluster::health::{CutLink, PausedFailback, Reason};
+use tumen_core::cluster::slow_disks::{Allowance, SLOW_FROM};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::Topic;
-use tumen_core::ids::NodeBoot;
+use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::sorting::CollectOrdered;
 
 use super::parts::NodeParts;
+use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::pubsub::Hub;
 use crate::{codec, transport};
 
@@ -27,6 +31,14 @@ pub(super) struct LinkReports {
     failbacks: Reports<PausedFailback>,
     /// Round trips in milliseconds.
     slow_voters: Reports<u64>,
+    slow_disks: Reports<SlowDisk>,
+}
+
+/// A node whose durable writes take long.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct SlowDisk {
+    node: NodeName,
+    write_ms: u64,
 }
 
 impl LinkReports {
@@ -35,6 +47,7 @@ impl LinkReports {
             cut_links: Reports::new("cut-links"),
             failbacks: Reports::new("failbacks"),
             slow_voters: Reports::new("slow-voters"),
+            slow_disks: Reports::new("slow-disks"),
         }
     }
 
@@ -43,16 +56,31 @@ impl LinkReports {
         let own = parts.view.paused_failbacks.borrow().clone();
         let paused =
             self.failbacks.exchange(&parts.hub, snapshot, own).into_iter().map(Reason::FailbackPaused);
-        let reasons: Vec<Reason> =
+        let mut reasons: Vec<Reason> =
             paused.chain(self.cut_links(parts, snapshot)).chain(self.slow_voters(parts, snapshot)).collect();
+
+        let disks = self.slow_disks(parts, snapshot);
+        request_lease_for(&disks, parts);
+        reasons
+            .extend(disks.into_iter().map(|SlowDisk { node, write_ms }| Reason::DiskSlow { node, write_ms }));
+
         if *parts.view.link_reasons.borrow() != reasons {
             parts.view.link_reasons.send_replace(reasons);
             parts.view.health.request_check();
         }
     }
 
+    fn slow_disks(&mut self, parts: &NodeParts, snapshot: &Snapshot) -> Vec<SlowDisk> {
+        let write_time = parts.raft.store().write_time();
+        let mut own = Vec::new();
+        if write_time >= SLOW_FROM {
+            // Rounded, so that the report rarely changes.
+            own.push(SlowDisk { node: parts.id.node.clone(), write_ms: millis(write_time) / 50 * 50 });
+        }
+        self.slow_disks.exchange(&parts.hub, snapshot, own)
+    }
+
     fn slow_voters(&mut self, parts: &NodeParts, snapshot: &Snapshot) -> Option<Reason> {
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let round_trip_max = parts.runtime.lease.config().round_trip_max();
         let own = parts.raft.consensus().majority_round_trip().filter(|time| *time > round_trip_max);
         // Rounded, so that the report rarely changes.
@@ -71,6 +99,30 @@ impl LinkReports {
         let links: BTreeSet<CutLink> = links.iter().filter(is_current).cloned().collect_set();
         (!links.is_empty()).then(|| Reason::LinkCut { links: links.into_iter().collect() })
     }
+}
+
+/// Lengthens an automatic lease if this node, as the leader, has to wait for a slow disk: its own, or one in each majority.
+fn request_lease_for(disks: &[SlowDisk], parts: &NodeParts) {
+    if disks.is_empty() {
+        return;
+    }
+    let voters = parts.view.voters(&parts.raft.consensus());
+    let slow = || disks.iter().filter(|disk| voters.contains(&disk.node));
+    let is_majority = 2 * slow().count() > voters.len();
+
+    let awaited = slow().filter(|disk| is_majority || disk.node == parts.id.node);
+    if let Some(write_ms) = awaited.map(|disk| disk.write_ms).max() {
+        let need = Allowance::of(Duration::from_millis(write_ms)).lease();
+        parts
+            .runtime
+            .ports
+            .coordinator
+            .cast(AssignmentCoordinatorMsg::LeaseNeed { from: parts.id.clone(), need });
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A topic on which each node retains a list, unless its list is empty.

@@ -253,7 +253,7 @@ async fn keep_voters(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle
         };
 
         tracing::info!(from = ?present, to = ?next, "changing the voters");
-        let deadline = parts.clock.now() + CHANGE_WITHIN;
+        let deadline = parts.clock.now() + CHANGE_WITHIN + consensus.allowance().for_voter_change();
         if let Err(error) = consensus.set_voters(&next, deadline).await {
             tracing::warn!(%error, retry_in = ?CHECK_VOTERS_EVERY, "voters not changed, retrying");
             store_ids = StoreIds::default();

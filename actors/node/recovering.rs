@@ -19,6 +19,7 @@ use tumen_core::cluster::greeting::Greeting;
 use tumen_core::cluster::recovery::{self, HeldReplica, LEAP, Lineage, Remains};
 use tumen_core::cluster::release::Release;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
+use tumen_core::cluster::slow_disks::SLOW_FROM;
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
 use tumen_core::ids::{GroupId, NodeName, Term, Version};
 
@@ -128,6 +129,10 @@ pub(super) fn lineage(parts: &NodeParts) -> Option<Lineage> {
 /// Returns advice for the operator, after this node has had no lease for so long that the majority may be lost
 /// permanently.
 pub(super) fn recovery_hint(parts: &NodeParts) -> Option<&'static str> {
+    if parts.raft.store().write_time() >= SLOW_FROM {
+        return Some("the disk of this node is slow, which delays elections: see `tumen doctor`");
+    }
+
     let long = parts.runtime.lease_guard.closed_for().is_some_and(|closed| closed >= HINT_AFTER);
     (long && !parts.identity.each_side_serves() && lineage(parts).is_some()).then_some(
         "if a majority of the voters is lost for good, `tumen cluster recover` continues with the data of this node",

@@ -12,6 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::health::Reason;
+use super::slow_disks::SLOW_FROM;
 use super::snapshot::{Assignment, Snapshot};
 use crate::ids::NodeName;
 use crate::storage::Writes;
@@ -52,6 +53,8 @@ pub struct DiskWatch {
     working_for: u32,
     /// Number of checks that the recovery from the last stall takes.
     recovery: u32,
+    /// Number of checks since the last test write that measured the disk.
+    unmeasured_for: u32,
 }
 
 impl DiskWatch {
@@ -86,6 +89,17 @@ impl DiskWatch {
     pub fn needs_probe(&self) -> bool {
         let idle = if self.stall.is_some() { SLOW_AFTER } else { PROBE_AFTER };
         self.writers.iter().all(|(writes, checks)| !writes.is_waiting && *checks >= idle)
+    }
+
+    /// Returns whether a test write should measure a disk that seems slow. Votes are written too rarely to follow its speed.
+    /// Call this once for each check.
+    pub fn take_measurement(&mut self, write_time: Duration) -> bool {
+        self.unmeasured_for = self.unmeasured_for.saturating_add(1);
+        let is_due = self.unmeasured_for >= PROBE_AFTER && (write_time >= SLOW_FROM || self.waits_for(1));
+        if is_due {
+            self.unmeasured_for = 0;
+        }
+        is_due
     }
 
     fn waits_for(&self, limit: u32) -> bool {

@@ -25,6 +25,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::backoff::Backoff;
+use crate::cluster::slow_disks::Allowance;
 use crate::ids::Life;
 use crate::time::Moment;
 
@@ -102,6 +103,8 @@ pub struct Election {
     called_at: Option<Moment>,
     /// Time in which a majority has answered lately.
     round_trip: Duration,
+    /// Additional time for this voter's disk. The disks of the others are often alike.
+    allowance: Allowance,
     random_state: u64,
 }
 
@@ -123,6 +126,7 @@ impl Election {
             stood_on_proof: false,
             called_at: None,
             round_trip: Duration::ZERO,
+            allowance: Allowance::default(),
             random_state: seed,
         };
         election.handle_leader_message(now);
@@ -132,6 +136,11 @@ impl Election {
     /// Sets the time in which a majority has answered lately. Questions wait for their answers at least this long.
     pub const fn set_round_trip(&mut self, round_trip: Duration) {
         self.round_trip = round_trip;
+    }
+
+    /// Sets the additional time for this voter's disk.
+    pub const fn set_allowance(&mut self, allowance: Allowance) {
+        self.allowance = allowance;
     }
 
     /// A leader's message was accepted.
@@ -148,7 +157,7 @@ impl Election {
         let early = self.timing.spread / 4;
         let pause = match self.called_at {
             Some(_) => Duration::ZERO,
-            None => early + self.random_below(self.timing.spread - early),
+            None => self.allowance.for_message() + early + self.random_below(self.timing.spread - early),
         };
         self.next_attempt = self.last_leader_message + self.timing.lease + pause;
     }
@@ -158,7 +167,7 @@ impl Election {
         let retry = if self.crash_proven { self.timing.retry_proven } else { self.timing.retry };
         self.pre_votes = None;
         self.called_at = None;
-        self.granted_until = now + retry;
+        self.granted_until = now + retry + self.allowance.for_election();
         self.next_attempt = self.next_attempt.max(self.granted_until + self.random_below(retry));
     }
 
@@ -251,12 +260,13 @@ impl Election {
     fn stand_for_election(&mut self, now: Moment) -> Effect {
         let retry = if self.crash_proven { self.timing.retry_proven } else { self.timing.retry };
         self.pre_votes = None;
+        let decided_at = now + retry + self.allowance.for_election();
         // A rival that stood now would depose this voter just after its victory, and cost another lease. With a proof all
         // voters stand at once on purpose.
         if !self.crash_proven {
-            self.granted_until = now + retry;
+            self.granted_until = decided_at;
         }
-        self.next_attempt = now + retry + self.random_below(retry);
+        self.next_attempt = decided_at + self.random_below(retry);
         Effect::StandForElection
     }
 
@@ -273,7 +283,8 @@ impl Election {
     /// Returns whether this voter would vote for another one. `up_to_date` is true if the other has all entries that this
     /// one has.
     pub fn would_vote(&self, now: Moment, up_to_date: bool) -> bool {
-        let leader_missing = self.crash_proven || now >= self.last_leader_message + self.timing.lease;
+        let silence = self.timing.lease + self.allowance.for_message();
+        let leader_missing = self.crash_proven || now >= self.last_leader_message + silence;
         up_to_date && leader_missing && !self.is_leader && now >= self.granted_until
     }
 

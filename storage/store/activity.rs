@@ -2,13 +2,16 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tumen_core::storage::Writes;
+use parking_lot::Mutex;
+use tumen_core::storage::{WriteTimes, Writes};
 
 /// Numbers of begun and ended writes.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     begun: AtomicU64,
     ended: AtomicU64,
+    /// Durations of the writes with an fsync, if the writer measures them.
+    pub(super) times: Mutex<WriteTimes>,
 }
 
 /// A write that is under way until this is dropped.

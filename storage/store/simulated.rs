@@ -5,10 +5,12 @@ mod files;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tumen_base::clock;
 use tumen_base::watch;
+use tumen_core::storage::WriteTimes;
 
 use self::files::Files;
 use super::memory::Memory;
@@ -35,6 +37,9 @@ struct State {
     operations_left: Option<u64>,
     /// The work at whose start that count begins.
     interrupted_work: Option<Interruption>,
+    /// Time that each durable write takes.
+    delay: Duration,
+    write_times: WriteTimes,
 }
 
 /// The disk fails this many operations after the work has begun.
@@ -75,6 +80,11 @@ impl SimulatedDisk {
     pub fn set_stalled(&self, is_stalled: bool) {
         self.lock().stores.values().for_each(|store| store.set_stalled(is_stalled));
         self.is_stalled.send_replace(is_stalled);
+    }
+
+    /// Sets the time that each further durable write takes.
+    pub fn set_delay(&self, delay: Duration) {
+        self.lock().delay = delay;
     }
 
     /// Returns whether the disk is stalled.
@@ -121,8 +131,27 @@ impl SimulatedDisk {
         }
     }
 
-    /// Waits for the end of a stall.
+    /// Waits for the time that a durable write takes.
+    pub(super) async fn delay(&self) {
+        let delay = self.lock().delay;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    /// Records a durable write of a store.
+    pub(super) fn record_write(&self) {
+        let state = &mut *self.lock();
+        state.write_times.record(state.delay);
+    }
+
+    pub(super) fn write_time(&self) -> Duration {
+        self.lock().write_times.usual()
+    }
+
+    /// Waits for the time of a write, and for the end of a stall.
     pub(crate) async fn working(&self) {
+        self.delay().await;
         drop(self.is_stalled.subscribe().wait_for(|is_stalled| !is_stalled).await);
     }
 

@@ -94,6 +94,7 @@ async fn confirm_once(shared: Arc<ConsensusParts>, raft: Arc<Raft>) -> bool {
     let shortest = shared.settings.election_timeout_max;
     let patience =
         (shared.majority_round_trip().unwrap_or_default() * 2).clamp(shortest, shortest * GROWTH_MAX);
+    let patience = patience + shared.connections.allowance().for_message();
     let asked = tokio::time::timeout(patience, raft.ensure_linearizable()).await;
 
     // The answer counts only if the term is still the same.

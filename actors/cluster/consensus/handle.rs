@@ -9,6 +9,7 @@ use ractor::ActorRef;
 use tokio::sync::{broadcast, oneshot};
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::control::{Command, Founding, Outcome};
+use tumen_core::cluster::slow_disks::Allowance;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::voters::Voters;
 use tumen_core::ids::{ClusterId, Life, NodeName, Term};
@@ -166,6 +167,11 @@ impl Handle {
     /// Returns the time in which a majority of the voters has answered lately, if this node has asked them.
     pub fn majority_round_trip(&self) -> Option<Duration> {
         self.shared.majority_round_trip()
+    }
+
+    /// Returns the additional time that this node's disk needs at present.
+    pub fn allowance(&self) -> Allowance {
+        self.shared.connections.allowance()
     }
 
     /// Commits a command by a majority, and returns its outcome.

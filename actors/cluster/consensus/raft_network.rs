@@ -15,11 +15,14 @@ use openraft::raft::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tumen_core::cluster::lease::Contacts;
+use tumen_core::cluster::slow_disks::Allowance;
 use tumen_core::ids::{Life, Term};
 
+use super::round_trips::GROWTH_MAX;
 use super::rpc::{Refusal, Reply, Request, RequestError, RpcChannel};
 use super::types::{TypeConfig, VoterNode};
 use crate::clock::Clock;
+use crate::store::Store;
 
 /// First delay before an unreachable voter is tried again. It doubles up to eight times this value. After a short
 /// interruption, a connection must work again well within an election timeout.
@@ -33,9 +36,15 @@ pub(super) struct VoterConnections {
     pub(super) log_behind: Arc<Notify>,
     pub(super) contacts: Arc<Mutex<Contacts>>,
     pub(super) clock: Clock,
+    pub(super) store: Store,
 }
 
 impl VoterConnections {
+    /// Returns the additional time that this voter's disk needs at present.
+    pub(super) fn allowance(&self) -> Allowance {
+        Allowance::of(self.store.write_time())
+    }
+
     /// Records a contact with a leader, before this voter confirms it.
     pub(super) fn record_contact(&self, has_lease_setting: bool) {
         let now = self.clock.now();
@@ -73,7 +82,13 @@ impl VoterConnection {
         let Some(node) = &self.voter_node.node else {
             return Err(unreachable(&io::Error::other("a voter without a node")));
         };
-        let deadline = self.connections.exchange.round_trips().deadline(node, option.hard_ttl());
+        let deadline = if matches!(request, Request::Vote(_)) {
+            // The last round trip was that of a pre-vote, which waits for no disk.
+            option.hard_ttl() * GROWTH_MAX
+        } else {
+            let for_disks = self.connections.allowance().for_message();
+            self.connections.exchange.round_trips().deadline(node, option.hard_ttl()) + for_disks
+        };
         let reply =
             self.connections.exchange.send_request(node, Some(Life(self.store_id)), request, deadline);
         reply.await.map_err(|error| match error {

@@ -138,9 +138,10 @@ impl ConsensusParts {
     pub(super) fn new(settings: Settings, store: Store, port: Arc<dyn RaftPort>, clock: Clock) -> Self {
         Self {
             settings,
-            store,
+            store: store.clone(),
             clock,
             connections: VoterConnections {
+                store,
                 exchange: Arc::new(RpcChannel::new(port)),
                 log_behind: Arc::default(),
                 contacts: Arc::new(Mutex::new(Contacts::new(clock.now()))),

@@ -384,6 +384,11 @@ fn add_unstable_links(client: &Client, found: &mut Vec<Finding>) -> Result<(), C
             advice,
         });
     }
+    for reason in super::health::reasons(client, "disk_slow")? {
+        let advice = "Check that disk and `tumen_fsync_seconds`. Elections and an automatic lease adapt by themselves.";
+        let what = format!("Failovers take longer: {}.", reason.message);
+        found.insert(0, Finding { code: "disk_slow", node: reason.node, what, advice });
+    }
     for reason in super::health::reasons(client, "voters_slow")? {
         let advice = "Do not recover the cluster. `tumen_peer_round_trip_seconds` and `tumen_fsync_seconds` show which is slow.";
         found.insert(

@@ -318,6 +318,13 @@ pub enum Reason {
         /// One actor of each of the first kinds, with its message or error, for people.
         details: Vec<String>,
     },
+    /// A member's disk is slow, which delays elections and failovers.
+    DiskSlow {
+        /// The member.
+        node: NodeName,
+        /// Time that a durable write usually takes, in milliseconds.
+        write_ms: u64,
+    },
 }
 
 impl Reason {
@@ -335,6 +342,7 @@ impl Reason {
             Self::NodeRestarted { .. } => "node_restarted",
             Self::FailbackPaused(_) => "failback_paused",
             Self::VotersSlow { .. } => "voters_slow",
+            Self::DiskSlow { .. } => "disk_slow",
             Self::PartitionsLost(_) => "partitions_lost",
             Self::PartitionsUnserved(_) => "partitions_unserved",
             Self::PartitionsStalled(_) => "partitions_stalled",
@@ -405,6 +413,7 @@ impl Reason {
             | Self::NodeRestarted { .. }
             | Self::FailbackPaused(_)
             | Self::VotersSlow { .. }
+            | Self::DiskSlow { .. }
             | Self::NodeUnreachable { .. } => About::Nodes,
             Self::PartitionsLost(_)
             | Self::PartitionsUnserved(_)
@@ -440,6 +449,7 @@ impl Reason {
             | Self::FailbackPaused(PausedFailback { node, .. })
             | Self::NodeLost { node }
             | Self::NodeAway { node }
+            | Self::DiskSlow { node, .. }
             | Self::NodeUnreachable { node } => Some(node),
             _ => None,
         }
@@ -492,6 +502,7 @@ impl Reason {
             Self::FailbackPaused(paused) => {
                 vec![("failures", paused.failures.into()), ("seconds_left", paused.seconds_left)]
             }
+            Self::DiskSlow { write_ms, .. } => vec![("write_ms", *write_ms)],
             Self::VotersSlow { round_trip_ms, limit_ms } => {
                 vec![("limit_ms", *limit_ms), ("round_trip_ms", *round_trip_ms)]
             }
@@ -533,6 +544,7 @@ impl Reason {
             Self::NoLeader | Self::NodeUnreachable { .. } if cut_off => Duration::ZERO,
             Self::NoLeader
             | Self::NodeUnreachable { .. }
+            | Self::DiskSlow { .. }
             | Self::VotersSlow { .. }
             | Self::PartitionsStalled(_)
             | Self::PartitionsOpening(_)
@@ -603,6 +615,9 @@ impl fmt::Display for Reason {
                 f,
                 "{node} has failed {failures} times in a row, and gets its primaries back in {seconds_left} s"
             ),
+            Self::DiskSlow { node, write_ms } => {
+                write!(f, "the disk of {node} takes {write_ms} ms for a durable write")
+            }
             Self::VotersSlow { round_trip_ms, limit_ms } => write!(
                 f,
                 "a majority of the voters answers after {round_trip_ms} ms, and leases expire above {limit_ms} ms; \

@@ -13,6 +13,7 @@ const ADVICE = {
   node_away: "Start it within `--rejoin-grace`, and no data moves.",
   node_unreachable: "Check its process, and the network to it.",
   link_cut: "Check the network and the firewalls between the two nodes. They connect again by themselves.",
+  disk_slow: "Check the disk of this node. Elections and failovers take longer meanwhile.",
   disk_stalled: "Check the disk of this node. If it stays stalled, kill the node and replace the disk.",
   disk_low: "Delete data, enlarge the disk or `disk_limit`, or add nodes, before writes are refused.",
   disk_full: "Delete data, enlarge the disk or `disk_limit`, or add nodes. Writes resume by themselves.",
