@@ -125,7 +125,7 @@ fn parse_as<T: serde::de::DeserializeOwned>(
     response: ParsedResponse<Json>,
 ) -> Result<ParsedResponse<T>, CliError> {
     let value = serde_json::from_value(response.value).map_err(|why| client.unexpected(why.to_string()))?;
-    Ok(ParsedResponse { raw: response.raw, value })
+    Ok(ParsedResponse { raw: response.raw, value, caveat: response.caveat })
 }
 
 fn handed_over(draining: &Draining, node: &str, leave: bool) -> String {

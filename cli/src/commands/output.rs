@@ -27,6 +27,9 @@ pub(super) fn show<T>(
     json: bool,
     for_people: impl FnOnce(&T) -> String,
 ) -> Result<(), CliError> {
+    if let Some(caveat) = response.caveat {
+        print_error(&caveat);
+    }
     let text = if json { response.raw.trim_end().to_owned() } else { for_people(&response.value) };
     Ok(print_line(text)?)
 }
