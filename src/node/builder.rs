@@ -81,7 +81,18 @@ impl Node {
     /// # }
     /// ```
     pub fn builder(cluster: impl Into<String>, name: impl Into<String>) -> Builder {
-        Builder::new(cluster.into(), name.into())
+        Builder::new(cluster.into()).set_text("name", name.into())
+    }
+
+    /// Starts to build one of several nodes that have the same settings and no disks, such as the pods of a Deployment. The
+    /// node takes the name of its host, and listens at the port of its first seed. It needs [`Builder::bootstrap_expect`].
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// let builder = Node::fleet("shop").join(["shop-nodes:7100"]).bootstrap_expect(3).env();
+    /// ```
+    pub fn fleet(cluster: impl Into<String>) -> Builder {
+        Builder::new(cluster.into())
     }
 
     /// Starts to build a node from a resolved configuration. Only workers, children and other code can be added.
@@ -91,7 +102,7 @@ impl Node {
 }
 
 impl Builder {
-    pub(super) fn new(cluster: String, name: String) -> Self {
+    pub(super) fn new(cluster: String) -> Self {
         let config = Settings { code: Layer::new(Source::Builder), others: Vec::new() };
         let children = ChildRegistrations::NONE;
         let hooks = RuntimeHooks::NONE;
@@ -103,7 +114,7 @@ impl Builder {
             hooks,
             application: Application::new(),
         };
-        builder.set_text("cluster", cluster).set_text("name", name)
+        builder.set_text("cluster", cluster)
     }
 
     /// Sets the address of the cluster port, such as `10.0.0.1:7100`. See [`Config::listen`].
