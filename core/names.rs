@@ -61,7 +61,7 @@ pub use name::{Name, NameLenError};
 /// nodes that hold them busy.
 pub const DIRECTORIES: u32 = 16;
 
-/// Wanted number of replicas of each directory.
+/// Wanted number of replicas of each directory in a cluster of up to three nodes. A larger one has up to five.
 pub const DIRECTORY_REPLICAS: u32 = 3;
 
 /// Specification of the group of partitions for names, which all nodes derive from the cluster's mode. A majority of
