@@ -20,6 +20,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -429,12 +430,19 @@ impl Store {
     /// [`StoreError::Failed`] or [`StoreError::Closed`]. It is then unknown whether the batch was stored, until the store is
     /// opened again.
     pub async fn write(&self, batch: Batch) -> Result<(), StoreError> {
-        self.submit(batch).await.done().await
+        let pending = self.submit(batch).await;
+        if let Some(disk) = &self.inner.simulated {
+            disk.delay().await;
+        }
+        pending.done().await
     }
 
     /// Submits a batch, and returns as soon as the queue has room for it. Batches that are submitted later take effect
     /// later.
     pub async fn submit(&self, batch: Batch) -> PendingWrite {
+        if let Some(disk) = &self.inner.simulated {
+            disk.record_write();
+        }
         PendingWrite(match &self.inner.backing {
             Backing::Memory(memory) => memory.submit(batch),
             Backing::Disk(disk) => match disk.submit(batch).await {
@@ -457,6 +465,16 @@ impl Store {
         match &self.inner.backing {
             Backing::Memory(memory) => memory.writes(),
             Backing::Disk(disk) => disk.activity.writes(),
+        }
+    }
+
+    /// Returns the time that a durable write usually takes at present. Zero without a disk.
+    pub fn write_time(&self) -> Duration {
+        match &self.inner.backing {
+            Backing::Memory(_) => {
+                self.inner.simulated.as_ref().map_or(Duration::ZERO, SimulatedDisk::write_time)
+            }
+            Backing::Disk(disk) => disk.activity.times.lock().usual(),
         }
     }
 

@@ -402,6 +402,7 @@ impl Writer {
         // The count shares the transaction, so that any copy of the file shows exactly which writes it has (V7).
         let count = counts.then(|| super::written_batch(self.written));
         let running = self.activity.begin();
+        let begun = std::time::Instant::now();
         let result = self.committer.commit(database, batches.chain(&count).collect(), durability);
         drop(running);
         let result = result.map_err(|fault| fault.of_write(&self.path));
@@ -409,6 +410,7 @@ impl Writer {
         // Other nodes remember this count. If it ran ahead of the disk, a crash would look like a restored volume (V7).
         if result.is_ok() && matches!(durability, Durability::Immediate) {
             self.writes.store(self.written, Ordering::Release);
+            self.activity.times.lock().record(begun.elapsed());
         }
         if let Err(error) = &result {
             tracing::error!(target: LOG_TARGET, %error, "store write failed, the store accepts no further writes");
