@@ -17,6 +17,7 @@ mod app;
 mod audit_layer;
 mod backup;
 mod body_buffer;
+mod caveats;
 mod child_messages;
 mod children;
 mod cluster_config;

@@ -16,6 +16,7 @@ use tumen_core::partitions::replication::State as PartitionState;
 use super::actors;
 use super::app::{AppState, no_member, no_snapshot, node_name};
 use super::backup;
+use super::caveats;
 use super::children;
 use super::cluster_config;
 use super::console;
@@ -194,6 +195,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/kv/{*key}", kv())
         .fallback(unknown_route)
         .method_not_allowed_fallback(wrong_method)
+        .layer(from_fn_with_state(node.clone(), caveats::mark))
         .layer(from_fn(measuring::trace))
         .layer(from_fn_with_state((access_guard, node.clone()), guard));
 

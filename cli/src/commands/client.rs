@@ -125,6 +125,19 @@ pub(super) struct ParsedResponse<T> {
     pub(super) raw: String,
     /// The parsed JSON.
     pub(super) value: T,
+    /// The reason why the node's answer may be incomplete or outdated, for people.
+    pub(super) caveat: Option<&'static str>,
+}
+
+fn caveat(response: &Response<ureq::Body>) -> Option<&'static str> {
+    match response.headers().get("x-tumen-caveat")?.to_str().ok()? {
+        "not_joined" => Some("the contacted node is no member of a cluster, so its answer may be incomplete"),
+        "cut_off" => Some("the contacted node reaches no majority, so its answer may be outdated"),
+        "names_lost" => {
+            Some("name directories are lost, so names may be missing; see `tumen partitions --lost`")
+        }
+        _ => None,
+    }
 }
 
 /// A server-sent event.
@@ -381,7 +394,7 @@ impl Client {
         let mut response = self.check_status(response, order)?;
         let raw = self.text(&mut response, order)?;
         match serde_json::from_str(&raw) {
-            Ok(value) => Ok(ParsedResponse { raw, value }),
+            Ok(value) => Ok(ParsedResponse { raw, value, caveat: caveat(&response) }),
             Err(why) => Err(self.unexpected(format!("{} {why}", response.status()))),
         }
     }
@@ -398,7 +411,14 @@ impl Client {
         }
         let text = self.text(&mut response, order)?;
         match serde_json::from_str::<shapes::ErrorBody>(&text) {
-            Ok(body) => Err(CliError::Rejected(body.error)),
+            Ok(mut body) => {
+                if status == StatusCode::NOT_FOUND
+                    && let Some(caveat) = caveat(&response)
+                {
+                    body.error.message += &format!("; {caveat}");
+                }
+                Err(CliError::Rejected(body.error))
+            }
             Err(_) if status == StatusCode::UNAUTHORIZED => {
                 Err(self.unexpected("it requires a token".into()))
             }
