@@ -6,6 +6,9 @@ use tumen_core::names::Name;
 use tumen_core::names::schedules::Times;
 use tumen_core::wire::stable_hash;
 
+#[cfg(feature = "cron")]
+use crate::timers::cron::CronTimes;
+
 /// Shortest period and lateness. Each run costs two replicated writes.
 const PERIOD_MIN: Duration = Duration::from_millis(100);
 const EXPRESSION_LEN_MAX: usize = 200;
@@ -34,6 +37,15 @@ impl Schedule {
     /// the second. The dialect is Vixie cron's, so Sunday is 0 or 7, with steps such as `0/15`. Needs the feature `cron`.
     pub fn cron(expression: impl Into<String>) -> Self {
         Self { source: Source::Cron(expression.into()), lateness_max: Duration::MAX }
+    }
+
+    /// As [`Self::cron`], in a time zone of the IANA database such as `"Europe/Berlin"`. An expression that begins with
+    /// `CRON_TZ=Europe/Berlin` means the same.
+    ///
+    /// A fixed time of day runs once when the clocks change: at the end of a skipped hour, and in the first pass of a doubled
+    /// one. With `*` or a step in its second, minute or hour, an expression runs whenever the local clock matches it.
+    pub fn cron_in(zone: &str, expression: &str) -> Self {
+        Self::cron(format!("CRON_TZ={zone} {expression}"))
     }
 
     /// Skips a run that can't begin within this time after it was due, and repeats none after that time. By default the last of
@@ -66,9 +78,7 @@ impl Schedule {
             }
             #[cfg(feature = "cron")]
             Source::Cron(text) => {
-                let rule = Rule::Cron(Box::new(crate::timers::cron::parse(&text).map_err(|why| {
-                    format!("{text:?} is no cron expression: {why}; \"30 4 * * MON\" is an example")
-                })?));
+                let rule = Rule::Cron(Box::new(CronTimes::parse(&text)?));
                 Ok(CheckedTimes { text, rule, lateness_max })
             }
             #[cfg(not(feature = "cron"))]
@@ -109,7 +119,7 @@ enum Rule {
         millis: u64,
     },
     #[cfg(feature = "cron")]
-    Cron(Box<croner::Cron>),
+    Cron(Box<CronTimes>),
 }
 
 impl Times for CheckedTimes {
@@ -124,8 +134,9 @@ impl Times for CheckedTimes {
                 time.saturating_add(millis - into_period as u64)
             }
             #[cfg(feature = "cron")]
-            Rule::Cron(cron) => crate::timers::cron::next_after(cron, (time / 1000) as i64)
-                .map_or(u64::MAX, |seconds| seconds as u64 * 1000),
+            Rule::Cron(cron) => {
+                cron.next_after((time / 1000) as i64).map_or(u64::MAX, |seconds| seconds as u64 * 1000)
+            }
         }
     }
 
