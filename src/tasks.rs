@@ -67,7 +67,7 @@ macro_rules! link_methods {
             actor: A,
             arguments: A::Arguments,
         ) -> Result<ractor::ActorRef<A::Msg>> {
-            match self.spawner.spawn_actor(name, actor, arguments, false).await {
+            match self.spawner.spawn_actor(name, None, actor, arguments, false).await {
                 Ok(linked) => Ok(linked.actor),
                 Err(why) => {
                     Err($crate::Error::refused(format!("the actor {name:.255} was not started: {why}")))

@@ -3,6 +3,8 @@
 //!
 //! The actors that it spawns itself have no such wrapper. So it is killed together with them when the lease ends.
 
+mod registry;
+
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 
@@ -15,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::Activity;
 
+use self::registry::{NamedActors, wait_until_free};
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::supervision::{Interrupted, NamedCell, Part, StopSignal, Watched};
 use crate::{task, upkeep};
@@ -50,6 +53,7 @@ struct LinkState {
     watched: OnceLock<Watched>,
     /// Stays empty if the actor is killed.
     exit: OnceLock<Exit>,
+    named_below: NamedActors,
 }
 
 struct Wrapper<A> {
@@ -64,22 +68,34 @@ impl<M: ractor::Message> LinkedActor<M> {
     pub(super) async fn start<A: Actor<Msg = M>>(
         owner: Watched,
         name: &str,
+        registry_name: Option<String>,
         actor: A,
         arguments: A::Arguments,
     ) -> Result<Self, String> {
-        let shared =
-            Arc::new(LinkState { name: name.into(), owner, watched: OnceLock::new(), exit: OnceLock::new() });
+        if let Some(registry_name) = &registry_name {
+            wait_until_free(registry_name).await?;
+        }
+
+        let shared = Arc::new(LinkState {
+            name: name.into(),
+            owner,
+            watched: OnceLock::new(),
+            exit: OnceLock::new(),
+            named_below: NamedActors::default(),
+        });
         let wrapper = Wrapper {
             actor,
             shared: Arc::clone(&shared),
             failure_below: Mutex::default(),
             lease_watch: OnceLock::new(),
         };
-        match Actor::spawn(None, wrapper, arguments).await {
-            Ok((actor, _)) => Ok(Self { actor, shared }),
-            Err(SpawnErr::StartupFailed(why)) => Err(why.to_string()),
-            Err(why) => Err(why.to_string()),
-        }
+        let why = match Actor::spawn(registry_name, wrapper, arguments).await {
+            Ok((actor, _)) => return Ok(Self { actor, shared }),
+            Err(SpawnErr::StartupFailed(why)) => why.to_string(),
+            Err(why) => why.to_string(),
+        };
+        shared.named_below.wait_until_ended().await;
+        Err(why)
     }
 
     /// Waits until the actor has handled the messages that are in its mailbox now, or has ended.
@@ -107,6 +123,7 @@ impl<M: ractor::Message> LinkedActor<M> {
         let ended = Box::pin(async move {
             // Without a timeout the wait can't fail.
             let _ = cell.wait(None).await;
+            shared.named_below.wait_until_ended().await;
             shared.exit()
         });
         ActorKeeper { actor, ended, is_owner }
@@ -133,6 +150,7 @@ impl KillOnDrop {
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
+        self.shared.named_below.record(&self.cell);
         kill_tree(&self.cell);
     }
 }
@@ -161,6 +179,7 @@ impl LinkState {
                 upkeep::sleep(LEASE_CHECK_EVERY).await;
             } else {
                 self.exit.get_or_init(|| Err(Interrupted::Failed(LEASE_LOST.into())));
+                self.named_below.record(cell);
                 return kill_tree(cell);
             }
         }
@@ -180,7 +199,14 @@ impl<A> Wrapper<A> {
             self.guard_actors_below(&cell);
             polled
         });
-        let why = match self.shared.watched(&cell).run(activity, guarded).await {
+        let result = self.shared.watched(&cell).run(activity, guarded).await;
+
+        // The record of the start serves if the application kills the actor, which runs no further function.
+        if activity != Activity::Other || !matches!(result, Ok(Ok(_))) {
+            self.shared.named_below.record(&cell);
+        }
+
+        let why = match result {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(why)) => Interrupted::Failed(why.to_string()),
             Err(why) => why,

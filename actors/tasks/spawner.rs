@@ -54,13 +54,14 @@ impl Spawner {
     pub async fn spawn_actor<A: Actor>(
         &mut self,
         name: &str,
+        registry_name: Option<String>,
         actor: A,
         arguments: A::Arguments,
         is_owner: bool,
     ) -> Result<LinkedActor<A::Msg>, String> {
         self.check_room(name)?;
         let owner = self.tasks().0.state.lock().owner.clone().ok_or("its owner has ended")?;
-        let linked = LinkedActor::start(owner.watched, name, actor, arguments).await?;
+        let linked = LinkedActor::start(owner.watched, name, registry_name, actor, arguments).await?;
         self.staged.get_mut().insert(name.into(), Some(Job::Actor(linked.keeper(is_owner))));
         Ok(linked)
     }

@@ -43,6 +43,12 @@ pub trait RactorChild: Sized + 'static {
         cx: &mut ChildContext<Ractor<Self>>,
     ) -> Result<(Self::Actor, <Self::Actor as Actor>::Arguments)>;
 
+    /// Returns the actor's name in ractor's registry, where `ActorRef::where_is` finds it in the process that runs it. By default
+    /// it has none. The start waits up to 5 s for an actor that has this name, and then fails.
+    fn registry_name(_cx: &ChildContext<Ractor<Self>>) -> Option<String> {
+        None
+    }
+
     /// Lets the actor finish its work before an orderly move or stop, while the actors below it still run. For a ractor
     /// `Factory`, send `DrainRequests` and wait for its end.
     ///
@@ -72,7 +78,12 @@ impl<K: RactorChild> Child for Ractor<K> {
 
     async fn start(args: K::Args, cx: &mut ChildContext<Self>) -> Result<Self> {
         let (actor, arguments) = K::create(args, cx)?;
-        cx.spawner.spawn_actor(K::KIND, actor, arguments, true).await.map(Self).map_err(Error::refused)
+        let registry_name = K::registry_name(cx);
+        cx.spawner
+            .spawn_actor(K::KIND, registry_name, actor, arguments, true)
+            .await
+            .map(Self)
+            .map_err(Error::refused)
     }
 
     async fn on_stop(&mut self, _: &mut ChildContext<Self>) {

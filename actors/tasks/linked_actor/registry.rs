@@ -1,0 +1,49 @@
+//! Waits for names in ractor's registry. An actor frees its name only when it has noticed its end, which may be long after the end of
+//! the actor above it. A successor that spawned the same name before that would fail.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use ractor::ActorCell;
+use tokio::time::{Instant, timeout_at};
+use tumen_core::sorting::SharedSort;
+
+const FREE_WITHIN: Duration = Duration::from_secs(5);
+
+/// The actors below a linked actor that have a name. ractor forgets the links when that actor ends.
+#[derive(Default)]
+pub(super) struct NamedActors(Mutex<Vec<ActorCell>>);
+
+impl NamedActors {
+    /// Adds those that are below `root` now.
+    pub(super) fn record(&self, root: &ActorCell) {
+        let mut named = Vec::new();
+        let mut pending = root.get_children();
+        while let Some(cell) = pending.pop() {
+            pending.extend(cell.get_children());
+            if cell.get_name().is_some() {
+                named.push(cell);
+            }
+        }
+        self.0.lock().extend(named);
+    }
+
+    /// Waits for their ends. The wait is bounded, because one of them may have unlinked itself.
+    pub(super) async fn wait_until_ended(&self) {
+        let mut named = std::mem::take(&mut *self.0.lock());
+        // ractor lists links in the order of a hash map.
+        named.shared_sort_by_key(ActorCell::get_id);
+        let deadline = Instant::now() + FREE_WITHIN;
+        for cell in named {
+            let _ = timeout_at(deadline, cell.wait(None)).await;
+        }
+    }
+}
+
+/// Waits for the end of the actor that has this name, if there is one.
+pub(super) async fn wait_until_free(name: &str) -> Result<(), String> {
+    let Some(holder) = ractor::registry::where_is(name) else { return Ok(()) };
+    holder.wait(Some(FREE_WITHIN)).await.map_err(|_| {
+        format!("another actor has the name {name:?} in ractor's registry; stop it, or choose another name")
+    })
+}
