@@ -64,6 +64,23 @@ fn report_moved_children(parts: &NodeParts, snapshot: &Snapshot, is_new: bool) {
     }
 }
 
+/// The members' reports about workers that don't start, this node's included.
+pub(super) fn failed_starts(parts: &NodeParts, snapshot: &Snapshot) -> Reports {
+    let mut reports = Reports::new();
+    for message in parts.hub.current(&topic()) {
+        if snapshot.names(&message.publisher)
+            && let Ok(report) = codec::decode(&message.body, transport::CONTROL_LEN_MAX)
+        {
+            reports.insert(message.publisher.clone(), report);
+        }
+    }
+    reports
+}
+
+fn topic() -> Topic {
+    Topic::new("failed-starts").expect("a short name")
+}
+
 /// The exchange of reports about workers that don't start.
 #[derive(Default)]
 struct StartReports {
@@ -79,18 +96,10 @@ struct StartReports {
 
 impl StartReports {
     fn refresh(&mut self, parts: &NodeParts, snapshot: &Snapshot) {
-        let topic = Topic::new("failed-starts").expect("a short name");
-        let mut reports = Reports::new();
-        for message in parts.hub.current(&topic) {
-            if message.publisher != parts.id
-                && snapshot.names(&message.publisher)
-                && let Ok(report) = codec::decode(&message.body, transport::CONTROL_LEN_MAX)
-            {
-                reports.insert(message.publisher.clone(), report);
-            }
-        }
+        let mut reports = failed_starts(parts, snapshot);
+        reports.remove(&parts.id);
         self.check_own(parts, snapshot, &reports);
-        self.publish(parts, &topic);
+        self.publish(parts, &topic());
         self.report_troubles(parts);
         if !self.published.workers.is_empty() {
             reports.insert(parts.id.clone(), self.published.clone());

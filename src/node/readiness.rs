@@ -12,6 +12,7 @@ use tumen_core::cluster::transport::reachability::{UnreachableAddress, list_addr
 use super::cluster_client::ClusterClient;
 use super::cluster_settings::ClusterSettings;
 use super::http_discovery::HttpDiscovery;
+use super::rollout::{Rollout, failing_worker};
 use crate::config::Config;
 use crate::error::{Error, Result};
 
@@ -19,6 +20,15 @@ use crate::error::{Error, Result};
 const POLL_EVERY: Duration = Duration::from_millis(20);
 /// Maximum wait of a readiness probe for partitions that start, or for a change of the voters.
 const SHORT_CHANGE_WITHIN: Duration = Duration::from_millis(500);
+
+/// What a request for `GET /ready` asks for, besides a node that serves.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Probe {
+    /// The next node can stop.
+    pub(crate) all_replicas: bool,
+    /// The application's actors have shown that they start in this release.
+    pub(crate) tried_actors: bool,
+}
 
 /// The part of a node that decides whether it is ready.
 pub(crate) struct Readiness {
@@ -28,16 +38,24 @@ pub(crate) struct Readiness {
     http_seeds: Option<HttpDiscovery>,
     /// `true` if the node was asked to stop and keeps running until load balancers have noticed.
     is_shutting_down: AtomicBool,
+    pub(super) rollout: Rollout,
 }
 
 impl Readiness {
-    pub(super) const fn new(
+    pub(super) fn new(
         cluster: ClusterClient,
         config: Arc<Config>,
         settings: ClusterSettings,
         http_seeds: Option<HttpDiscovery>,
     ) -> Self {
-        Self { cluster, config, settings, http_seeds, is_shutting_down: AtomicBool::new(false) }
+        Self {
+            cluster,
+            config,
+            settings,
+            http_seeds,
+            is_shutting_down: AtomicBool::new(false),
+            rollout: Rollout::default(),
+        }
     }
 
     /// Reports the node as not ready from now on. Returns `true` for the first call.
@@ -71,6 +89,38 @@ impl Readiness {
             return Some(NotReady::Stopping);
         }
         self.cluster.runtime().ready().err().or_else(|| self.settings.weaker_guarantee())
+    }
+
+    /// Returns why a probe fails.
+    pub(crate) fn check(&self, probe: Probe) -> Option<String> {
+        if let Some(why) = self.not_ready_text()
+            && !self.lacks_only_what_others_lack()
+        {
+            return Some(why);
+        }
+
+        if probe.all_replicas {
+            let runtime = self.cluster.runtime();
+            if let Err(why) = runtime.complete() {
+                return Some(why.to_string());
+            }
+            if let Some(obstacle) = failing_worker(runtime) {
+                return Some(obstacle.text);
+            }
+        }
+
+        if !probe.tried_actors {
+            return None;
+        }
+        let obstacle = self.rollout.obstacle()?;
+        (probe.all_replicas || obstacle.is_of_release).then_some(obstacle.text)
+    }
+
+    /// A database that is away for everyone must not take all nodes out of the load balancer.
+    fn lacks_only_what_others_lack(&self) -> bool {
+        matches!(self.missing_condition(), Some(NotReady::Starting { .. }))
+            && self.settings.weaker_guarantee().is_none()
+            && self.cluster.runtime().waits_only_for_shared_failures()
     }
 
     /// Returns the reason as text for people, with what has to happen first.

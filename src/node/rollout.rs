@@ -1,0 +1,138 @@
+//! Stops the rollout of a release whose actors can't start, while a node of the old release still runs them.
+//!
+//! ```text
+//!  the first probe ─▶ workers start here, children run on a newer node ─▶ passed, until this process ends
+//! ```
+//!
+//! Nodes don't know the application's releases. But while any node has the old one, the *eldest* has: the one that started first.
+
+mod trials;
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+use tumen_actors::node::Runtime;
+use tumen_core::NodeBoot;
+use tumen_core::cluster::failed_starts::WorkerId;
+use tumen_core::cluster::member::{Member, Status};
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::names::Name;
+use tumen_core::supervision::{Role, Trouble};
+
+use self::trials::Trials;
+use super::handle::Node;
+use crate::supervision::TroubledActor;
+
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// Time for which actors must run. In it a node that has just become ready also receives its primaries and requests its singletons.
+const STEADY_FOR: Duration = Duration::from_secs(3);
+
+/// A reason not to stop the next node.
+#[derive(Clone)]
+pub(super) struct Obstacle {
+    pub(super) text: String,
+    /// False if the eldest node has the same failure. This node then stays in the load balancer.
+    pub(super) is_of_release: bool,
+}
+
+/// The result of this node's checks.
+pub(super) struct Rollout {
+    /// A trial restarts a child, so none begins unless a probe has asked for it.
+    probed: Notify,
+    obstacle: Mutex<Option<Obstacle>>,
+}
+
+impl Default for Rollout {
+    fn default() -> Self {
+        Self { probed: Notify::new(), obstacle: Mutex::new(Some(Obstacle::too_early())) }
+    }
+}
+
+impl Rollout {
+    /// Returns the last result. The first call begins the checks.
+    pub(super) fn obstacle(&self) -> Option<Obstacle> {
+        self.probed.notify_one();
+        self.obstacle.lock().clone()
+    }
+}
+
+impl Obstacle {
+    fn too_early() -> Self {
+        Self { text: format!("the actors have not run for {STEADY_FOR:?} yet"), is_of_release: true }
+    }
+}
+
+/// Checks the actors from the first probe on, until they have passed. `singletons` are those of the builder.
+pub(super) async fn follow(node: Node, singletons: Vec<Name>) {
+    let rollout = &node.readiness().rollout;
+    rollout.probed.notified().await;
+
+    let mut trials = Trials::new(&node, singletons);
+    let mut steady_since = Instant::now();
+    loop {
+        let worker = failing_worker(node.runtime());
+        if worker.is_some() || node.not_ready().is_some() {
+            steady_since = Instant::now();
+        }
+
+        let obstacles = trials.check(&node).await.into_iter().chain(worker);
+        if let Some(worst) = obstacles.max_by_key(|obstacle| obstacle.is_of_release) {
+            *rollout.obstacle.lock() = Some(worst);
+        } else if trials.have_passed() && steady_since.elapsed() >= STEADY_FOR {
+            *rollout.obstacle.lock() = None;
+            return;
+        } else if let Some(former) = rollout.obstacle.lock().as_mut() {
+            // The end of an outage must not take the node out of the load balancer.
+            former.text = Obstacle::too_early().text;
+        }
+        sleep(CHECK_EVERY).await;
+    }
+}
+
+/// Returns a worker that doesn't start on this node, even if its partition has moved away since.
+pub(super) fn failing_worker(runtime: &Runtime) -> Option<Obstacle> {
+    let snapshot = runtime.snapshots().newest()?;
+    let reports = runtime.failed_starts();
+    let eldest = eldest(up_members(&snapshot).filter(|member| member.info.weight > 0))?;
+    let led_by_eldest = led_by(&snapshot, eldest);
+    let fails_on_eldest = |worker: &WorkerId| {
+        let Some(report) = reports.get(eldest) else { return false };
+        let fails = |&partition: &u32| {
+            report.workers.contains_key(&WorkerId { kind: worker.kind.clone(), partition })
+        };
+        fails(&worker.partition) || led_by_eldest.iter().all(fails)
+    };
+
+    // A node that has received no partition can't try its workers, so the failures on other nodes count for it.
+    let takes_partitions = runtime.info().weight > 0 && !runtime.info().is_caller();
+    let is_untried = takes_partitions && led_by(&snapshot, runtime.id()).is_empty();
+    let counted = reports.iter().filter(|(host, _)| *host == runtime.id() || is_untried);
+    let failures = counted.flat_map(|(host, report)| report.workers.keys().map(move |worker| (host, worker)));
+    let (host, worker) = failures.min_by_key(|(_, worker)| fails_on_eldest(worker))?;
+
+    let troubled = TroubledActor::all(runtime).into_iter().find(|actor| {
+        let is_same =
+            actor.node == host.node && actor.role == Role::Worker && actor.kind == worker.kind.as_str();
+        is_same && actor.trouble == Trouble::FailsToStart
+    });
+    let detail = troubled.map_or_else(|| "see its log".to_owned(), |actor| actor.detail);
+    let text = format!("worker {} fails to start on {}: {detail}", worker.kind, host.node);
+    Some(Obstacle { text, is_of_release: !fails_on_eldest(worker) })
+}
+
+fn up_members(snapshot: &Snapshot) -> impl Iterator<Item = &Member> {
+    snapshot.servers().filter(|member| member.status == Status::Up)
+}
+
+fn eldest<'a>(members: impl Iterator<Item = &'a Member>) -> Option<&'a NodeBoot> {
+    members.map(Member::id).min_by_key(|id| id.boot)
+}
+
+/// Returns the indexes of the users' partitions whose primary is this node.
+fn led_by(snapshot: &Snapshot, node: &NodeBoot) -> Vec<u32> {
+    let assignments = (0..).zip(snapshot.users().assignments.iter());
+    let led = assignments.filter(|(_, it)| snapshot.primary(it).is_some_and(|primary| primary.id() == node));
+    led.map(|(index, _)| index).collect()
+}
