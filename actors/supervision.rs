@@ -28,6 +28,7 @@ pub use self::reported::Reported;
 pub(crate) use self::run::panic_text;
 pub use self::run::{Interrupted, Run, catch_panic};
 pub use self::stop_signal::StopSignal;
+pub use self::survey::{DEFAULT_LIMIT, ENTRIES_MAX};
 pub use self::tree::{TreeEntry, TreeQuery, TreeRole};
 pub use self::watchdog::Watchdog;
 pub use self::watched::Watched;

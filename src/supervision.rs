@@ -17,6 +17,7 @@
 //! ```
 
 mod callbacks;
+mod owners;
 mod restart;
 mod tree;
 mod troubled;

@@ -50,7 +50,7 @@ impl ChildTroubles {
     /// Counts a committed change. `directory` does not contain it yet.
     pub(super) fn count(&self, directory: &Directory, change: &Change) {
         let (name, number, count) = match change {
-            Change::Unassigned { name, number, reason: Reason::Crashed(_), .. } => {
+            Change::Unassigned { name, number, reason: Reason::Crashed(_) | Reason::Normal, .. } => {
                 (name, number, Count::Restart)
             }
             Change::Released { name, number, reason: Reason::GivenUp(why) } => {

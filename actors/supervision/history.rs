@@ -28,6 +28,11 @@ impl History {
         self.recent.entry(actor.clone()).or_insert(past)
     }
 
+    pub(super) fn remove(&mut self, actor: &ActorName) {
+        self.recent.remove(actor);
+        self.older.remove(actor);
+    }
+
     pub(super) fn get(&self, actor: &ActorName) -> Option<&Past> {
         self.recent.get(actor).or_else(|| self.older.get(actor))
     }

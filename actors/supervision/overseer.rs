@@ -14,12 +14,13 @@ use tumen_core::partitions::message_names::short_name;
 use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::{Activity, ActorName, Role, Supervision, Trouble, shortened};
 
-use super::history::History;
+use super::history::{History, Past};
 use super::ledger::{Count, KindCount, Ledger};
 use super::observed::RuntimeActor;
 use super::reported::{Reported, ReportedTroubles};
 use super::run::catch_panic;
 use super::stop_signal::StopSignal;
+use super::tree::{TreeEntry, TreeRole};
 use super::watched::{Instance, Watched};
 use crate::clock::Clock;
 use crate::crashes::Crashes;
@@ -125,9 +126,37 @@ impl Overseer {
         self.remember_error(actor, why);
     }
 
+    /// Records the failed start of a child. It may run on the next node before health reports it.
+    pub(crate) fn record_failed_start(&self, actor: &ActorName, why: &str) {
+        self.remember_error(actor, why);
+        if self.count_for_log(actor, Count::FailedStart, 1) {
+            tracing::warn!(%actor, error = why, "child did not start on this node");
+        }
+    }
+
     /// Sets the last error that the tree shows for an actor.
     pub fn remember_error(&self, actor: &ActorName, why: &str) {
         self.0.history.lock().entry(actor).last_error = Some(shortened(why));
+    }
+
+    /// Adds to the restarts that the tree shows for a child.
+    pub fn remember_restart(&self, child: &ActorName) {
+        self.0.history.lock().entry(child).restarts += 1;
+    }
+
+    /// Forgets the restarts and the last error of a child whose name has become free.
+    pub fn forget(&self, child: &ActorName) {
+        self.0.history.lock().remove(child);
+    }
+
+    /// Returns an entry of the tree that has only the actor's restarts and its last error.
+    pub fn past_of(&self, actor: &ActorName) -> TreeEntry {
+        let Past { restarts, last_error } = self.0.history.lock().get(actor).cloned().unwrap_or_default();
+        TreeEntry {
+            restarts,
+            last_error,
+            ..TreeEntry::new(TreeRole::Actor(actor.role), &actor.kind, &actor.name)
+        }
     }
 
     /// Records that a full mailbox refused a message, or that a call expired in it. Health reports it if it repeats.
@@ -150,7 +179,8 @@ impl Overseer {
 
     /// Counts several events.
     pub fn count_many(&self, actor: &ActorName, count: Count, events: u64) {
-        if count == Count::Restart {
+        // The primary of its directory counts for a child, and each node remembers its restarts separately.
+        if count == Count::Restart && !matches!(actor.role, Role::Child | Role::Singleton) {
             self.0.history.lock().entry(actor).restarts += events;
         }
         if events > 0

@@ -22,9 +22,10 @@ use super::part::Part;
 use super::tree::{TreeEntry, TreeQuery, TreeRole};
 use super::watched::{Handling, Instance};
 
-const DEFAULT_LIMIT: usize = 5;
+/// Number of entries below one entry, unless the query sets another.
+pub const DEFAULT_LIMIT: usize = 5;
 /// Number of entries in the groups of one tree, so that it fits into a reply between nodes.
-const ENTRIES_MAX: usize = 5000;
+pub const ENTRIES_MAX: usize = 5000;
 /// Levels of linked actors. JSON parsers commonly accept 128 levels.
 const LINKED_DEPTH_MAX: usize = 16;
 

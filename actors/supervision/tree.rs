@@ -33,13 +33,15 @@ pub struct TreeEntry {
     pub actors: Option<u64>,
     /// The child that owns this child, or the entity that has spawned this task.
     pub owner: Option<String>,
+    /// The node of a child in the tree of owners, if it has one now.
+    pub node: Option<String>,
     /// Number of messages in its mailbox, or in all of the group. `None`: it does not run, or tumen does not count them.
     pub mailbox: Option<u64>,
     /// The handler or hook that has run longest, for people.
     pub handling: Option<String>,
     /// Time for which that handler or a task has run, in milliseconds.
     pub handling_ms: Option<u64>,
-    /// Number of its restarts on this node. For a child, all starts after the first, on any node.
+    /// Number of its restarts on this node. For a child, those on any node since this node has started. A move is none.
     pub restarts: u64,
     /// Its last error.
     pub last_error: Option<String>,
@@ -54,13 +56,15 @@ pub struct TreeEntry {
 }
 
 impl TreeEntry {
-    pub(super) fn new(role: TreeRole, kind: &str, name: &str) -> Self {
+    #[doc(hidden)]
+    pub fn new(role: TreeRole, kind: &str, name: &str) -> Self {
         Self {
             role,
             kind: kind.to_owned(),
             name: name.to_owned(),
             actors: None,
             owner: None,
+            node: None,
             mailbox: None,
             handling: None,
             handling_ms: None,

@@ -9,12 +9,14 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::call_chain;
 use tumen_actors::calls::call_durations::Outcome;
+use tumen_actors::names::child::actor_name;
 use tumen_actors::names::{NameEntry, NameFailure, NameHolder, Names};
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::trace::{self, Step};
 use tumen_core::call_chain::{CHAINED, child_label};
 use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Spec};
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
+use tumen_core::supervision::{Case, Role, Trouble};
 use tumen_core::{Kind, NodeBoot};
 
 use super::calls::{EncodedMessage, with_idempotence};
@@ -150,7 +152,7 @@ impl NameClient {
         fn outcome(result: &Result<Reply>) -> Outcome {
             match result {
                 Ok(reply) => Outcome::of(reply.as_ref().err()),
-                Err(Error::Name(NameFailure::QueueFull(_))) => Outcome::Unavailable,
+                Err(Error::Name(NameFailure::QueueFull(_)) | Error::NotRunning(_)) => Outcome::Unavailable,
                 Err(_) => Outcome::Rejected,
             }
         }
@@ -167,9 +169,7 @@ impl NameClient {
             let (id, body) = self.with_call_chain(name, id, body)?;
             let result = match self.names().call_with(name, id, body, options).await {
                 Ok(body) => Ok(Ok(body)),
-                Err(NameFailure::Call(failure)) if !matches!(failure, CallError::NoPartition(_)) => {
-                    Ok(Err(failure))
-                }
+                Err(NameFailure::Call(failure)) => self.explain(name, failure),
                 Err(failure) => Err(call_error(failure)),
             };
             self.partitions.runtime().router().durations().record(outcome(&result), begun.elapsed());
@@ -180,6 +180,48 @@ impl NameClient {
             return Box::pin(call);
         }
         call_chain::traced(Step::Call, &child_label(name), None, call, outcome)
+    }
+
+    /// Adds the state and the cause to the failure of a call whose child doesn't run.
+    #[cold]
+    fn explain(&self, name: &Name, failure: CallError) -> Result<Reply> {
+        match failure {
+            CallError::NoPartition(why) => Err(Error::NotFound(match self.trouble_of(name) {
+                Some((Trouble::GivenUp, detail)) => format!("{why}; the child is given up: {detail}"),
+                _ => why,
+            })),
+            CallError::NotReady => match self.why_not_running(name) {
+                Some(why) => Err(Error::NotRunning(format!("{why}; nothing changed; retry later"))),
+                None => Ok(Err(failure)),
+            },
+            _ => Ok(Err(failure)),
+        }
+    }
+
+    /// Returns why a child has no instance that takes messages, as a sentence for people.
+    pub(super) fn why_not_running(&self, name: &Name) -> Option<String> {
+        let child = self.child_info(name)?;
+        let stage = match &child.stage {
+            ChildStatus::Running { .. } => return None,
+            ChildStatus::Waiting => "waits for its next start".to_owned(),
+            ChildStatus::Starting { node } => format!("is still starting on {}", node.node),
+            ChildStatus::Stopping { node, .. } => format!("is still stopping on {}", node.node),
+        };
+        let state = self.trouble_of(name).map_or(stage, |(trouble, detail)| format!("{trouble}: {detail}"));
+        Some(format!("{} {state}", actor_name(name, &child.spec)))
+    }
+
+    fn trouble_of(&self, name: &Name) -> Option<(Trouble, String)> {
+        let name = name.to_string();
+        let reports = self.partitions.runtime().health().actor_reports();
+        let is_meant = |case: &&Case| {
+            matches!(case.actor.role, Role::Child | Role::Singleton) && case.actor.name == name
+        };
+        let troubles = reports.values().flat_map(|report| &report.kinds);
+        let cases = troubles.filter_map(|kind| Some((kind.trouble, kind.cases().find(is_meant)?)));
+        // The troubles of a former instance are reported for a while. They sort before those that prevent a start.
+        let (trouble, case) = cases.max_by_key(|(trouble, _)| *trouble)?;
+        Some((trouble, case.detail.clone()))
     }
 
     /// Rejects a call to a child that waits for it. Any other call from a handler gets its chain, if there is room for it.

@@ -12,8 +12,9 @@ use tumen_core::NodeName;
 use tumen_core::cluster::release::Release;
 use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::{Name, Reason};
-use tumen_core::supervision::{Case, Finding, Role, Trouble};
+use tumen_core::supervision::{ActorName, Case, Finding, Role, Trouble};
 
+use super::owners;
 use crate::error::{Error, Result};
 use crate::node::{Admin, ChildInfo, ClusterClient, NameClient, Node};
 
@@ -42,6 +43,8 @@ pub struct NodeTree {
 pub struct ClusterTree {
     /// The members, sorted by name.
     pub nodes: Vec<NodeTree>,
+    /// The owned children of all nodes, each below its owner. `None` if there are none, or if the query names a node or a kind.
+    pub owners: Option<TreeEntry>,
 }
 
 impl ClusterTree {
@@ -76,7 +79,7 @@ impl Admin<'_> {
             Ok(root) => NodeTree { node, root: Some(root), error: None },
             Err(why) => NodeTree { node, root: None, error: Some(why) },
         });
-        Ok(ClusterTree { nodes: nodes.collect() })
+        Ok(ClusterTree { nodes: nodes.collect(), owners: owners::tree(node, &query) })
     }
 }
 
@@ -149,12 +152,11 @@ impl Trees {
         root
     }
 
-    /// Only its directory knows a child's owner, and how often it has started on other nodes.
+    /// Only its directory knows a child's owner.
     fn add_directory_facts(&self, entry: &mut TreeEntry) {
         if let TreeRole::Actor(role) = entry.role
             && let Some(child) = self.child_named(role, &entry.name)
         {
-            entry.restarts = child.restarts.into();
             entry.owner =
                 self.cluster.runtime().names().table().owner_of(&child.name).map(|owner| owner.to_string());
         }
@@ -170,7 +172,7 @@ impl Trees {
 }
 
 /// Reverses the escapes with which a [`Name`] is displayed.
-fn unescaped(text: &str) -> Option<Vec<u8>> {
+pub(super) fn unescaped(text: &str) -> Option<Vec<u8>> {
     let mut rest = text.bytes();
     let mut bytes = Vec::new();
     while let Some(byte) = rest.next() {
@@ -189,20 +191,32 @@ fn unescaped(text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Remembers the errors of all children, because the next instance of any may start on this node.
+/// Remembers the restarts and errors of all children, because the next instance of any may start on this node.
 pub(crate) async fn follow_failures(node: Node) {
-    let mut failures = node.names().table().failures();
+    let overseer = node.runtime().lease_guard().overseer();
+    let mut ends = node.names().table().child_ends();
     loop {
-        let event = match failures.recv().await {
+        let event = match ends.recv().await {
             Ok(event) => event,
             Err(RecvError::Lagged(_)) => continue,
             Err(RecvError::Closed) => return,
         };
-        if let DirectoryEvent::Unregistered { name, reason, .. } = Arc::as_ref(&event)
-            && let Reason::Crashed(why) | Reason::StartFailed(why) = reason
-            && let Some(child) = node.name_client().child_info(name)
-        {
-            node.runtime().lease_guard().overseer().remember_error(&actor_name(name, &child.spec), why);
+        let DirectoryEvent::Unregistered { name, kind: Some(kind), reason, will_restart, .. } = &*event
+        else {
+            continue;
+        };
+
+        if !will_restart {
+            overseer.forget(&ActorName::child(kind, name));
+            overseer.forget(&ActorName::singleton(kind, name));
+        } else if let Some(child) = node.name_client().child_info(name) {
+            let actor = actor_name(name, &child.spec);
+            overseer.remember_restart(&actor);
+            match reason {
+                Reason::Crashed(why) => overseer.remember_error(&actor, why),
+                Reason::NodeDown => overseer.remember_error(&actor, "its node was lost"),
+                _ => {}
+            }
         }
     }
 }

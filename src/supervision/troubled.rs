@@ -48,6 +48,11 @@ impl TroubledActor {
         }
         actors
     }
+
+    /// Returns whether this is the child or singleton whose name is displayed as this text.
+    pub(crate) fn is_child(&self, name: &str) -> bool {
+        matches!(self.role, Role::Child | Role::Singleton) && self.name == name
+    }
 }
 
 impl Admin<'_> {

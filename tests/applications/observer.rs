@@ -103,6 +103,12 @@ async fn the_tree_puts_a_stuck_child_first_and_shows_what_is_linked_below_it() {
     let owned = tree(&cluster, "name=job-29").await;
     assert_eq!(owned.find("helper").unwrap().owner.as_deref(), Some("job-29"));
     assert_eq!(owned.find("job-0"), None);
+    for owners in [all.owners.unwrap(), owned.owners.unwrap()] {
+        let owner = &owners.below[0];
+        assert_eq!((&*owner.name, owner.trouble), ("job-29", Some(Trouble::Stuck)));
+        assert_eq!(owner.below[0].name, "helper");
+        assert_eq!(owner.below[0].node, Some(node.lookup("helper").unwrap().node.node.to_string()));
+    }
 }
 
 #[tokio::test]
@@ -120,7 +126,7 @@ async fn restarts_and_errors_outlive_an_instance_and_a_silent_node_hides_no_othe
     sleep(2 * SECOND).await;
     let all = tree(&cluster, "").await;
     let moved = all.find(r"\xc3\xa9").unwrap();
-    assert!(moved.restarts == 2 && moved.last_error.as_ref().unwrap().contains("is broken"), "{moved:?}");
+    assert!(moved.restarts == 1 && moved.last_error.as_ref().unwrap().contains("is broken"), "{moved:?}");
     assert_eq!(all.find("frail").unwrap().trouble, Some(Trouble::GivenUp));
     let host = cluster.node(cluster.primary_of("a"));
     let readers = tree(&cluster, &format!("kind=reader&node={}", host.name())).await;

@@ -1,6 +1,7 @@
 //! Children that own children.
 
 mod monitors;
+mod otp;
 mod storm;
 
 use std::cell::RefCell;
@@ -42,6 +43,8 @@ enum Rule {
     EscalatesSecond,
     Temporary,
     Fragile,
+    TemporaryTogether,
+    EscalatesTogether,
 }
 
 impl Rule {
@@ -54,6 +57,8 @@ impl Rule {
             Self::EscalatesSecond => spec.escalate().restarts_max(1),
             Self::Temporary => spec.escalate().restart(Restart::Temporary),
             Self::Fragile => spec.restarts_max(0),
+            Self::TemporaryTogether => spec.all_for_one().restart(Restart::Temporary),
+            Self::EscalatesTogether => spec.all_for_one().escalate().restarts_max(2),
         }
     }
 }

@@ -42,16 +42,21 @@ impl TreeArgs {
             path.extend(value.as_ref().map(|value| format!("&{name}={}", encoded(value))));
         }
         show(&client.get::<ClusterTree>(&path)?, self.common.json, |tree| {
-            tree.nodes.iter().map(node_text).collect::<Vec<_>>().join("\n\n")
+            let owners = tree.owners.as_ref().map(|root| tree_text("all nodes", root));
+            tree.nodes.iter().map(node_text).chain(owners).collect::<Vec<_>>().join("\n\n")
         })
     }
 }
 
-/// A table would wrap the branches on a narrow terminal.
 fn node_text(NodeTree { node, root, error, .. }: &NodeTree) -> String {
     let Some(root) = root else { return format!("{node}: {}", error.as_deref().unwrap_or("no answer")) };
+    tree_text(node.as_str(), root)
+}
+
+/// A table would wrap the branches on a narrow terminal.
+fn tree_text(title: &str, root: &TreeEntry) -> String {
     let mut lines = vec![Line {
-        actor: node.to_string(),
+        actor: title.to_owned(),
         mailbox: "MAILBOX".into(),
         restarts: "RESTARTS".into(),
         state: "STATE".into(),
@@ -107,6 +112,7 @@ fn state(entry: &TreeEntry) -> String {
     }
     let doing = entry.handling.as_deref().unwrap_or("running");
     facts.extend(entry.handling_ms.map(|ms| format!("{doing} for {:.1} s", ms as f64 / 1000.0)));
+    facts.extend(entry.node.as_ref().map(|node| format!("on {node}")));
     facts.extend(entry.owner.as_ref().map(|owner| format!("owned by {owner}")));
     facts.extend(entry.last_error.as_ref().map(|error| format!("last error: {error}")));
     facts.join("; ")

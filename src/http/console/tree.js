@@ -10,6 +10,7 @@ const PAUSE_MS = { least: 900, perNode: 100 };
 /** By path, whether the user has opened or closed a branch. */
 const chosen = new Map();
 let nodes = [];
+let owners = null;
 let requests = 0;
 let nextAt = 0;
 
@@ -19,9 +20,9 @@ const indented = (depth, ...children) => element("div", {}, ...Array.from({ leng
 const muted = (text) => element("span", { class: "muted" }, text);
 const padded = (...cells) => HEADINGS.map((_, at) => cells[at] ?? "");
 
-function label({ role, kind, name, actors, owner }) {
+function label({ role, kind, name, actors, owner, node }) {
   if (actors !== null) return [muted(`${role} `), kind, muted(` × ${number(actors)}`)];
-  return [["task", "linked"].includes(role) ? muted(`${role} `) : "", name || kind, owner ? muted(` owned by ${owner}`) : ""];
+  return [["task", "linked"].includes(role) ? muted(`${role} `) : "", name || kind, owner ? muted(` owned by ${owner}`) : "", node ? muted(` on ${node}`) : ""];
 }
 
 function rows(entry, parents, opensByDefault) {
@@ -51,7 +52,8 @@ function showNodes() {
   nodes.sort((a, b) => urgency(b) - urgency(a) || byName(a.node, b.node));
   const first = nodes.find(({ root }) => root)?.node;
   const silent = (node, error) => padded(indented(0, element("p", {}, node)), element("b", { class: "critical" }, "no answer"), "", "", "", "", error);
-  showTable("tree", HEADINGS, nodes.flatMap(({ node, root, error }) => (root ? rows({ ...root, name: node }, [], node === first) : [silent(node, error)])));
+  const ofNodes = nodes.flatMap(({ node, root, error }) => (root ? rows({ ...root, name: node }, [], node === first) : [silent(node, error)]));
+  showTable("tree", HEADINGS, [...ofNodes, ...(owners ? rows(owners, [], true) : [])]);
   const troubled = nodes.reduce((sum, { root }) => sum + (root?.troubled ?? 0), 0);
   show("tree-note", counted(troubled, "troubled actor"));
 }
@@ -65,6 +67,7 @@ async function load() {
   nextAt = performance.now() + Math.max(PAUSE_MS.least, PAUSE_MS.perNode * nodes.length);
   if (tree.error) return show("tree-note", `Not up to date: ${tree.error.message}.`);
   nodes = tree.nodes;
+  owners = tree.owners;
   showNodes();
 }
 
