@@ -614,6 +614,31 @@ impl Runtime {
         }
     }
 
+    /// The members' reports about workers that don't start.
+    pub fn failed_starts(&self) -> tumen_core::cluster::failed_starts::Reports {
+        let snapshot = self.parts.view.snapshots.newest();
+        snapshot.map(|it| placement_reports::failed_starts(&self.parts, &it)).unwrap_or_default()
+    }
+
+    /// Returns whether a node that is [`NotReady::Starting`] waits only for kinds of workers that fail on other members too.
+    pub fn waits_only_for_shared_failures(&self) -> bool {
+        let Some(snapshot) = self.parts.view.snapshots.newest() else { return false };
+        let mut others = self.failed_starts();
+        others.remove(self.id());
+        let progress = self.parts.runtime.progress.borrow().clone();
+
+        let mut shared = BTreeSet::new();
+        for (kind, partitions) in &progress.failed_starts {
+            if others.values().flat_map(|report| report.workers.keys()).any(|worker| worker.kind == *kind) {
+                shared.extend(partitions.keys().copied());
+            }
+        }
+
+        !shared.is_empty()
+            && progress.running + shared.len() >= progress.wanted
+            && self.parts.runtime.replication.completeness().check_caught_up(&snapshot).is_none()
+    }
+
     /// Checks that the node is ready, that all its replicas are complete, and that all replicas of the partitions that it
     /// leads count.
     ///

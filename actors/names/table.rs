@@ -91,7 +91,7 @@ struct ShardsAndWatchers {
     shards: Box<[Shard]>,
     peers: Mutex<Peers>,
     events: broadcast::Sender<Arc<DirectoryEvent>>,
-    failures: broadcast::Sender<Arc<DirectoryEvent>>,
+    child_ends: broadcast::Sender<Arc<DirectoryEvent>>,
     watchers: Watchers,
     trees: TreeIndex,
     counters: NameCounters,
@@ -159,7 +159,7 @@ impl Default for NameTable {
                 shards,
                 peers: Mutex::default(),
                 events: broadcast::Sender::new(EVENTS_MAX),
-                failures: broadcast::Sender::new(EVENTS_MAX),
+                child_ends: broadcast::Sender::new(EVENTS_MAX),
                 watchers: Watchers::default(),
                 trees: TreeIndex::default(),
                 counters: NameCounters::default(),
@@ -305,9 +305,9 @@ impl NameTable {
         self.shared.events.subscribe()
     }
 
-    /// Subscribes to the events of crashes and failed starts only.
-    pub fn failures(&self) -> broadcast::Receiver<Arc<DirectoryEvent>> {
-        self.shared.failures.subscribe()
+    /// Subscribes to the ends of children whose reason is known, and is no move.
+    pub fn child_ends(&self) -> broadcast::Receiver<Arc<DirectoryEvent>> {
+        self.shared.child_ends.subscribe()
     }
 
     /// Returns the present contents of a directory, and sends each later step to `follower`.
@@ -359,6 +359,13 @@ impl NameTable {
         } else {
             // The cluster may grow again. Its next steps would not continue these.
             inner.recent_steps.clear();
+        }
+
+        for event in &step.events {
+            if matches!(event, DirectoryEvent::Unregistered { kind: Some(_), reason, .. } if *reason != Reason::Moved)
+            {
+                drop(self.shared.child_ends.send(Arc::new(event.clone())));
+            }
         }
 
         self.advance(shard, &mut inner, step.position, &step.events);
@@ -429,12 +436,6 @@ impl NameTable {
         inner.position = position;
         for event in events {
             self.shared.watchers.handle_event(event);
-            if let DirectoryEvent::Unregistered {
-                reason: Reason::Crashed(_) | Reason::StartFailed(_), ..
-            } = event
-            {
-                drop(self.shared.failures.send(Arc::new(event.clone())));
-            }
             if self.shared.events.receiver_count() > 0 {
                 drop(self.shared.events.send(Arc::new(event.clone())));
             }

@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Kind, NodeBoot};
 use crate::names::placement::PlacementStrategy;
+use crate::names::running_children::RESTARTED;
+use crate::names::tree::SIBLING_FAILED;
 use crate::supervision::Restart;
 use crate::time::UnixMillis;
 
@@ -177,6 +179,9 @@ impl Claim {
     }
 }
 
+/// The failure that a monitor of a free name reports.
+pub const NO_HOLDER: &str = "the name has no holder";
+
 /// Reason why a name became free, or its holder changed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -207,6 +212,10 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Normal => f.write_str("normal"),
+            // These ends are no crashes, but nodes of older versions can read no further variant.
+            Self::Crashed(why) if [RESTARTED, SIBLING_FAILED, NO_HOLDER].contains(&why.as_str()) => {
+                f.write_str(why)
+            }
             Self::Crashed(why) => write!(f, "crashed: {why}"),
             Self::NodeDown => f.write_str("node down"),
             Self::Moved => f.write_str("moved"),

@@ -222,7 +222,7 @@ fn put_node(page: &mut Page, node: &Node) {
     ];
     page.sample(&labels, 1);
 
-    let ready = u64::from(node.not_ready().is_none());
+    let ready = u64::from(node.readiness().check(crate::node::Probe::default()).is_none());
     page.gauge("tumen_ready", "1 if this node is ready, as GET /ready reports.", ready);
 
     let lease = runtime.lease_guard();

@@ -216,6 +216,7 @@ async fn alive(State(app): State<AppState>) -> Json<shapes::Health> {
 #[derive(Deserialize)]
 struct ReadyQuery {
     replicas: Option<String>,
+    actors: Option<String>,
 }
 
 async fn ready(
@@ -223,19 +224,17 @@ async fn ready(
     query: Result<Query<ReadyQuery>, QueryRejection>,
 ) -> Result<Json<shapes::Ready>, ErrorResponse> {
     let Query(query) = query.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
-    app.node.readiness().wait_for_short_changes().await;
-    let obstacle = match query.replicas.as_deref() {
-        None => app.node.readiness().not_ready_text(),
-        Some("all") => app
-            .node
-            .readiness()
-            .not_ready_text()
-            .or_else(|| Some(app.node.runtime().complete().err()?.to_string())),
-        Some(_) => {
-            return Err(ErrorResponse::bad_request("the only value of `replicas` is `all`".to_owned()));
-        }
+    let is_set = |name: &str, given: Option<&str>, only: &str| match given {
+        Some(value) if value != only => Err(format!("the only value of `{name}` is `{only}`")),
+        _ => Ok(given.is_some()),
     };
-    match obstacle {
+    let all_replicas =
+        is_set("replicas", query.replicas.as_deref(), "all").map_err(ErrorResponse::bad_request)?;
+    let tried_actors =
+        is_set("actors", query.actors.as_deref(), "tried").map_err(ErrorResponse::bad_request)?;
+
+    app.node.readiness().wait_for_short_changes().await;
+    match app.node.readiness().check(crate::node::Probe { all_replicas, tried_actors }) {
         None => Ok(Json(shapes::Ready { ready: true })),
         Some(why) => Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", why)),
     }

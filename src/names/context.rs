@@ -120,6 +120,7 @@ impl<C> ChildContext<C> {
     /// Delivers a message to this child at the times of a cron expression in UTC, as [`Self::every`] does at an interval.
     /// `"30 4 * * MON"` is each Monday at 04:30, and a sixth field in front is the second. A time at which no instance of
     /// the child runs is skipped; [`Self::schedule_message`] makes it up. Needs the feature `cron`.
+    /// `"CRON_TZ=Europe/Berlin 30 4 * * MON"` follows a [time zone](crate::Schedule::cron_in).
     ///
     /// # Errors
     /// As [`Self::after`], or the expression is invalid or never matches.

@@ -222,6 +222,8 @@ async fn start_node(
     node.event_log().record_events(&node, stopping.clone());
     delivery::start(&node, listeners, &stopping);
 
+    let rollout = super::rollout::follow(node.clone(), singletons.iter().map(|it| it.name.clone()).collect());
+    task::spawn(stopping.clone().run_until_cancelled_owned(rollout));
     for singleton in singletons {
         let keeping = singletons::keep_running(node.clone(), singleton);
         task::spawn(stopping.clone().run_until_cancelled_owned(keeping));

@@ -55,6 +55,7 @@ mod replicated_handover;
 mod replicated_history;
 mod replicated_joiner;
 mod restart;
+mod rollout;
 mod scaling;
 mod schedules;
 mod security;

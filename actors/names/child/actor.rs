@@ -30,7 +30,7 @@ use crate::alarm::{Alarm, is_timer_due};
 use crate::calls::delivery::Delivery;
 use crate::cluster::LeaseGuard;
 use crate::names::mailbox;
-use crate::supervision::{Count, Interrupted};
+use crate::supervision::Interrupted;
 use crate::tasks::{Owner, Tasks};
 use crate::{call_chain, task};
 
@@ -209,7 +209,7 @@ impl ChildActor {
                 ChildStartError::Failed(why.to_string())
             }
         };
-        watched.overseer().count(watched.actor(), Count::FailedStart);
+        watched.overseer().record_failed_start(watched.actor(), &why.to_string());
         Err(why)
     }
 

@@ -350,13 +350,13 @@ fn child_table(children: &Children) -> String {
             child.state.clone(),
             node,
             child.fence.to_string(),
-            child.restarts.to_string(),
+            child.restarts.saturating_add(1).to_string(),
             json_name(child.restart),
             child.placing.to_string(),
             child.value.clone(),
         ]
     };
-    let headings = ["NAME", "KIND", "STATE", "NODE", "FENCE", "RESTARTS", "RESTART", "PLACING", "VALUE"];
+    let headings = ["NAME", "KIND", "STATE", "NODE", "FENCE", "STARTS", "RESTART", "PLACING", "VALUE"];
     with_hint(table(headings, children.children.iter().map(row)), children.count, children.more)
 }
 

@@ -157,6 +157,7 @@ impl StartCommands {
                     Some(Phase::Failing(why)) => {
                         self.change_after_failure(now, child, &name, failure(why), handed)
                     }
+                    Some(Phase::Held) if child.spec.restart == Restart::Temporary => released(Reason::Normal),
                     // The failure of a sibling doesn't count against this child's limit.
                     Some(Phase::Held) => unassigned(Reason::Crashed(SIBLING_FAILED.to_owned())),
                     _ => {
@@ -175,7 +176,17 @@ impl StartCommands {
                     (Exit::Normal, Restart::Transient | Restart::Temporary) => released(Reason::Normal),
                     (Exit::Failed(why), Restart::Temporary) => released(Reason::Crashed(why)),
                     (exit, _) => {
-                        self.change_after_failure(now, child, &name, failure(exit.to_string()), handed)
+                        match self.change_after_failure(
+                            now,
+                            child,
+                            &name,
+                            failure(exit.to_string()),
+                            handed.clone(),
+                        ) {
+                            // The restart pauses and counts as after a crash, but monitors see none.
+                            Change::Unassigned { .. } if exit == Exit::Normal => unassigned(Reason::Normal),
+                            change => change,
+                        }
                     }
                 }
             }

@@ -100,7 +100,8 @@ impl Directory {
                 let record = self.tree_record(name)?;
                 let has_run =
                     matches!(Stage::of(self.child(name, *number)), Stage::Running | Stage::Stopping);
-                let has_failed = has_run && matches!(reason, Reason::Crashed(_) | Reason::NodeDown);
+                let has_failed =
+                    has_run && matches!(reason, Reason::Normal | Reason::Crashed(_) | Reason::NodeDown);
                 let phase = match record.phase {
                     Phase::Active | Phase::Failing(_) if has_failed && record.rules().all_for_one => {
                         Phase::Failed

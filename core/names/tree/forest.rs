@@ -184,6 +184,13 @@ impl Forest {
         children
     }
 
+    /// Returns the children that own others, in order.
+    pub fn owners(&self) -> Vec<Name> {
+        let mut owners: Vec<Name> = self.families.keys().map(|id| id.owner.clone()).collect();
+        owners.dedup();
+        owners
+    }
+
     /// Returns whether a child is about to end, because one of the owners above it has.
     pub fn is_orphan(&self, name: &Name) -> bool {
         let family_of = |name: &Name| self.get(name)?.family();
