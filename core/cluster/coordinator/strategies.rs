@@ -56,8 +56,6 @@ impl Strategies {
     ) -> Result<(), AskError> {
         let members = &snapshot.members;
         for (id, spec) in &founding.groups {
-            let replication = wanted_replicas(departures, snapshot, *id, spec, members);
-            let spec = &GroupSpec { replication, ..spec.clone() };
             let nodes = candidates(departures, *id, spec, members, None);
             let layout = self.compute_layout(nodes, spec, members, None, None, primaries)?;
             let assignments = rows_of(&layout).iter().map(|row| first_assignment(row, members)).collect();
