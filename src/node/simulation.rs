@@ -21,17 +21,19 @@ pub(crate) struct Simulation {
     pub(crate) disk: SimulatedDisk,
     /// True if the node uses its disk even without a `data_dir`.
     pub(crate) always_uses_disk: bool,
+    /// True if the node has a host of its own.
+    pub(crate) has_own_host: bool,
 }
 
 impl Simulation {
     pub(super) fn into_surroundings(self) -> Surroundings {
-        let Self { network, clock, address, seeds, founders, disk, always_uses_disk } = self;
+        let Self { network, clock, address, seeds, founders, disk, always_uses_disk, has_own_host } = self;
         let connect: TransportFactory = Box::new(move |greet| {
             Box::pin(async move { Ok(network.node(greet, Cookie::none(), transport::Settings::default())) })
         });
 
-        // All nodes are on one machine, so a refused dial proves a crash.
-        let loopback = Some(Loopback::new("simulation", "network"));
+        // On one machine a refused dial proves a crash.
+        let loopback = (!has_own_host).then(|| Loopback::new("simulation", "network"));
         let addresses = Addresses { cluster: address, listens_on: loopback, http: None };
 
         let adapt = move |mut settings: Settings| {

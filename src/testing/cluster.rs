@@ -21,7 +21,7 @@ use tumen_core::cluster::format::Format;
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
 use tumen_core::wire::stable_hash;
 use tumen_core::{NodeName, Version};
-use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
+use tumen_lab::network::{ALL_NODES, NetworkConditions, SimulatedNetwork};
 
 pub use self::injection::Injected;
 use self::injection::Injections;
@@ -51,6 +51,7 @@ pub struct TestClusterBuilder {
     has_disks: bool,
     runs_handlers_twice: bool,
     seed: Option<u64>,
+    is_fleet: bool,
     initial_format: Format,
 }
 
@@ -65,6 +66,7 @@ pub struct TestCluster {
     started_at: Instant,
     /// Number of nodes at the start.
     founders: usize,
+    is_fleet: bool,
     has_disks: bool,
     runs_handlers_twice: bool,
     initial_format: Format,
@@ -127,6 +129,14 @@ impl TestClusterBuilder {
         self
     }
 
+    /// Gives each node a host of its own, the default number of replicas, and one name for all nodes as its seed. Only for the
+    /// tests of tumen; it may change in every version.
+    #[doc(hidden)]
+    pub const fn fleet(mut self) -> Self {
+        self.is_fleet = true;
+        self
+    }
+
     /// Pauses tokio's clock, starts the nodes and waits until they have settled. `setup` registers the application on each
     /// node, at each of its starts. It may change the defaults: 8 partitions, up to three replicas, mode `sync`.
     ///
@@ -163,6 +173,7 @@ impl TestClusterBuilder {
             clock: Clock::simulated(),
             started_at: Instant::now(),
             founders: self.nodes,
+            is_fleet: self.is_fleet,
             has_disks: self.has_disks,
             runs_handlers_twice: self.runs_handlers_twice,
             initial_format: self.initial_format,
@@ -188,6 +199,7 @@ impl TestCluster {
             has_disks: false,
             runs_handlers_twice: false,
             seed: None,
+            is_fleet: false,
             initial_format: Format::NEWEST,
         }
     }
@@ -343,7 +355,8 @@ impl TestCluster {
         };
 
         let address = |number: usize| format!("127.0.0.1:{}", 7000 + number);
-        let seeds = (0..count).filter(|other| *other != number).map(address).collect();
+        let others = (0..count).filter(|other| *other != number).map(address);
+        let seeds = if self.is_fleet { vec![ALL_NODES.to_owned()] } else { others.collect() };
         let network = self.network.clone();
         let clock = self.clock.settable();
         let founders = self.founders;
@@ -356,10 +369,15 @@ impl TestCluster {
             founders,
             disk: disk.clone(),
             always_uses_disk: self.has_disks,
+            has_own_host: self.is_fleet,
         };
 
         let builder = Node::builder("test", format!("node-{number}")).partitions(8).mode(Mode::Sync);
-        let builder = builder.replication(founders.min(3) as u32).min_nodes(founders as u32);
+        let builder = if self.is_fleet {
+            builder.join([ALL_NODES]).bootstrap_expect(founders as u32)
+        } else {
+            builder.replication(founders.min(3) as u32).min_nodes(founders as u32)
+        };
         let builder = builder
             .initial_format(self.initial_format.number())
             .running_handlers_twice(self.runs_handlers_twice);

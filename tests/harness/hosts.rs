@@ -11,6 +11,7 @@
 
 mod delay;
 mod disk;
+mod dns;
 mod isolation;
 
 use std::io::Read;
@@ -18,6 +19,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 pub use self::disk::Disk;
+pub use self::dns::NameServer;
 pub use self::isolation::{authorization, has_passed};
 use crate::Node;
 

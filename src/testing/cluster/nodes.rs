@@ -90,6 +90,13 @@ impl TestCluster {
         self.disk(number).expect("the node has a disk: use `disks()` or `data_dir`").set_stalled(true);
     }
 
+    /// Sets the time that each durable write of a node takes. Only for the tests of tumen; it may change in every version.
+    #[doc(hidden)]
+    pub fn slow_disk(&self, number: usize, delay: std::time::Duration) {
+        self.note(format_args!("delay the disk of {number} by {delay:?}"));
+        self.disk(number).expect("the node has a disk: use `disks()` or `data_dir`").set_delay(delay);
+    }
+
     /// Ends the stall of a node's disk.
     pub fn resume_disk(&self, number: usize) {
         self.note(format_args!("resume the disk of {number}"));

@@ -2,6 +2,7 @@
 
 mod cut_link;
 mod failover;
+mod fleet;
 mod full_nodes;
 mod hung_disks;
 mod large_data;
