@@ -45,7 +45,7 @@ impl CoordinatorEnvironment for NodeEnvironment {
         let proposing = parts.as_ref().and_then(|it| Arc::clone(&it.raft.proposing).try_read_owned().ok());
         Box::pin(async move {
             let Some((parts, _proposing)) = parts.zip(proposing) else { return ProposalOutcome::Unknown };
-            let deadline = parts.clock.now() + within;
+            let deadline = parts.clock.now() + within + parts.raft.consensus().allowance().for_message();
             match parts.raft.consensus().commit(command, deadline).await {
                 Ok(outcome) => ProposalOutcome::Committed(outcome),
                 Err(CommitError::TooLong { len, max }) => ProposalOutcome::TooLong { len, max },

@@ -37,7 +37,7 @@ fn wait_until_unready(cluster: &Cluster, number: usize, why: &str) {
 }
 
 #[test]
-#[ignore = "needs hosts: .ci/full runs it"]
+#[ignore = "needs network namespaces: .ci/full hosts"]
 fn pods_form_one_cluster_through_a_name_whose_addresses_change() {
     if hosts::has_passed() {
         return;
@@ -54,7 +54,7 @@ fn pods_form_one_cluster_through_a_name_whose_addresses_change() {
 }
 
 #[test]
-#[ignore = "needs hosts: .ci/full runs it"]
+#[ignore = "needs network namespaces: .ci/full hosts"]
 fn pods_form_one_cluster_through_the_name_of_their_http_ports() {
     if hosts::has_passed() {
         return;
@@ -66,7 +66,7 @@ fn pods_form_one_cluster_through_the_name_of_their_http_ports() {
 }
 
 #[test]
-#[ignore = "needs hosts: .ci/full runs it"]
+#[ignore = "needs network namespaces: .ci/full hosts"]
 fn new_pods_that_meet_each_other_first_found_no_second_cluster() {
     if hosts::has_passed() {
         return;
