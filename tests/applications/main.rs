@@ -34,6 +34,7 @@ mod examples;
 mod failure_storm;
 mod fair_shares;
 mod flapping;
+mod fleet;
 mod foreign_errors;
 mod format_switch;
 mod full_nodes;

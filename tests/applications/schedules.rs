@@ -128,7 +128,7 @@ async fn moves_neither_skip_nor_repeat_a_run() {
 
 #[tokio::test]
 async fn days_pass_for_children_whose_nodes_have_no_replica_of_their_directories() {
-    let (cluster, _) = start(5, 24 * HOUR).await;
+    let (cluster, _) = start(7, 24 * HOUR).await;
     for nth in 1..10 {
         cluster.node(0).start_child::<Job>(format!("job-{nth}"), ()).await.unwrap();
     }
