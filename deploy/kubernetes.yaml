@@ -45,11 +45,14 @@ spec:
       enableServiceLinks: false
       # The drain (90 s), the stop delay (5 s) and the stop deadline (10 s).
       terminationGracePeriodSeconds: 120
-      securityContext: { runAsNonRoot: true, fsGroup: 10001 }
+      # Without the policy, each start changes the group and the mode of every file.
+      securityContext: { runAsNonRoot: true, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch }
+      # The loss of one host must leave a majority of the voters.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
           labelSelector: { matchLabels: { app: tumen } }
       containers:
         - name: tumen
