@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use tumen_harness::hosts::{self, NameServer};
-use tumen_harness::{Cluster, Options, PATIENCE, bare, check, wait_until};
+use tumen_harness::node::bare;
+use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
 
 /// Prepares four pods, of which two found a cluster.
 fn prepare(seed: &str) -> (Cluster, NameServer) {
