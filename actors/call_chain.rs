@@ -2,6 +2,7 @@
 //! task that a handler spawns has none.
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -32,6 +33,25 @@ pub fn current() -> CallChain {
 #[inline]
 pub(crate) fn current_trace() -> Option<TraceContext> {
     HANDLER.try_with(|(_, callers)| callers.trace().cloned()).ok()?
+}
+
+/// Returns the client for which the running handler works.
+pub fn identity() -> Option<Arc<str>> {
+    HANDLER.try_with(|(_, callers)| callers.identity().cloned()).ok()?
+}
+
+/// Runs `work`, whose calls carry this client's identity.
+pub fn for_client<F: Future>(identity: Arc<str>, work: F) -> impl Future<Output = F::Output> {
+    HANDLER.scope((None, current().with_identity(identity)), work)
+}
+
+/// Runs a query, which makes no calls and so needs only the identity. Without one this costs nothing.
+#[inline]
+pub(crate) fn answering<T>(callers: &CallChain, query: impl FnOnce() -> T) -> T {
+    if callers.identity().is_none() {
+        return query();
+    }
+    HANDLER.sync_scope((None, callers.clone()), query)
 }
 
 /// Runs a handler of `actor` for which `callers` wait.

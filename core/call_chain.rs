@@ -26,6 +26,8 @@ const TRACE_PREFIX: &str = "trace ";
 /// Prefix of the label with a `tracestate`. A node of 0.1.1 takes it for a malformed context, and keeps the last context that
 /// it reads. So this label comes first.
 const TRACE_STATE_PREFIX: &str = "trace state ";
+/// Prefix of the label with the client's identity. Nodes before 0.1.7 drop it as a malformed context, so it precedes that too.
+const IDENTITY_PREFIX: &str = "trace identity ";
 
 /// Readable name of an actor that runs one handler at a time. The label of an entity is its id.
 pub type ActorLabel = Arc<str>;
@@ -40,9 +42,16 @@ pub fn child_label(name: &Name) -> ActorLabel {
     format!("child {}", name.as_bytes().escape_ascii()).into()
 }
 
-/// The actors whose handlers wait for a call, the outermost first, and the call's trace. Cheap to clone.
+/// The actors whose handlers wait for a call, the outermost first, the call's trace and its client. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CallChain(Option<Arc<(Vec<ActorLabel>, Option<TraceContext>)>>);
+pub struct CallChain(Option<Arc<Contents>>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Contents {
+    actors: Vec<ActorLabel>,
+    trace: Option<TraceContext>,
+    identity: Option<Arc<str>>,
+}
 
 impl CallChain {
     /// The chain of a call from outside any handler.
@@ -50,22 +59,36 @@ impl CallChain {
 
     /// The waiting actors.
     pub fn actors(&self) -> &[ActorLabel] {
-        self.0.as_ref().map_or(&[], |chain| &chain.0)
+        self.0.as_ref().map_or(&[], |chain| &chain.actors)
     }
 
     /// The span that made the call, if it is traced.
     #[inline]
     pub fn trace(&self) -> Option<&TraceContext> {
-        self.0.as_ref()?.1.as_ref()
+        self.0.as_ref()?.trace.as_ref()
     }
 
     /// Returns the same actors with another span.
     #[must_use]
     pub fn with_trace(&self, trace: TraceContext) -> Self {
-        Self(Some(Arc::new((self.actors().to_vec(), Some(trace)))))
+        let contents = self.0.as_deref().cloned().unwrap_or_default();
+        Self(Some(Arc::new(Contents { trace: Some(trace), ..contents })))
     }
 
-    /// True if no handler waits and the call isn't traced.
+    /// The client of the outermost call, if the application has named it.
+    #[inline]
+    pub fn identity(&self) -> Option<&Arc<str>> {
+        self.0.as_ref()?.identity.as_ref()
+    }
+
+    /// Returns the same chain for this client.
+    #[must_use]
+    pub fn with_identity(&self, identity: Arc<str>) -> Self {
+        let contents = self.0.as_deref().cloned().unwrap_or_default();
+        Self(Some(Arc::new(Contents { identity: Some(identity), ..contents })))
+    }
+
+    /// True if no handler waits, and the call has neither trace nor identity.
     pub const fn is_empty(&self) -> bool {
         self.0.is_none()
     }
@@ -74,7 +97,12 @@ impl CallChain {
     #[must_use]
     pub fn then(&self, actor: &ActorLabel) -> Self {
         let kept = &self.actors()[self.actors().len().saturating_sub(CHAIN_LEN_MAX - 1)..];
-        Self(Some(Arc::new((kept.iter().chain([actor]).cloned().collect(), self.trace().cloned()))))
+        let actors = kept.iter().chain([actor]).cloned().collect();
+        Self(Some(Arc::new(Contents {
+            actors,
+            trace: self.trace().cloned(),
+            identity: self.identity().cloned(),
+        })))
     }
 
     /// Checks that `target` can answer a call with this chain.
@@ -95,8 +123,12 @@ impl CallChain {
         let trace = self.trace().map(|trace| ActorLabel::from(format!("{TRACE_PREFIX}{trace}")));
         let state = self.trace().and_then(|trace| trace.state.as_ref());
         let state = state.map(|state| ActorLabel::from(format!("{TRACE_STATE_PREFIX}{state}")));
-        into.put_u8((state.iter().len() + trace.iter().len() + self.actors().len()) as u8);
-        for actor in state.iter().chain(&trace).chain(self.actors()) {
+        let identity =
+            self.identity().map(|identity| ActorLabel::from(format!("{IDENTITY_PREFIX}{identity}")));
+
+        let labels = identity.iter().chain(&state).chain(&trace).chain(self.actors());
+        into.put_u8(labels.clone().count() as u8);
+        for actor in labels {
             into.put_u32_le(actor.len() as u32);
             into.put_slice(actor.as_bytes());
         }
@@ -110,20 +142,23 @@ impl CallChain {
         let count = body.try_get_u8().ok()?;
         let mut actors = Vec::new();
         let mut trace = None;
+        let mut identity = None;
         let mut state = String::new();
         for _ in 0..count {
             let len = body.try_get_u32_le().ok()? as usize;
             let label = std::str::from_utf8(body.get(..len)?).ok()?;
-            match (label.strip_prefix(TRACE_STATE_PREFIX), label.strip_prefix(TRACE_PREFIX)) {
-                (Some(entries), _) => entries.clone_into(&mut state),
-                (None, Some(context)) => {
-                    trace = TraceContext::parse(context).map(|trace| trace.with_state(&state));
-                }
-                (None, None) => actors.push(label.into()),
+            if let Some(client) = label.strip_prefix(IDENTITY_PREFIX) {
+                identity = Some(client.into());
+            } else if let Some(entries) = label.strip_prefix(TRACE_STATE_PREFIX) {
+                entries.clone_into(&mut state);
+            } else if let Some(context) = label.strip_prefix(TRACE_PREFIX) {
+                trace = TraceContext::parse(context).map(|trace| trace.with_state(&state));
+            } else {
+                actors.push(label.into());
             }
             body.advance(len);
         }
-        Some((message, Self((count > 0).then(|| Arc::new((actors, trace))))))
+        Some((message, Self((count > 0).then(|| Arc::new(Contents { actors, trace, identity })))))
     }
 }
 
@@ -155,7 +190,9 @@ mod tests {
     #[test]
     fn a_chain_is_bounded_and_reads_back_unless_it_is_truncated() {
         let trace = TraceContext { trace_id: 1, span_id: 2, is_sampled: true, state: Some("a=1".into()) };
-        let both = |len| [(len, chain(len)), (len, chain(len).with_trace(trace.clone()))];
+        let both = |len| {
+            [(len, chain(len)), (len, chain(len).with_identity("ann".into()).with_trace(trace.clone()))]
+        };
         for (len, chain) in [0, 1, 300].into_iter().flat_map(both) {
             assert_eq!(chain.actors().len(), len.min(CHAIN_LEN_MAX));
             let mut bytes = chain.wrap(MessageId(7), &[]);

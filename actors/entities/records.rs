@@ -18,6 +18,7 @@ use super::exports::Exports;
 use super::kind::EntityKinds;
 use super::store::{EntityStore, malformed};
 use super::unreadable::UnreadableEntities;
+use crate::call_chain;
 use crate::calls::StateMachine;
 use crate::calls::delivery::Delivery;
 use crate::clock;
@@ -105,12 +106,12 @@ impl Records {
             // Queries run the application's code, and lock the table again to read collections.
             drop(reader);
 
-            replies.extend(queries.iter().zip(stored).take(group.len()).map(|(query, stored)| {
+            replies.extend(queries.iter().zip(stored).zip(group).map(|((query, stored), delivery)| {
                 let Some(query) = query else { return Some(Err(malformed())) };
-                match stored {
+                call_chain::answering(&delivery.callers, || match stored {
                     Some(stored) => Some(self.answer(query, stored.as_ref())),
                     None => self.answer_from_caches(query),
-                }
+                })
             }));
         }
         replies

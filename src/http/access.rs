@@ -10,6 +10,8 @@ use axum::http::header::{COOKIE, HeaderMap, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::uri::{Authority, Uri};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tumen_actors::call_chain;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
 
@@ -17,6 +19,9 @@ use super::messages::{segment, sending_delay};
 use crate::error::{Error, Result};
 use crate::json::{JsonInterface, Receiver};
 use crate::node::Node;
+
+/// Maximum length of an identity in bytes. It travels with each call.
+const IDENTITY_LEN_MAX: usize = 4096;
 
 type Hook = Arc<dyn Fn(Access) -> BoxFuture<'static, Result<bool>> + Send + Sync>;
 
@@ -27,6 +32,7 @@ pub struct Access {
     pub(super) node: Node,
     pub(super) request: Parts,
     pub(super) target: Target,
+    pub(super) identity: Arc<Mutex<Option<Arc<str>>>>,
 }
 
 impl Access {
@@ -84,6 +90,22 @@ impl Access {
         &self.node
     }
 
+    /// Names the client, for example by the id of its user. If the hook admits the request, its handler reads this text with
+    /// [`identity`]. Each identity has idempotency keys of its own, so give a retry the same one.
+    ///
+    /// # Errors
+    /// It is empty, or longer than 4,096 bytes.
+    pub fn set_identity(&self, identity: &str) -> Result<()> {
+        let len = identity.len();
+        if !(1..=IDENTITY_LEN_MAX).contains(&len) {
+            return Err(Error::refused(format!(
+                "an identity has 1 to {IDENTITY_LEN_MAX} bytes, not {len}; nothing changed"
+            )));
+        }
+        *self.identity.lock() = Some(identity.into());
+        Ok(())
+    }
+
     /// Runs the hook.
     pub(super) async fn decide(self) -> Result<bool> {
         let node = self.node.clone();
@@ -103,6 +125,15 @@ impl fmt::Debug for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Access").field("target", &self.target).finish_non_exhaustive()
     }
+}
+
+/// Returns the client for which the running handler or query works, as the hook has [named](Access::set_identity) it. The calls
+/// that a handler awaits pass it on.
+///
+/// `None` means unknown, so it must permit nothing. Sent messages, casts, effects, timers and tasks have no identity, nor has a
+/// request that only its token admits.
+pub fn identity() -> Option<String> {
+    call_chain::identity().as_deref().map(str::to_owned)
 }
 
 /// A message or a stream of events that the application has registered for HTTP.

@@ -11,6 +11,7 @@ use tumen_core::partitions::request::CallError;
 
 use super::mail::Mail;
 use super::partition::Partition;
+use crate::call_chain;
 use crate::calls::delivery::Delivery;
 use crate::codec;
 use crate::entities::events;
@@ -104,7 +105,9 @@ pub(super) fn handle_query(partition: &Partition, mail: &mut Mail, mut delivery:
         let table = partition.records.table();
         events::last_id(table, table.entity(query.id)?.as_ref())
     });
-    let reply = partition.records.handle_read(partition.now.instant, QUERY, body);
+    let reply = call_chain::answering(&delivery.callers, || {
+        partition.records.handle_read(partition.now.instant, QUERY, body)
+    });
     mail.activate();
     mail.quorum
         .hold(delivery, reply.and_then(|reply| Ok(last.transpose()?.unwrap_or_default().append_to(&reply))));
@@ -113,10 +116,11 @@ pub(super) fn handle_query(partition: &Partition, mail: &mut Mail, mut delivery:
 /// Returns a job that brings the rows for a watcher's request into the caches.
 pub(super) fn prefetch(partition: &Partition, delivery: &Delivery) -> impl FnOnce(&Table) + Send + use<> {
     let body = delivery.body.clone();
+    let callers = delivery.callers.clone();
     let is_watch = delivery.message == WATCH;
     let store = partition.records.store.clone();
     move |table: &Table| match codec::decode_body::<Watch>(&body) {
         Ok(Watch { id, after, .. }) if is_watch => drop(events::page(table, &id, after)),
-        _ => drop(store.query_beside_handlers(QUERY, body)),
+        _ => drop(call_chain::answering(&callers, || store.query_beside_handlers(QUERY, body))),
     }
 }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_core::Moment;
+use tumen_core::call_chain::CallChain;
 use tumen_core::crashes::fingerprint;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::request_stats::Ending;
@@ -113,7 +114,11 @@ impl PartitionWorker {
 
             let handled = {
                 let handler = pin!(async {
-                    call_chain::called_by(&callers, begin_handler(&mut **worker, message, key, body)).await
+                    call_chain::called_by(
+                        &callers,
+                        begin_handler(&mut **worker, &callers, message, key, body),
+                    )
+                    .await
                 });
                 let mut handler = self
                     .watched
@@ -258,7 +263,8 @@ impl PartitionWorker {
                 let callers = &delivery.callers;
                 let content = self.content_of(&body);
                 let handler = pin!(async {
-                    call_chain::called_by(callers, begin_handler(&mut **worker, message, key, body)).await
+                    call_chain::called_by(callers, begin_handler(&mut **worker, callers, message, key, body))
+                        .await
                 });
                 let mut handler = self
                     .watched
@@ -288,13 +294,14 @@ impl PartitionWorker {
 }
 
 #[inline]
-fn begin_handler(
-    worker: &mut dyn RunningWorker,
+fn begin_handler<'a>(
+    worker: &'a mut dyn RunningWorker,
+    callers: &CallChain,
     message: MessageId,
     key: Option<Box<Bytes>>,
     body: Bytes,
-) -> BoxFuture<'_, Reply> {
-    let Some(key) = key else { return worker.handle(message, body) };
+) -> BoxFuture<'a, Reply> {
+    let Some(key) = key else { return call_chain::answering(callers, move || worker.handle(message, body)) };
     Box::pin(async move {
         worker.set_key(Some(*key));
         let reply = worker.handle(message, body).await;

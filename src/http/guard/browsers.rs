@@ -5,6 +5,7 @@
 //!                                    └ no ─────────────────────┴ refuses ─▶ only with a token
 //! ```
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -18,7 +19,7 @@ use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use tokio_util::task::AbortOnDropHandle;
 use tower_http::cors::{AllowHeaders, AllowOrigin, Cors};
-use tumen_actors::task;
+use tumen_actors::{call_chain, task};
 
 use super::{Guard, forbidden, is_of_other_origin};
 use crate::http::access::{Access, Target};
@@ -103,7 +104,8 @@ pub(super) async fn serve(
     let is_trusted =
         node.json().access.lists_origin(request.headers()) || !is_of_other_page(request.headers());
     let (head, body) = request.into_parts();
-    let access = Access { node, request: head.clone(), target };
+    let access = Access { node, request: head.clone(), target, identity: Arc::default() };
+    let identity = Arc::clone(&access.identity);
     let mut request = Request::from_parts(head, body);
     let watch = access.message().is_none().then(|| access.clone());
 
@@ -111,7 +113,11 @@ pub(super) async fn serve(
     let decision = if is_trusted { access.decide().await } else { Ok(false) };
     if matches!(decision, Ok(true)) {
         request.extensions_mut().insert(MayChange);
-        let response = run_checked(request, next).await;
+        let identity = identity.lock().take();
+        let response = match identity {
+            Some(identity) => call_chain::for_client(identity, run_checked(request, next)).await,
+            None => run_checked(request, next).await,
+        };
         return match watch {
             Some(access) if response.status() == StatusCode::OK => while_allowed(response, access),
             _ => response,
