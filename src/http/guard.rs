@@ -47,6 +47,8 @@ pub(super) struct Guard {
     port: Port,
     has_hook: bool,
     wrong_tokens: Arc<Mutex<WrongTokens>>,
+    /// The counts of the routes on which the hook decides. Users' expired tokens arrive there, and lock no other route.
+    wrong_under_hook: Arc<Mutex<WrongTokens>>,
     log_limit: Arc<LogLimit>,
 }
 
@@ -70,18 +72,41 @@ impl Guard {
         }
 
         let port = Port::Node { requires_https: node.config().requires_https() };
-        Self { has_hook, ..Self::new(node.secrets().clone(), port) }
+        Self::new(node.secrets().clone(), port).with_hook(has_hook)
     }
 
     /// Creates the guard of a node's routes in a server of the application.
     pub(super) fn in_own_server(node: &Node) -> Self {
         let has_hook = node.json().access.hook.is_some();
-        Self { has_hook, ..Self::new(node.secrets().clone(), Port::Application) }
+        Self::new(node.secrets().clone(), Port::Application).with_hook(has_hook)
     }
 
     fn new(secrets: Secrets, port: Port) -> Self {
         let log_limit = Arc::new(LogLimit::new(LOGGED_EVERY));
-        Self { secrets, port, has_hook: false, wrong_tokens: Arc::default(), log_limit }
+        Self {
+            secrets,
+            port,
+            has_hook: false,
+            wrong_tokens: Arc::default(),
+            wrong_under_hook: Arc::default(),
+            log_limit,
+        }
+    }
+
+    fn with_hook(self, has_hook: bool) -> Self {
+        if has_hook && self.find_accepted(|token| token.len() < LONG_TOKEN_LEN).is_some() {
+            tracing::warn!(
+                "an HTTP token is shorter than {LONG_TOKEN_LEN} bytes, so wrong tokens of users behind the same proxy can \
+                 lock it out; use one from `openssl rand -hex 32`"
+            );
+        }
+        Self { has_hook, ..self }
+    }
+
+    /// Returns whether a token permits a request that the hook has not admitted.
+    fn overrides_hook(&self, request: &mut Request, required: &[Role]) -> bool {
+        let guard = Self { wrong_tokens: Arc::clone(&self.wrong_under_hook), ..self.clone() };
+        guard.authorize(request, required).is_ok()
     }
 
     /// Checks a request's client and then its content, for the router and for the shortcut. It logs and returns a refusal.

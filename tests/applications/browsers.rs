@@ -180,6 +180,23 @@ async fn expired_tokens_of_users_lock_nobody_out() {
 }
 
 #[tokio::test]
+async fn wrong_tokens_on_the_routes_of_users_lock_only_those() {
+    let cluster = TestCluster::new(1).seed(1).start(guarded).await;
+    let client = HttpClient::of(&cluster);
+    for user in 0..30 {
+        let expired = format!("Bearer {user:022}");
+        assert_eq!(expired.len(), OPERATOR.1.len());
+        for request in [ADD, WATCH, &format!("{ADD}?send=true")] {
+            assert_eq!(client.open(request, &[("authorization", expired.as_str())], "").await.status(), 403);
+        }
+    }
+
+    assert_eq!(client.open("GET /cluster", &[OPERATOR], "").await.status(), 200);
+    assert_eq!(client.open(ADD, &[ANN], "").await.status(), 200);
+    assert_eq!(client.open(ADD, &[OPERATOR], "").await.status(), 403, "guessing stays limited");
+}
+
+#[tokio::test]
 async fn under_a_hook_sending_has_to_be_allowed() {
     let closed = TestCluster::new(1).seed(1).start(guarded).await;
     for query in ["send=true", "s%65nd=true", "delay_ms=1&send=true"] {

@@ -94,10 +94,10 @@ pub(super) async fn serve(
 
     // A sent message is stored, and runs when the hook's decision may no longer hold.
     if let Some(why) = node.json().access.sending_refusal(&target) {
-        return match guard.authorize(&mut request, required) {
-            Ok(_) => run_checked(request, next).await,
-            Err(_) => guard.reject(&request, forbidden("forbidden", &why)),
-        };
+        if guard.overrides_hook(&mut request, required) {
+            return run_checked(request, next).await;
+        }
+        return guard.reject(&request, forbidden("forbidden", &why));
     }
 
     // A browser adds its cookies to the requests of any page, so the hook must never see those of a foreign one.
@@ -124,7 +124,7 @@ pub(super) async fn serve(
         };
     }
 
-    if guard.authorize(&mut request, required).is_ok() {
+    if guard.overrides_hook(&mut request, required) {
         return run_checked(request, next).await;
     }
 
