@@ -3,7 +3,7 @@
 //! A stored state has only a handle for each collection. serde passes no context, so the runtime sets one for the thread.
 //! Without it a handle can be neither read nor written, which keeps it out of messages, replies and items.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use tumen_actors::entities::EncodedState;
@@ -44,6 +44,32 @@ pub(crate) struct Saving {
 
 thread_local! {
     static BINDING: RefCell<Binding> = const { RefCell::new(Binding::None) };
+    /// Number of [`Held`]s that this thread has created, less those that it has dropped.
+    static HELD: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Counts a collection that was read from its handle, for as long as it exists. serde drops those of variants that don't fit.
+pub(super) struct Held(());
+
+impl Held {
+    pub(super) fn new() -> Self {
+        HELD.set(HELD.get().wrapping_add(1));
+        Self(())
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        HELD.set(HELD.get().wrapping_sub(1));
+    }
+}
+
+/// Decodes a state, and returns it with the number of stored collections that it has.
+#[inline]
+pub(crate) fn counting<T>(decode: impl FnOnce() -> T) -> (T, usize) {
+    let before = HELD.get();
+    let state = decode();
+    (state, HELD.get().wrapping_sub(before))
 }
 
 /// Exchanges a binding with that of the thread, and again when it is dropped, even after a panic.

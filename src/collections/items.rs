@@ -15,7 +15,7 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::table::collections::ItemChanges;
 use tumen_core::table::{CollectionId, Row, merge};
 
-use super::binding::{self, Binding, Saving};
+use super::binding::{self, Binding, Held, Saving};
 use super::handle::{Handle, Shape};
 use super::unknown::{ChangedItems, SeenItems, StoredItem};
 use super::{ITEM_LEN_MAX, READ_LEN_MAX};
@@ -35,6 +35,7 @@ pub(super) struct Items {
     pub(super) len: u64,
     /// Encoding the state takes the changes, and serde has only a shared reference.
     inner: Mutex<Inner>,
+    _held: Option<Held>,
 }
 
 // Users' programs may rely on these, which the locks of parking_lot don't imply.
@@ -82,11 +83,12 @@ impl Items {
                 Ok(Inner { id: Some(id), table: Some(table.clone()), seen: seen.clone(), ..Inner::default() })
             }
             Binding::Copied(copied) => {
-                Ok(Inner { changes: copied.remove(&id).unwrap_or_default(), ..Inner::default() })
+                // serde reads a handle again for each variant of an untagged enum.
+                Ok(Inner { changes: copied.get(&id).cloned().unwrap_or_default(), ..Inner::default() })
             }
             Binding::None | Binding::Table { .. } | Binding::Saving(_) => Err(NOT_MOVABLE),
         })?;
-        Ok(Self { head, len, inner: Mutex::new(inner) })
+        Ok(Self { head, len, inner: Mutex::new(inner), _held: Some(Held::new()) })
     }
 
     pub(super) fn encode(&self, shape: Shape, rewrite: Rewrite) -> Result<Encoded, &'static str> {

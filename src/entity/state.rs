@@ -45,17 +45,29 @@ pub(super) fn read<E: Entity>(record: &EntityRecord, table: &Table) -> Result<E,
 
 /// As [`read`], for a state whose collections have their items in memory.
 pub(super) fn read_copy<E: Entity>(EntityCopy { record, items }: EntityCopy) -> Result<E, CallError> {
+    if record.has_collections() {
+        // Copied collections are written as their items, so `decode` can't compare their number with that of the handles.
+        check::<E>(&record).map_err(|why| unreadable(&record, &why))?;
+    }
     binding::copying(items, || decode(&record))
         .map(|(state, _)| state)
         .map_err(|why| unreadable(&record, &why))
 }
 
-/// Converts a state into JSON. If this program can't read one of its items, the result is the state as it is stored.
+/// Converts a state into JSON. If this program can't read one of its items, or lacks one of its collections, the
+/// result is the state as it is stored.
 pub(super) fn state_as_json<E: Entity>(copy: EntityCopy) -> Result<Vec<u8>, Error> {
     let record = copy.record.clone();
-    let state = read_copy::<E>(EntityCopy { record: record.clone(), items: copy.items.clone() })?;
-    untyped::to_whole_string(&state)
-        .or_else(|_| untyped::with_items(copy).map(|json| json.to_string()))
+    let (state, held) = binding::counting(|| {
+        read_copy::<E>(EntityCopy { record: record.clone(), items: copy.items.clone() })
+    });
+    let state = state?;
+
+    // A migration may drop a collection.
+    let is_whole = held >= collections_of(&record).count() || record.version() < E::STATE_VERSION;
+    let typed = if is_whole { untyped::to_whole_string(&state).ok() } else { None };
+    typed
+        .map_or_else(|| untyped::with_items(copy).map(|json| json.to_string()), Ok)
         .map(String::into_bytes)
         .map_err(|why| Error::refused(format!("the state of {:?} has no JSON form: {why}", record.id())))
 }
@@ -88,6 +100,34 @@ pub(super) fn load<E: Entity>(record: &EntityRecord, table: &Table) -> Result<(E
 }
 
 fn decode<E: Entity>(record: &EntityRecord) -> Result<(E, Reading), String> {
+    if !record.has_collections() {
+        return decode_or_migrate(record);
+    }
+
+    let (decoded, held) = binding::counting(|| decode_or_migrate::<E>(record));
+    let (state, reading) = decoded?;
+    // The type has either skipped a handle, or keeps it as a text.
+    if held < collections_of(record).count()
+        && let Ok(known) = binding::unread(|| encoding::encode(&state))
+        && ids_in(&known).into_iter().filter(|id| record.owns(*id)).count() > held
+    {
+        return Err("it has a collection where this version has a text or a JSON value".into());
+    }
+    Ok((state, reading))
+}
+
+/// The collections that the state of a record has.
+fn collections_of(record: &EntityRecord) -> impl Iterator<Item = CollectionId> {
+    record.collections().filter(|id| !holds_events(*id))
+}
+
+/// The ids of the handles in an encoded state.
+fn ids_in(state: &[u8]) -> BTreeSet<CollectionId> {
+    let text = String::from_utf8_lossy(state);
+    text.split(':').filter(|part| part.len() == 32).filter_map(CollectionId::parse).collect()
+}
+
+fn decode_or_migrate<E: Entity>(record: &EntityRecord) -> Result<(E, Reading), String> {
     let version = record.version();
     let bytes = record.state();
     match version.cmp(&E::STATE_VERSION) {
@@ -147,15 +187,11 @@ fn check_collections(
     }
 
     // A field that only another version knows keeps its collection.
-    let unseen = stored
-        .into_iter()
-        .flat_map(EntityRecord::collections)
-        .filter(|id| !holds_events(*id) && collections.binary_search(id).is_err());
+    let unseen =
+        stored.into_iter().flat_map(collections_of).filter(|id| collections.binary_search(id).is_err());
     let mut unseen = unseen.peekable();
     if unseen.peek().is_some() {
-        let text = String::from_utf8_lossy(bytes);
-        let named: BTreeSet<_> =
-            text.split(':').filter(|part| part.len() == 32).filter_map(CollectionId::parse).collect();
+        let named = ids_in(bytes);
         let kept: Vec<_> = unseen.filter(|id| named.contains(id)).collect();
         collections.extend(kept);
         collections.sort_unstable();
@@ -176,11 +212,7 @@ fn complete<E: Entity>(
     let is_unchanged = stored == Some(&saved.bytes[..]);
 
     if E::CHECKS_READ_BACK && !is_unchanged {
-        encoding::decode::<E>(&saved.bytes).map_err(|why| {
-            format!(
-                "it would not read back: {why}; a field with skip_serializing_if needs #[serde(default)] too"
-            )
-        })?;
+        check_read_back::<E>(saved)?;
     }
 
     if is_unchanged && changed.is_empty() || !surplus.has_unknown.get() && !seen.has_unknown(changed) {
@@ -209,6 +241,23 @@ fn complete<E: Entity>(
     if let Some(bytes) = completed {
         surplus.has_unknown.set(true);
         saved.bytes = bytes;
+    }
+    Ok(())
+}
+
+fn check_read_back<E: Entity>(saved: &EncodedState) -> Result<(), String> {
+    let (decoded, held) = binding::counting(|| encoding::decode::<E>(&saved.bytes));
+    if let Err(why) = decoded {
+        return Err(format!(
+            "it would not read back: {why}; a field with skip_serializing_if needs #[serde(default)] too"
+        ));
+    }
+    if held < saved.collections.len() {
+        return Err(
+            "it would not read back with all its collections; in an untagged enum, put the variant with the \
+                    collection first"
+                .into(),
+        );
     }
     Ok(())
 }

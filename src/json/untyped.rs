@@ -23,7 +23,11 @@ pub(crate) fn to_json(bytes: &[u8]) -> Result<Value, encoding::Error> {
 pub(crate) fn with_items(copy: EntityCopy) -> Result<Value, encoding::Error> {
     let EntityCopy { record, mut items } = copy;
     let mut state: Untyped = encoding::decode(record.state())?;
-    state.insert_items(&mut items)?;
+    // A collection that has become empty keeps its handle.
+    for id in record.collections() {
+        items.entry(id).or_default();
+    }
+    state.insert_items(&items)?;
     Ok(state.into_json())
 }
 
@@ -35,9 +39,8 @@ pub(crate) fn to_string(value: &impl Serialize) -> Result<String, String> {
 /// As [`to_string`], and it keeps the numbers that aren't finite, for which `serde_json` writes `null`.
 pub(crate) fn to_whole_string(value: &impl Serialize) -> Result<String, String> {
     match serde_json::to_string(value) {
-        Ok(json) if json.contains("null") => Ok(through_encoding(value).unwrap_or(json)),
-        Ok(json) => Ok(json),
-        Err(_) => through_encoding(value),
+        Ok(json) if !json.contains("null") => Ok(json),
+        Ok(_) | Err(_) => through_encoding(value),
     }
 }
 
@@ -61,15 +64,15 @@ enum Untyped {
 
 impl Untyped {
     /// Replaces each handle by the items of its collection.
-    fn insert_items(&mut self, items: &mut CopiedItems) -> Result<(), encoding::Error> {
+    fn insert_items(&mut self, items: &CopiedItems) -> Result<(), encoding::Error> {
         match self {
             Self::List(elements) => elements.iter_mut().try_for_each(|it| it.insert_items(items))?,
             Self::Map(entries) => entries.iter_mut().try_for_each(|(_, it)| it.insert_items(items))?,
             Self::Plain(Value::String(text)) => {
                 if let Some(handle) = Handle::parse(text)
-                    && let Some(rows) = items.remove(&handle.id)
+                    && let Some(rows) = items.get(&handle.id)
                 {
-                    *self = Self::of_items(handle.shape, &rows)?;
+                    *self = Self::of_items(handle.shape, rows)?;
                 }
             }
             _ => {}

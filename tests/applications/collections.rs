@@ -7,6 +7,7 @@ mod changed_types;
 mod deleted_ranges;
 mod moves;
 mod recipes;
+mod shapes;
 mod versions;
 
 use std::cell::Cell;

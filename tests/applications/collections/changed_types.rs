@@ -102,7 +102,9 @@ async fn an_integer_key_changes_its_width_and_a_map_becomes_nothing_else() {
     call(&cluster, 0, "insert", &json!(70_000)).await.unwrap();
     redeploy(&cluster, keyed::<u8>).await;
     call(&cluster, 0, "insert", &json!(7)).await.unwrap();
-    let others: [Version; 5] = [
+    let others: [Version; 7] = [
+        holding::<String>,
+        holding::<Value>,
         holding::<List<u64>>,
         holding::<Queue<u64>>,
         holding::<Vec<u8>>,
