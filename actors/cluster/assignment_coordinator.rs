@@ -711,7 +711,8 @@ impl Actor for AssignmentCoordinator {
             AssignmentCoordinatorMsg::Leadership { leader, term, first_entry_applied } => {
                 state.is_leader = leader.as_ref() == Some(&self.me.node);
                 if !state.is_leader {
-                    refuse_waiting(state, &AskError::NotLeader { leader: leader.clone() });
+                    // The next leader may commit their proposal. This node names itself to show that.
+                    refuse_waiting(state, &AskError::NotLeader { leader: Some(self.me.node.clone()) });
                 } else if let Some(contact) = self.environment.take_last_contact(term) {
                     state.coordinator.handle_last_contact(now, term, contact);
                 }

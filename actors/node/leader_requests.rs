@@ -76,6 +76,20 @@ impl LeaderRequests {
         request: ClusterRequest,
         within: Duration,
     ) -> Result<ClusterReply, LeaderRequestError> {
+        let mut is_in_doubt = false;
+        match self.try_leaders(request, within, &mut is_in_doubt).await {
+            Err(_) if is_in_doubt => Err(LeaderRequestError::Timeout),
+            result => result,
+        }
+    }
+
+    /// Sets `is_in_doubt` if a leader has begun the request, and lost its leadership before the commit.
+    async fn try_leaders(
+        &self,
+        request: ClusterRequest,
+        within: Duration,
+        is_in_doubt: &mut bool,
+    ) -> Result<ClusterReply, LeaderRequestError> {
         let deadline = Instant::now() + within;
         let mut hint: Option<NodeName> = None;
         let mut attempt: u32 = 0;
@@ -88,7 +102,7 @@ impl LeaderRequests {
             }
 
             let to = hint.take().or_else(|| self.view.leader());
-            let reply = match to {
+            let reply = match to.clone() {
                 Some(to) if to == self.transport.local().node => {
                     self.local.handle(cluster, request.clone(), deadline).await?
                 }
@@ -108,6 +122,12 @@ impl LeaderRequests {
                 Ok(answer) => return Ok(answer),
                 Err(AskError::NotLeader { leader }) => hint = leader,
                 Err(error) => return Err(error.into()),
+            }
+
+            // Such a leader names itself. Its next answer names its successor.
+            if hint.is_some() && hint == to && !*is_in_doubt {
+                *is_in_doubt = true;
+                continue;
             }
 
             if Instant::now() + RETRY_DELAY >= deadline {

@@ -185,6 +185,19 @@ impl CallError {
     }
 }
 
+/// Returns the error of a call whose last attempt failed with `last`, after an earlier one may have been carried out.
+pub fn after_doubt(last: CallError) -> CallError {
+    match last {
+        _ if last.maybe_changed() => last,
+        // The quotes keep the text from passing for a refusal.
+        CallError::Rejected(why) => CallError::WorkerFailed(format!(
+            "an earlier attempt got no answer, and the last one was rejected with \"{}\"",
+            super::refusal::readable(&why)
+        )),
+        _ => CallError::Timeout { maybe_applied: true },
+    }
+}
+
 /// Result of a call.
 pub type Reply = Result<Bytes, CallError>;
 

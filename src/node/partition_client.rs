@@ -16,7 +16,7 @@ use tumen_core::entities::mail::requests::DROP_ALL;
 use tumen_core::entities::requests::RESTORE;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::refusal::Refusal;
-use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::request::{CallError, MessageId, Reply, after_doubt};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{ConfigVersion, Epoch, Kind, PartitionId};
 
@@ -94,6 +94,20 @@ impl PartitionClient {
         message: MessageId,
         body: Bytes,
     ) -> Result<(Bytes, LogPosition)> {
+        let mut is_in_doubt = false;
+        let result = self.repeat_call(kind, partition, message, body, &mut is_in_doubt).await;
+        if is_in_doubt { result.map_err(after_write) } else { result }
+    }
+
+    /// Sets `is_in_doubt` if it repeats a call that may have changed something.
+    async fn repeat_call(
+        &self,
+        kind: &str,
+        partition: PartitionId,
+        message: MessageId,
+        body: Bytes,
+        is_in_doubt: &mut bool,
+    ) -> Result<(Bytes, LogPosition)> {
         let begun = Instant::now();
         let position = Mutex::default();
         loop {
@@ -122,6 +136,7 @@ impl PartitionClient {
                     )));
                 }
                 Err(failure) if is_transient(&failure) && begun.elapsed() < RETRY_TIMEOUT => {
+                    *is_in_doubt |= failure.maybe_changed();
                     tracing::debug!(%kind, %partition, %failure, "partition did not answer, retrying");
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
@@ -141,11 +156,18 @@ impl PartitionClient {
         let can_confirm =
             self.snapshot().is_some_and(|snapshot| snapshot.oldest_release() >= Release::V0_1_2);
         let begun = Instant::now();
+        let mut has_written = false;
         while begun.elapsed() < 2 * RETRY_TIMEOUT {
+            let result = self.call_until_served(kind.as_str(), partition, message, body.clone()).await;
             let (reply, LogPosition { epoch, sequence }) =
-                self.call_until_served(kind.as_str(), partition, message, body.clone()).await?;
+                if has_written { result.map_err(after_write)? } else { result? };
+            has_written = true;
+
             if !can_confirm
-                || self.confirm(partition, Confirm { version: ConfigVersion::ZERO, epoch, sequence }).await?
+                || self
+                    .confirm(partition, Confirm { version: ConfigVersion::ZERO, epoch, sequence })
+                    .await
+                    .map_err(after_write)?
                     == epoch
             {
                 return Ok(reply);
@@ -206,6 +228,14 @@ impl PartitionClient {
             }
         }
         if failure.maybe_changed() { Ok(()) } else { self.check_served(partition) }
+    }
+}
+
+/// Converts the error of a request that followed a write which may have taken effect.
+fn after_write(last: Error) -> Error {
+    match last {
+        Error::Call(last) => after_doubt(last).into(),
+        other => after_doubt(CallError::Rejected(other.to_string())).into(),
     }
 }
 

@@ -14,7 +14,7 @@ use tumen_core::entities::mail::requests::DELIVER;
 use tumen_core::ids::{GroupId, PartitionId, Version};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
 use tumen_core::partitions::refusal::{Refusal, refused};
-use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
+use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply, after_doubt};
 use tumen_core::partitions::session::control::SessionControl;
 
 use super::Router;
@@ -243,10 +243,17 @@ impl Router {
     ) -> Reply {
         let mut retry_policy = RetryPolicy::new(duplicates, call.options.idempotent, deadline);
         loop {
+            // A cast has no caller, and its line repeats it if the last failure passes.
+            let is_in_doubt = retry_policy.maybe_applied && !matches!(call.target, Target::Cast(_));
+            let of_all_tries = |last| if is_in_doubt { after_doubt(last) } else { last };
+
             if Refusal::of(&failure) == Some(Refusal::NeedsIdentity) {
-                return self.execute_exactly_once(call, Deadline::at(deadline), None).await;
+                return self
+                    .execute_exactly_once(call, Deadline::at(deadline), None)
+                    .await
+                    .map_err(of_all_tries);
             }
-            failure = retry_policy.check(&self.shared.lease_guard, version, failure)?;
+            failure = retry_policy.check(&self.shared.lease_guard, version, failure).map_err(of_all_tries)?;
 
             let partition = self.partition_of_target(&call.target);
             let remaining = retry_policy.wait(self.versions(), partition, version, failure).await?;

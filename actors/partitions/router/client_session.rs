@@ -36,6 +36,7 @@ use tumen_core::partitions::session::client::{
 use tumen_core::partitions::session::control::SessionControl;
 
 use super::call::{Call, EndedAttempt};
+use super::receiving::is_refused_unseen;
 use super::retry::{RetryBackoff, RetryPolicy, final_error};
 use super::{CallOptions, Router, Target};
 use crate::calls::delivery::AttemptOutcome;
@@ -202,6 +203,12 @@ impl Router {
             let failure = match attempt_outcome {
                 AttemptOutcome::Reply(Ok(reply)) | AttemptOutcome::ReplyWithPosition { body: reply, .. } => {
                     return tracked.handle_reply(Ok(reply));
+                }
+                // The log may have the reply to the earlier try, which is worth waiting for.
+                AttemptOutcome::Reply(Err(failure))
+                    if retry_policy.maybe_applied && is_refused_unseen(&failure) =>
+                {
+                    CallError::NotReady
                 }
                 AttemptOutcome::Reply(Err(
                     failure @ (CallError::Rejected(_) | CallError::WorkerFailed(_)),

@@ -7,7 +7,7 @@ use tumen_core::Moment;
 use tumen_core::cluster::restore;
 use tumen_core::ids::GroupId;
 use tumen_core::partitions::fence::Fence;
-use tumen_core::partitions::refusal::NEEDS_IDENTITY;
+use tumen_core::partitions::refusal::{NEEDS_IDENTITY, Refusal};
 use tumen_core::partitions::request::{CallError, Header, MessageId};
 
 use super::unregistered::DESCRIBE;
@@ -21,6 +21,9 @@ use crate::transport::{IncomingRequest, Serve};
 
 /// Number of workers for which the lists of one read are sized at first.
 const WORKERS_USUAL: usize = 64;
+
+/// Begins the refusal of a message that no worker of the node handles.
+const NO_WORKER: &str = "this node has no worker for";
 
 /// The messages of one read from the connection that go to one worker.
 struct WorkerBatch {
@@ -138,9 +141,11 @@ impl Router {
 
     /// Index of the kind on this node that handles messages of this type.
     pub(super) fn kind_for(&self, group: GroupId, message: MessageId) -> Result<usize, CallError> {
-        self.shared.kinds.of(group).index_for(message).ok_or_else(|| {
-            CallError::Rejected(format!("this node has no worker for messages of type {message}"))
-        })
+        self.shared
+            .kinds
+            .of(group)
+            .index_for(message)
+            .ok_or_else(|| CallError::Rejected(format!("{NO_WORKER} messages of type {message}")))
     }
 
     /// Answers a request that concerns a whole partition, and returns any other. Such a request must not wait in a mailbox,
@@ -189,6 +194,15 @@ impl Router {
         delivery.count_with(BatchCounters::accept(Arc::clone(slot.counters()), 1).detach_request());
         log.handle_session_request(delivery);
         None
+    }
+}
+
+/// Returns whether the primary refused an attempt without looking for an earlier one in its log.
+pub(super) fn is_refused_unseen(failure: &CallError) -> bool {
+    match (Refusal::of(failure), failure) {
+        (Some(Refusal::NotRunning), _) => true,
+        (Some(_), CallError::Rejected(why)) => why.starts_with(NO_WORKER),
+        _ => false,
     }
 }
 

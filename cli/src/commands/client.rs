@@ -422,6 +422,12 @@ impl Client {
             Err(_) if status == StatusCode::UNAUTHORIZED => {
                 Err(self.unexpected("it requires a token".into()))
             }
+            // A proxy may have passed the request on before it gave up.
+            Err(_) if order && status.is_server_error() => Err(CliError::NoResponse {
+                url: self.base.clone(),
+                why: format!("{status} without an error message"),
+                order,
+            }),
             Err(_) => Err(self.unexpected(format!("{status} without an error message"))),
         }
     }
