@@ -550,6 +550,18 @@ impl Store {
         }
     }
 
+    /// Replaces the file by one with only its present records, because free pages keep the deleted ones. It blocks while the
+    /// disk works, and writes wait.
+    ///
+    /// # Errors
+    /// The disk's error. No record is lost.
+    pub fn rewrite(&self) -> Result<(), StoreError> {
+        match &self.inner.backing {
+            Backing::Memory(_) => Ok(()),
+            Backing::Disk(disk) => disk.rewrite(),
+        }
+    }
+
     /// Reads the record with the greatest key.
     pub fn last(&self, space: Space) -> Result<Option<(Vec<u8>, Bytes)>, StoreError> {
         match &self.inner.backing {

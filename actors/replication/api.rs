@@ -1,5 +1,6 @@
 //! The methods of replication for other crates. The parts that answer are private to this one.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,6 +12,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
 use tumen_core::ids::{Kind, NodeName, PartitionId};
 use tumen_core::partitions::damage::{RowsNotGivenUp, RowsPage};
+use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_check::Report;
 use tumen_core::partitions::transfers::messages::Shown;
 use tumen_core::partitions::transfers::progress::CatchUp;
@@ -19,6 +21,7 @@ use tumen_core::table::KeyRange;
 
 use super::phases::{MODES, ReplicationStats};
 use super::replica::LocalReplica;
+use super::store::purging;
 use super::transfer::compress::CompressionStats;
 use super::transfer::schedule::TransferEvent;
 use super::{RepairStats, ReplicaStatus, Replication, Status};
@@ -45,6 +48,17 @@ impl Replication {
     /// replica here.
     pub fn count_complete(&self, snapshot: &Snapshot) -> (usize, usize) {
         self.parts.completeness.count_complete(snapshot)
+    }
+
+    /// The partitions with a replica on this node.
+    pub fn partitions(&self) -> Vec<PartitionId> {
+        self.parts.replicas.all().iter().map(|replica| replica.partition).collect()
+    }
+
+    /// Removes from this node's files what these partitions have deleted or replaced up to these positions. Returns what may
+    /// be left, for people. It must not be cancelled, and ends soon after the node stops.
+    pub async fn purge_files(&self, through: &BTreeMap<PartitionId, LogPosition>) -> Vec<String> {
+        purging::run(&self.parts, through).await
     }
 
     /// Figures about damage. `None`: the node has no disk.

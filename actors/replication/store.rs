@@ -17,6 +17,7 @@ mod lag;
 mod legacy;
 pub(super) mod loading;
 pub mod offline;
+pub(super) mod purging;
 mod rebuilding;
 mod remnants;
 mod scrubbing;

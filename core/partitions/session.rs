@@ -31,6 +31,7 @@ use stored_reply::StoredReply;
 
 pub mod client;
 pub mod control;
+pub mod erasure;
 pub mod key_rows;
 pub mod keys;
 pub mod open_requests;

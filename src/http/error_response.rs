@@ -13,6 +13,7 @@ use tumen_core::cluster::coordinator::AskError;
 use tumen_core::names::directory::Refused;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::RouteError;
+use tumen_core::partitions::session::erasure::REPLY_ERASED;
 
 use super::audit_layer::ErrorCode;
 use super::shapes::{self, ErrorBody};
@@ -118,6 +119,8 @@ fn status_of(error: &Error) -> StatusCode {
             CallError::NoPartition(_) => StatusCode::BAD_REQUEST,
             CallError::Timeout { .. } => StatusCode::GATEWAY_TIMEOUT,
             CallError::Rejected(_) => StatusCode::UNPROCESSABLE_ENTITY,
+            // Clients repeat a 500, until the key expires and the call runs again.
+            CallError::WorkerFailed(why) if why == REPLY_ERASED => StatusCode::GONE,
             CallError::WorkerFailed(_) => StatusCode::INTERNAL_SERVER_ERROR,
         },
         Error::Typed(typed) => {

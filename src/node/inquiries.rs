@@ -10,6 +10,7 @@ use tumen_actors::task;
 use tumen_actors::transport::{IncomingRequest, Service};
 
 use super::load::Loads;
+use super::purge::{ASK_PURGE, Purges};
 use super::round_trips::ASK_NOTHING;
 use super::set_aside::{ASK_SET_ASIDE, SetAsideData};
 use super::views::{ASK_VIEW, Views};
@@ -20,6 +21,7 @@ pub(crate) struct Inquiries {
     pub(crate) loads: Loads,
     pub(crate) views: Views,
     pub(crate) set_aside: SetAsideData,
+    pub(crate) purges: Purges,
     pub(crate) trees: Trees,
     pub(crate) restarts: Restarts,
 }
@@ -48,6 +50,12 @@ impl Inquiries {
             asked if asked.starts_with(ASK_SET_ASIDE) => {
                 let asked = asked.to_vec();
                 task::spawn(async move { reply.send(&self.set_aside.answer(&asked).await) });
+            }
+            asked if asked.starts_with(ASK_PURGE) => {
+                let asked = asked.to_vec();
+                task::spawn(async move {
+                    reply.send(json!(self.purges.answer(&asked)).to_string().as_bytes());
+                });
             }
             asked if asked.starts_with(ASK_TREE) => {
                 let asked = asked.to_vec();

@@ -5,6 +5,8 @@
 //! thread:  ── take all waiting jobs ─ one transaction ─ fsync ─ answer all of them ── take all waiting jobs ─ ··
 //! ```
 
+mod rewriting;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fs;
@@ -62,7 +64,7 @@ pub(super) enum CommitMode {
 pub(super) struct Disk {
     path: PathBuf,
     jobs: mpsc::Sender<Job>,
-    /// `None` once the store is closed. Transactions share the read lock, because redb orders them itself. Only closing takes
+    /// `None` once the store is closed. Transactions share the read lock, because redb orders them itself. Only closing and rewriting take
     /// the write lock.
     database: Arc<RwLock<Option<Database>>>,
     committer: Arc<Committer>,
@@ -117,7 +119,8 @@ impl Disk {
         };
 
         let database = Arc::new(RwLock::new(Some(database)));
-        let committer = Arc::new(Committer { mode: commit_mode, marks: Mutex::default() });
+        let committer =
+            Arc::new(Committer { mode: commit_mode, marks: Mutex::default(), turn: Mutex::default() });
         let (jobs, waiting) = mpsc::channel(WAITING_MAX);
         let writes = Arc::new(AtomicU64::new(0));
         let activity = Arc::<Activity>::default();
@@ -314,6 +317,8 @@ struct Committer {
     mode: CommitMode,
     /// `None` in a copy of a store. The lock keeps the marks in the order of the commits.
     marks: Mutex<Option<MarkWriter>>,
+    /// Held by the thread while it commits, and during a rewrite. It is taken before the lock of the database.
+    turn: Mutex<()>,
 }
 
 impl Committer {
@@ -392,6 +397,7 @@ impl Writer {
         if let Some(failed) = &self.failed {
             return Err(failed.clone());
         }
+        let _turn = self.committer.turn.lock();
         let guard = self.database.read();
         let database = guard.as_ref().ok_or(StoreError::Closed)?;
         let batches = jobs.iter().map(|job| match job {

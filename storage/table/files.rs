@@ -178,6 +178,11 @@ impl TableFiles {
         self.lock().keys().copied().collect()
     }
 
+    /// The ids of the files in the directory, whether they are open or not. It blocks while the disk works.
+    pub fn ids_on_disk(&self) -> io::Result<Vec<u64>> {
+        self.engine.ids()
+    }
+
     /// Checks a file, unless it was removed. Returns the number of bytes that it has read.
     pub fn scrub(&self, id: u64) -> Result<u64> {
         // The lock ends with this statement. The clone keeps the file from being removed during the check.

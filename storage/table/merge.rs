@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use tumen_core::table::merging::{self, Cleaning};
 
 use super::Table;
-use super::error::Result;
+use super::error::{Result, TableError};
 use super::files::TableFiles;
 use super::run::{Merged, Run};
 use super::stored::Stored;
@@ -71,6 +71,33 @@ impl Table {
         let hold = Arc::new(runs[0].sequence);
         contents.holds.push(Arc::downgrade(&hold));
         Some(Merge { table: self.clone(), files, runs, is_oldest, _hold: Hold(hold) })
+    }
+
+    /// Takes all runs, so that the result has no replaced or deleted row. `None`: there is no run. It fails without a change
+    /// while any run is held or damaged.
+    pub fn begin_full_merge(&self) -> Result<Option<Merge>> {
+        let mut contents = self.lock();
+        let Some(stored) = contents.rows.stored.clone() else { return Ok(None) };
+        let Some(newest) = stored.runs.first() else { return Ok(None) };
+        if stored.newest_damaged().is_some() || contents.holds.iter().any(|hold| hold.strong_count() > 0) {
+            return Err(TableError::Postponed("a merge, a copy or a repair uses its files".into()));
+        }
+
+        let hold = Arc::new(newest.sequence);
+        contents.holds.push(Arc::downgrade(&hold));
+        let files = Arc::clone(&stored.files);
+        Ok(Some(Merge {
+            table: self.clone(),
+            files,
+            runs: stored.runs.to_vec(),
+            is_oldest: true,
+            _hold: Hold(hold),
+        }))
+    }
+
+    /// The ids of its present files.
+    pub fn file_ids(&self) -> Vec<u64> {
+        self.lock().rows.stored.iter().flat_map(|stored| stored.all_files()).map(|file| file.id).collect()
     }
 }
 

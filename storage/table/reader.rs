@@ -1,6 +1,6 @@
 //! The part of a table that is in memory, under its lock: first the overlay, then the write buffers and the cache.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use parking_lot::MutexGuard;
 use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
+use tumen_core::partitions::session::key_rows;
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::table::{CollectionId, Part, Row, merge};
 
@@ -247,6 +248,15 @@ impl<'a> Reader<'a> {
     pub fn keys_by_time(&self) -> impl Iterator<Item = &(u64, Row)> {
         let is_logged = |row: &Row| self.logged().is_some_and(|logged| logged.runtime.contains(row));
         self.rows().keys.by_time.iter().filter(move |(_, row)| !is_logged(row))
+    }
+
+    /// The rows of this owner's idempotency keys, at least those with an erasable reply.
+    pub fn replies_of(&self, owner: u64) -> BTreeSet<&Row> {
+        let committed = self.rows().keys.by_owner.range((owner, Row::deletion(&[]))..);
+        let committed =
+            committed.take_while(|(of, _)| *of == owner).filter_map(|(_, row)| self.runtime_row(row.key()));
+        let logged = self.logged().into_iter().flat_map(|logged| &logged.runtime);
+        committed.chain(logged).filter(|row| key_rows::has_owner(row, owner)).collect()
     }
 
     /// Newest time of the idempotency keys' clock.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tumen_core::entities::mail::Tray;
-use tumen_core::partitions::session::key_rows;
+use tumen_core::partitions::session::key_rows::{self, ErasableReply};
 use tumen_core::table::values::ValueRow;
 use tumen_core::table::{History, Part, Row, Write, put_sized, take_sized};
 
@@ -48,6 +48,8 @@ pub(super) struct Keys {
     pub(super) rows: Space<Row>,
     /// Idempotency keys by the time of their rows.
     pub(super) by_time: BTreeSet<(u64, Row)>,
+    /// Those with an [`ErasableReply`], by their owners.
+    pub(super) by_owner: BTreeSet<(u64, Row)>,
     /// Newest time in the row of a key or of their clock.
     pub(super) time: u64,
 }
@@ -210,11 +212,19 @@ impl Keys {
         if let Some(former) = self.rows.apply(row.clone(), false)
             && let Some(time) = key_rows::time_of_key(&former)
         {
+            if let Some(owner) = owner_of_reply(&former) {
+                self.by_owner.remove(&(owner, former.clone()));
+            }
             self.by_time.remove(&(time, former));
         }
         self.time = self.time.max(key_time_in(&row));
+        self.by_owner.extend(owner_of_reply(&row).map(|owner| (owner, row.clone())));
         self.by_time.extend(key_rows::time_of_key(&row).map(|time| (time, row)));
     }
+}
+
+fn owner_of_reply(row: &Row) -> Option<u64> {
+    ErasableReply::of(row)?.owner
 }
 
 /// The time in the row of an idempotency key or of their clock, otherwise 0.

@@ -16,6 +16,7 @@ use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
 use tumen_core::partitions::refusal::{Refusal, refused};
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply, after_doubt};
 use tumen_core::partitions::session::control::SessionControl;
+use tumen_core::partitions::session::erasure::ERASE;
 
 use super::Router;
 use super::attempt::PendingReply;
@@ -57,7 +58,7 @@ impl Call<'_> {
             Target::Key(_) | Target::SentKey(_) | Target::Cast(_) => self.message != DESCRIBE,
             Target::Partition(partition) => {
                 partition.group == GroupId::Users
-                    && ![SessionControl::message(), restore::CONFIRM, DELIVER, WATCH, DESCRIBE]
+                    && ![SessionControl::message(), restore::CONFIRM, DELIVER, WATCH, DESCRIBE, ERASE]
                         .contains(&self.message)
             }
         }

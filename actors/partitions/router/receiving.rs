@@ -8,16 +8,17 @@ use tumen_core::cluster::restore;
 use tumen_core::ids::GroupId;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::refusal::{NEEDS_IDENTITY, Refusal};
-use tumen_core::partitions::request::{CallError, Header, MessageId};
+use tumen_core::partitions::request::{CallError, Header, MessageId, Reply};
+use tumen_core::partitions::session::erasure::ERASE;
 
 use super::unregistered::DESCRIBE;
 use super::{LIST_WORKERS, Router, RunningWorkers, restores};
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::calls::request_counters::BatchCounters;
 use crate::calls::worker::DuplicateHandling;
-use crate::codec;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::transport::{IncomingRequest, Serve};
+use crate::{codec, task};
 
 /// Number of workers for which the lists of one read are sized at first.
 const WORKERS_USUAL: usize = 64;
@@ -183,6 +184,14 @@ impl Router {
             delivery.reply(restores::list_unregistered(&slot));
             return None;
         }
+        if delivery.message == ERASE {
+            let erase = move || {
+                let reply = erase_replies(&slot, &delivery.body);
+                delivery.reply(reply);
+            };
+            task::spawn(async move { drop(task::spawn_blocking(erase).await) });
+            return None;
+        }
         if delivery.message == restore::CONFIRM {
             let reply = self.confirm_restore(&slot, &delivery.body);
             delivery.reply(reply);
@@ -206,8 +215,15 @@ pub(super) fn is_refused_unseen(failure: &CallError) -> bool {
     }
 }
 
+/// Answers [`ERASE`].
+fn erase_replies(slot: &WorkerSlot, body: &[u8]) -> Reply {
+    let request = codec::decode(body, body.len()).map_err(|why| CallError::Rejected(why.to_string()))?;
+    let erased = slot.log().ok_or(CallError::NotReady)?.erase_replies(request)?;
+    Ok(codec::encode(&erased))
+}
+
 fn is_for_slot(delivery: &Delivery) -> bool {
-    matches!(delivery.message, LIST_WORKERS | DESCRIBE | restore::CONFIRM | restore::UNREGISTERED)
+    matches!(delivery.message, LIST_WORKERS | DESCRIBE | ERASE | restore::CONFIRM | restore::UNREGISTERED)
         || delivery.is_session_request()
 }
 

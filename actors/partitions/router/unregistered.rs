@@ -15,6 +15,7 @@ use tumen_core::cluster::restore;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{GroupId, Kind};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::session::erasure::ERASE;
 use tumen_core::wire::StableHasher;
 
 use super::call::{Call, no_deduplication_error};
@@ -72,7 +73,9 @@ impl Unregistered {
     fn handling(&self, message: MessageId) -> Option<DuplicateHandling> {
         match message {
             DESCRIBE => Some(DuplicateHandling::ReadOnly),
-            LIST_WORKERS | restore::CONFIRM | restore::UNREGISTERED => Some(DuplicateHandling::AppliedTwice),
+            LIST_WORKERS | ERASE | restore::CONFIRM | restore::UNREGISTERED => {
+                Some(DuplicateHandling::AppliedTwice)
+            }
             _ => (self.learned.load().get(&message).map(Description::handling))
                 .or_else(|| self.built_in.known_handling(message)),
         }

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::{MappedMutexGuard, Mutex};
 use tokio::sync::oneshot;
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::mail::Tray;
 use tumen_core::ids::ConfigVersion;
 use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
 use tumen_core::partitions::fence::Fence;
@@ -15,6 +16,7 @@ use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::replication::Effect;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::control::SessionControl;
+use tumen_core::partitions::session::erasure::{Erase, Erased};
 use tumen_core::time::Moment;
 
 use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
@@ -25,9 +27,12 @@ use crate::replication::capacity_guard::CapacityGuard;
 use crate::replication::driver::Driver;
 use crate::replication::local_node::LocalNode;
 use crate::replication::perform::Perform;
-use crate::replication::replica::{Handled, LocalReplica, PrimaryState, ReplicaActions};
+use crate::replication::replica::{Handled, LocalReplica, PrimaryState, ReplicaActions, plan_erasure};
 use crate::replication::replica_table::ReplicaTable;
 use crate::replication::store::storage::ReplicaStorage;
+
+/// Number of replies that a purge erases under one lock of the replica.
+const ERASED_AT_ONCE: usize = 4096;
 
 /// Access of a worker to its partition's log, under one fence.
 #[derive(Clone)]
@@ -276,6 +281,30 @@ impl WorkerLog {
         self.with_serving(|primary, effects, _| {
             primary?.confirm_restore(now, &self.fence, id, sequence, effects)
         })
+    }
+
+    /// Erases stored replies. It may take long, and must run on a blocking thread.
+    pub(crate) fn erase_replies(&self, request: Erase) -> Result<Erased, CallError> {
+        // Only the committed rows are searched.
+        let (table, applied) = self.replica.table_with_position();
+        if applied < request.through {
+            return Err(CallError::NotReady);
+        }
+        let (planned, kept) = plan_erasure(&table, request);
+
+        let mut end = LogPosition::ZERO;
+        // The sessions need a round even if no row changes.
+        for rows in planned.chunks(ERASED_AT_ONCE).chain([&planned[..0]]) {
+            let erased =
+                self.with_serving(|primary, _, _| primary?.erase_replies(&self.fence, rows, request.through));
+            self.flush();
+            end = erased?;
+        }
+
+        let in_sessions = self.replica.lock_primary().map_or(0, |primary| primary.keys_in_sessions());
+        let messages: usize =
+            [Tray::DELAYED, Tray::DEAD].map(|tray| table.read().letter_count(tray)).iter().sum();
+        Ok(Erased { end, kept_replies: kept + in_sessions as u64, kept_messages: messages as u64 })
     }
 
     /// Handles a client's message about its session.

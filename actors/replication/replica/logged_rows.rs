@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use smallvec::SmallVec;
+use tumen_core::entities::EntityRecord;
 use tumen_core::partitions::entry::{Changes, Entry};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::session::key_rows::{KeyClock, KeyRows};
+use tumen_core::partitions::session::erasure::Erase;
+use tumen_core::partitions::session::key_rows::{ErasableReply, KeyClock, KeyRows};
+use tumen_core::partitions::session::keys::owner_of;
 use tumen_core::table::{Part, Payload, Row};
 
 use crate::replication::leadership::state::{State, TableKinds};
@@ -64,10 +67,63 @@ impl LoggedRows {
         let expired = keys.take_while(|(time, _)| *time < before).take(EXPIRED_AT_ONCE);
         let rows: Vec<_> =
             expired.map(|(_, row)| Row::deletion(row.key())).chain(clock).map(Payload::Runtime).collect();
-        let entry =
-            |rows: &[Payload]| Entry::Rows { changes: Changes::default(), rows: SmallVec::from(rows) };
-        rows.chunks(EXPIRED_IN_ENTRY).map(entry).collect()
+        entries_with(&rows)
     }
+
+    /// Returns the entries that erase the replies of these rows, unless their keys have expired or changed since.
+    pub(super) fn erasing(&self, planned: &[Row]) -> Vec<Entry> {
+        let reader = self.table().read();
+        let is_present =
+            |row: &&Row| reader.runtime_row(row.key()).is_some_and(|present| present.value() == row.value());
+        let replies = planned.iter().filter(is_present).filter_map(ErasableReply::of);
+        entries_with(&replies.map(|reply| Payload::Runtime(reply.erase())).collect::<Vec<_>>())
+    }
+
+    /// Returns the entries that erase the stored replies of the entities that an entry deletes.
+    pub(super) fn erasing_deleted(&self, entry: &Entry) -> Vec<Entry> {
+        let reader = self.table().read();
+        let mut rows = Vec::new();
+        for (kind, key) in deletions_in(entry).map(EntityRecord::kind_and_key) {
+            let replies =
+                reader.replies_of(owner_of(kind, key.as_bytes())).into_iter().filter_map(ErasableReply::of);
+            rows.extend(replies.map(|reply| Payload::Runtime(reply.erase())));
+        }
+        entries_with(&rows)
+    }
+}
+
+/// Returns the rows whose replies a request erases, and the number of replies that stay.
+/// It decodes all keys, and holds no lock meanwhile.
+pub(crate) fn plan_erasure(table: &Table, request: Erase) -> (Vec<Row>, u64) {
+    if request.through == LogPosition::ZERO {
+        return (Vec::new(), 0);
+    }
+
+    let mut rows: Vec<Row> = table.read().keys_by_time().map(|(_, row)| row.clone()).collect();
+    let mut kept = 0;
+    rows.retain(|row| {
+        let Some(reply) = ErasableReply::of(row).filter(|reply| reply.at <= request.through) else {
+            return false;
+        };
+        let is_erased = request.has_all_keys || reply.is_of_deletion;
+        kept += u64::from(!is_erased);
+        is_erased
+    });
+    (rows, kept)
+}
+
+/// The entities that an entry of this primary deletes.
+#[inline]
+pub(super) fn deletions_in(entry: &Entry) -> impl Iterator<Item = &EntityRecord> {
+    entry.changes().iter().filter_map(|change| match &change.payload {
+        Payload::Entity(record) if record.is_deletion() => Some(record),
+        _ => None,
+    })
+}
+
+fn entries_with(rows: &[Payload]) -> Vec<Entry> {
+    let entry = |rows: &[Payload]| Entry::Rows { changes: Changes::default(), rows: SmallVec::from(rows) };
+    rows.chunks(EXPIRED_IN_ENTRY).map(entry).collect()
 }
 
 impl KeyRows for Keys<'_> {

@@ -74,6 +74,11 @@ impl LocalReplica {
         *self.lock().role.replica_log().sealed_fence()
     }
 
+    /// The log has only the entries after this position.
+    pub(crate) fn log_start(&self) -> LogPosition {
+        self.lock().role.replica_log().start()
+    }
+
     /// The part of the disk that this replica needs.
     pub(crate) fn disk_usage(&self) -> DiskUsage {
         let inner = self.lock();

@@ -15,16 +15,16 @@ use tumen_core::partitions::replication::{
     AppendError, Body, Config, Effect, LossNotAccepted, Phase, Primary, ReplicaLog, SealProgress,
 };
 use tumen_core::partitions::request::{CallError, Reply};
-use tumen_core::partitions::session::key_rows::KeyRows;
+use tumen_core::partitions::session::key_rows::{KeyRows, mark_deletion};
 use tumen_core::partitions::session::keys::KEYS_FULL;
 use tumen_core::partitions::session::open_requests::{OpenDecision, OpenRequests};
 use tumen_core::partitions::session::{RequestVerdict, SessionLimits, Sessions};
-use tumen_core::table::Payload;
+use tumen_core::table::{Payload, Row};
 use tumen_core::time::Moment;
 
 use super::applied_state::AppliedState;
 use super::entry_buffer::EntryBuffer;
-use super::logged_rows::LoggedRows;
+use super::logged_rows::{LoggedRows, deletions_in};
 use super::pending_batch::PendingBatch;
 use super::{InMode, ReplicaActions};
 use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
@@ -491,6 +491,28 @@ impl PrimaryState {
         }
     }
 
+    /// Erases the replies in these rows, and those of the sessions up to `through`. Returns the end of the log.
+    pub(crate) fn erase_replies(
+        &mut self,
+        fence: &Fence,
+        planned: &[Row],
+        through: LogPosition,
+    ) -> Result<LogPosition, CallError> {
+        let (Some(sessions), Some(rows), false) = (&self.sessions, &self.rows, self.is_closed) else {
+            return Err(CallError::NotReady);
+        };
+        let mut entries = sessions.erasing(through);
+        entries.extend(rows.erasing(planned));
+
+        self.append_all(fence, entries)?;
+        Ok(self.logic.own_replica().last())
+    }
+
+    /// Number of the idempotency keys from before the switch of formats. They are no rows, so their replies only expire.
+    pub(crate) fn keys_in_sessions(&self) -> usize {
+        self.sessions.as_ref().map_or(0, Sessions::keys_len)
+    }
+
     pub(super) fn restore_mark(&self, fence: &Fence) -> ConfigVersion {
         self.sessions
             .as_ref()
@@ -639,6 +661,8 @@ impl PrimaryState {
                 && let Some((changes, reply)) = entry.changes_and_reply()
                 && let Some(row) = self.open_requests.key_row(sessions, rows.clock.time(), next, keyed, reply)
             {
+                let is_deletion = reply.is_some() && deletions_in(&entry).next().is_some();
+                let row = if is_deletion { mark_deletion(&row) } else { row };
                 let entry = Entry::Rows { changes: changes.clone(), rows: [Payload::Runtime(row)].into() };
                 return self.append(now, fence, entry);
             }
@@ -649,7 +673,26 @@ impl PrimaryState {
             }
         }
 
+        if deletions_in(&entry).next().is_some() {
+            return self.append_deletion(fence, entry);
+        }
         self.append_as_it_is(fence, entry)
+    }
+
+    /// Appends an entry that deletes entities, and erases the replies to their earlier calls.
+    #[cold]
+    fn append_deletion(&mut self, fence: &Fence, entry: Entry) -> Result<LogPosition, CallError> {
+        let erasures = self.rows.as_ref().map(|rows| rows.erasing_deleted(&entry)).unwrap_or_default();
+        // The deletion comes first, because its letters already name its position.
+        let position = self.append_as_it_is(fence, entry)?;
+        if let Err(error) = self.append_all(fence, erasures) {
+            tracing::warn!(partition = %fence.partition, %error, "replies of a deleted entity stay until their keys expire");
+        }
+        Ok(position)
+    }
+
+    fn append_all(&mut self, fence: &Fence, entries: Vec<Entry>) -> Result<(), CallError> {
+        entries.into_iter().try_for_each(|entry| self.append_as_it_is(fence, entry).map(drop))
     }
 
     #[inline]

@@ -49,7 +49,7 @@ impl Disk {
                     file = segments::file_name(number),
                     "segment is damaged or torn, writing its logs again"
                 );
-                trimming.intact_from = number + 1;
+                trimming.intact_from = trimming.intact_from.max(number + 1);
             }
             upkeep::sleep(PAUSE).await;
         }

@@ -53,7 +53,7 @@ impl Default for Limits {
 pub(super) struct Trimming {
     /// The manifest that the store has.
     pub(super) manifest: Manifest,
-    /// The replicas have to leave the segments before this one, because one of them is damaged.
+    /// The replicas have to leave the segments before this one, because one of them is damaged or is being purged.
     pub(super) intact_from: u64,
 }
 

@@ -5,21 +5,26 @@
 //!  `m` · "time"               time (u64)
 //! ```
 //!
+//! One more byte follows the reply of a call that deleted its entity. Releases before 0.1.7 ignore it.
+//!
 //! The time is that of [`KeyClock`], so neither a wall clock nor a failover makes a key expire early.
 
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::erasure::REPLY_ERASED;
 use super::keys::{FirstUse, KeyNote};
 use super::{RecordedResult, RequestVerdict};
 use crate::partitions::entry::encoding::{put_position, put_reply, read_position, read_reply};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition};
-use crate::partitions::request::Reply;
+use crate::partitions::request::{CallError, Reply};
 use crate::table::Row;
 use crate::time::Moment;
 
 const KEY: u8 = b'y';
+/// Length of the time and the fingerprint in a row.
+const NOTE_AT: usize = 16;
 /// Key of the row with the newest time of the [`KeyClock`].
 pub const CLOCK: &[u8] = b"mtime";
 /// Longest time between two rows of the clock while there are keys. A failover prolongs their life by at most this time.
@@ -96,6 +101,60 @@ impl KeyRow {
             RequestVerdict::KeyReused
         }
     }
+}
+
+/// The reply in the row of an idempotency key, if it may contain users' data.
+#[derive(Debug)]
+pub struct ErasableReply<'a> {
+    row: &'a Row,
+    /// Its offset in the row's value.
+    start: usize,
+    is_rejection: bool,
+    /// The [owner](super::keys::owner_of) of the key, if it has a note.
+    pub owner: Option<u64>,
+    /// Position of its entry.
+    pub at: LogPosition,
+    /// True if its call has deleted the owner.
+    pub is_of_deletion: bool,
+}
+
+impl<'a> ErasableReply<'a> {
+    /// `None`: the row has no reply, an erased one, or one of a single byte such as `()`.
+    pub fn of(row: &'a Row) -> Option<Self> {
+        time_of_key(row)?;
+        let mut value = Bytes::from_owner(row.clone()).slice_ref(row.value().get(NOTE_AT..)?);
+        let owner =
+            if value.try_get_u8().ok()? == 0 { None } else { Some(KeyNote::decode(&mut value)?.owner) };
+        let at = read_position(&mut value).ok()?;
+
+        let start = row.value().len() - value.len();
+        let is_rejection = match read_reply(&mut value).ok()? {
+            Ok(reply) if reply.len() > 1 => false,
+            Err(CallError::WorkerFailed(why)) if why != REPLY_ERASED => false,
+            Err(CallError::Rejected(why)) if why != REPLY_ERASED => true,
+            _ => return None,
+        };
+        Some(Self { row, start, is_rejection, owner, at, is_of_deletion: !value.is_empty() })
+    }
+
+    /// Returns the row with an error in place of the reply. It expires at the same time.
+    pub fn erase(&self) -> Row {
+        let why = REPLY_ERASED.to_owned();
+        let error = if self.is_rejection { CallError::Rejected(why) } else { CallError::WorkerFailed(why) };
+        let mut reply = BytesMut::new();
+        put_reply(&mut reply, &Err(error));
+        Row::put(self.row.key(), &[&self.row.value()[..self.start], &reply[..]])
+    }
+}
+
+/// Returns whether this is the row of one of this owner's keys, without decoding it.
+pub fn has_owner(row: &Row, owner: u64) -> bool {
+    matches!(row.value().get(NOTE_AT..), Some([1, note @ ..]) if note.starts_with(&owner.to_le_bytes()))
+}
+
+/// Marks a row with a reply as that of a call which deleted its entity.
+pub fn mark_deletion(row: &Row) -> Row {
+    Row::put(row.key(), &[row.value(), &[1]])
 }
 
 fn row_key(key: KeyDigest) -> [u8; 17] {

@@ -39,7 +39,7 @@ const OTHER_WAY: &str = "this idempotency key was used for another request: one 
 /// The owner of a key, and the content of its request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyNote {
-    owner: u64,
+    pub(super) owner: u64,
     digest: Digest,
     /// An owner with which this one must not share the key. Only the primary sets it: it is neither sent nor stored.
     rival: Option<u64>,
@@ -51,7 +51,8 @@ pub fn sent_kind(kind: &str) -> String {
     format!("sent {kind}")
 }
 
-fn owner_of(kind: &str, key: &[u8]) -> u64 {
+/// Returns the owner of the idempotency keys of calls to this kind and key.
+pub fn owner_of(kind: &str, key: &[u8]) -> u64 {
     XxHash3_64::oneshot_with_seed(stable_hash(kind.as_bytes()), key)
 }
 
