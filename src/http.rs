@@ -79,8 +79,8 @@ use tokio_util::sync::CancellationToken;
 /// Only for the package `tumen-cli`; they may change in every version.
 #[doc(hidden)]
 pub use self::{backup::lost_rows, backup::salvage, console::files::console_file, guard::is_foreign};
-pub use access::Access;
 pub(crate) use access::AccessRules;
+pub use access::{Access, identity};
 pub(crate) use health::reason_shape;
 pub use role::Role;
 pub(crate) use {own_routes::OwnRoutes, server::Server};

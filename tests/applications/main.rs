@@ -45,6 +45,7 @@ mod http_client;
 mod http_events;
 mod http_schemas;
 mod idempotency_keys;
+mod identities;
 mod kinds;
 mod kinds_on_disk;
 mod large_tables;

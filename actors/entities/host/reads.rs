@@ -18,6 +18,7 @@ use super::activations::ActivationPlace;
 use super::partition::Partition;
 use super::stored_reminders::Fetched;
 use crate::alarm::Alarm;
+use crate::call_chain;
 use crate::calls::delivery::{Answer, Delivery};
 use crate::entities::records::Records;
 use crate::entities::unreadable::UnreadableEntities;
@@ -119,15 +120,17 @@ impl Reads {
             let store = partition.records.store.clone();
             let exports = partition.records.exports.clone();
             let now = partition.now.instant;
-            let bodies: Vec<_> =
-                group.iter().map(|delivery| (delivery.message, delivery.body.clone())).collect();
-            let answer = move |message, body: Bytes| match message {
+            let bodies: Vec<_> = group
+                .iter()
+                .map(|delivery| (delivery.message, delivery.body.clone(), delivery.callers.clone()))
+                .collect();
+            let answer = move |(message, body, callers): (_, Bytes, _)| match message {
                 EXPORT => exports.handle(now, &store.table, &body),
-                _ => store.query_beside_handlers(message, body),
+                _ => call_chain::answering(&callers, || store.query_beside_handlers(message, body)),
             };
 
             self.start_then(
-                move |_| bodies.into_iter().map(|(message, body)| answer(message, body)).collect(),
+                move |_| bodies.into_iter().map(answer).collect(),
                 |replies: Vec<Reply>| {
                     let answers =
                         group.into_iter().zip(replies).map(|(delivery, reply)| Answer { delivery, reply });

@@ -6,14 +6,15 @@ use tumen_core::cluster::restore::Clear;
 use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
 use tumen_core::entities::export::Export;
 use tumen_core::entities::mail::requests::{
-    BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, LIST, NEEDS_CUT, ORDER, SEND,
+    BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
+    LIST_EFFECTS, NEEDS_CUT, ORDER, SEND,
 };
 use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::handler_batch::BATCH_LEN;
 use super::reads::Finished;
-use super::{EntityHost, arrivals, orders, queues, restores, watches};
+use super::{EntityHost, arrivals, delayed, orders, queues, restores, watches};
 use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::request_counters::BatchCounters;
 use crate::codec;
@@ -67,6 +68,11 @@ impl EntityHost {
                 (Ok(()), CUT) => self.cuts.handle(&self.partition, &mut self.mail, &self.reads, delivery),
                 (Ok(()), ORDER) => self.prefetch(delivery, orders::prefetch),
                 (Ok(()), LIST) => orders::handle_list(&self.partition, &self.mail, &self.reads, delivery),
+                (Ok(()), LIST_DELAYED) => {
+                    let body = delivery.body.clone();
+                    self.reads.answer_later(delivery, move |table| delayed::list(table, &body));
+                }
+                (Ok(()), DROP_DELAYED) => self.prefetch(delivery, delayed::prefetch),
                 (Ok(()), DROP_ALL) => self.handle_drop_all(delivery),
                 (Ok(()), message) if Clear::is_id(message) => {
                     self.prefetch(delivery, restores::prefetch_cleared);
@@ -101,13 +107,14 @@ impl EntityHost {
         let body = &delivery.body;
         match message {
             BACKLOG => Some(orders::backlog(&self.partition, &self.mail, body)),
+            LIST_EFFECTS => Some(orders::list_effects(&self.mail, body)),
             COUNT_RECEIVED => Some(arrivals::count_received(&self.mail)),
             COUNT_SENT => Some(self.couriers.count_sent(&self.mail, body)),
             EXPORT if self.needs_cut(body) => Some(Err(CallError::Rejected(NEEDS_CUT.into()))),
+            QUERY => self.partition.records.query_all(std::slice::from_ref(delivery)).pop()?,
             _ if !self.partition.records.read().has_files() => {
                 Some(self.partition.records.handle_read(self.partition.now.instant, message, body.clone()))
             }
-            QUERY => self.partition.records.query_all(std::slice::from_ref(delivery)).pop()?,
             _ => None,
         }
     }
@@ -165,6 +172,7 @@ impl EntityHost {
             ORDER => {
                 orders::carry_out(&self.partition, &mut self.mail, &self.active, &self.suspects, delivery);
             }
+            DROP_DELAYED => delayed::handle_drop(&self.partition, &mut self.mail, delivery),
             RESTORE => self.write_parts(delivery),
             message if Clear::is_id(message) => self.clear_entities(delivery),
             _ => delivery.reply(Err(malformed())),
