@@ -21,7 +21,7 @@ use tumen_core::names::queue::{
     EnqueueError, MessageQueue, NextAction, QueuedMessage, SendPermit, WaitPolicy,
 };
 use tumen_core::names::{ActorAddress, FencingToken, Name};
-use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::request::{CallError, MessageId, Reply, after_doubt};
 use tumen_core::supervision::ActorName;
 
 use super::failure::{NameFailure, WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
@@ -359,6 +359,10 @@ impl NameMessage {
 
     /// `reason` counts if this is an accepted cast.
     pub(super) fn fail(self, failure: NameFailure, reason: DropReason) {
+        let failure = match failure {
+            NameFailure::Call(last) if self.maybe_applied => after_doubt(last).into(),
+            other => other,
+        };
         match self.sender {
             Sender::Call(to) => drop(to.send(Err(failure))),
             Sender::Cast(receipt) => receipt.fail(failure, reason),

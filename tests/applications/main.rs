@@ -26,6 +26,7 @@ mod cut_links;
 mod cycles;
 mod deploys;
 mod disks;
+mod doubts;
 mod effects;
 mod entities;
 mod entity_supervision;
