@@ -24,10 +24,11 @@ messages! {
 #[derive(Default)]
 struct Till;
 
-#[tumen::worker("till")]
-impl Till {}
+impl Worker for Till {
+    const KIND: &'static str = "till";
+}
 
-impl Handler<Charge> for Till {
+impl Handle<Charge> for Till {
     async fn handle(&mut self, _: Charge, _: &mut Context<Self>) -> Result<()> {
         static IS_CHARGED: AtomicBool = AtomicBool::new(false);
         charge_once(&IS_CHARGED).await
@@ -98,7 +99,7 @@ async fn a_childs_rejection_does_not_hide_an_earlier_attempt() {
     let place = cluster.number_of(&clerk.place().await.unwrap());
     sleep(SECOND).await;
 
-    let clerk = cluster.node((place + 1) % 3).child::<Clerk>("a").unwrap().with_options(patient());
+    let clerk = cluster.node((place + 1) % 3).child::<Clerk>("a").with_options(patient());
     let error = interrupt(&cluster, place, clerk.charge()).await;
     assert!(error.to_string().contains("the card is empty"), "{error}");
 }

@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use tumen_harness::node::bare;
 use tumen_harness::writes::{missing, write_during};
-use tumen_harness::{Cluster, Options, PATIENCE, bare, check, wait_until};
+use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
 
 use crate::table_files::value;
 
