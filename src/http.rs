@@ -50,6 +50,7 @@ mod operations;
 mod own_routes;
 mod parameters;
 mod process;
+mod purge;
 mod recovery;
 mod registry;
 mod responses;

@@ -53,6 +53,7 @@ mod old_methods;
 mod partition;
 mod partition_client;
 mod partitions;
+mod purge;
 mod readiness;
 mod recovery;
 mod replica_reads;

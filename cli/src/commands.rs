@@ -37,6 +37,7 @@ mod operator;
 mod output;
 mod partition;
 mod process;
+mod purge;
 mod recover;
 mod restore;
 mod runtime;

@@ -24,6 +24,7 @@ mod losses;
 mod messages;
 mod names;
 mod process;
+mod purge;
 mod recovery;
 mod seeds;
 mod set_aside;
@@ -54,6 +55,7 @@ pub use names::{
     AllMeta, Child, Children, Meta, Moving, Registered, RegisteredWorker, Registry, StartChild, Workers,
 };
 pub use process::{LogLevel, Reloaded, SetLogLevel};
+pub use purge::{ClusterPurge, NodePurge};
 pub use seeds::{Seeds, UnreachedSeed};
 pub(crate) use set_aside::SetAsideRemoval;
 pub use set_aside::{SetAside, SetAsideList};

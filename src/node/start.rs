@@ -40,6 +40,7 @@ use super::load::Loads;
 use super::message_names::{MessageNames, MessageSender};
 use super::name_client::NameClient;
 use super::partition_client::PartitionClient;
+use super::purge::Purges;
 use super::readiness::Readiness;
 use super::restores::Restores;
 use super::round_trips::RoundTrips;
@@ -178,6 +179,7 @@ async fn start_node(
     let inquiries = Arc::new(Inquiries {
         loads: Loads::new(cluster.clone(), entities.clone()),
         views: Views::new(cluster.clone(), Arc::clone(&readiness)),
+        purges: Purges::new(cluster.clone(), partitions.clone()),
         set_aside: SetAsideData::new(cluster.clone()),
         trees: Trees::new(cluster.clone(), Arc::clone(&names)),
         restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),

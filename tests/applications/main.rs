@@ -60,6 +60,7 @@ mod methods;
 mod observer;
 mod own_routes;
 mod placement;
+mod purges;
 mod quorums;
 mod ractor_names;
 mod refusals;

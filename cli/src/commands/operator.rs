@@ -14,8 +14,8 @@ use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
 use super::upgrade::{data_format, format_text};
 use super::{
     actors, backup, check, cluster, configuration, doctor, draining, entity, exchange, founding, health,
-    messages, names, partition, process, restore, set_aside, settings, state, storage, transfers, tree,
-    watch,
+    messages, names, partition, process, purge, restore, set_aside, settings, state, storage, transfers,
+    tree, watch,
 };
 
 /// The operator commands.
@@ -173,6 +173,10 @@ pub(super) enum OperatorCommand {
     /// List or remove the data that nodes have set aside, such as damaged files and replicas that were given up.
     #[command(subcommand)]
     SetAside(set_aside::SetAsideCommand),
+    /// Remove deleted and replaced data from the files of all nodes, while the cluster keeps serving.
+    ///
+    /// Each node rewrites all its data. The exit code is 1 if anything is left, and the output names it.
+    Purge(purge::PurgeArgs),
     /// Run a command that affects the cluster as a whole.
     Cluster {
         #[command(subcommand)]
@@ -260,6 +264,7 @@ impl OperatorCommand {
             Self::Tree(args) => args.run(&client),
             Self::Actors(args) => args.run(&client),
             Self::SetAside(command) => command.run(&client),
+            Self::Purge(args) => return purge::run(&client, args),
             Self::State(command) => command.run(&client),
             Self::Backup(args) => backup::run(&client, args),
             Self::Restore(args) => restore::run(&client, args),
@@ -317,6 +322,7 @@ impl OperatorCommand {
             Self::Tree(args) => &args.common,
             Self::Actors(args) => args.common(),
             Self::SetAside(command) => command.common(),
+            Self::Purge(args) => &args.common,
             Self::State(command) => command.common(),
             Self::Backup(args) => &args.common,
             Self::Restore(args) => &args.common,
