@@ -47,12 +47,12 @@ mod worker;
 
 pub use backlogs::Backlogs;
 pub use busy_keys::BusyKeys;
-pub use effect_kind::{EffectError, EffectKind, EffectType};
+pub use effect_kind::{AttemptInfo, EffectError, EffectKind, EffectType};
 pub use kind::{
     EncodedState, EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, Hosting, LiveEntity,
     Trigger,
 };
-pub use post::Post;
+pub use post::{CancelledEffect, Post};
 pub(crate) use store::kinds_in;
 pub use store::worker_kind;
 pub use timers::EntityTimers;

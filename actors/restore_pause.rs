@@ -1,10 +1,12 @@
-//! Pauses the application on this node while a restore is unfinished. A check reads one flag.
+//! Pauses the application on this node while a restore is unfinished, and its effects while an operator holds them. A check
+//! reads one flag.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::restore::{Clear, Restore, Stage};
+use tumen_core::entities::mail::effect::HOLD_KEY;
 use tumen_core::ids::ConfigVersion;
 
 use crate::watch;
@@ -19,6 +21,8 @@ pub struct RestorePause {
 struct PauseState {
     blocks_calls: AtomicBool,
     blocks_timers: AtomicBool,
+    /// The version that has held the effects, or zero.
+    effects_hold: AtomicU64,
     restore: watch::Sender<Option<Restore>>,
     /// Published last, so that the other fields are at least as new.
     version: watch::Sender<ConfigVersion>,
@@ -27,6 +31,9 @@ struct PauseState {
 impl RestorePause {
     /// The node has another configuration.
     pub(crate) fn handle_configuration(&self, configuration: &Configuration) {
+        let hold = configuration.get(HOLD_KEY).map_or(0, |entry| entry.version.0);
+        self.shared.effects_hold.store(hold, Ordering::SeqCst);
+
         let restore = Restore::of(configuration);
         self.shared.blocks_timers.store(restore.is_some(), Ordering::SeqCst);
         let blocks_calls = restore.as_ref().is_some_and(|restore| restore.stage == Stage::Data);
@@ -45,6 +52,12 @@ impl RestorePause {
     #[inline]
     pub fn blocks_timers(&self) -> bool {
         self.shared.blocks_timers.load(Ordering::SeqCst)
+    }
+
+    /// Returns the version of the configuration since which no effect may begin.
+    pub fn effects_hold(&self) -> Option<ConfigVersion> {
+        let version = self.shared.effects_hold.load(Ordering::SeqCst);
+        (version > 0).then_some(ConfigVersion(version))
     }
 
     /// Returns the restore, if there is one.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  place ─▶ reserve ─▶ charge ─▶ ship ─▶ Shipped
-//!              │          └────────┴─ fails ─▶ refund, release the item ─▶ Cancelled
+//!              │          └────────┴─ fails, or `cancel` precedes `ship` ─▶ refund, release the item ─▶ Cancelled
 //!              └─ sold out ─▶ Cancelled
 //! ```
 //!
@@ -12,6 +12,7 @@
 //! curl -d '{"item": "tea", "cents": 450}' http://127.0.0.1:8101/entities/order/1/place
 //! curl -d '{}' http://127.0.0.1:8101/entities/open-orders/all/list
 //! curl -X POST http://127.0.0.1:8101/entities/order/1/status    # "Shipped"
+//! curl -X POST http://127.0.0.1:8101/entities/order/1/cancel    # false: it is too late
 //! ```
 //!
 //! With `PROVIDER_URL` it posts to `/charge`, `/ship` and `/refund` there. Otherwise it only logs these requests.
@@ -37,6 +38,8 @@ enum Status {
     #[default]
     New,
     Open,
+    Cancelling,
+    Shipping,
     Shipped,
     Cancelled,
 }
@@ -57,12 +60,26 @@ impl Order {
         cx.send_to::<Stock>(&self.item).reserve(order)
     }
 
+    /// Returns whether the order ends without a parcel.
+    #[http]
+    fn cancel(&mut self, cx: &mut EntityContext<Self>) -> Result<bool> {
+        if self.status == Status::Open {
+            self.status = Status::Cancelling;
+            // `charged` still gets a result, which tells whether a refund is needed.
+            cx.cancel_effects().charge()?;
+        }
+        Ok(matches!(self.status, Status::Cancelling | Status::Cancelled))
+    }
+
     #[returned(Stock::reserve)]
     fn sold_out(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
         self.close(cx, Status::Cancelled)
     }
 
     fn reserved(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        if self.status == Status::Cancelling {
+            return self.release(cx);
+        }
         cx.effect().charge(self.cents)
     }
 
@@ -73,10 +90,13 @@ impl Order {
 
     fn charged(&mut self, cx: &mut EntityContext<Self>, id: EffectId, result: Result<()>) -> Result<()> {
         match result {
-            Ok(()) => cx.effect().ship(self.item.clone(), id),
-            Err(declined) if declined.changed() == Some(false) => self.cancel(cx),
-            // No attempt got an answer, so the money may be taken.
-            Err(_) => cx.effect().refund(id),
+            Ok(()) if self.status == Status::Open => {
+                self.status = Status::Shipping;
+                cx.effect().ship(self.item.clone(), id)
+            }
+            Err(declined) if declined.changed() == Some(false) => self.release(cx),
+            // The order was cancelled meanwhile, or an attempt without an answer may have taken the money.
+            _ => cx.effect().refund(id),
         }
     }
 
@@ -102,7 +122,7 @@ impl Order {
     /// A refused refund needs a person: it becomes a dead letter, and the order stays open.
     fn refunded(&mut self, cx: &mut EntityContext<Self>, result: Result<()>) -> Result<()> {
         result.map_err(Error::rejected)?;
-        self.cancel(cx)
+        self.release(cx)
     }
 
     #[http]
@@ -112,7 +132,7 @@ impl Order {
 }
 
 impl Order {
-    fn cancel(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+    fn release(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
         cx.send_to::<Stock>(&self.item).supply(1)?;
         self.close(cx, Status::Cancelled)
     }

@@ -4,7 +4,7 @@ pub use bytes::Bytes;
 pub use serde;
 pub use tumen_core::entities::mail::effect::EffectPolicy;
 
-pub use crate::entity::effects::{Arguments, Effect, Effects, Finished};
+pub use crate::entity::effects::{Arguments, CancelEffects, Effect, Effects, Finished};
 pub use crate::entity::methods::sending::{Outbox, Sender, not_taken_back, returned_parameters};
 pub use crate::entity::methods::{Replica, WithOptions, keyed_options};
 pub use crate::methods::delivery::{CastWithin, Deliver, Delivered};

@@ -42,7 +42,7 @@ mod state;
 mod traits;
 
 pub use context::EntityContext;
-pub use effects::{EffectContext, EffectId};
+pub use effects::{CancelledEffects, EffectContext, EffectId};
 pub use entity_ref::EntityRef;
 pub use events::{EntityEvents, Watched};
 pub use handlers::EntityHandlers;

@@ -226,6 +226,12 @@ impl Error {
         Self::Call(refusal::refused(why.to_string()))
     }
 
+    /// As [`Self::refused`], for a value that is invalid or exceeds a fixed limit. A sent message doesn't wait for a cure.
+    #[cold]
+    pub(crate) fn invalid(why: impl Display) -> Self {
+        Self::Call(refusal::invalid(why.to_string()))
+    }
+
     /// As [`Self::refused`], for a fault of the node. Callers see it as a failure.
     pub(crate) fn unable(why: impl Display) -> Self {
         Self::Call(CallError::WorkerFailed(refusal::mark(why.to_string())))
@@ -237,7 +243,7 @@ impl Error {
     }
 
     /// True if the runtime has refused something, and nothing changed. A handler that returns this error counts as not run:
-    /// its idempotency key stays unused, and its sent message waits.
+    /// its idempotency key stays unused, and its sent message waits unless it is [invalid](Self::invalid).
     pub(crate) fn is_refusal(&self) -> bool {
         match self {
             Self::Typed(_) => false,
@@ -431,6 +437,12 @@ impl Error {
             Self::Storage(CallError::WorkerFailed(why)) => CallError::WorkerFailed(refusal::mark(why)),
             Self::Storage(failure) | Self::Call(failure @ CallError::WorkerFailed(_)) => failure,
             Self::ReplyLater => CallError::WorkerFailed(self.to_string()),
+            Self::Key { .. }
+            | Self::EntityKey { .. }
+            | Self::BadName(_)
+            | Self::ClusterConfig(ConfigFailure::Invalid(
+                Invalid::KeyLen(_) | Invalid::KeyCharacter(_) | Invalid::Reserved(_) | Invalid::ValueLen(_),
+            )) => refusal::invalid(self.to_string()),
             other if other.changed() == Some(false) => refusal::refused(other.to_string()),
             other => CallError::WorkerFailed(other.to_string()),
         }

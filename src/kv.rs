@@ -366,11 +366,11 @@ impl Value {
         let len = self.bytes.len();
         let type_len = self.content_type.len();
         if len > VALUE_LEN_MAX {
-            return Err(Error::refused(format!("the value has {len} bytes; the limit is {VALUE_LEN_MAX}")));
+            return Err(Error::invalid(format!("the value has {len} bytes; the limit is {VALUE_LEN_MAX}")));
         }
         if type_len > CONTENT_TYPE_LEN_MAX {
             let max = CONTENT_TYPE_LEN_MAX;
-            return Err(Error::refused(format!("the content type has {type_len} bytes; the limit is {max}")));
+            return Err(Error::invalid(format!("the content type has {type_len} bytes; the limit is {max}")));
         }
         Ok(())
     }

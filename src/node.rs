@@ -102,7 +102,7 @@ pub use handle::Node;
 pub(crate) use keyed_calls::KeyedContent;
 pub use leader_requests::{CreateOutcome, RebalanceOutcome};
 pub use lease::{LeaseReason, LeaseStatus};
-pub use letters::{MessageBacklog, UndeliveredMessage};
+pub use letters::{MessageBacklog, PendingEffect, UndeliveredMessage};
 pub use message_check::{MessageCheck, MessageGap};
 pub(crate) use message_names::{Address, Forms, Payload, is_unknown_type, readdressed, with_message_name};
 pub use monitors::Down;

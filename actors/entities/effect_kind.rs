@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tumen_core::entities::mail::Letter;
-use tumen_core::entities::mail::effect::EffectPolicy;
+use tumen_core::entities::mail::effect::{EffectPolicy, Rank};
+use tumen_core::entities::mail::{Letter, Number};
 
 use crate::supervision::StopSignal;
 
@@ -24,13 +26,24 @@ pub struct EffectKind {
     pub(super) code: Box<dyn EffectType>,
     /// One for each attempt that may run. The node's partitions get them in turn.
     pub(super) permits: Arc<Semaphore>,
+    /// An attempt first needs one of its [`Rank`].
+    pub(super) rank_permits: [Arc<Semaphore>; 3],
 }
 
 impl EffectKind {
     /// Creates a kind of which nothing runs.
     pub fn new(name: &'static str, policy: EffectPolicy, code: Box<dyn EffectType>) -> Self {
         let permits = Arc::new(Semaphore::new(policy.concurrency.into()));
-        Self { name, attempts: AtomicU64::new(0), failures: AtomicU64::new(0), policy, code, permits }
+        let rank_permits = Rank::ALL.map(|rank| Arc::new(Semaphore::new(rank.places(&policy))));
+        Self {
+            name,
+            attempts: AtomicU64::new(0),
+            failures: AtomicU64::new(0),
+            policy,
+            code,
+            permits,
+            rank_permits,
+        }
     }
 
     /// Number of attempts that run on this node.
@@ -48,11 +61,23 @@ pub trait EffectType: Send + Sync + 'static {
     fn run<'a>(
         &'a self,
         letter: Letter<'a>,
-        stop_signal: StopSignal,
+        info: Arc<AttemptInfo>,
     ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>>;
 
     /// Returns that message for a final error, if the entity awaits one.
-    fn give_up(&self, letter: Letter<'_>, error: &EffectError) -> Option<Bytes>;
+    fn give_up(&self, letter: Letter<'_>, error: &EffectError) -> Result<Option<Bytes>, EffectError>;
+}
+
+/// What an attempt shares with the runtime.
+pub struct AttemptInfo {
+    /// Its place among the attempts of its effect, from 1.
+    pub attempt: u32,
+    /// Number of the effect's letter.
+    pub number: Number,
+    /// Raised when the partition is about to leave this node.
+    pub stop_signal: StopSignal,
+    /// The pause that it has named, in case it fails.
+    pub next_pause: Mutex<Option<Duration>>,
 }
 
 /// Why an attempt has no result.
@@ -64,6 +89,9 @@ pub enum EffectError {
     /// The effect has returned a rejection. That is final.
     #[error("{0}")]
     Rejected(String),
+    /// The same, after an attempt that may have acted.
+    #[error("an earlier attempt may have acted, and the last one was rejected: {0}")]
+    RejectedInDoubt(String),
     /// Another attempt may succeed.
     #[error("{0}")]
     Failed(String),

@@ -17,7 +17,7 @@ use tumen_core::entities::events::collection_of;
 use tumen_core::entities::mail::Tray;
 use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
 use tumen_core::partitions::entry::Changes;
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::refusal::{invalid, refused};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::Activity;
 use tumen_core::table::collections::ItemChanges;
@@ -25,7 +25,7 @@ use tumen_core::table::collections::ItemChanges;
 use super::kind::{EncodedState, EntityKind, EntityScope, LiveEntity, Trigger};
 use super::object::Object;
 use super::oversight::{Ending, Failure, Oversight};
-use super::post::Produced;
+use super::post::{Produced, drop_cancelled_results};
 use crate::call_chain;
 use crate::calls::call_durations::Outcome;
 use crate::calls::worker::panic_text;
@@ -184,7 +184,7 @@ async fn handle(
         (_, Err(_)) => {
             return Ok(HandlerResult { reply, update: None, entity: None, ending });
         }
-        (Err(why), Ok(_)) => return Err(refused(format!("{why}; the entity is unchanged"))),
+        (Err(why), Ok(_)) => return Err(why),
     };
 
     let stays = !is_last && (reply.is_ok() || !needs_success) && !entity.scope().is_deleted;
@@ -206,21 +206,24 @@ fn next_update(
     entity: &mut dyn LiveEntity,
     stored: Option<&EntityRecord>,
     appended: Option<ItemChanges>,
-) -> Result<Option<Update>, String> {
-    let Produced { letters, events, awaits_result, .. } =
+) -> Result<Option<Update>, CallError> {
+    let unchanged = |why: &str| format!("{why}; the entity is unchanged");
+    let Produced { mut letters, events, awaits_result, .. } =
         entity.scope().post.produced.take().map(|it| *it).unwrap_or_default();
 
     if entity.scope().is_deleted {
         if !events.is_empty() {
-            return Err(
-                "nobody could read the events of a handler that deletes its entity; delete it in a later one"
-                    .into(),
-            );
+            return Err(refused(unchanged(
+                "nobody could read the events of a handler that deletes its entity; delete it in a later one",
+            )));
         }
         if awaits_result {
-            return Err("a handler that deletes its entity can't get the result of an effect; delete it in the method that `then` names".into());
+            return Err(refused(unchanged(
+                "a handler that deletes its entity can't get the result of an effect; delete it in the method that `then` names",
+            )));
         }
 
+        drop_cancelled_results(&mut letters);
         let record = EntityRecord::deletion(&entity.scope().id);
         return Ok((stored.is_some() || !letters.is_empty()).then_some(Update {
             record,
@@ -229,17 +232,20 @@ fn next_update(
         }));
     }
 
-    let EncodedState { bytes, mut collections, mut items, .. } =
-        entity.encode(stored).map_err(|why| format!("the state cannot be encoded: {why}"))?;
+    let EncodedState { bytes, mut collections, mut items, .. } = entity
+        .encode(stored)
+        .map_err(|why| refused(unchanged(&format!("the state cannot be encoded: {why}"))))?;
     // Every change logs the whole state, but only the changed items of a collection.
     if bytes.len() > STATE_LEN_MAX {
         let len = bytes.len();
-        return Err(format!(
+        return Err(invalid(unchanged(&format!(
             "the state would have {len} bytes, and an entity has at most {STATE_LEN_MAX} outside of its collections"
-        ));
+        ))));
     }
     if collections.len() > COLLECTIONS_MAX {
-        return Err(format!("an entity has at most {COLLECTIONS_MAX} collections with items"));
+        return Err(invalid(unchanged(&format!(
+            "an entity has at most {COLLECTIONS_MAX} collections with items"
+        ))));
     }
 
     let EntityScope { id, reminders, post, .. } = entity.scope();

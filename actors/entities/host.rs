@@ -14,6 +14,7 @@ mod arrivals;
 mod batches;
 mod couriers;
 mod cuts;
+mod delayed;
 mod effects;
 mod handler_batch;
 mod lanes;
@@ -49,6 +50,7 @@ use self::activations::Activations;
 use self::arrivals::Arrivals;
 use self::couriers::Couriers;
 use self::cuts::Cuts;
+use self::delayed::DelayedCount;
 use self::effects::Effects;
 use self::handler_batch::HandlerBatch;
 use self::lanes::Lanes;
@@ -82,6 +84,7 @@ pub(super) struct EntityHost {
     arrivals: Arrivals,
     couriers: Couriers,
     cuts: Cuts,
+    delayed_count: DelayedCount,
     effects: Effects,
     watches: Watches,
     reads: Reads,
@@ -111,6 +114,7 @@ impl EntityHost {
             arrivals: Arrivals::default(),
             couriers: Couriers::default(),
             cuts: Cuts::default(),
+            delayed_count: DelayedCount::new(records.table()),
             effects: Effects::default(),
             watches: Watches::default(),
             reads: Reads::new(records.table().clone()),

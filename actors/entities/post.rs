@@ -1,5 +1,8 @@
 //! The messages and events of a running handler. They become part of its log entry, or are dropped with its other changes.
 
+mod effects;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,16 +11,18 @@ use parking_lot::{Mutex, MutexGuard};
 use tumen_core::UnixMillis;
 use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::entities::events::{EVENT_LEN_MAX, new_collection};
-use tumen_core::entities::mail::effect::queue_of;
+use tumen_core::entities::mail::effect::Ledger;
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::mail::{
-    BACKLOG_FULL, DELAYED_LEN_MAX, Fill, Letter, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, Tray,
+    BACKLOG_FULL, DelayedShares, Fill, Letter, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, Tray,
 };
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::refusal::{invalid, refused};
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::CollectionId;
 use tumen_core::trace_context::TraceContext;
 
+pub use self::effects::CancelledEffect;
+pub(super) use self::effects::drop_cancelled_results;
 use super::kind::EntityScope;
 use crate::call_chain;
 use crate::clock::random_u128;
@@ -26,20 +31,52 @@ use crate::table::Table;
 /// Maximum length of one handler's messages and events together, in bytes. They share one log entry with its state.
 const POST_LEN_MAX: usize = 4 << 20;
 
-/// A partition's outbox. Its worker changes it, and handlers check its limits.
+/// The letters whose limits handlers check. The partition's worker changes them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SharedOutbox(Arc<Mutex<Outbox>>);
+pub(super) struct SharedMail(Arc<Trays>);
 
-impl SharedOutbox {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Outbox> {
-        self.0.lock()
+#[derive(Debug, Default)]
+struct Trays {
+    outbox: Mutex<Outbox>,
+    effects: Mutex<Ledger>,
+    delayed: Mutex<DelayedShares>,
+    /// [`Inboxes::full`](tumen_core::entities::mail::Inboxes::full), as of the last report.
+    full_inboxes: Mutex<BTreeMap<String, Fill>>,
+}
+
+impl SharedMail {
+    pub(super) fn outbox(&self) -> MutexGuard<'_, Outbox> {
+        self.0.outbox.lock()
+    }
+
+    pub(super) fn effects(&self) -> MutexGuard<'_, Ledger> {
+        self.0.effects.lock()
+    }
+
+    pub(super) fn delayed(&self) -> MutexGuard<'_, DelayedShares> {
+        self.0.delayed.lock()
+    }
+
+    pub(super) fn full_inboxes(&self) -> MutexGuard<'_, BTreeMap<String, Fill>> {
+        self.0.full_inboxes.lock()
+    }
+
+    /// Checks that an entity may have `len` further bytes of delayed letters.
+    pub(super) fn check_delayed(&self, table: &Table, entity: &str, len: usize) -> Result<(), CallError> {
+        let used = table.read().letters_len(Tray::DELAYED);
+        if self.delayed().has_room(entity, len, used) {
+            return Ok(());
+        }
+        Err(CallError::Rejected(format!(
+            "{BACKLOG_FULL}: {entity:?} has used up its share of the delayed ones; nothing changed; retry later, and see `tumen messages delayed`"
+        )))
     }
 }
 
 /// The messages and events that a handler has produced so far.
 #[derive(Debug)]
 pub struct Post {
-    outbox: SharedOutbox,
+    mail: SharedMail,
     /// The fullest backlog to which the present handler may add.
     pub(super) allowed: Fill,
     /// See [`EntityScope::incarnation`].
@@ -56,21 +93,28 @@ pub(super) struct Produced {
     pub(super) events_kept: u32,
     /// True if an effect will send its result to the entity.
     pub(super) awaits_result: bool,
+    /// Keeps the effects that the handler has cancelled from beginning.
+    claim: Option<Arc<()>>,
     len: usize,
 }
 
 impl Post {
-    pub(super) const fn new(outbox: SharedOutbox) -> Self {
-        Self { outbox, allowed: Fill::Open, incarnation: None, produced: None }
+    pub(super) const fn new(mail: SharedMail) -> Self {
+        Self { mail, allowed: Fill::Open, incarnation: None, produced: None }
     }
 
     pub(super) fn empty_copy(&self) -> Self {
-        Self { outbox: self.outbox.clone(), produced: None, ..*self }
+        Self { mail: self.mail.clone(), produced: None, ..*self }
     }
 
     /// Returns the entity's incarnation. A new one is stored if the handler succeeds.
     pub(super) fn incarnate(&mut self) -> CollectionId {
         *self.incarnation.get_or_insert_with(|| new_collection(random_u128()))
+    }
+
+    /// Length of all that the handler has produced, in bytes.
+    fn produced_len(&self) -> usize {
+        self.produced.as_ref().map_or(0, |produced| produced.len)
     }
 
     /// Returns the place for something of this length.
@@ -93,7 +137,7 @@ impl Post {
 }
 
 fn too_much() -> CallError {
-    refused(format!(
+    invalid(format!(
         "a handler may send {SENT_AT_ONCE_MAX} messages, with {POST_LEN_MAX} bytes of messages and events in all; \
          nothing changed; continue in a message to the entity itself"
     ))
@@ -108,19 +152,16 @@ impl EntityScope {
         if !self.log.has_tables() {
             return Err(refused(needs_upgrade("sending a message")));
         }
-        if posted.delay.is_zero() {
-            self.check_backlog(target, queue_of(posted.to).unwrap_or(posted.to))?;
+        if posted.delay.is_zero() && self.post.mail.outbox().fill(target, posted.to) > self.post.allowed {
+            return Err(backlog_full(posted.to));
         }
-        let trace = call_chain::current_trace();
-        let (due, letter) = seal(posted, &self.id, self.clock.unix(), trace.as_ref(), &self.table)?;
-        self.post.add_letter(due.map_or(Tray::Outbox(target), Tray::Delayed), letter)
-    }
 
-    fn check_backlog(&self, target: u32, receiver: &str) -> Result<(), CallError> {
-        if self.post.outbox.lock().fill(target, receiver) > self.post.allowed {
-            return Err(backlog_full(receiver));
+        let trace = call_chain::current_trace();
+        let (due, letter) = seal(posted, &self.id, self.clock.unix(), trace.as_ref(), "")?;
+        if due.is_some() {
+            self.post.mail.check_delayed(&self.table, &self.id, self.post.produced_len() + letter.len())?;
         }
-        Ok(())
+        self.post.add_letter(due.map_or(Tray::Outbox(target), Tray::Delayed), letter)
     }
 
     /// Tells this entity from earlier and later ones with its id, once it has emitted an event or awaited an effect. It is the
@@ -129,33 +170,16 @@ impl EntityScope {
         self.post.incarnation
     }
 
-    /// Prepares for the result of an effect, and returns the incarnation to which it belongs.
-    ///
-    /// # Errors
-    /// The entity's own backlog is full, or the cluster's format has no letters.
-    pub fn prepare_for_result(&mut self) -> Result<CollectionId, CallError> {
-        if !self.log.has_tables() {
-            return Err(refused(needs_upgrade("an effect")));
-        }
-        // The result enters the entity's inbox without a check, so the limit has to apply here.
-        self.check_backlog(self.fence.partition.index, &self.id)?;
-        Ok(self.post.incarnate())
-    }
-
-    /// Records that an effect was added whose result the entity takes. The handler may then not delete the entity.
-    pub fn await_result(&mut self) {
-        self.post.produced.get_or_insert_default().awaits_result = true;
-    }
-
     /// Adds an encoded event. The entity keeps its last `kept` events.
     ///
     /// # Errors
     /// The event exceeds a limit. It was not added.
     pub fn emit(&mut self, event: Bytes, kept: u32) -> Result<(), CallError> {
         let count = self.post.produced.as_ref().map_or(0, |produced| produced.events.len());
-        let why = if !self.log.has_tables() {
-            needs_upgrade("emitting an event")
-        } else if event.len() > EVENT_LEN_MAX {
+        if !self.log.has_tables() {
+            return Err(refused(needs_upgrade("emitting an event")));
+        }
+        let why = if event.len() > EVENT_LEN_MAX {
             format!(
                 "an event has at most {EVENT_LEN_MAX} bytes, this one has {}; nothing changed",
                 event.len()
@@ -172,7 +196,7 @@ impl EntityScope {
             produced.events.push(event);
             return Ok(());
         };
-        Err(refused(why))
+        Err(invalid(why))
     }
 }
 
@@ -182,27 +206,22 @@ pub(super) fn seal(
     from: &str,
     now: UnixMillis,
     trace: Option<&TraceContext>,
-    table: &Table,
+    cause: &str,
 ) -> Result<(Option<UnixMillis>, Bytes), CallError> {
     if body.len() > MESSAGE_LEN_MAX {
-        return Err(refused(format!(
+        return Err(invalid(format!(
             "a sent message has at most {MESSAGE_LEN_MAX} bytes, this one has {}; nothing changed",
             body.len()
         )));
     }
     let due = (!delay.is_zero()).then(|| after(now, delay));
-    if due.is_some() && table.read().letters_len(Tray::DELAYED) >= DELAYED_LEN_MAX {
-        return Err(CallError::Rejected(format!(
-            "{BACKLOG_FULL}: this partition has {DELAYED_LEN_MAX} bytes of delayed ones; nothing changed; retry later"
-        )));
-    }
     let since = due.unwrap_or(now);
     let trace = &Letter::trace_text(trace);
-    Ok((due, Letter { to, from, message, name, since, trace, rejection: "", cause: "", body }.encode()))
+    Ok((due, Letter { to, from, message, name, since, trace, rejection: "", cause, body }.encode()))
 }
 
 /// Rounds up, because `now` is rounded down and a message must not come early.
-fn after(now: UnixMillis, delay: Duration) -> UnixMillis {
+pub(super) fn after(now: UnixMillis, delay: Duration) -> UnixMillis {
     UnixMillis(now.0.saturating_add(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)).saturating_add(1))
 }
 

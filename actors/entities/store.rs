@@ -11,7 +11,8 @@ use tumen_core::cluster::restore::Clear;
 use tumen_core::crashes::{Work, fingerprint};
 use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
 use tumen_core::entities::mail::requests::{
-    BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, LIST, ORDER, SEND,
+    BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
+    LIST_EFFECTS, ORDER, SEND,
 };
 use tumen_core::entities::requests::{
     CALL, COUNT, EXPORT, Envelope, GET, Page, QUERY, RESTORE, SCAN, Scan, WAITERS,
@@ -33,14 +34,14 @@ pub(super) const PAGE_LEN_MAX: usize = 1 << 20;
 
 /// Returns the kind of worker that runs these kinds of entity.
 pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
-    let queries = vec![QUERY, GET, SCAN, COUNT, WAITERS, EXPORT];
+    let queries = vec![QUERY, GET, SCAN, COUNT, WAITERS, EXPORT, LIST_DELAYED, LIST_EFFECTS];
     // These need no client session either, because they can be repeated.
     let queries =
         [queries, vec![DELIVER, BACKLOG, COUNT_RECEIVED, COUNT_SENT, LIST, CUT, WATCH, QUERY_FOR_WATCH]]
             .concat();
     let messages = queries
         .iter()
-        .chain(&[CALL, RESTORE, SEND, ORDER, DROP_ALL, Clear::id(WORKER_KIND)])
+        .chain(&[CALL, RESTORE, SEND, ORDER, DROP_ALL, DROP_DELAYED, Clear::id(WORKER_KIND)])
         .map(|id| (*id, WORKER_KIND))
         .collect();
     let supervision = kinds.supervision();

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tumen_core::cluster::configuration::ExpectedVersion;
+use tumen_core::cluster::configuration::{ExpectedVersion, Json, Key};
 use tumen_core::cluster::restore::Restore;
+use tumen_core::entities::mail::effect::HOLD_KEY;
 use tumen_core::ids::ConfigVersion;
 
 use super::parts::NodeParts;
@@ -26,6 +27,21 @@ impl Runtime {
         let expected = former.map_or(ExpectedVersion::Nothing, ExpectedVersion::Version);
         let write =
             self.parts.configuration.write(Restore::key(), expected, next.map(Restore::value), within);
+        Box::pin(async move { Ok(write.await?.version) })
+    }
+
+    /// Holds or releases all effects. Returns the version of the change.
+    ///
+    /// # Errors
+    /// As [`Runtime::configure`].
+    pub fn write_effects_hold(
+        &self,
+        is_held: bool,
+        within: Duration,
+    ) -> BoxFuture<'_, Result<ConfigVersion, ConfigFailure>> {
+        let key = Key::new(HOLD_KEY).expect("a short name");
+        let value = is_held.then(|| Json::new("true").expect("it is JSON"));
+        let write = self.parts.configuration.write(key, ExpectedVersion::Anything, value, within);
         Box::pin(async move { Ok(write.await?.version) })
     }
 }

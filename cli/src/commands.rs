@@ -22,6 +22,7 @@ mod data;
 mod demo;
 mod doctor;
 mod draining;
+mod effects;
 mod entity;
 mod entity_watch;
 mod exchange;

@@ -11,6 +11,7 @@
 //! letter changes its tray in one log entry. Only the step between partitions is repeated: the receiver's *mark*, the highest
 //! [`Number`] that it has accepted from a partition, recognises a repetition.
 
+mod delayed;
 pub mod effect;
 mod inboxes;
 mod letter;
@@ -23,6 +24,7 @@ mod tests;
 
 use std::fmt;
 
+pub use delayed::DelayedShares;
 pub use inboxes::{Failure, Inboxes};
 pub use letter::Letter;
 pub use moves::{MARKS, Marks, Moves, Tray};
@@ -37,7 +39,7 @@ pub const MESSAGE_LEN_MAX: usize = 1 << 20;
 /// Maximum number of messages that one handler sends. They share one log entry, and a [`Number`] has 16 bits for the place in
 /// it.
 pub const SENT_AT_ONCE_MAX: usize = 4096;
-/// Length of a partition's delayed letters at which it refuses further ones, in bytes.
+/// Length of delayed letters that a partition's entities share, in bytes.
 pub const DELAYED_LEN_MAX: usize = 128 << 20;
 /// Length of a partition's dead letters at which further ones stay in their inboxes, in bytes.
 pub const DEAD_LEN_MAX: usize = 64 << 20;
@@ -50,6 +52,13 @@ const FULL_COUNT: usize = 16_384;
 const FULL_LEN: usize = 8 << 20;
 /// Factor between [`Fill::Full`] and [`Fill::Overfull`].
 const OVERFULL: usize = 4;
+
+/// Returns whether one entity may have `own` of a common `limit`, of which all have `used` together.
+///
+/// It gets a seventh of what stays free, and so an eighth if it is alone. Many large users thus leave room for small ones.
+const fn is_within_share(own: usize, used: usize, limit: usize) -> bool {
+    own.saturating_mul(7) <= limit.saturating_sub(used)
+}
 
 /// Identity of a letter in its tray: epoch and sequence of the log entry that put it there, and its place in that entry. So
 /// numbers rise through all failovers, and need no counter.
@@ -65,6 +74,11 @@ impl Number {
     /// Number of a restored letter. It precedes all that a log gives. Letters from an inbox precede those from an outbox.
     pub const fn restored(was_accepted: bool, partition: u32, nth: u64) -> Self {
         Self((!was_accepted as u128) << 63 | (partition as u128) << 40 | nth as u128)
+    }
+
+    /// Returns whether a restore has given this number.
+    pub const fn is_restored(self) -> bool {
+        self.0 >> 64 == 0
     }
 
     /// The number this many places later in the same entry.

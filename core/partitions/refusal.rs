@@ -26,6 +26,8 @@ pub const BEFORE_ID: &str = "messages of type ";
 pub const TYPED: &str = "typed error ";
 /// Ends the text of [`Refusal::Other`].
 const MARK: &str = " (refused by tumen)";
+/// Ends the text of an [`invalid`] request. Older releases see [`MARK`] in it.
+const FINAL_MARK: &str = " (final) (refused by tumen)";
 
 /// Parts of refusals that have no mark, because they come from a release before 0.1.5 or are rewritten by their caller.
 const UNMARKED: [&str; 6] = [
@@ -85,6 +87,17 @@ pub fn refused(why: impl Into<String>) -> CallError {
     CallError::Rejected(mark(why.into()))
 }
 
+/// Creates a refusal that waiting can't cure: a value is invalid, or exceeds a fixed limit.
+#[cold]
+pub fn invalid(why: impl Into<String>) -> CallError {
+    CallError::Rejected(why.into() + FINAL_MARK)
+}
+
+/// Returns whether this is the text of an [`invalid`] request.
+pub fn is_final(text: &str) -> bool {
+    !is_from_application(text) && text.ends_with(FINAL_MARK)
+}
+
 /// Makes a text that of [`Refusal::Other`].
 pub fn mark(text: String) -> String {
     if text.ends_with(MARK) { text } else { text + MARK }
@@ -100,7 +113,7 @@ pub fn readable(text: &str) -> &str {
     match text.strip_prefix(' ') {
         Some(original) if needs_escape(original) => original,
         _ if is_from_application(text) => text,
-        _ => text.strip_suffix(MARK).unwrap_or(text),
+        _ => text.strip_suffix(FINAL_MARK).or_else(|| text.strip_suffix(MARK)).unwrap_or(text),
     }
 }
 

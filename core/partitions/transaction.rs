@@ -1,7 +1,7 @@
 //! The writes of one handler to its partition's table. Entities and the key-value store both collect them here.
 
 use super::entry::{Changes, KindId};
-use super::refusal::refused;
+use super::refusal::{invalid, refused};
 use super::request::CallError;
 use crate::entities::EntityRecord;
 use crate::entities::mail::Moves;
@@ -123,5 +123,5 @@ fn partition_full(part: Part) -> CallError {
 fn too_long() -> CallError {
     let why = "a handler may write at most 8 MiB: state, items, messages and events together; nothing changed; write them \
                in several calls";
-    refused(why)
+    invalid(why)
 }

@@ -15,7 +15,8 @@ use crate::block::{Target, question_marks};
 use crate::tokens::{Mistakes, at, at_most_one, take};
 
 /// The options besides `then`. They are the fields of `EffectPolicy`.
-const LIMITS: [&str; 6] = ["within", "attempts", "retry_for", "first_pause", "longest_pause", "concurrency"];
+const LIMITS: [&str; 7] =
+    ["within", "attempts", "retry_for", "first_pause", "longest_pause", "concurrency", "ordered"];
 
 /// The effects of a block.
 #[derive(Default)]
@@ -95,6 +96,8 @@ impl Effect {
                 return Err(option.error("this option may occur only once"));
             } else if name == "then" {
                 self.then = Some(option.value()?.parse()?);
+            } else if name == "ordered" && !option.input.peek(syn::Token![=]) {
+                self.limits.extend(quote!(policy.ordered = true;));
             } else if LIMITS.iter().any(|limit| name == limit) {
                 let value: Expr = option.value()?.parse()?;
                 self.limits.extend(quote!(policy.#name = #value;));
@@ -106,7 +109,7 @@ impl Effect {
         })
     }
 
-    /// Returns the struct of its parameters, which runs it, and its method for `cx.effect()`.
+    /// Returns the struct of its parameters, which runs it, and its methods for `cx.effect()` and `cx.cancel_effects()`.
     fn declaration(&self, target: &Target) -> TokenStream {
         let Method { name, wire_name, visibility, cfg, doc, parameters, signature, .. } = &self.method;
         let ty = &target.ty;
@@ -150,6 +153,15 @@ impl Effect {
                 #[allow(missing_docs, clippy::redundant_field_names, clippy::wrong_self_convention)]
                 #visibility fn #name(self, #(#inputs),*) -> ::tumen::Result<()> {
                     self.0.start(#sent { #(#fields),* })
+                }
+            }
+
+            #(#cfg)*
+            impl #via<::tumen::__private::CancelEffects<'_, #ty>> {
+                /// Cancels the entity's unfinished effects of this kind.
+                #[allow(dead_code, clippy::wrong_self_convention)]
+                #visibility fn #name(self) -> ::tumen::Result<::tumen::entity::CancelledEffects> {
+                    self.0.cancel::<#sent>()
                 }
             }
         }

@@ -148,7 +148,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
 
     fn row_for(key: &[u8], value: &V) -> Result<Row> {
         if key.len() > KEY_LEN_MAX {
-            return Err(Error::refused(format!(
+            return Err(Error::invalid(format!(
                 "the key of a map has at most {KEY_LEN_MAX} bytes, not {}",
                 key.len()
             )));

@@ -91,7 +91,7 @@ impl<T: Serialize + DeserializeOwned> Sequence<T> {
     pub(super) async fn set(&mut self, index: usize, item: &T) -> Result<()> {
         let former =
             self.rows(Bound::Included(index), Bound::Included(index)).await?.pop().ok_or_else(|| {
-                Error::refused(format!("the list has {} items, and none with the index {index}", self.len()))
+                Error::invalid(format!("the list has {} items, and none with the index {index}", self.len()))
             })?;
         let row = encode_item(former.key(), item)?;
         self.items.replace::<T>(SHAPE, former, row)

@@ -10,6 +10,7 @@ use futures_util::future::{BoxFuture, select};
 use tumen_actors::entities::EntityScope;
 use tumen_core::NodeName;
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::ReminderError;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, Reply};
@@ -91,7 +92,10 @@ impl<E: Entity> EntityContext<E> {
     /// handler has [deleted](Self::delete) it.
     pub fn remind(&mut self, name: &str, delay: Duration) -> Result<()> {
         self.check_not_deleted("a reminder")?;
-        self.scope.reminders.set(self.scope.clock.unix(), name, delay, false).map_err(Error::refused)
+        self.scope
+            .reminders
+            .set(self.scope.clock.unix(), name, delay, false)
+            .map_err(|why| reminder_error(&why))
     }
 
     /// Sets a reminder that fires at an interval until it is cancelled. Times that were missed count as one.
@@ -100,7 +104,10 @@ impl<E: Entity> EntityContext<E> {
     /// As [`Self::remind`], or the period is zero.
     pub fn remind_every(&mut self, name: &str, period: Duration) -> Result<()> {
         self.check_not_deleted("a reminder")?;
-        self.scope.reminders.set(self.scope.clock.unix(), name, period, true).map_err(Error::refused)
+        self.scope
+            .reminders
+            .set(self.scope.clock.unix(), name, period, true)
+            .map_err(|why| reminder_error(&why))
     }
 
     /// Returns the time at which a reminder fires next, or `None` if it isn't set.
@@ -154,6 +161,11 @@ impl<E> fmt::Debug for EntityContext<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "EntityContext({:?}, {})", self.scope.id, self.scope.fence)
     }
+}
+
+fn reminder_error(why: &ReminderError) -> Error {
+    // Reminders that fire make room.
+    if matches!(why, ReminderError::TooMany) { Error::refused(why) } else { Error::invalid(why) }
 }
 
 pub(super) fn run_handler<'a, E: EntityHandler<M>, M: Message>(

@@ -6,6 +6,7 @@
 //!
 //! Both are sent messages, and are stored with these field names.
 
+mod cancelling;
 mod context;
 
 use std::marker::PhantomData;
@@ -16,20 +17,21 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tumen_actors::entities::{EffectError, EffectKind, EffectType};
-use tumen_actors::supervision::StopSignal;
+use tumen_actors::entities::{AttemptInfo, EffectError, EffectKind, EffectType};
+use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding::{self, Encoding};
-use tumen_core::entities::mail::effect::{self, EffectPolicy};
+use tumen_core::entities::mail::effect::{self, EffectPolicy, History};
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::mail::{Letter, MESSAGE_LEN_MAX};
-use tumen_core::partitions::refusal::readable;
+use tumen_core::partitions::refusal::{is_final, readable};
 use tumen_core::partitions::request::{CallError, MessageId};
 
+pub use self::cancelling::{CancelEffects, CancelledEffects};
 pub use self::context::{EffectContext, EffectId};
 use super::{Entity, EntityContext, EntityMethods};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, TypedError};
 use crate::methods::errors::MethodError;
-use crate::node::{Application, NodeCell};
+use crate::node::{Application, Node, NodeCell};
 use crate::worker::Message;
 
 /// The parameters of an effect.
@@ -55,7 +57,7 @@ impl<E: EntityMethods> EntityContext<E> {
     /// Starts a function with `#[effect]` as a part of this transaction: `cx.effect().charge(cents)?`. It runs once a majority
     /// of the replicas has this handler's changes, while the entity continues. See [`EffectContext`].
     ///
-    /// That call fails with [`Error::BacklogFull`] if too many effects of this kind wait in the entity's partition.
+    /// That call fails with [`Error::BacklogFull`] if too many of the entity's effects of this kind wait.
     pub fn effect(&mut self) -> E::Methods<Effects<'_, E>> {
         E::methods(Effects(self))
     }
@@ -73,7 +75,7 @@ impl<E: Entity> Effects<'_, E> {
             P::IS_AWAITED.then(|| cx.scope.prepare_for_result()).transpose().map_err(Error::from_refusal)?;
         let awaited_by = awaited_by.map(|incarnation| incarnation.to_string());
         let body = encoding::encode(&Started { id, awaited_by, parameters }).map_err(|why| {
-            Error::refused(format!("the effect {} cannot be encoded: {why}; nothing changed", P::NAME))
+            Error::invalid(format!("the effect {} cannot be encoded: {why}; nothing changed", P::NAME))
         })?;
         let posted = Posted {
             to: &effect::receiver(P::NAME, id.as_u128(), cx.key()),
@@ -82,13 +84,18 @@ impl<E: Entity> Effects<'_, E> {
             delay: Duration::ZERO,
             body: &body,
         };
-        let partition = cx.fence().partition;
-        cx.scope.send(partition.index, &posted).map_err(Error::from_refusal)?;
+        let history = if all_control_effects(cx.node_handle()) { History::Complete } else { History::Local };
+        cx.scope.start_effect(&posted, history).map_err(Error::from_refusal)?;
         if P::IS_AWAITED {
             cx.scope.await_result();
         }
         Ok(())
     }
+}
+
+/// Returns whether every possible primary counts attempts, and obeys cancellations and holds.
+pub(crate) fn all_control_effects(node: &Node) -> bool {
+    node.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::EffectControl))
 }
 
 #[derive(Serialize, Deserialize)]
@@ -138,7 +145,7 @@ impl<P: Effect> Finished<P> {
     pub fn open<E>(self, cx: &EntityContext<E>) -> Result<Arguments<P>> {
         let Started { id, awaited_by, parameters } = self.effect;
         if awaited_by != cx.scope.incarnation().map(|incarnation| incarnation.to_string()) {
-            // After a refusal it would wait, and block the messages of the later entity.
+            // After a refusal it would wait for a day.
             return Err(Error::rejected(
                 "the entity was deleted before this result of its effect arrived; undo the effect if needed, and drop this message",
             ));
@@ -194,25 +201,29 @@ impl<P: Effect> EffectType for TypedEffect<P> {
     fn run<'a>(
         &'a self,
         letter: Letter<'a>,
-        stop_signal: StopSignal,
+        info: Arc<AttemptInfo>,
     ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>> {
         Box::pin(async move {
             let Started { id, parameters, .. } = read::<P>(letter.body)?;
             let key = letter.receiver().1.to_owned();
-            let cx = EffectContext { id, key, node: self.node.wait().await, stop_signal };
+            let cx = EffectContext { id, key, node: self.node.wait().await, info };
             let value = parameters.run(&cx).await.map_err(|error| classify(error.into_error()))?;
             finish::<P>(letter.body, Outcome::Ok(value))
         })
     }
 
-    fn give_up(&self, letter: Letter<'_>, error: &EffectError) -> Option<Bytes> {
+    fn give_up(&self, letter: Letter<'_>, error: &EffectError) -> Result<Option<Bytes>, EffectError> {
         // `finish` refuses a result that is too long, and the entity would then never learn of the failure.
         let shortened = |why: &str| why[..why.floor_char_boundary(MESSAGE_LEN_MAX / 2)].to_owned();
         let outcome = match error {
             EffectError::Rejected(why) => Outcome::Rejected(shortened(why)),
+            // A typed error can't express doubt, so only its text is left.
+            EffectError::RejectedInDoubt(why) => Outcome::Failed(shortened(
+                &EffectError::RejectedInDoubt(TypedError::readable(why)).to_string(),
+            )),
             other => Outcome::Failed(shortened(&other.to_string())),
         };
-        finish::<P>(letter.body, outcome).ok()?
+        finish::<P>(letter.body, outcome)
     }
 }
 
@@ -231,7 +242,7 @@ fn finish<P: Effect>(started: &[u8], result: Outcome<P::Value>) -> Result<Option
     if effect.awaited_by.is_none() {
         return Ok(None);
     }
-    // A result that doesn't read back would block the entity's later messages.
+    // A result that doesn't read back would never reach the entity.
     let encoded = encoding::encode(&Finished { effect, result })
         .and_then(|body| encoding::decode::<Finished<P>>(&body).map(|_| body));
     let why = match encoded {
@@ -246,6 +257,7 @@ fn classify(error: Error) -> EffectError {
     let is_rejection = error.is_rejection();
     match error.into_call_error() {
         CallError::Rejected(why) if is_rejection => EffectError::Rejected(why),
+        CallError::Rejected(why) if is_final(&why) => EffectError::Fatal(readable(&why).to_owned()),
         CallError::Rejected(why) | CallError::WorkerFailed(why) => {
             EffectError::Failed(readable(&why).to_owned())
         }

@@ -200,7 +200,7 @@ impl<E: Entity> EntityRef<E> {
         let Address { id, moved } = self.node.message_sender().message_address(M::name(), Encoding::Named);
         encode_named_after(|buffer| Envelope::begin(E::KIND, key, id, buffer), message)
             .map(|body| (body, moved))
-            .map_err(|why| Error::refused(format!("the message {:?} cannot be encoded: {why}", M::name())))
+            .map_err(|why| Error::invalid(format!("the message {:?} cannot be encoded: {why}", M::name())))
     }
 }
 

@@ -51,7 +51,7 @@ impl<E: EntityEvents> EntityContext<E> {
     /// The event has more than 64 KiB, or this handler has emitted [`EntityEvents::EVENTS_KEPT`] already. It was not emitted.
     pub fn emit(&mut self, event: &E::Event) -> Result<()> {
         let event = encode_named_after(|_| {}, event)
-            .map_err(|why| Error::refused(format!("an event of {} cannot be encoded: {why}", E::KIND)))?;
+            .map_err(|why| Error::invalid(format!("an event of {} cannot be encoded: {why}", E::KIND)))?;
         Ok(self.scope.emit(event, E::EVENTS_KEPT)?)
     }
 }

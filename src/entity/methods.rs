@@ -114,6 +114,6 @@ impl<'a, E: Entity> Replica<'a, E> {
 
 /// Returns the options of `once_for` and `sender_once_for`.
 pub fn keyed_options<E: Entity>(entity: &EntityRef<E>, key: &[u8]) -> Result<CallOptions> {
-    let idempotency_key = Some(IdempotencyKey::new(key).map_err(Error::refused)?);
+    let idempotency_key = Some(IdempotencyKey::new(key).map_err(Error::invalid)?);
     Ok(CallOptions { idempotency_key, ..entity.node.call_options() })
 }

@@ -41,7 +41,7 @@ impl<E: Entity> EntityContext<E> {
         self.send_after::<O>(key, Duration::ZERO, message)
     }
 
-    /// As [`Self::send`], after a delay by the wall clock. The message can't be cancelled, and later ones may overtake it.
+    /// As [`Self::send`], after a delay by the wall clock. Only an operator can drop the message, and later ones may overtake it.
     ///
     /// # Errors
     /// As [`Self::send`].
@@ -120,7 +120,7 @@ impl Outgoing {
             )));
         }
         let body = encode_named_after(|_| {}, &message)
-            .map_err(|why| Error::refused(format!("the message {name:?} cannot be encoded: {why}")))?;
+            .map_err(|why| Error::invalid(format!("the message {name:?} cannot be encoded: {why}")))?;
         Ok(Self { to: [kind, "/", key].concat(), message: id, name, body })
     }
 

@@ -51,7 +51,7 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     const SUPERVISION: Supervision = Supervision::new();
 
     /// Time for which a [sent](EntityContext::send) message is tried again after its handler has failed, with pauses of 0.1 s
-    /// to a minute. Later messages for this entity wait meanwhile. Then it becomes a dead letter. A new primary begins this
+    /// to a minute. Its sender's later messages wait meanwhile. Then it becomes a dead letter. A new primary begins this
     /// time again. Default: 1 hour. A message that this version doesn't know or can't read waits at least 24 hours for a deploy.
     const RETRY_MESSAGES_FOR: Duration = Duration::from_secs(3600);
 

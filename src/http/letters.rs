@@ -1,9 +1,10 @@
-//! `/cluster/messages`: the backlog of sent messages, those that fail, and dead letters.
+//! `/cluster/messages` and `/cluster/effects`: what waits, fails, is delayed or is dead.
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 use super::app::AppState;
 use super::entities::query;
@@ -16,6 +17,14 @@ use crate::node::{MessageBacklog, MessageCheck};
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct ListQuery {
+    after: String,
+    limit: Option<usize>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct SearchQuery {
+    entity: Option<String>,
     after: String,
     limit: Option<usize>,
 }
@@ -44,6 +53,35 @@ pub(super) async fn dead(
     Ok(Json(UndeliveredMessages { messages: app.node.admin().dead_letters(&after, limit).await? }))
 }
 
+pub(super) async fn delayed(
+    State(app): State<AppState>,
+    uri: Uri,
+) -> Result<Json<UndeliveredMessages>, ErrorResponse> {
+    let SearchQuery { entity, after, limit } = query(&uri)?;
+    let messages = app.node.admin().delayed_messages(entity.as_deref(), &after, checked(limit)?).await?;
+    Ok(Json(UndeliveredMessages { messages }))
+}
+
+pub(super) async fn effects(State(app): State<AppState>, uri: Uri) -> Result<Json<Value>, ErrorResponse> {
+    let SearchQuery { entity, after, limit } = query(&uri)?;
+    let effects = app.node.admin().effects(entity.as_deref(), &after, checked(limit)?).await?;
+    Ok(Json(json!({ "effects": effects })))
+}
+
+pub(super) async fn held(State(app): State<AppState>) -> Json<Value> {
+    Json(json!({ "held": app.node.admin().are_effects_held() }))
+}
+
+pub(super) async fn hold(State(app): State<AppState>) -> Result<StatusCode, ErrorResponse> {
+    app.node.admin().hold_effects().await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn release(State(app): State<AppState>) -> Result<StatusCode, ErrorResponse> {
+    app.node.admin().release_effects().await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
 pub(super) async fn retry(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
     app.node.admin().retry_message(&segment(&uri, 2)?).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -61,8 +99,12 @@ pub(super) async fn discard(State(app): State<AppState>, uri: Uri) -> Result<Sta
 
 fn page(uri: &Uri) -> Result<(String, usize), ErrorResponse> {
     let ListQuery { after, limit } = query(uri)?;
+    Ok((after, checked(limit)?))
+}
+
+fn checked(limit: Option<usize>) -> Result<usize, ErrorResponse> {
     match limit.unwrap_or(LIMIT) {
-        limit @ 1..=LIMIT_MAX => Ok((after, limit)),
+        limit @ 1..=LIMIT_MAX => Ok(limit),
         _ => Err(ErrorResponse::bad_request(format!("limit must be a whole number from 1 to {LIMIT_MAX}"))),
     }
 }

@@ -14,6 +14,9 @@ use super::messages::{json_response, segment};
 use crate::collections::READ_LEN_MAX;
 use crate::json::untyped;
 
+/// Number of an entity's effects that are shown with it.
+const EFFECTS_SHOWN: usize = 100;
+
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct DeleteQuery {
@@ -44,6 +47,7 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
         "state_version": record.version(),
         "unreadable": app.node.entity_client().check_readable(&record).err(),
         "reminders": reminders,
+        "effects": app.node.admin().effects(Some(record.id()), "", EFFECTS_SHOWN).await.ok(),
     });
     match copy.map_or_else(|| untyped::to_json(record.state()), untyped::with_items) {
         Ok(state) => shown["state"] = state,

@@ -197,7 +197,7 @@ impl EncodedMessage {
             (encoding, sender.message_address(name, encoding))
         };
         let body =
-            encode(message, encoding).map_err(|why| Error::refused(format!("the message {name:?} {why}")))?;
+            encode(message, encoding).map_err(|why| Error::invalid(format!("the message {name:?} {why}")))?;
         let keyed = has_key.then(|| KeyedContent::for_worker(message, encoding)).transpose()?;
         Ok(Self { id, body, encoding, forms: Forms::of(keyed, moved) })
     }

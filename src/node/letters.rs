@@ -1,5 +1,7 @@
 //! Stores messages from outside a handler, and lets operators look after those that fail or are dead.
 
+mod effects;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -8,16 +10,17 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tumen_actors::partitions::router::{CallOptions, Target};
-use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::mail::requests::{
-    BACKLOG, Backlog, LIST, List, Listed, ORDER, Order, Posted, SEND,
+    BACKLOG, Backlog, DROP_DELAYED, LIST, LIST_DELAYED, List, Listed, ORDER, Order, Posted, SEND, Search,
 };
 use tumen_core::entities::mail::{Letter, Number};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::MessageId;
+use tumen_core::{PartitionId, UnixMillis};
 
+pub use self::effects::PendingEffect;
 use super::admin::Admin;
 use super::entity_records::EntityClient;
 use super::keyed_calls::KeyedContent;
@@ -45,7 +48,7 @@ pub struct MessageBacklog {
     pub waiting_bytes: u64,
     /// Age of the oldest of them, in milliseconds.
     pub oldest_ms: u64,
-    /// Number of entities whose next message has failed and is tried again.
+    /// Number of messages and effects that have failed and are tried again.
     pub failing: u64,
     /// Number of backlogs that refuse further messages.
     pub full: u64,
@@ -57,7 +60,7 @@ pub struct MessageBacklog {
     pub is_used: bool,
 }
 
-/// A message that has failed, or is a dead letter.
+/// A message that has failed, is delayed, or is a dead letter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct UndeliveredMessage {
@@ -69,7 +72,7 @@ pub struct UndeliveredMessage {
     pub from: Option<String>,
     /// Name of its type.
     pub name: String,
-    /// Time since which it waits or is dead, in milliseconds since 1970.
+    /// Time since which it waits or is dead, or until which it is delayed, in milliseconds since 1970.
     pub since_unix_ms: u64,
     /// The receiver's last error.
     pub error: String,
@@ -109,6 +112,20 @@ impl Admin<'_> {
         self.node.letters().list_letters(true, after, limit).await
     }
 
+    /// As [`Self::failing_messages`], for the messages whose delay hasn't ended. With `entity`, such as `cart/7`, it lists
+    /// only those from or to that entity.
+    ///
+    /// # Errors
+    /// As [`Self::failing_messages`], or a primary runs a release before 0.1.7.
+    pub async fn delayed_messages(
+        &self,
+        entity: Option<&str>,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<UndeliveredMessage>> {
+        self.node.letters().list_delayed(entity, after, limit).await
+    }
+
     /// Delivers a dead letter again, after the messages that wait for its receiver. For a failing message it ends the pause.
     ///
     /// # Errors
@@ -117,7 +134,7 @@ impl Admin<'_> {
         self.node.letters().order_letter(id, Order::Retry).await
     }
 
-    /// Makes a failing message a dead letter, so that its receiver goes on with the next.
+    /// Makes a failing message or a waiting effect a dead letter, so that the next one can begin.
     ///
     /// # Errors
     /// As [`Self::retry_message`].
@@ -125,7 +142,7 @@ impl Admin<'_> {
         self.node.letters().order_letter(id, Order::Skip).await
     }
 
-    /// Deletes a dead letter for good.
+    /// Deletes a dead letter or a delayed message for good.
     ///
     /// # Errors
     /// As [`Self::retry_message`].
@@ -279,23 +296,85 @@ impl Letters {
         Ok(found)
     }
 
+    async fn list_delayed(
+        &self,
+        entity: Option<&str>,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<UndeliveredMessage>> {
+        entity.map(key_of).transpose()?;
+        let after = (!after.is_empty()).then(|| parse_delayed_id(after)).transpose()?;
+        let mut found = Vec::new();
+        let mut len = 0;
+
+        for (index, backlog) in
+            (0..).zip(self.backlogs().await?).skip(after.map_or(0, |(first, _)| first as usize))
+        {
+            let mut after = after.filter(|(first, _)| *first == index).map(|(_, place)| place);
+            while backlog.delayed > 0 && found.len() < limit && len < LIST_LEN {
+                let page: Vec<Listed> =
+                    self.search(index, LIST_DELAYED, entity, after, limit - found.len()).await?;
+                if page.is_empty() {
+                    break;
+                }
+                for listed in page {
+                    let message = undelivered(index, &listed)
+                        .ok_or_else(|| Error::refused("a delayed message cannot be read"))?;
+                    let due = message.since_unix_ms;
+                    after = Some((UnixMillis(due), listed.number));
+                    len += listed.letter.len();
+                    found.push(UndeliveredMessage { id: format!("{}-{due:x}", message.id), ..message });
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Sends a [`Search`] to the partition with this index.
+    async fn search<R: DeserializeOwned>(
+        &self,
+        index: u32,
+        request: MessageId,
+        entity: Option<&str>,
+        after: Option<(UnixMillis, Number)>,
+        limit: usize,
+    ) -> Result<Vec<R>> {
+        let search = Search {
+            entity: entity.map(String::from),
+            after,
+            limit: u32::try_from(limit).unwrap_or(u32::MAX),
+        };
+        let body = encode(&search, Encoding::Positional).map_err(Error::refused)?;
+        self.ask_about_letters(PartitionId::user(index), request, body).await?.ok_or_else(needs_release)
+    }
+
     async fn order_letter(&self, id: &str, order: Order) -> Result<()> {
-        let (index, number) = parse_id(id)?;
+        let (index, request, body) = match parse_delayed_id(id) {
+            Ok((index, place)) if order == Order::Discard => {
+                (index, DROP_DELAYED, encode(&place, Encoding::Positional))
+            }
+            _ => {
+                let (index, number) = parse_id(id)?;
+                (index, ORDER, encode(&(number, order), Encoding::Positional))
+            }
+        };
+        let body = body.map_err(Error::refused)?;
+
         let partition = *self
             .entities
             .partitions_with_entities()?
             .get(index as usize)
             .ok_or_else(|| no_such_letter(id))?;
         self.partitions.check_served(|| Ok(partition))?;
-        let body = encode(&(number, order), Encoding::Positional).map_err(Error::refused)?;
         match self
             .partitions
             .runtime()
             .router()
-            .call_partition(partition, ORDER, body, self.partitions.call_options())
+            .call_partition(partition, request, body, self.partitions.call_options())
             .await
         {
             Err(why) if Refusal::of(&why) == Some(Refusal::NoSuchLetter) => Err(no_such_letter(id)),
+            Err(why) if is_unknown_type(&why) => Err(needs_release()),
             reply => Ok(reply.map(drop)?),
         }
     }
@@ -334,8 +413,26 @@ fn parse_id(id: &str) -> Result<(u32, Number)> {
     id.split_once('-').and_then(parse).ok_or_else(|| no_such_letter(id))
 }
 
+/// The id of a delayed message ends in its due time, by which it is stored.
+fn parse_delayed_id(id: &str) -> Result<(u32, (UnixMillis, Number))> {
+    let parse = |(plain, due): (&str, &str)| {
+        let (index, number) = parse_id(plain).ok()?;
+        Some((index, (UnixMillis(u64::from_str_radix(due, 16).ok()?), number)))
+    };
+    id.rsplit_once('-').and_then(parse).ok_or_else(|| no_such_letter(id))
+}
+
+fn key_of(entity: &str) -> Result<&str> {
+    let wrong = || Error::invalid(format!("{entity:?} is no entity; write its kind and key as in cart/7"));
+    split_id(entity).map(|(_, key)| key).ok_or_else(wrong)
+}
+
+fn needs_release() -> Error {
+    Error::refused("this needs tumen 0.1.7 or later on all nodes; nothing changed; retry after the upgrade")
+}
+
 fn no_such_letter(id: &str) -> Error {
     Error::NotFound(format!(
-        "no message that this applies to has the id {id:?}; nothing was changed; list the failing messages or the dead letters again"
+        "no message that this applies to has the id {id:?}; nothing was changed; list the messages again"
     ))
 }

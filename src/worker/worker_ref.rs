@@ -103,7 +103,7 @@ impl<W: Replicated> WorkerRef<W> {
     /// # Errors
     /// The key is empty or longer than 255 bytes.
     pub fn once_for(&self, key: impl AsRef<[u8]>) -> Result<Self> {
-        Ok(self.with_idempotency_key(IdempotencyKey::new(key).map_err(Error::refused)?))
+        Ok(self.with_idempotency_key(IdempotencyKey::new(key).map_err(Error::invalid)?))
     }
 
     /// Calls a query on a replica that is at most `max_age` old: `carts.replica(max_age).count()`. It needs a reference by

@@ -1,5 +1,8 @@
 //! Effects: results, failures, limits, deletions and stops.
 
+mod control;
+mod sql_copy;
+mod tenants;
 mod versions;
 
 use std::collections::BTreeSet;
@@ -203,11 +206,11 @@ async fn a_slow_service_fills_only_the_places_and_the_backlog_of_its_own_effect(
     }
     let order = order(&cluster, 0);
     for _ in 0..4 {
-        order.place(vec![Card::Hangs; 4096]).await.unwrap();
+        order.place(vec![Card::Hangs; 4090]).await.unwrap();
     }
     sleep(SECOND / 2).await;
     assert_eq!(bank.attempts(), 8);
-    let refusal = order.place(vec![Card::Hangs]).await.unwrap_err();
+    let refusal = order.place(vec![Card::Hangs; 24]).await.unwrap_err();
     assert!(matches!(&refusal, Error::BacklogFull(why) if why.contains("order.charge")), "{refusal}");
     order.sender().write(0).await.unwrap();
     sleep(SECOND / 10).await;

@@ -21,22 +21,16 @@ enum Step {
     UnknownKind,
     Cycle,
     Resource,
-    EmptyKey,
-    LongMessage,
-    ReminderName,
     ReminderAfterDelete,
     TimerAfterDelete,
 }
 
-const STEPS: [(Step, &str); 10] = [
+const STEPS: [(Step, &str); 7] = [
     (Step::Item, "cannot be read"),
     (Step::ItemOfOther, "cannot be read"),
     (Step::UnknownKind, "not registered"),
     (Step::Cycle, "->"),
     (Step::Resource, "has no resource"),
-    (Step::EmptyKey, "0 bytes"),
-    (Step::LongMessage, "at most"),
-    (Step::ReminderName, "1 to 255"),
     (Step::ReminderAfterDelete, "a reminder would never run"),
     (Step::TimerAfterDelete, "a timer would never run"),
 ];
@@ -75,9 +69,6 @@ impl OldShop {
             Step::UnknownKind => cx.entity::<Unregistered>("a").poke().await?,
             Step::Cycle => cx.entity::<Self>(cx.key()).close().await?,
             Step::Resource => drop(cx.get::<String>()?),
-            Step::EmptyKey => cx.send_to::<Self>("").close()?,
-            Step::LongMessage => cx.send_to::<Self>("a").reject("x".repeat(1 << 20), false)?,
-            Step::ReminderName => cx.remind("", SECOND)?,
             Step::ReminderAfterDelete => {
                 cx.delete();
                 cx.remind("again", SECOND).or_else(|_| cx.remind_every("again", SECOND))?;

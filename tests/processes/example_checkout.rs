@@ -1,6 +1,6 @@
 //! The example `checkout` as real processes, against a payment server that records each request.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,6 +14,8 @@ use crate::example_applications::{Client, FEW_PARTITIONS, eventually, start};
 
 const SUPPLIED: u64 = 10_000;
 const CUSTOMERS: usize = 5;
+/// Number of orders before the first crash.
+const ORDERLY: u64 = 400;
 
 /// What the provider does with an order.
 #[derive(Clone, Copy, PartialEq)]
@@ -25,6 +27,10 @@ enum Fate {
     Undeliverable,
     /// The money is taken, and each answer is an error.
     Unanswered,
+    /// The money is taken, the answer is an error, and the next attempt is declined.
+    DeclinedTooLate,
+    /// The customer cancels, before or during a slow charge.
+    Withdrawn,
     SoldOut,
 }
 
@@ -33,9 +39,10 @@ impl Fate {
         match order % 10 {
             0 => Self::Slow,
             2 => Self::Declined,
+            3 => Self::Withdrawn,
             4 => Self::Undeliverable,
+            5 => Self::DeclinedTooLate,
             6 => Self::SoldOut,
-            // The first orders meet no error, so that any repetition is the cluster's.
             8 if order >= 500 => Self::Unanswered,
             _ => Self::Ships,
         }
@@ -48,6 +55,8 @@ struct Request {
     action: String,
     id: String,
     charge: Option<String>,
+    /// The money that the provider takes for this id.
+    cents: u64,
 }
 
 type Requests = Arc<Mutex<Vec<Request>>>;
@@ -62,12 +71,15 @@ async fn provide(
     let order = body["order"].as_str().unwrap().parse().unwrap();
     let id = headers["idempotency-key"].to_str().unwrap().to_owned();
     let charge = body["charge"].as_str().map(String::from);
-    requests.lock().unwrap().push(Request { order, action: action.clone(), id, charge });
-    let is_slow = action == "charge" && Fate::of(order) == Fate::Slow;
+    let cents = if Fate::of(order) == Fate::Declined { 0 } else { body["cents"].as_u64().unwrap_or(0) };
+    let is_repeated = requests.lock().unwrap().iter().any(|it| it.id == id);
+    requests.lock().unwrap().push(Request { order, action: action.clone(), id, charge, cents });
+    let is_slow = action == "charge" && matches!(Fate::of(order), Fate::Slow | Fate::Withdrawn);
     tokio::time::sleep(Duration::from_millis(if is_slow { 3000 } else { 300 })).await;
     match (&*action, Fate::of(order)) {
         ("charge", Fate::Declined) => StatusCode::PAYMENT_REQUIRED,
-        ("charge", Fate::Unanswered) => StatusCode::BAD_GATEWAY,
+        ("charge", Fate::DeclinedTooLate) if is_repeated => StatusCode::PAYMENT_REQUIRED,
+        ("charge", Fate::Unanswered | Fate::DeclinedTooLate) => StatusCode::BAD_GATEWAY,
         ("ship", Fate::Undeliverable) => StatusCode::UNPROCESSABLE_ENTITY,
         _ => StatusCode::OK,
     }
@@ -77,6 +89,8 @@ struct Shop {
     cluster: Cluster,
     client: Client,
     requests: Requests,
+    /// The orders whose cancellation was accepted.
+    cancelled: Mutex<BTreeSet<u64>>,
     _provider: tokio::runtime::Runtime,
 }
 
@@ -91,7 +105,7 @@ impl Shop {
         let envs = [envs, &[("PROVIDER_URL", &*url), ("NO_PROXY", "127.0.0.1")]].concat();
         let (cluster, client) = start("checkout", 3, true, &envs);
         client.send("/entities/stock/tea/supply", &json!({ "count": SUPPLIED }));
-        Self { cluster, client, requests, _provider: provider }
+        Self { cluster, client, requests, cancelled: Mutex::default(), _provider: provider }
     }
 
     /// Places the orders. The fault begins when the provider has seen the middle one, or a later one.
@@ -99,6 +113,7 @@ impl Shop {
         let middle = orders.start.midpoint(orders.end);
         std::thread::scope(|scope| {
             let client = &self.client;
+            let cancelled = &self.cancelled;
             for first in 0..CUSTOMERS {
                 let own = orders.clone().skip(first).step_by(CUSTOMERS);
                 scope.spawn(move || {
@@ -106,6 +121,12 @@ impl Shop {
                         let item = if Fate::of(order) == Fate::SoldOut { "jam" } else { "tea" };
                         let path = format!("/entities/order/{order}/place");
                         client.send(&path, &json!({ "item": item, "cents": 100 + order }));
+                        if Fate::of(order) == Fate::Withdrawn {
+                            std::thread::sleep(Duration::from_millis(order / 10 % 3 * 50));
+                            if client.send(&format!("/entities/order/{order}/cancel"), &json!({})) == true {
+                                cancelled.lock().unwrap().insert(order);
+                            }
+                        }
                         std::thread::sleep(Duration::from_millis(100));
                     }
                 });
@@ -133,24 +154,51 @@ impl Shop {
             let own: Vec<_> = distinct.iter().filter(|it| it.order == order).collect();
             let actions: Vec<_> = own.iter().map(|it| &it.action).collect();
             let status = &self.cluster.get(0, &format!("/entities/order/{order}"))["status"];
+            let is_cancelled = self.cancelled.lock().unwrap().contains(&order);
+            let is_refunded = own.iter().any(|it| it.action == "refund");
             let expected = match Fate::of(order) {
-                Fate::Ships | Fate::Slow => json!(["Shipped", ["charge", "ship"]]),
+                // Its requests depend on the moment. The money is checked below.
+                Fate::Withdrawn if is_cancelled && own.iter().all(|it| it.action != "ship") => {
+                    json!(["Cancelled", actions])
+                }
+                Fate::Withdrawn if is_cancelled => panic!("order {order} was cancelled and shipped: {own:?}"),
+                // A crash leaves the first attempt in doubt.
+                Fate::Declined if is_refunded && order >= ORDERLY => {
+                    json!(["Cancelled", ["charge", "refund"]])
+                }
+                Fate::Ships | Fate::Slow | Fate::Withdrawn => json!(["Shipped", ["charge", "ship"]]),
                 Fate::Declined => json!(["Cancelled", ["charge"]]),
                 Fate::Undeliverable => json!(["Cancelled", ["charge", "refund", "ship"]]),
-                Fate::Unanswered => json!(["Cancelled", ["charge", "refund"]]),
+                Fate::Unanswered | Fate::DeclinedTooLate => json!(["Cancelled", ["charge", "refund"]]),
                 Fate::SoldOut => json!(["Cancelled", []]),
             };
             assert_eq!(json!([status, actions]), expected, "order {order}: {own:?}");
             assert!(own.iter().skip(1).all(|it| it.charge.as_ref() == Some(&own[0].id)), "{own:?}");
+            let price = if status == "Shipped" { 100 + order } else { 0 };
+            assert_eq!(money_kept(&requests, order), price, "order {order}: {own:?}");
             shipped += u64::from(status == "Shipped");
         }
         assert_eq!(self.cluster.get(0, "/entities/stock/tea")["left"], SUPPLIED - shipped);
-        let is_answered = |request: &&Request| Fate::of(request.order) != Fate::Unanswered;
+        assert!(!self.cancelled.lock().unwrap().is_empty(), "no order was cancelled");
+        let is_answered =
+            |request: &&Request| !matches!(Fate::of(request.order), Fate::Unanswered | Fate::DeclinedTooLate);
         let repeated =
             requests.iter().filter(is_answered).count() - distinct.into_iter().filter(is_answered).count();
         eprintln!("{orders} orders, {shipped} shipped, {} requests, {repeated} repeated", requests.len());
         repeated
     }
+}
+
+/// The provider's books. It carries out each id once, and a refund returns only what it has taken before.
+fn money_kept(requests: &[Request], order: u64) -> u64 {
+    let mut by_id = BTreeMap::new();
+    for request in requests.iter().filter(|it| it.order == order) {
+        by_id.entry(&request.id).or_insert(request.cents);
+        if request.action == "refund" {
+            by_id.entry(request.charge.as_ref().unwrap()).and_modify(|cents| *cents = 0);
+        }
+    }
+    by_id.values().sum()
 }
 
 fn open_orders(client: &Client) -> Json {
@@ -179,7 +227,7 @@ fn a_thousand_orders_are_charged_under_one_id_or_compensated() {
     for number in [0, 1, 2, 0] {
         shop.order_during(batches.next().unwrap(), |cluster| restart_in_order(cluster, number));
     }
-    assert_eq!(shop.audit(400), 0, "the rolling restart has repeated requests");
+    assert_eq!(shop.audit(ORDERLY), 0, "the rolling restart has repeated requests");
     for number in 0..3 {
         shop.order_during(batches.next().unwrap(), |cluster| {
             cluster.kill9(number);

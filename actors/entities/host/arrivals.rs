@@ -145,8 +145,10 @@ fn posting(partition: &Partition, mail: &Mail, delivery: &mut Delivery) -> Resul
     if posted.delay.is_zero() && mail.inboxes.full().contains_key(posted.to) {
         return Err(backlog_full(posted.to));
     }
-    let (due, letter) =
-        seal(&posted, "", partition.unix(), delivery.callers.trace(), partition.records.table())?;
+    let (due, letter) = seal(&posted, "", partition.unix(), delivery.callers.trace(), "")?;
+    if due.is_some() {
+        mail.shared.check_delayed(partition.records.table(), posted.to, letter.len())?;
+    }
     let moves = Moves { added: vec![(due.map_or(Tray::Inbox, Tray::Delayed), letter)], ..Moves::default() };
     partition.log.check_room()?;
     partition.records.begin_entry(&mut partition.records.room()).reserve(&moves)?;

@@ -142,7 +142,7 @@ impl EntityHost {
                 former_timers: activation.timers.timers(),
                 has_handler_begun: false,
                 has_rejected: false,
-                post: Post::new(self.mail.outbox.clone()),
+                post: Post::new(self.mail.shared.clone()),
                 stop_signal: self.stop_signal.clone(),
                 spawner: activation.spawner(),
             })),

@@ -70,7 +70,7 @@ impl Couriers {
         // During a restore, letters that it has yet to drop would carry a stamp that receivers accept (O11).
         let may_send = !pause.blocks_calls() && !mail.is_stale() && has_lease;
 
-        let mut outbox = mail.outbox.lock();
+        let mut outbox = mail.shared.outbox();
         if let Some(reached) = reached {
             outbox.handle_replicated(Number::first_at(LogPosition::new(fence.epoch, reached + 1)));
         }
@@ -87,7 +87,7 @@ impl Couriers {
         // This sends the new batches. A receipt that arrives here may leave letters behind.
         let has_receipts = self.take_receipts(partition, mail, alarm);
         let report_at = mail.report(partition.records.table(), now);
-        let next_at = mail.outbox.lock().next_at();
+        let next_at = mail.shared.outbox().next_at();
         let lanes = if may_send { next_at.map(|at| partition.now.instant_of(at)) } else { None };
 
         let is_blocked = has_unsent || mail.quorum.is_refused() || mail.is_stale();
@@ -111,7 +111,7 @@ impl Couriers {
         while let Poll::Ready(Some(Carried { target, receipt })) =
             self.under_way.poll_next_unpin(&mut alarm.context())
         {
-            let confirmed = mail.outbox.lock().handle_receipt(partition.now.mail, target, receipt);
+            let confirmed = mail.shared.outbox().handle_receipt(partition.now.mail, target, receipt);
             let count = self.count_of(target, mail.marks()) + confirmed.len() as u64;
             self.counts.insert(target, count);
             self.confirmed.extend(confirmed);
@@ -149,7 +149,7 @@ impl Couriers {
     /// Answers a request for the counts of the sent letters.
     pub(super) fn count_sent(&self, mail: &Mail, body: &[u8]) -> Reply {
         let marks: BTreeMap<u32, Number> = codec::decode_body(body).map_err(|_| malformed())?;
-        let outbox = mail.outbox.lock();
+        let outbox = mail.shared.outbox();
         let sent = |target: &u32| {
             let covered = marks.get(target).map_or(0, |mark| outbox.count_up_to(*target, *mark)) as u64;
             (*target, Sent { confirmed: self.count_of(*target, mail.marks()), covered })

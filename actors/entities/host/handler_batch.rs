@@ -174,9 +174,15 @@ impl HandlerBatch {
 
                     let entry = MailEntry { answer, changes, moves: *moves, receiver: id };
                     let logged = mail.log(&mut log, entry);
-                    if let (Err(why), Some(Cause::Letter(_))) = (&logged, running) {
+                    if let (Err(why), Some(Cause::Letter(letter))) = (&logged, running) {
                         // Without this pause the letter would begin again at once, and the log would refuse it again.
-                        mail.inboxes.handle_failed(partition.now.mail, id, why.to_string());
+                        mail.inboxes.handle_failed(
+                            partition.now.mail,
+                            id,
+                            letter.number,
+                            why.to_string(),
+                            |_| None,
+                        );
                     }
                     logged
                 }

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::UnixMillis;
-use tumen_core::entities::mail::Letter;
+use tumen_core::entities::mail::{DelayedShares, Letter};
 use tumen_core::entities::split_id;
 
 use super::activations::{ActivationPlace, Cause, InboxLetter};
 use super::couriers::Couriers;
+use super::delayed::DelayedCount;
 use super::effects::Effects;
 use super::handler_batch::BATCH_LEN;
 use super::lanes::Work;
@@ -42,6 +43,7 @@ impl EntityHost {
         self.couriers.take_receipts(&self.partition, &mut self.mail, &self.alarm);
         self.couriers.delete_confirmed(&self.partition, &mut self.mail);
 
+        self.delayed_count.advance(self.partition.records.table(), &mut self.mail, &self.alarm);
         if self.may_begin_letters()
             && let Some(now) = self.mail.fetch_delayed(&self.partition, &self.reads)
         {
@@ -52,7 +54,7 @@ impl EntityHost {
 
         // An effect that began during a stop would be cut off.
         let may_begin = self.phase == Phase::Serving && self.may_begin_letters();
-        self.effects.begin(&self.partition, &mut self.mail, &self.suspects, &self.alarm, may_begin);
+        self.effects.begin(&self.partition, &mut self.mail, &self.suspects, &mut self.alarm, may_begin);
         // This follows `begin`, because a new attempt neither runs nor wakes the worker before its first poll.
         self.effects.advance(&self.partition, &mut self.mail, &mut self.alarm);
     }
@@ -84,6 +86,8 @@ impl EntityHost {
     pub(super) fn reload_mail(&mut self) {
         self.couriers = Couriers::default();
         self.effects = Effects::default();
+        self.delayed_count = DelayedCount::new(self.partition.records.table());
+        *self.mail.shared.delayed() = DelayedShares::default();
         self.mail.reload(self.partition.records.table());
     }
 

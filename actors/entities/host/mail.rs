@@ -8,10 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_core::UnixMillis;
+use tumen_core::entities::mail::effect::{Ledger, is_effect};
 use tumen_core::entities::mail::requests::Backlog;
-use tumen_core::entities::mail::{
-    DELAYED_LEN_MAX, Inboxes, Letter, MARKS, Marks, Moves, Number, Outbox, Tray,
-};
+use tumen_core::entities::mail::{Inboxes, Letter, MARKS, Marks, Moves, Number, Outbox, Tray};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::{CollectionId, Row};
@@ -21,7 +20,7 @@ use super::partition::Partition;
 use super::reads::{Finished, Reads};
 use crate::calls::delivery::{Answer, Delivery};
 use crate::entities::kind::Hosting;
-use crate::entities::post::SharedOutbox;
+use crate::entities::post::SharedMail;
 use crate::entities::quorum::QuorumWaits;
 use crate::replication::LockedLog;
 use crate::table::{Table, TableError};
@@ -47,7 +46,7 @@ pub(super) struct MailEntry<'a> {
 }
 
 pub(super) struct Mail {
-    pub(super) outbox: SharedOutbox,
+    pub(super) shared: SharedMail,
     pub(super) inboxes: Inboxes,
     marks: Marks,
     /// No delayed letter is due before this time. `None`: there is none.
@@ -73,7 +72,7 @@ pub(super) struct Mail {
 impl Mail {
     pub(super) fn new(table: &Table, hosting: &Arc<Hosting>) -> Self {
         let mut mail = Self {
-            outbox: SharedOutbox::default(),
+            shared: SharedMail::default(),
             inboxes: Inboxes::default(),
             marks: Marks::default(),
             next_delayed: None,
@@ -135,6 +134,7 @@ impl Mail {
         let times = [
             self.inboxes.has_ready().then_some(partition.now.instant),
             self.inboxes.next_at().map(|at| partition.now.instant_of(at)),
+            self.shared.effects().next_at().map(|due| partition.wake_time(due)),
             if self.is_reading_delayed {
                 None
             } else {
@@ -160,11 +160,16 @@ impl Mail {
                 outbox.push(target, number, letter);
             }
         }
-        *self.outbox.lock() = outbox;
+        *self.shared.outbox() = outbox;
         self.inboxes = Inboxes::default();
-        letters(table, Tray::INBOX, Unbounded)
-            .flatten()
-            .for_each(|(_, number, letter)| self.inboxes.push(number, &letter));
+        *self.shared.effects() = Ledger::default();
+        for (_, number, letter) in letters(table, Tray::INBOX, Unbounded).flatten() {
+            if Letter::is_effect(&letter) {
+                self.shared.effects().push(number, &letter, true);
+            } else {
+                self.inboxes.push(number, &letter);
+            }
+        }
         self.marks = Marks::of(table.all_items(MARKS).flatten().collect::<Vec<_>>().iter());
         // With files, the first release finds the time.
         self.next_delayed = Some(UnixMillis(0));
@@ -215,6 +220,7 @@ impl Mail {
     pub(super) fn release_until(&mut self, partition: &Partition, now: UnixMillis) -> bool {
         let mut has_failed = false;
         let mut moves = Moves::default();
+        let mut released = Vec::new();
         let mut len = 0;
         for letter in self.delayed(partition.records.table()).take(MOVED_AT_ONCE) {
             let Ok((tray, number, bytes)) = letter else {
@@ -231,10 +237,13 @@ impl Mail {
                 // A backup was restored into a cluster whose partitioner doesn't accept the key.
                 Err(cause) => (Tray::Dead, Letter { cause: &cause, ..letter }.encode()),
             }));
+            released.push(bytes);
         }
 
         if !moves.removed.is_empty() && self.log_moves(partition, moves, "").is_err() {
             has_failed = true;
+        } else {
+            released.iter().for_each(|letter| self.shared.delayed().remove(letter));
         }
         self.find_next_delayed(partition.records.table());
         !has_failed
@@ -301,16 +310,27 @@ impl Mail {
         self.marks.extend(&moves.marks);
 
         for (_, number) in moves.removed.iter().filter(|(tray, _)| *tray == Tray::Inbox) {
-            self.inboxes.remove(receiver, *number);
+            if is_effect(receiver) {
+                self.shared.effects().remove(*number);
+            } else {
+                self.inboxes.remove(receiver, *number);
+            }
+        }
+        if let Some((number, letter)) = &moves.rewritten {
+            self.shared.effects().rewrite(*number, letter);
         }
         for (nth, (tray, letter)) in moves.added.into_iter().enumerate() {
             match tray {
                 Tray::Outbox(target) => {
-                    self.outbox.lock().push(target, first.plus(nth), letter);
+                    self.shared.outbox().push(target, first.plus(nth), letter);
                     self.quorum.want();
+                }
+                Tray::Inbox if Letter::is_effect(&letter) => {
+                    self.shared.effects().push(first.plus(nth), &letter, false);
                 }
                 Tray::Inbox => self.inboxes.push(first.plus(nth), &letter),
                 Tray::Delayed(due) => {
+                    self.shared.delayed().add(&letter);
                     self.next_delayed = Some(self.next_delayed.map_or(due, |next| next.min(due)));
                 }
                 Tray::Dead => {}
@@ -320,34 +340,36 @@ impl Mail {
     }
 
     pub(super) fn backlog(&self, table: &Table) -> Backlog {
-        let outbox = self.outbox.lock();
+        let outbox = self.shared.outbox();
         let inboxes = &self.inboxes;
         let (sent, sent_len) = outbox.size();
         let (accepted, accepted_len) = inboxes.size();
         let reader = table.read();
         let [delayed, dead] = [Tray::DELAYED, Tray::DEAD].map(|tray| reader.letter_count(tray) as u64);
-        let is_delaying_full = reader.letters_len(Tray::DELAYED) >= DELAYED_LEN_MAX;
+        let full_delays = self.shared.delayed().full_count(reader.letters_len(Tray::DELAYED));
         // The reader holds the table's lock, which `all_items` takes again.
         drop(reader);
         let has_any = |tray| table.all_items(tray).next().is_some();
         let has_letters =
             self.next_delayed.is_some() || dead > 0 || [Tray::OUTBOX, Tray::INBOX].into_iter().any(has_any);
-        Backlog {
+        let messages = Backlog {
             waiting: (sent + accepted) as u64,
             waiting_len: (sent_len + accepted_len) as u64,
             oldest: outbox.oldest().into_iter().chain(inboxes.oldest()).min(),
             failing: inboxes.failing().count() as u64,
-            full: (outbox.full_count() + inboxes.full().len() + usize::from(is_delaying_full)) as u64,
+            full: (outbox.full_count() + inboxes.full().len() + full_delays) as u64,
             delayed,
             dead,
             is_used: has_letters || self.marks.has_sent || !self.marks.accepted.is_empty(),
-        }
+        };
+        [messages, self.shared.effects().backlog()].into_iter().sum()
     }
 
     /// Updates the node's figures if that is due. Returns the time at which to call this again.
     pub(super) fn report(&mut self, table: &Table, now: Instant) -> Option<Instant> {
         if self.has_changed && self.report_at.is_none_or(|at| at <= now) {
             self.has_changed = false;
+            self.shared.full_inboxes().clone_from(self.inboxes.full());
             self.hosting.backlogs.report(self.reporter, self.backlog(table));
             self.report_at = Some(now + REPORT_EVERY);
         }

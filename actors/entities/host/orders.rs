@@ -2,7 +2,8 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
-use tumen_core::entities::mail::requests::{List, Listed, NO_SUCH_LETTER, Order};
+use tumen_core::entities::mail::effect::Effect;
+use tumen_core::entities::mail::requests::{List, Listed, NO_SUCH_LETTER, Order, Search};
 use tumen_core::entities::mail::{Letter, Moves, Number, Tray};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::sorting::SharedSort;
@@ -17,6 +18,9 @@ use crate::calls::delivery::{Answer, Delivery};
 use crate::codec;
 use crate::entities::store::{PAGE_LEN_MAX, encode_reply, malformed};
 use crate::table::Table;
+
+/// Number of effects in one reply. Each has a few KiB at most.
+const EFFECTS_LISTED_MAX: u32 = 256;
 
 /// Answers a request for the backlog of the partition, or of one entity.
 pub(super) fn backlog(partition: &Partition, mail: &Mail, id: &[u8]) -> Reply {
@@ -34,14 +38,35 @@ pub(super) fn handle_list(partition: &Partition, mail: &Mail, reads: &Reads, del
     if are_dead {
         return reads.answer_later(delivery, move |table| list_dead(table, after, limit as usize));
     }
+    partition.log.finish_reads(vec![Answer { delivery, reply: list_failing(mail, after, limit as usize) }]);
+}
+
+fn list_failing(mail: &Mail, after: Option<Number>, limit: usize) -> Reply {
+    let ledger = mail.shared.effects();
+    let effects = ledger.after(after, None).filter(|effect| effect.is_failing()).take(limit);
     let mut failing: Vec<_> =
-        mail.inboxes.failing().filter(|((number, _), _)| Some(*number) > after).collect();
-    failing.shared_sort_by_key(|((number, _), _)| *number);
-    let listed = failing.into_iter().filter_map(|((number, bytes), failure)| {
-        let letter = Letter { cause: &failure.why, ..Letter::decode(bytes)? }.encode();
-        Some(Listed { number: *number, letter })
-    });
-    partition.log.finish_reads(vec![Answer { delivery, reply: page(listed.take(limit as usize)) }]);
+        effects.map(|it| (it.number, Letter { cause: &it.progress.error, ..it.letter() })).collect();
+    for ((number, bytes), failure) in mail.inboxes.failing().filter(|((number, _), _)| Some(*number) > after)
+    {
+        failing
+            .extend(Letter::decode(bytes).map(|letter| (*number, Letter { cause: &failure.why, ..letter })));
+    }
+
+    failing.shared_sort_by_key(|(number, _)| *number);
+    page(failing.into_iter().take(limit).map(|(number, letter)| Listed { number, letter: letter.encode() }))
+}
+
+/// Answers a [`Search`] for effects.
+pub(super) fn list_effects(mail: &Mail, body: &[u8]) -> Reply {
+    let Search { entity, after, limit } = codec::decode_body(body).map_err(|_| malformed())?;
+    let listed = |effect: &Effect| {
+        let letter = Letter { cause: &effect.progress.encode(), body: &[], ..effect.letter() }.encode();
+        (Listed { number: effect.number, letter }, effect.is_running())
+    };
+
+    let ledger = mail.shared.effects();
+    let found = ledger.after(after.map(|(_, number)| number), entity.as_deref());
+    encode_reply(&found.take(limit.min(EFFECTS_LISTED_MAX) as usize).map(listed).collect::<Vec<_>>())
 }
 
 /// Reads the letter that an encoded [`Order`] is about.
@@ -59,9 +84,10 @@ pub(super) fn carry_out(
     suspects: &Suspects,
     mut delivery: Delivery,
 ) {
-    let planned = codec::decode_body(&delivery.take_body()).map_err(|_| malformed());
-    let planned = planned.and_then(|(number, order)| plan(partition, mail, active, suspects, number, order));
-    let (moves, receiver) = match planned {
+    let Ok((number, order)) = codec::decode_body(&delivery.take_body()) else {
+        return partition.reject(delivery, malformed());
+    };
+    let (moves, receiver) = match plan(partition, mail, active, suspects, number, order) {
         Ok(Some(planned)) => planned,
         Ok(None) => return partition.reject(delivery, CallError::Rejected(NO_SUCH_LETTER.into())),
         Err(why) => return partition.reject(delivery, why),
@@ -69,7 +95,8 @@ pub(super) fn carry_out(
     if mail.log_request(partition, delivery, MailEntry { moves, receiver: &receiver, ..MailEntry::default() })
     {
         // No handler ends here, so nothing else would let the next letter begin after a skip.
-        mail.inboxes.resume(&receiver);
+        mail.inboxes.resume(&receiver, Some(number));
+        mail.shared.effects().resume(number);
     }
 }
 
@@ -96,24 +123,33 @@ fn plan(
         return Ok(Some((moves, letter.to.to_owned())));
     }
 
-    let failing = mail.inboxes.failing().find(|((failing, _), _)| *failing == number);
-    let Some((letter, failure)) =
-        failing.and_then(|((_, bytes), failure)| Some((Letter::decode(bytes)?, failure)))
-    else {
-        return Ok(None);
+    let effect = mail.shared.effects().get(number).cloned();
+    let letter = match &effect {
+        Some(effect) if effect.is_failing() => {
+            Some(Letter { cause: &effect.progress.error, ..effect.letter() })
+        }
+        Some(effect) => Some(Letter { cause: "an operator has skipped it", ..effect.letter() }),
+        None => {
+            let failing = mail.inboxes.failing().find(|((failing, _), _)| *failing == number);
+            failing.and_then(|((_, bytes), failure)| {
+                Some(Letter { cause: &failure.why, ..Letter::decode(bytes)? })
+            })
+        }
     };
+    let Some(letter) = letter else { return Ok(None) };
+    let is_taken = effect.as_ref().is_some_and(|it| it.is_running() || it.is_claimed());
 
     let rejected = |why: &str| Err(CallError::Rejected(why.into()));
     let moves = match order {
         Order::Retry => Moves::default(),
         Order::Discard => return rejected("this message is still tried; nothing changed; skip it first"),
         // The handler's entry takes the letter too, so it would be both handled and dead (O8).
-        Order::Skip if active.is_handling_letter(letter.to) || mail.inboxes.is_running(letter.to) => {
+        Order::Skip if active.is_handling_letter(letter.to) || is_taken => {
             return rejected(
                 "a handler has this message right now; nothing changed; retry when it has ended",
             );
         }
-        Order::Skip => match verdicts::burying(partition, number, &letter, &failure.why) {
+        Order::Skip => match verdicts::burying(partition, number, &letter, letter.cause) {
             Some(moves) => moves,
             None => {
                 return rejected(
@@ -134,7 +170,7 @@ fn list_dead(table: &Table, after: Option<Number>, limit: usize) -> Reply {
     failure.map_or(reply, |error| Err(error.into()))
 }
 
-fn page(all: impl Iterator<Item = Listed>) -> Reply {
+pub(super) fn page(all: impl Iterator<Item = Listed>) -> Reply {
     let mut len = 0;
     let fitting = all.take_while(|listed| {
         let fits = len < PAGE_LEN_MAX;

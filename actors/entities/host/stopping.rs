@@ -99,7 +99,7 @@ impl EntityHost {
         while let Ok(entity) = self.restarts.try_recv() {
             let id = entity.entity_id();
             self.partition.watched.overseer().count(&entity, Count::Restart);
-            self.mail.inboxes.resume(&id);
+            self.mail.inboxes.resume(&id, None);
             self.active.find(&id).into_iter().for_each(|place| self.active[place].interrupt_tasks());
             if let Some(place) = self.active.find(&id)
                 && let Some(object) = self.active[place].entity.take()

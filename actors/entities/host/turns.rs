@@ -112,11 +112,11 @@ impl EntityHost {
                 }
 
                 // The entity has left the ready ones. The end of this pause lets its letter begin again.
-                self.mail.inboxes.handle_failed(
-                    self.partition.now.mail,
-                    &self.active[place].id,
-                    error.to_string(),
-                );
+                let id = &self.active[place].id;
+                if let Some(letter) = self.mail.next_of(id) {
+                    let now = self.partition.now.mail;
+                    self.mail.inboxes.handle_failed(now, id, letter.number, error.to_string(), |_| None);
+                }
                 self.remove(place);
             }
         }

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use tumen_core::entities::mail::{DEAD_LEN_MAX, Letter, Moves, Number, Tray};
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::refusal::{self, Refusal};
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::Supervision;
 
@@ -21,7 +21,7 @@ use crate::clock;
 use crate::entities::oversight::Ending;
 
 /// Minimum time for which a letter is tried again that the runtime refuses, for example until a deploy brings its handler.
-const RETRY_REFUSED_FOR: Duration = Duration::from_secs(24 * 3600);
+pub(super) const RETRY_REFUSED_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// The end of one try to handle a letter.
 pub(super) enum Verdict {
@@ -39,6 +39,9 @@ impl Verdict {
             // An operator can make room, so the letter never expires.
             _ if Refusal::parse(&why) == Some(Refusal::NodeFull) => {
                 Self::Failed { why, retry_for: Duration::MAX }
+            }
+            Ending::Refused if refusal::is_final(&why) => {
+                Self::Rejected(refusal::escape(refusal::readable(&why).to_owned()))
             }
             Ending::Refused | Ending::Abandoned => {
                 Self::Failed { why, retry_for: retry_for.max(RETRY_REFUSED_FOR) }
@@ -71,7 +74,10 @@ pub(super) fn judge(
     };
 
     mail.mark_changed();
-    let failure = mail.inboxes.handle_failed(partition.now.mail, letter.to, why.clone())?;
+    let pause =
+        |failures| Some(own_pauses(partition, letter.receiver().0)?.pause(failures, clock::random_u64()));
+    let failure =
+        mail.inboxes.handle_failed(partition.now.mail, letter.to, failed.number, why.clone(), pause)?;
     if partition.now.mail.since(failure.since) >= retry_for {
         return burying(partition, failed.number, &letter, &why);
     }
@@ -79,9 +85,6 @@ pub(super) fn judge(
     let entity = letter.to;
     let name = letter.name;
     let failures = failure.count;
-    if let Some(policy) = own_pauses(partition, letter.receiver().0) {
-        mail.inboxes.pause(entity, partition.now.mail + policy.pause(failures, clock::random_u64()));
-    }
     tracing::warn!(?entity, name, failures, error = why, "sent message failed, it is delivered again later");
     None
 }

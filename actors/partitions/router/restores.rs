@@ -37,6 +37,8 @@ impl Router {
         }
         let id =
             pause.restore().filter(|restore| restore.stage == restore::Stage::Data).map(|restore| restore.id);
+        // A hold gets a mark too, because a later primary may not have received it yet.
+        let id = id.max(pause.effects_hold());
         let sequence = if epoch == slot.fence().epoch { sequence } else { 0 };
         let is_confirmed = slot.log().map_or(Ok(true), |log| log.confirm_restore(id, sequence))?;
         is_confirmed

@@ -36,7 +36,8 @@ pub(super) enum EntityCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Show an entity as it is stored, as JSON: all fields of its state, its STATE_VERSION, node, size and reminders.
+    /// Show an entity as it is stored, as JSON: all fields of its state, its STATE_VERSION, node, size, reminders and first 100
+    /// unfinished effects.
     Show(EntityArgs),
     /// Delete an entity with its reminders. One that the contacted node can read needs --force. No handler or hook runs.
     ///

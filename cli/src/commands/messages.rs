@@ -1,8 +1,10 @@
 //! `tumen messages`: the backlog of sent messages, those that fail, and dead letters.
 
 use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
+use indicatif::HumanDuration;
 use tumen::http::shapes::UndeliveredMessages;
 use tumen::{MessageBacklog, UndeliveredMessage};
 
@@ -21,16 +23,24 @@ pub(super) enum MessagesCommand {
     /// Compare outboxes and inboxes after a loss of data. Exits with 1 if messages have arrived without their cause or are
     /// missing, or if a partition does not answer.
     Check(CommonArgs),
-    /// List the messages whose handlers have failed. They are tried again, and later messages for the same entity wait.
+    /// List the messages whose handlers have failed. They are tried again, and their senders' later ones wait.
     Failing(ListArgs),
     /// List the dead letters: messages that nobody took. They stay until you retry or drop them.
     Dead(ListArgs),
+    /// List the messages whose delay hasn't ended.
+    Delayed(SearchArgs),
     /// Deliver dead letters again, or end the pause of failing messages.
     Retry(OrderArgs),
-    /// Make failing messages dead letters, so that their receivers go on with the next.
+    /// Make failing messages or waiting effects dead letters, so that the next ones can begin.
     Skip(OrderArgs),
-    /// Delete dead letters. This can't be undone: what their senders have done stays without its counterpart.
-    Drop(OrderArgs),
+    /// Delete dead letters or delayed messages. This can't be undone: what their senders have done stays without its counterpart.
+    Drop {
+        #[command(flatten)]
+        args: OrderArgs,
+        /// With --all: the delayed messages from or to this entity, in place of the dead letters.
+        #[arg(long, value_name = "KIND/KEY", requires = "all", conflicts_with = "ids")]
+        delayed_of: Option<String>,
+    },
 }
 
 /// Options of a list.
@@ -38,15 +48,25 @@ pub(super) enum MessagesCommand {
 pub(super) struct ListArgs {
     /// Show at most this many. With --json each is one line, with all its fields.
     #[arg(long, default_value_t = 100)]
-    limit: usize,
+    pub(super) limit: usize,
     #[command(flatten)]
-    common: CommonArgs,
+    pub(super) common: CommonArgs,
+}
+
+/// Options of a list that can be limited to one entity.
+#[derive(Debug, Args)]
+pub(super) struct SearchArgs {
+    /// Only those of this entity, such as cart/7. It may be deleted.
+    #[arg(long, value_name = "KIND/KEY")]
+    pub(super) entity: Option<String>,
+    #[command(flatten)]
+    pub(super) list: ListArgs,
 }
 
 /// The messages that an order is for.
 #[derive(Debug, Args)]
 pub(super) struct OrderArgs {
-    /// Ids from `tumen messages dead` or `tumen messages failing`.
+    /// Ids from `tumen messages dead`, `failing` or `delayed`, or from `tumen effects list`.
     #[arg(required_unless_present = "all", value_name = "ID")]
     ids: Vec<String>,
     /// All dead letters, or for `skip` all failing messages.
@@ -62,7 +82,8 @@ impl MessagesCommand {
         match self {
             Self::Status(common) | Self::Check(common) => common,
             Self::Failing(args) | Self::Dead(args) => &args.common,
-            Self::Retry(args) | Self::Skip(args) | Self::Drop(args) => &args.common,
+            Self::Retry(args) | Self::Skip(args) | Self::Drop { args, .. } => &args.common,
+            Self::Delayed(args) => &args.list.common,
         }
     }
 
@@ -71,15 +92,19 @@ impl MessagesCommand {
         let done = match self {
             Self::Check(common) => return message_check::run(client, common.json),
             Self::Status(common) => show(&client.get("/cluster/messages")?, common.json, status_text),
-            Self::Failing(args) => list(client, "failing", args),
-            Self::Dead(args) => list(client, "dead", args),
+            Self::Failing(args) => list(client, "failing", None, args),
+            Self::Dead(args) => list(client, "dead", None, args),
+            Self::Delayed(args) => list(client, "delayed", args.entity.as_deref(), &args.list),
             Self::Retry(args) => {
-                order(client, "dead", "retried", args, |id| client.order("POST", &path(id, "/retry")))
+                order(client, "dead", None, "retried", args, |id| client.order("POST", &path(id, "/retry")))
             }
             Self::Skip(args) => {
-                order(client, "failing", "skipped", args, |id| client.order("POST", &path(id, "/skip")))
+                order(client, "failing", None, "skipped", args, |id| client.order("POST", &path(id, "/skip")))
             }
-            Self::Drop(args) => order(client, "dead", "dropped", args, |id| client.delete(&path(id, ""))),
+            Self::Drop { args, delayed_of } => {
+                let list = if delayed_of.is_some() { "delayed" } else { "dead" };
+                order(client, list, delayed_of.as_deref(), "dropped", args, |id| client.delete(&path(id, "")))
+            }
         };
         done.map(|()| ExitCode::SUCCESS)
     }
@@ -100,12 +125,18 @@ fn status_text(backlog: &MessageBacklog) -> String {
 fn read(
     client: &Client,
     list: &str,
+    entity: Option<&str>,
     mut limit: usize,
     mut each: impl FnMut(UndeliveredMessage) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let mut after = String::new();
     while limit > 0 {
-        let path = format!("/cluster/messages/{list}?limit={}&after={}", limit.min(1000), encoded(&after));
+        let path = format!(
+            "/cluster/messages/{list}?limit={}&after={}{}",
+            limit.min(1000),
+            encoded(&after),
+            entity_query(entity)
+        );
         let page = client.get::<UndeliveredMessages>(&path)?.value.messages;
         let Some(last) = page.last() else { break };
         after = last.id.clone();
@@ -115,23 +146,28 @@ fn read(
     Ok(())
 }
 
-fn list(client: &Client, list: &str, args: &ListArgs) -> Result<(), CliError> {
+fn list(client: &Client, list: &str, entity: Option<&str>, args: &ListArgs) -> Result<(), CliError> {
+    let are_delayed = list == "delayed";
     let mut rows = Vec::new();
-    read(client, list, args.limit, |found| {
+    read(client, list, entity, args.limit, |found| {
         if args.common.json {
             return Ok(print_line(serde_json::json!(found))?);
         }
         let returned = found.returned.map(|why| format!("returned ({why}); ")).unwrap_or_default();
         let message = format!("{} {}", found.name, found.message);
         let from = found.from.unwrap_or_else(|| "-".into());
-        rows.push([found.id, found.to, from, message, returned + &found.error].map(|text| shown(&text)));
+        let last = if are_delayed { time_until(found.since_unix_ms) } else { returned + &found.error };
+        rows.push([found.id, found.to, from, message, last].map(|text| shown(&text)));
         Ok(())
     })?;
     match rows.len() {
         _ if args.common.json => {}
         0 => print_line(format_args!("no message is {list}"))?,
         count => {
-            print_line(table(["ID", "TO", "FROM", "MESSAGE", "ERROR"], rows))?;
+            print_line(table(
+                ["ID", "TO", "FROM", "MESSAGE", if are_delayed { "DUE IN" } else { "ERROR" }],
+                rows,
+            ))?;
             if count >= args.limit {
                 print_line("there may be more; raise --limit")?;
             }
@@ -140,8 +176,18 @@ fn list(client: &Client, list: &str, args: &ListArgs) -> Result<(), CliError> {
     Ok(())
 }
 
+/// The last parameter of a request for a list, if it needs one.
+pub(super) fn entity_query(entity: Option<&str>) -> String {
+    entity.map(|entity| format!("&entity={}", encoded(entity))).unwrap_or_default()
+}
+
+pub(super) fn time_until(unix_ms: u64) -> String {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    HumanDuration(Duration::from_millis(unix_ms).saturating_sub(now)).to_string()
+}
+
 /// Shortens users' text, and keeps its control characters from the terminal.
-fn shown(text: &str) -> String {
+pub(super) fn shown(text: &str) -> String {
     let letters = text.chars().take(SHOWN_LEN).map(|letter| if letter.is_control() { '?' } else { letter });
     letters.chain(text.chars().nth(SHOWN_LEN).map(|_| '…')).collect()
 }
@@ -149,13 +195,14 @@ fn shown(text: &str) -> String {
 fn order(
     client: &Client,
     list: &str,
+    entity: Option<&str>,
     done: &str,
     args: &OrderArgs,
     carry_out: impl Fn(&str) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     // The list comes first, because a letter that dies again would get onto it once more.
     let mut ids = args.ids.clone();
-    read(client, list, if args.all { usize::MAX } else { 0 }, |found| {
+    read(client, list, entity, if args.all { usize::MAX } else { 0 }, |found| {
         ids.push(found.id);
         Ok(())
     })?;

@@ -7,6 +7,7 @@
 pub(super) mod lost_rows;
 mod replacing;
 mod scope;
+mod waiting_effects;
 
 use std::collections::BTreeSet;
 use std::io::BufRead;
@@ -29,6 +30,7 @@ use self::scope::Scope;
 use super::archive::{Archive, FileInfo, Records};
 use super::backup::{CONCURRENCY, SUBJECTS, bar, check_without, contents, file_table};
 use super::client::{CliError, Client, CommonArgs, encoded};
+use super::effects;
 use super::interrupt::on_interrupt;
 use super::missing::missing_text;
 use super::output::{print_error, print_line};
@@ -45,7 +47,7 @@ pub(super) struct RestoreArgs {
     #[arg(required_unless_present = "abandon")]
     dir: Option<PathBuf>,
     /// End an unfinished restore. The application continues with the records that were written so far.
-    #[arg(long, conflicts_with_all = ["dir", "overwrite", "dry_run", "without", "replace", "partition", "incomplete"])]
+    #[arg(long, conflicts_with_all = ["dir", "overwrite", "dry_run", "without", "replace", "partition", "incomplete", "hold_effects"])]
     abandon: bool,
     /// Overwrite existing values under the same keys, and replace different children with the same names. All other data of
     /// the cluster stays.
@@ -66,7 +68,11 @@ pub(super) struct RestoreArgs {
     /// With --overwrite: drop the messages that wait in the cluster, and its dead letters. Those of the backup take their place.
     #[arg(long, requires = "overwrite")]
     drop_messages: bool,
-    /// Verify the checksums and check whether the backup can be restored here, without writing anything.
+    /// Let no effect run until `tumen effects release`. Use it for a drill: otherwise the backup's unfinished charges and mails
+    /// are sent at once.
+    #[arg(long)]
+    hold_effects: bool,
+    /// Verify the checksums, check whether the backup can be restored here, and count its unfinished effects. Nothing is written.
     #[arg(long)]
     dry_run: bool,
     /// Exclude a kind of worker, or config, meta or children. Repeatable.
@@ -132,18 +138,29 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     let replacement = args.replace.then(|| Replacement::new(client, &archive, &hosted, args)).transpose()?;
     check_records(client, &archive, &files, &scope, args.replace)?;
 
+    let is_held = args.hold_effects || effects::are_held(client)?;
     if args.dry_run {
+        let waiting = waiting_effects::count(&archive, &files)?;
         let wanted: Vec<FileInfo> = files.into_iter().cloned().collect();
         if args.common.json {
-            return Ok(print_line(serde_json::json!({ "restored": [], "dry_run": true }))?);
+            return Ok(print_line(
+                serde_json::json!({ "restored": [], "dry_run": true, "effects": waiting }),
+            )?);
         }
         print_line(file_table(&wanted))?;
+        if !waiting.is_empty() {
+            print_line(waiting_effects::text(&waiting, is_held))?;
+        }
         if let Some(replacement) = &replacement {
             print_line(format_args!("the restore would first delete the present data of {replacement}"))?;
         }
         return Ok(print_line(
             "all checksums match, and the backup can be restored into this cluster; nothing was changed",
         )?);
+    }
+
+    if args.hold_effects {
+        effects::hold(client)?;
     }
 
     let counts = FileResults::default();
@@ -187,6 +204,9 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
         print_line(format_args!(
             "{left} records were not written, because other clients wrote to their keys in the meantime"
         ))?;
+    }
+    if is_held {
+        print_line(effects::HELD)?;
     }
     let dir = dir.display();
     let seconds = begun.elapsed().as_secs_f32();

@@ -1,18 +1,31 @@
-//! Effects as letters. Each has a receiver of its own, so it runs, fails and pauses independently of all others.
+//! Effects as letters. Each has a receiver of its own, and stays in the inbox of its partition until it has ended.
 //!
 //! ```text
 //!  tumen.effect:order.charge:5f0c…9a/17
-//!  └──────── queue ────────┘ └ id ┘ └ the entity's key, so both always share a partition
+//!               └── name ──┘ └ id ─┘ └ the entity's key, so both always share a partition
 //! ```
 //!
 //! To a version without effects, that is an entity of a kind that is not deployed yet. It keeps the letter.
 
+mod cancellation;
+mod ledger;
+mod progress;
+mod turns;
+
 use std::time::Duration;
 
+pub use self::cancellation::Cancellation;
+pub use self::ledger::{Effect, Ledger};
+pub use self::progress::{History, Progress};
+pub use self::turns::Rank;
 use crate::backoff::Backoff;
 
 /// Beginning of the receiver of each effect.
 pub const PREFIX: &str = "tumen.effect:";
+/// End of the name of each result.
+pub const RESULT_SUFFIX: &str = ".result";
+/// No attempt begins while the configuration has this reserved key.
+pub const HOLD_KEY: &str = "tumen:effects-held";
 
 /// Returns the receiver of an effect that the entity with this key starts.
 pub fn receiver(name: &str, id: u128, key: &str) -> String {
@@ -25,14 +38,17 @@ pub fn is_effect(receiver: &str) -> bool {
     receiver.starts_with(PREFIX)
 }
 
-/// Returns the name under which the effects of one kind share a backlog. `None`: the receiver is an entity.
-#[inline]
-pub fn queue_of(receiver: &str) -> Option<&str> {
-    if !is_effect(receiver) {
-        return None;
-    }
+/// Returns the name in the receiver of an effect. `None`: it is that of an entity or a cancellation.
+pub fn name_of(receiver: &str) -> Option<&str> {
+    let (kind, _) = receiver.strip_prefix(PREFIX)?.split_once('/')?;
+    let (name, _) = kind.rsplit_once(':')?;
+    (![cancellation::CANCEL, cancellation::DISCARD].contains(&name)).then_some(name)
+}
+
+/// Returns the id in the receiver of an effect.
+pub fn id_of(receiver: &str) -> Option<u128> {
     let (kind, _) = receiver.split_once('/')?;
-    kind.rsplit_once(':').map(|(queue, _)| queue)
+    u128::from_str_radix(kind.rsplit_once(':')?.1, 16).ok()
 }
 
 /// The limits of one kind of effect.
@@ -51,6 +67,8 @@ pub struct EffectPolicy {
     pub longest_pause: Duration,
     /// Number of attempts that one node runs at the same time.
     pub concurrency: u16,
+    /// True if an effect begins only when the earlier ones of its kind and entity have ended.
+    pub ordered: bool,
 }
 
 impl EffectPolicy {
@@ -62,6 +80,7 @@ impl EffectPolicy {
         first_pause: Duration::from_millis(100),
         longest_pause: Duration::from_secs(60),
         concurrency: 64,
+        ordered: false,
     };
 
     /// Returns whether an effect can run under these limits, and cannot occupy a thread by failing.
@@ -70,9 +89,26 @@ impl EffectPolicy {
     }
 
     /// Returns the pause after this number of failures, of which the first is `failing_for` ago. `None`: the failure is final.
-    pub fn pause(&self, failures: u32, failing_for: Duration, random: u64) -> Option<Duration> {
+    ///
+    /// A pause that the attempt has `named` is never shortened.
+    pub fn pause(
+        &self,
+        failures: u32,
+        failing_for: Duration,
+        named: Option<Duration>,
+        random: u64,
+    ) -> Option<Duration> {
         let left = self.retry_for.saturating_sub(failing_for);
+        if failures >= self.attempts || left.is_zero() {
+            return None;
+        }
+        if let Some(named) = named {
+            // It often comes from the other system, which must not cause a busy loop.
+            let shortest = self.first_pause.min(Self::DEFAULT.first_pause);
+            return (named <= left).then_some(named.max(shortest));
+        }
+
         let pauses = Backoff::new(self.first_pause, self.longest_pause.max(self.first_pause));
-        (failures < self.attempts && !left.is_zero()).then(|| pauses.delay(failures, random).min(left))
+        Some(pauses.delay(failures, random).min(left))
     }
 }

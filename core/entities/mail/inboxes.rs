@@ -1,6 +1,6 @@
 //! The accepted letters of a partition by their receivers, and the pauses after a handler has failed.
 //!
-//! An entity takes its letters in order, so one that fails delays the later ones of that entity, and no others.
+//! An entity takes its letters in order. One that fails steps aside with the later ones of its sender, so it delays no others.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::effect::{is_effect, queue_of};
+use super::effect::RESULT_SUFFIX;
 use super::{Fill, Letter, Number};
 use crate::backoff::Backoff;
 use crate::partitions::refusal::Refusal;
@@ -23,19 +23,9 @@ pub struct Inboxes {
     by_id: BTreeMap<Arc<str>, Inbox>,
     /// Entities whose first letter may begin, and that no ending handler will look at.
     ready: VecDeque<Arc<str>>,
-    /// Effects that may begin.
-    ready_effects: VecDeque<Arc<str>>,
-    /// Each effect has an inbox of its own, so the limits apply to these sums.
-    effect_queues: BTreeMap<String, Size>,
-    /// Ends of the pauses.
-    pauses: BTreeSet<(Moment, Arc<str>)>,
+    /// Ends of the pauses of one sender's letters, or of a whole inbox.
+    pauses: BTreeSet<(Moment, Arc<str>, Option<Sender>)>,
     full: BTreeMap<String, Fill>,
-    count: usize,
-    len: usize,
-}
-
-#[derive(Debug, Default)]
-struct Size {
     count: usize,
     len: usize,
 }
@@ -43,16 +33,34 @@ struct Size {
 #[derive(Debug, Default)]
 struct Inbox {
     id: Arc<str>,
+    /// The first one waits behind no failing letter.
     letters: VecDeque<(Number, Bytes)>,
+    failing: BTreeMap<Sender, Failing>,
+    count: usize,
     len: usize,
     is_in_ready: bool,
-    /// True while its effect runs.
-    is_running: bool,
-    paused_until: Option<Moment>,
-    failure: Option<Failure>,
+    is_paused: bool,
 }
 
-/// The failures of an entity's first letter under this primary.
+/// The letters that keep their order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Sender {
+    /// Those of one entity. All that come from outside a handler have the empty id.
+    Entity(String),
+    /// The result of one effect.
+    Effect(Number),
+}
+
+#[derive(Debug)]
+struct Failing {
+    letter: (Number, Bytes),
+    failure: Failure,
+    /// `None`: it is among its inbox's letters again.
+    paused_until: Option<Moment>,
+    behind: Vec<(Number, Bytes)>,
+}
+
+/// The failures of a letter under this primary.
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// Time of the first.
@@ -70,42 +78,42 @@ impl Inboxes {
         if !self.by_id.contains_key(to) {
             let id: Arc<str> = to.into();
             self.by_id.insert(Arc::clone(&id), Inbox { id, ..Inbox::default() });
-            self.defer(to);
         }
+
         let Some(inbox) = self.by_id.get_mut(to) else { return };
         inbox.letters.push_back((number, letter.clone()));
+        inbox.count += 1;
         inbox.len += letter.len();
         self.len += letter.len();
         self.count += 1;
-        record_fill(&mut self.full, to, Fill::of(inbox.letters.len(), inbox.len));
-        if let Some(queue) = queue_of(to) {
-            let size = self.effect_queues.entry(queue.to_owned()).or_default();
-            size.count += 1;
-            size.len += letter.len();
-            record_fill(&mut self.full, queue, Fill::of(size.count, size.len));
+        record_fill(&mut self.full, to, Fill::of(inbox.count, inbox.len));
+
+        if inbox.letters.len() == 1 {
+            inbox.step_aside();
+            self.defer(to);
         }
     }
 
     /// Removes a letter whose deletion was logged. The caller must go on with the next one, or [defer](Self::defer) it.
     pub fn remove(&mut self, id: &str, number: Number) {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
-        let at = inbox.letters.binary_search_by_key(&number, |(number, _)| *number);
-        let Some((_, letter)) = at.ok().and_then(|at| inbox.letters.remove(at)) else { return };
-        inbox.len -= letter.len();
-        self.len -= letter.len();
-        self.count -= 1;
-        inbox.failure = None;
-        inbox.end_pause(&mut self.pauses);
-        inbox.is_running = false;
-        record_fill(&mut self.full, id, Fill::of(inbox.letters.len(), inbox.len));
-        if let Some(queue) = queue_of(id)
-            && let Some(size) = self.effect_queues.get_mut(queue)
+        let Some(letter) = inbox.take(number) else { return };
+        if !inbox.failing.is_empty()
+            && let Some((sender, failing)) = inbox.failing.remove_entry(&Sender::of(&letter))
         {
-            size.count -= 1;
-            size.len -= letter.len();
-            record_fill(&mut self.full, queue, Fill::of(size.count, size.len));
+            if let Some(until) = failing.paused_until {
+                self.pauses.remove(&(until, Arc::clone(&inbox.id), Some(sender)));
+            }
+            failing.behind.into_iter().rev().for_each(|later| inbox.letters.push_front(later));
         }
-        if inbox.letters.is_empty() {
+        inbox.step_aside();
+
+        inbox.count -= 1;
+        inbox.len -= letter.1.len();
+        self.len -= letter.1.len();
+        self.count -= 1;
+        record_fill(&mut self.full, id, Fill::of(inbox.count, inbox.len));
+        if inbox.count == 0 {
             self.by_id.remove(id);
         }
     }
@@ -114,8 +122,7 @@ impl Inboxes {
     pub fn defer(&mut self, id: &str) {
         if let Some(inbox) = self.by_id.get_mut(id).filter(|inbox| !inbox.is_in_ready) {
             inbox.is_in_ready = true;
-            let ready = if is_effect(id) { &mut self.ready_effects } else { &mut self.ready };
-            ready.push_back(Arc::clone(&inbox.id));
+            self.ready.push_back(Arc::clone(&inbox.id));
         }
     }
 
@@ -131,74 +138,92 @@ impl Inboxes {
         Some(id)
     }
 
-    /// Takes out the next effect that may begin.
-    pub fn take_ready_effect(&mut self) -> Option<Arc<str>> {
-        let id = self.ready_effects.pop_front()?;
-        self.by_id.get_mut(&id).into_iter().for_each(|inbox| inbox.is_in_ready = false);
-        Some(id)
-    }
-
-    /// Records whether an effect runs.
-    pub fn set_running(&mut self, id: &str, is_running: bool) {
-        self.by_id.get_mut(id).into_iter().for_each(|inbox| inbox.is_running = is_running);
-    }
-
-    /// True if this is an effect that runs.
-    pub fn is_running(&self, id: &str) -> bool {
-        self.by_id.get(id).is_some_and(|inbox| inbox.is_running)
-    }
-
-    /// The first letter of an entity has failed, and pauses.
-    pub fn handle_failed(&mut self, now: Moment, id: &str, why: String) -> Option<&Failure> {
+    /// A letter has failed, and pauses. `own_pause` may return the pause for a number of failures.
+    pub fn handle_failed(
+        &mut self,
+        now: Moment,
+        id: &str,
+        number: Number,
+        why: String,
+        own_pause: impl FnOnce(u32) -> Option<Duration>,
+    ) -> Option<&Failure> {
+        // The letters of other senders continue.
+        self.defer(id);
         let inbox = self.by_id.get_mut(id)?;
-        let (since, count) =
-            inbox.failure.as_ref().map_or((now, 0), |failure| (failure.since, failure.count));
+        let letter = inbox.take(number)?;
+        let sender = Sender::of(&letter);
+        let failure = Failure { since: now, count: 0, why: String::new() };
+        let first = Failing { letter, failure, paused_until: None, behind: Vec::new() };
+        let Failing { failure, paused_until, .. } = inbox.failing.entry(sender.clone()).or_insert(first);
+
         // Time in which the message waited for room doesn't count against it.
         let lacks_room = |why: &str| Refusal::parse(why) == Some(Refusal::NodeFull);
-        let has_waited = inbox.failure.as_ref().is_some_and(|failure| lacks_room(&failure.why));
-        let since = if has_waited && !lacks_room(&why) { now } else { since };
-        let count = count.saturating_add(1);
-        let until = now + PAUSE.after(count);
-        inbox.failure = Some(Failure { since, count, why });
-        self.pause(id, until);
-        self.by_id.get(id)?.failure.as_ref()
+        if lacks_room(&failure.why) && !lacks_room(&why) {
+            failure.since = now;
+        }
+        failure.count = failure.count.saturating_add(1);
+        failure.why = why;
+
+        let until = now + own_pause(failure.count).unwrap_or_else(|| PAUSE.after(failure.count));
+        if let Some(former) = paused_until.replace(until) {
+            self.pauses.remove(&(former, Arc::clone(&inbox.id), Some(sender.clone())));
+        }
+        self.pauses.insert((until, Arc::clone(&inbox.id), Some(sender.clone())));
+        inbox.step_aside();
+        inbox.failing.get(&sender).map(|failing| &failing.failure)
     }
 
-    /// Lets the letters of an entity wait until this time. It replaces a former pause.
+    /// Lets all letters of an entity wait until this time.
     pub fn pause(&mut self, id: &str, until: Moment) {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
-        inbox.end_pause(&mut self.pauses);
-        inbox.paused_until = Some(until);
-        self.pauses.insert((until, Arc::clone(&inbox.id)));
+        inbox.is_paused = true;
+        self.pauses.insert((until, Arc::clone(&inbox.id), None));
     }
 
     /// Ends the pauses that are over.
     pub fn handle_time(&mut self, now: Moment) {
-        while let Some((_, id)) = self.pauses.first().filter(|(until, _)| *until <= now).cloned() {
-            self.resume(&id);
+        while self.next_at().is_some_and(|until| until <= now)
+            && let Some((_, id, sender)) = self.pauses.pop_first()
+        {
+            let Some(inbox) = self.by_id.get_mut(&id) else { continue };
+            if let Some(failing) = sender.and_then(|sender| inbox.failing.get_mut(&sender)) {
+                failing.paused_until = None;
+                inbox.letters.push_back(failing.letter.clone());
+            } else {
+                inbox.is_paused = false;
+            }
+            self.defer(&id);
         }
     }
 
-    /// Ends the pause of an entity.
-    pub fn resume(&mut self, id: &str) {
-        self.by_id.get_mut(id).into_iter().for_each(|inbox| inbox.end_pause(&mut self.pauses));
+    /// Ends the pauses of an entity's failing letters, or `only` that of one.
+    pub fn resume(&mut self, id: &str, only: Option<Number>) {
+        let Some(inbox) = self.by_id.get_mut(id) else { return };
+        for (sender, failing) in &mut inbox.failing {
+            if only.is_none_or(|number| number == failing.letter.0)
+                && let Some(until) = failing.paused_until.take()
+            {
+                self.pauses.remove(&(until, Arc::clone(&inbox.id), Some(sender.clone())));
+                inbox.letters.push_back(failing.letter.clone());
+            }
+        }
         self.defer(id);
     }
 
-    /// The letter that an entity takes next, unless it pauses or is an effect that runs.
+    /// The letter that an entity takes next, unless it pauses.
     #[inline]
     pub fn next_of(&self, id: &str) -> Option<&(Number, Bytes)> {
-        self.by_id.get(id).filter(|inbox| inbox.paused_until.is_none() && !inbox.is_running)?.letters.front()
+        self.by_id.get(id).filter(|inbox| !inbox.is_paused)?.letters.front()
     }
 
     /// Number of an entity's letters.
     pub fn count_of(&self, id: &str) -> usize {
-        self.by_id.get(id).map_or(0, |inbox| inbox.letters.len())
+        self.by_id.get(id).map_or(0, |inbox| inbox.count)
     }
 
-    /// The first letters that have failed.
+    /// The letters that have failed.
     pub fn failing(&self) -> impl Iterator<Item = (&(Number, Bytes), &Failure)> {
-        self.by_id.values().filter_map(|inbox| Some((inbox.letters.front()?, inbox.failure.as_ref()?)))
+        self.by_id.values().flat_map(|inbox| inbox.failing.values()).map(|it| (&it.letter, &it.failure))
     }
 
     /// True if [`Self::take_ready`] returns an entity.
@@ -208,7 +233,7 @@ impl Inboxes {
 
     /// End of the first pause.
     pub fn next_at(&self) -> Option<Moment> {
-        self.pauses.first().map(|(until, _)| *until)
+        self.pauses.first().map(|(until, ..)| *until)
     }
 
     /// The entities whose inboxes are not [`Fill::Open`].
@@ -221,18 +246,43 @@ impl Inboxes {
         (self.count, self.len)
     }
 
-    /// Time since which the first letter of an entity has waited longest. The first attempt of an effect is no wait.
+    /// Time since which a first or failing letter has waited longest.
     pub fn oldest(&self) -> Option<UnixMillis> {
-        let waiting = self.by_id.values().filter(|inbox| !inbox.is_running || inbox.failure.is_some());
-        waiting.filter_map(|inbox| Some(Letter::decode(&inbox.letters.front()?.1)?.since)).min()
+        let first = self.by_id.values().filter_map(|inbox| inbox.letters.front());
+        let failing = self.failing().map(|(letter, _)| letter);
+        first.chain(failing).filter_map(|(_, bytes)| Some(Letter::decode(bytes)?.since)).min()
     }
 }
 
 impl Inbox {
-    fn end_pause(&mut self, pauses: &mut BTreeSet<(Moment, Arc<str>)>) {
-        if let Some(until) = self.paused_until.take() {
-            pauses.remove(&(until, Arc::clone(&self.id)));
+    /// Takes a letter out of the line, where it is usually the first, or finds it among those that pause.
+    fn take(&mut self, number: Number) -> Option<(Number, Bytes)> {
+        match self.letters.iter().position(|(other, _)| *other == number) {
+            Some(at) => self.letters.remove(at),
+            None => self.failing.values().map(|it| &it.letter).find(|(other, _)| *other == number).cloned(),
         }
+    }
+
+    /// Moves the first letters behind the failing ones of their senders.
+    fn step_aside(&mut self) {
+        while !self.failing.is_empty()
+            && let Some(first) = self.letters.front()
+            && let Some(failing) = self.failing.get_mut(&Sender::of(first))
+            && failing.letter.0 != first.0
+        {
+            failing.behind.extend(self.letters.pop_front());
+        }
+    }
+}
+
+impl Sender {
+    fn of((number, bytes): &(Number, Bytes)) -> Self {
+        let Some(Letter { from, name, .. }) = Letter::decode(bytes) else { return Self::Effect(*number) };
+        // `order.charge.result` is a result, and `order.result` is a method.
+        if from.is_empty() && name.strip_suffix(RESULT_SUFFIX).is_some_and(|effect| effect.contains('.')) {
+            return Self::Effect(*number);
+        }
+        Self::Entity(from.to_owned())
     }
 }
 

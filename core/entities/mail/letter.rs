@@ -14,6 +14,8 @@ use crate::partitions::request::MessageId;
 use crate::trace_context::TraceContext;
 
 const FORMAT: u8 = 1;
+/// Length of format, type and time, in bytes.
+const HEAD_LEN: usize = 17;
 /// Length at which a text is cut, in bytes. Ids and traces are shorter.
 const TEXT_LEN_MAX: usize = u16::MAX as usize;
 
@@ -34,7 +36,7 @@ pub struct Letter<'a> {
     pub trace: &'a str,
     /// Not empty if the letter returns to its sender: the reason why `from` rejected it.
     pub rejection: &'a str,
-    /// Not empty if the letter is dead: the reason.
+    /// Not empty if the letter is dead: the reason. A waiting effect has its [`Progress`](super::effect::Progress) here.
     pub cause: &'a str,
     /// The message, with field names.
     pub body: &'a [u8],
@@ -45,7 +47,7 @@ impl<'a> Letter<'a> {
     pub fn encode(&self) -> Bytes {
         let texts = [self.to, self.from, self.name, self.trace, self.rejection, self.cause]
             .map(|text| &text[..text.floor_char_boundary(TEXT_LEN_MAX)]);
-        let len = 17 + texts.iter().map(|text| 2 + text.len()).sum::<usize>() + self.body.len();
+        let len = HEAD_LEN + texts.iter().map(|text| 2 + text.len()).sum::<usize>() + self.body.len();
         let mut bytes = Vec::with_capacity(len);
         bytes.push(FORMAT);
         bytes.extend(self.message.0.to_le_bytes());
@@ -75,6 +77,12 @@ impl<'a> Letter<'a> {
         let cause = text()?;
         let has_ids = split_id(to).is_some() && (from.is_empty() || split_id(from).is_some());
         has_ids.then_some(Self { to, from, message, name, since, trace, rejection, cause, body: rest })
+    }
+
+    /// Returns whether an encoded letter is an effect, without reading all of it.
+    #[inline]
+    pub fn is_effect(bytes: &[u8]) -> bool {
+        bytes.get(HEAD_LEN + 2..).is_some_and(|to| to.starts_with(super::effect::PREFIX.as_bytes()))
     }
 
     /// Kind and key of the receiver.

@@ -202,6 +202,8 @@ pub struct Moves {
     pub removed: SmallVec<[(Tray, Number); 1]>,
     /// Letters that enter a tray, fewer than 65,536. They get their numbers in this order.
     pub added: Vec<(Tray, Bytes)>,
+    /// An effect that keeps its place in the inbox, with further progress.
+    pub rewritten: Option<(Number, Bytes)>,
     /// The marks that change.
     pub marks: Marks,
 }
@@ -224,6 +226,13 @@ impl Moves {
                     let change = change.get_or_insert_with(|| ItemChanges::new(collection));
                     change.put(&tray.key(first.plus(nth)), letter);
                 }
+            }
+            if collection == Tray::INBOX
+                && let Some((number, letter)) = &self.rewritten
+            {
+                change
+                    .get_or_insert_with(|| ItemChanges::new(collection))
+                    .put(&Tray::Inbox.key(*number), letter);
             }
             change
         };

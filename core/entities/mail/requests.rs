@@ -30,6 +30,12 @@ pub const DROP_ALL: MessageId = MessageId(0x656e_7469_7479_0016);
 pub const COUNT_RECEIVED: MessageId = MessageId(0x656e_7469_7479_0040);
 /// The mark that each partition has for this one, by its index. The reply has a [`Sent`](super::Sent) for each receiver.
 pub const COUNT_SENT: MessageId = MessageId(0x656e_7469_7479_0041);
+/// A [`Search`]. The reply is a list of [`Listed`] letters, in the order of their due times.
+pub const LIST_DELAYED: MessageId = MessageId(0x656e_7469_7479_0060);
+/// The due time and the [`Number`] of a delayed letter. The reply is empty.
+pub const DROP_DELAYED: MessageId = MessageId(0x656e_7469_7479_0061);
+/// A [`Search`]. The reply is a list of [`Listed`] effects without their bodies, each with `true` if it runs.
+pub const LIST_EFFECTS: MessageId = MessageId(0x656e_7469_7479_0062);
 
 /// Refusal of a backup without a cut, by a partition that has to do with messages.
 pub const NEEDS_CUT: &str = "entities send messages, so their backup needs a cut; nothing changed; use `tumen backup` of \
@@ -98,7 +104,7 @@ pub struct Backlog {
     pub waiting_len: u64,
     /// Time since which the oldest of them waits.
     pub oldest: Option<UnixMillis>,
-    /// Number of entities whose first letter has failed.
+    /// Number of letters that have failed and are tried again.
     pub failing: u64,
     /// Number of inboxes, lanes and trays of delayed letters that refuse further ones.
     pub full: u64,
@@ -139,6 +145,17 @@ pub struct List {
     pub are_dead: bool,
     /// The number after which the list begins.
     pub after: Option<Number>,
+    /// Maximum number of letters.
+    pub limit: u32,
+}
+
+/// Requests delayed letters or effects. The reply may be shorter than the limit, and is empty only at the end.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Search {
+    /// Only those from or to the entity with this id.
+    pub entity: Option<String>,
+    /// The due time and the number after which the list begins. Effects ignore the time.
+    pub after: Option<(UnixMillis, Number)>,
     /// Maximum number of letters.
     pub limit: u32,
 }

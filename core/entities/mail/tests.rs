@@ -86,14 +86,14 @@ fn pauses_grow_and_end_with_their_letter() {
     (1..=2).for_each(|number| inboxes.push(Number(number), &letter("b/2", b"").encode()));
     for _ in 0..12 {
         assert_eq!(inboxes.take_ready().as_deref(), Some("b/2"));
-        inboxes.handle_failed(now, "b/2", "no".into());
+        inboxes.handle_failed(now, "b/2", Number(1), "no".into(), |_| None);
         assert!(inboxes.next_of("b/2").is_none());
         pauses.push(inboxes.next_at().unwrap().since(now));
         now = inboxes.next_at().unwrap();
         inboxes.handle_time(now);
     }
     assert_eq!([pauses[0], pauses[1], pauses[11]], [100, 200, 60_000].map(Duration::from_millis));
-    inboxes.handle_failed(now, "b/2", "no".into());
+    inboxes.handle_failed(now, "b/2", Number(1), "no".into(), |_| None);
     inboxes.remove("b/2", Number(1));
     assert_eq!((inboxes.next_of("b/2").unwrap().0, inboxes.next_at()), (Number(2), None));
     assert_eq!(inboxes.failing().count(), 0);
@@ -114,6 +114,36 @@ fn an_inbox_is_full_by_its_bytes_and_opens_again() {
 }
 
 proptest! {
+    #[test]
+    fn each_sender_keeps_its_order_through_failures(steps in prop::collection::vec(0..8_usize, 0..200)) {
+        let mut inboxes = Inboxes::default();
+        let mut sent = [const { Vec::new() }; 3];
+        let mut now = at(0);
+        let drain = [3, 7].repeat(steps.len() + 1);
+        for (nth, step) in (0..).zip(steps.into_iter().chain(drain)) {
+            match (step, inboxes.next_of("b/2").map(|(number, _)| *number)) {
+                (0..3, _) => {
+                    let from = ["", "a/1", "a/2"][step];
+                    inboxes.push(Number(nth), &Letter { from, ..letter("b/2", b"") }.encode());
+                    sent[step].push(Number(nth));
+                }
+                (3, _) => {
+                    now += Duration::from_secs(60);
+                    inboxes.handle_time(now);
+                }
+                (4 | 5, Some(next)) => {
+                    inboxes.handle_failed(now, "b/2", next, "no".into(), |_| None).unwrap();
+                }
+                (_, Some(next)) => {
+                    sent.iter_mut().find(|own| own.first() == Some(&next)).expect("it is its sender's first").remove(0);
+                    inboxes.remove("b/2", next);
+                }
+                (_, None) => assert_eq!(inboxes.failing().count(), sent.iter().filter(|own| !own.is_empty()).count()),
+            }
+        }
+        prop_assert_eq!(inboxes.size(), (0, 0));
+    }
+
     #[test]
     fn a_letter_reads_back_and_no_part_of_one_panics(key in ".{1,20}", why in ".{0,20}", body: Vec<u8>, cut: usize) {
         let to = format!("b/{key}");

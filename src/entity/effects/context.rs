@@ -2,10 +2,11 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tumen_actors::clock::random_u128;
-use tumen_actors::supervision::StopSignal;
+use tumen_actors::entities::AttemptInfo;
 
 use crate::entity::{Entity, EntityRef};
 use crate::error::Result;
@@ -37,7 +38,8 @@ use crate::node::{Node, OwnNode};
 /// }
 /// ```
 ///
-/// A rejection or a typed error is final. Other errors, panics and timeouts are retried.
+/// A rejection or a typed error is final. Other errors, panics and timeouts are retried. The entity gets a rejection only if no
+/// earlier attempt may have acted, and otherwise an error whose [`changed`](crate::Error::changed) is `None`.
 ///
 /// | option | default | |
 /// |---|---|---|
@@ -45,18 +47,38 @@ use crate::node::{Node, OwnNode};
 /// | `within` | 30 s | time limit of an attempt |
 /// | `attempts`, `retry_for` | unlimited, 1 hour | a failure is final when one of them is reached |
 /// | `first_pause`, `longest_pause` | 0.1 s, 1 minute | the pauses between attempts, which double |
-/// | `concurrency` | 64 | attempts that one node runs at the same time |
+/// | `concurrency` | 64 | attempts that one node runs at the same time. One entity gets at most half |
+/// | `ordered` | off | an effect begins when its entity's earlier ones of this kind have ended |
 pub struct EffectContext {
     pub(super) id: EffectId,
     pub(super) key: String,
     pub(super) node: OwnNode,
-    pub(super) stop_signal: StopSignal,
+    pub(super) info: Arc<AttemptInfo>,
 }
 
 impl EffectContext {
     /// Returns the id of the effect. It is the same in every attempt, so send it as the other side's idempotency key.
     pub const fn id(&self) -> EffectId {
         self.id
+    }
+
+    /// Returns the number of this attempt, from 1. It includes the attempts on other nodes.
+    pub fn attempt(&self) -> u32 {
+        self.info.attempt
+    }
+
+    /// Names the pause that follows if this attempt fails, for example from a `Retry-After` header. It may exceed
+    /// `longest_pause`. If it would end after `retry_for`, the failure is final.
+    pub fn retry_after(&self, pause: Duration) {
+        *self.info.next_pause.lock() = Some(pause);
+    }
+
+    /// Returns a number that is the same in every attempt, and higher for each later effect of this key, also after a
+    /// deletion. With it the other system can ignore a request that arrives late.
+    ///
+    /// It may go back with a restore or an accepted loss of data. A retried dead letter gets a new one.
+    pub fn sequence(&self) -> u128 {
+        self.info.number.0
     }
 
     /// Returns the key of the entity that started the effect.
@@ -85,12 +107,12 @@ impl EffectContext {
     /// Returns whether the entity's partition is about to move, or its node to stop. An attempt that outlasts the stop time
     /// of [`Entity::SUPERVISION`] is dropped, and the next primary repeats it.
     pub fn is_stopping(&self) -> bool {
-        self.stop_signal.is_stopping()
+        self.info.stop_signal.is_stopping()
     }
 
     /// Waits until [`Self::is_stopping`].
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
-        self.stop_signal.stopping()
+        self.info.stop_signal.stopping()
     }
 }
 
@@ -104,7 +126,7 @@ impl fmt::Debug for EffectContext {
 ///
 /// It is random, because any counter would go back with a deletion or a restore.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct EffectId(u128);
+pub struct EffectId(pub(crate) u128);
 
 impl EffectId {
     pub(super) fn random() -> Self {

@@ -8,51 +8,93 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tumen_core::call_chain::CallChain;
 use tumen_core::crashes::Suspension;
 use tumen_core::entities::mail::Letter;
+use tumen_core::entities::mail::effect::Effect;
 
 use super::queue::Turn;
 use crate::call_chain;
 use crate::crashes::Noting;
-use crate::entities::EffectError;
-use crate::entities::host::activations::InboxLetter;
+use crate::entities::host::partition::Partition;
 use crate::entities::host::suspects::work_of;
 use crate::entities::oversight::Oversight;
+use crate::entities::{AttemptInfo, EffectError};
 use crate::supervision::{Interrupted, Watched};
 use crate::trace::{self, Outcome, Step};
 
 pub(super) struct Attempt {
     pub(super) turn: Turn,
-    pub(super) letter: InboxLetter,
+    /// The effect before this attempt.
+    pub(super) effect: Effect,
 }
 
 pub(super) struct Ended {
     pub(super) attempt: Attempt,
-    /// `None`: it was dropped, because its partition leaves this node.
-    pub(super) result: Option<Result<Option<Bytes>, EffectError>>,
+    pub(super) end: End,
+}
+
+pub(super) enum End {
+    /// The application's code has not run, because this node may no longer be the primary.
+    FalseStart,
+    /// It was dropped, because its partition leaves this node.
+    Dropped,
+    Returned {
+        result: Result<Option<Bytes>, EffectError>,
+        next_pause: Option<Duration>,
+    },
 }
 
 impl Attempt {
-    pub(super) async fn run(self, watched: Watched) -> Ended {
-        let letter = Letter::decode(&self.letter.bytes).expect("an inbox holds only readable letters");
+    /// Runs it once a write quorum has the present log, so that every later primary knows of it (O17).
+    pub(super) fn run(self, partition: &Partition) -> impl Future<Output = Ended> + Send + use<> {
+        let quorum = partition.log.wait_for_quorum(None).ok().flatten();
+        let lease_guard = partition.lease_guard.clone();
+        let watched = partition.watched.clone();
+
+        async move {
+            let is_known = match quorum {
+                Some((_, reached)) => reached.await.is_ok(),
+                None => false,
+            };
+            let may_run =
+                is_known && lease_guard.is_open() && lease_guard.restore_pause().effects_hold().is_none();
+            let end = if may_run { self.run_traced(watched).await } else { End::FalseStart };
+            Ended { attempt: self, end }
+        }
+    }
+
+    async fn run_traced(&self, watched: Watched) -> End {
+        let info = Arc::new(AttemptInfo {
+            attempt: self.effect.progress.attempts + 1,
+            number: self.effect.number,
+            stop_signal: watched.stop_signal(),
+            next_pause: Mutex::new(None),
+        });
+
+        let letter = self.effect.letter();
         let callers =
             letter.trace_context().map_or(CallChain::EMPTY, |trace| CallChain::EMPTY.with_trace(trace));
         // The label is not the entity's, because a call to that entity is no cycle.
         let label = format!("effect {}", letter.name);
-        let scoped = call_chain::scope(label.into(), callers, self.run_watched(letter, watched));
+        let scoped =
+            call_chain::scope(label.into(), callers, self.run_watched(letter, watched, Arc::clone(&info)));
         let span = scoped.span().clone();
         // The overseer catches the panics of polls. This is for the destructors of a dropped attempt.
         let result = AssertUnwindSafe(scoped).catch_unwind().await.ok().flatten();
         let outcome = if matches!(result, Some(Ok(_))) { Outcome::Ok } else { Outcome::Failed };
         trace::end(&span, Step::Handle, outcome);
-        Ended { attempt: self, result }
+
+        let next_pause = *info.next_pause.lock();
+        result.map_or(End::Dropped, |result| End::Returned { result, next_pause })
     }
 
     async fn run_watched(
         &self,
         letter: Letter<'_>,
         watched: Watched,
+        info: Arc<AttemptInfo>,
     ) -> Option<Result<Option<Bytes>, EffectError>> {
         let Turn { entity, kind, .. } = &self.turn;
         let crashes = watched.overseer().crashes();
@@ -65,7 +107,7 @@ impl Attempt {
         }
 
         kind.attempts.fetch_add(1, Ordering::Relaxed);
-        let mut code = kind.code.run(letter, watched.stop_signal());
+        let mut code = kind.code.run(letter, info);
         let activity = work.activity;
         let noted = poll_fn(move |cx| match noting {
             None => code.poll_unpin(cx),

@@ -1,87 +1,215 @@
-//! Decides what becomes of an effect after an attempt. Without moves it stays in its inbox, and pauses.
+//! Decides what the log records about an effect: further progress, or its end.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
+use tumen_core::UnixMillis;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::mail::{Letter, Moves, Tray};
-use tumen_core::partitions::request::{CallError, MessageId};
+use tumen_core::entities::mail::effect::{Effect, EffectPolicy, Progress};
+use tumen_core::entities::mail::{Letter, Moves, Number, Tray};
+use tumen_core::partitions::request::MessageId;
 
-use super::attempt::{Attempt, Ended};
+use super::attempt::{Attempt, End, Ended};
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::clock::random_u64;
-use crate::entities::host::activations::InboxLetter;
 use crate::entities::host::mail::Mail;
 use crate::entities::host::partition::Partition;
-use crate::entities::host::verdicts::{self, Verdict};
-use crate::entities::oversight::Ending;
+use crate::entities::host::verdicts::{self, RETRY_REFUSED_FOR};
+use crate::entities::post::after;
 use crate::entities::{EffectError, EffectKind};
 use crate::supervision::catch_panic;
 
-pub(super) fn of_attempt(partition: &Partition, mail: &mut Mail, ended: Ended) -> Option<Moves> {
-    let Ended { attempt: Attempt { turn, letter: stored }, result } = ended;
+/// One log entry about an effect.
+pub(super) struct Step {
+    pub(super) number: Number,
+    pub(super) moves: Moves,
+    /// End of its pause. `None`: it has ended.
+    pub(super) resume_at: Option<UnixMillis>,
+}
+
+impl Step {
+    pub(super) fn removing(number: Number) -> Self {
+        Self {
+            number,
+            moves: Moves { removed: [(Tray::Inbox, number)].into(), ..Moves::default() },
+            resume_at: None,
+        }
+    }
+
+    fn pausing(effect: &Effect, progress: &Progress, until: UnixMillis) -> Self {
+        Self { number: effect.number, moves: rewriting(effect, progress), resume_at: Some(until) }
+    }
+}
+
+fn rewriting(effect: &Effect, progress: &Progress) -> Moves {
+    let letter = Letter { cause: &progress.encode(), ..effect.letter() }.encode();
+    Moves { rewritten: Some((effect.number, letter)), ..Moves::default() }
+}
+
+/// Counts an attempt before it runs. Its pause applies if no outcome is ever logged.
+pub(super) fn of_beginning(partition: &Partition, kind: &EffectKind, effect: &Effect) -> Moves {
+    let attempts = effect.progress.attempts + 1;
+    let pause = kind.policy.pause(attempts, Duration::ZERO, None, random_u64()).unwrap_or_default();
+    let not_before = after(partition.unix(), pause);
+    rewriting(effect, &Progress { attempts, not_before, ..effect.progress.clone() })
+}
+
+/// Takes back the count of an attempt that has not run.
+pub(super) fn of_false_start(partition: &Partition, before: &Effect) -> Step {
+    Step::pausing(before, &before.progress, after(partition.unix(), LEASE_CHECK_EVERY))
+}
+
+pub(super) fn of_attempt(partition: &Partition, mail: &Mail, ended: Ended) -> Option<Step> {
+    let Ended { attempt: Attempt { turn, effect: before }, end } = ended;
     let kind = &turn.kind;
-    let letter = Letter::decode(&stored.bytes)?;
-    let answer = match result {
-        None => {
-            mail.inboxes.pause(letter.to, partition.now.mail + LEASE_CHECK_EVERY);
-            return None;
+    let effect = mail.shared.effects().get(before.number)?.clone();
+    let (result, next_pause) = match end {
+        End::FalseStart => return Some(of_false_start(partition, &before)),
+        End::Dropped => return Some(Step::pausing(&effect, &effect.progress, effect.progress.not_before)),
+        End::Returned { result: Err(EffectError::Refused(why)), .. } => {
+            return Some(of_refusal(partition, mail, &before, why));
         }
-        Some(Ok(answer)) => answer,
-        Some(Err(EffectError::Refused(why))) => return of_refusal(partition, mail, &stored, why),
-        Some(Err(error)) => {
-            let error = final_error(partition, mail, kind, &letter, error)?;
-            kind.failures.fetch_add(1, Ordering::Relaxed);
-            let Ok(Some(answer)) = catch_panic(|| kind.code.give_up(letter, &error)) else {
-                return verdicts::burying(partition, stored.number, &letter, &error.to_string());
-            };
-            Some(answer)
-        }
+        End::Returned { result, next_pause } => (result, next_pause),
     };
 
-    let name = kind.code.result_name();
-    let message = MessageId::of(name).in_encoding(Encoding::Named);
-    // It has no sender, so it becomes a dead letter if the entity rejects it.
-    let to_entity = Letter { to: letter.from, from: "", message, name, since: partition.unix(), ..letter };
-    let added = answer.iter().map(|body| (Tray::Inbox, Letter { body, ..to_entity }.encode())).collect();
-
-    // One entry replaces the effect by its result. Otherwise a failover leaves no result, or two (O14).
-    Some(Moves { removed: [(Tray::Inbox, stored.number)].into(), added, ..Moves::default() })
+    mail.shared.effects().handle_attempt(effect.number, matches!(result, Err(EffectError::Failed(_))));
+    Some(match result {
+        Ok(answer) => answering(partition, kind, &effect, answer.as_ref()),
+        Err(EffectError::Failed(error)) => of_failure(partition, mail, kind, &effect, error, next_pause),
+        // A rejection describes only this attempt (O18).
+        Err(EffectError::Rejected(why)) if before.progress.may_have_run() => {
+            giving_up(partition, mail, kind, &effect, &EffectError::RejectedInDoubt(why))
+        }
+        Err(error) => giving_up(partition, mail, kind, &effect, &error),
+    })
 }
 
-/// Records a failure. `None`: another attempt follows.
-fn final_error(
+fn of_failure(
     partition: &Partition,
-    mail: &mut Mail,
+    mail: &Mail,
     kind: &EffectKind,
-    letter: &Letter<'_>,
-    error: EffectError,
-) -> Option<EffectError> {
-    let now = partition.now.mail;
-    mail.mark_changed();
-    let failure = mail.inboxes.handle_failed(now, letter.to, error.to_string())?;
-    let EffectError::Failed(error) = error else { return Some(error) };
-    let entity = letter.from;
-    let effect = kind.name;
-    let attempts = failure.count;
-    let Some(pause) = kind.policy.pause(attempts, now.since(failure.since), random_u64()) else {
-        tracing::warn!(?entity, effect, attempts, error, "effect failed, no further attempt follows");
-        return Some(EffectError::Fatal(format!(
-            "the effect {effect} was given up after attempt {attempts}: {error}"
-        )));
+    effect: &Effect,
+    error: String,
+    named_pause: Option<Duration>,
+) -> Step {
+    let now = partition.unix();
+    let since = effect.progress.failing_since.unwrap_or(now);
+    let attempts = effect.progress.attempts;
+    let Letter { from: entity, name, .. } = effect.letter();
+    let Some(pause) = kind.policy.pause(attempts, between(since, now), named_pause, random_u64()) else {
+        tracing::warn!(?entity, effect = name, attempts, error, "effect failed, no further attempt follows");
+        let why = format!("the effect {name} was given up after attempt {attempts}: {error}");
+        return giving_up(partition, mail, kind, effect, &EffectError::Fatal(why));
     };
-    tracing::warn!(?entity, effect, attempts, error, "effect failed, it runs again later");
-    mail.inboxes.pause(letter.to, now + pause);
-    None
+
+    tracing::warn!(?entity, effect = name, attempts, error, "effect failed, it runs again later");
+    let not_before = after(now, pause);
+    Step::pausing(
+        effect,
+        &Progress { failing_since: Some(since), not_before, error, ..effect.progress },
+        not_before,
+    )
 }
 
-/// An effect that this program cannot run waits for a deploy, as an unknown message does.
-pub(super) fn of_refusal(
+/// The last attempt was interrupted, or a deploy has lowered the limit.
+pub(super) fn of_exhaustion(partition: &Partition, mail: &Mail, kind: &EffectKind, effect: &Effect) -> Step {
+    let attempts = effect.progress.attempts;
+    let why = format!("the effect {} was given up after attempt {attempts}, which may have acted", kind.name);
+    giving_up(partition, mail, kind, effect, &EffectError::Fatal(why))
+}
+
+pub(super) fn of_cancellation(
     partition: &Partition,
-    mail: &mut Mail,
-    stored: &InboxLetter,
-    why: String,
-) -> Option<Moves> {
-    let verdict = Verdict::of(&CallError::Rejected(why), Ending::Refused, Duration::ZERO);
-    verdicts::judge(partition, mail, stored, verdict)
+    mail: &Mail,
+    kind: Option<&EffectKind>,
+    effect: &Effect,
+) -> Step {
+    if effect.drops_result {
+        return Step::removing(effect.number);
+    }
+    let Some(kind) = kind else { return of_unknown_kind(partition, mail, effect) };
+
+    let error = if effect.progress.may_have_run() {
+        EffectError::Fatal(format!("the effect {} was cancelled, but an attempt may have acted", kind.name))
+    } else {
+        EffectError::Rejected(format!("the effect {} was cancelled before its first attempt", kind.name))
+    };
+    giving_up(partition, mail, kind, effect, &error)
+}
+
+pub(super) fn of_unknown_kind(partition: &Partition, mail: &Mail, effect: &Effect) -> Step {
+    let name = effect.letter().name;
+    let why =
+        format!("this program has no effect {name}; deploy one that has it, with #[was] if it was renamed");
+    of_refusal(partition, mail, effect, why)
+}
+
+/// An effect that this program cannot run waits for a deploy, as an unknown message does. That is no attempt.
+fn of_refusal(partition: &Partition, mail: &Mail, effect: &Effect, error: String) -> Step {
+    let now = partition.unix();
+    let waited = between(mail.shared.effects().handle_refused(now, effect.number), now);
+    if waited >= RETRY_REFUSED_FOR {
+        return burying(partition, effect, error);
+    }
+
+    let Letter { from: entity, name, .. } = effect.letter();
+    tracing::warn!(?entity, effect = name, error, "effect cannot run, it waits for a deploy");
+    // This pause is not stored, because the next primary may have the deploy.
+    let pause = waited.clamp(EffectPolicy::DEFAULT.first_pause, EffectPolicy::DEFAULT.longest_pause);
+    Step::pausing(effect, &Progress { error, ..effect.progress }, after(now, pause))
+}
+
+fn giving_up(
+    partition: &Partition,
+    mail: &Mail,
+    kind: &EffectKind,
+    effect: &Effect,
+    error: &EffectError,
+) -> Step {
+    let answer = match catch_panic(|| kind.code.give_up(effect.letter(), error)) {
+        Ok(Ok(answer)) => answer,
+        Ok(Err(why)) => return of_refusal(partition, mail, effect, why.to_string()),
+        Err(panic) => return of_refusal(partition, mail, effect, format!("it panicked: {panic}")),
+    };
+
+    if !effect.is_cancelled() {
+        kind.failures.fetch_add(1, Ordering::Relaxed);
+        if answer.is_none() {
+            return burying(partition, effect, error.to_string());
+        }
+    }
+    answering(partition, kind, effect, answer.as_ref())
+}
+
+/// One entry replaces the effect by its result. Otherwise a failover leaves no result, or two (O14).
+fn answering(partition: &Partition, kind: &EffectKind, effect: &Effect, answer: Option<&Bytes>) -> Step {
+    let mut step = Step::removing(effect.number);
+    if !effect.drops_result
+        && let Some(body) = answer
+    {
+        let letter = effect.letter();
+        let name = kind.code.result_name();
+        let message = MessageId::of(name).in_encoding(Encoding::Named);
+        // It has no sender, so it becomes a dead letter if the entity rejects it.
+        let result =
+            Letter { to: letter.from, from: "", message, name, since: partition.unix(), body, ..letter };
+        step.moves.added.push((Tray::Inbox, result.encode()));
+    }
+    step
+}
+
+/// Without room for a dead letter, it stays a failing effect.
+fn burying(partition: &Partition, effect: &Effect, error: String) -> Step {
+    if let Some(moves) = verdicts::burying(partition, effect.number, &effect.letter(), &error) {
+        return Step { number: effect.number, moves, resume_at: None };
+    }
+    let now = partition.unix();
+    let failing_since = effect.progress.failing_since.or(Some(now));
+    let until = after(now, EffectPolicy::DEFAULT.longest_pause);
+    Step::pausing(effect, &Progress { failing_since, error, ..effect.progress }, until)
+}
+
+const fn between(earlier: UnixMillis, later: UnixMillis) -> Duration {
+    Duration::from_millis(later.0.saturating_sub(earlier.0))
 }

@@ -1,61 +1,67 @@
-//! The effects of one kind in one partition that wait for one of their node's permits.
+//! One partition's requests for its node's permits to run a kind of effect.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::sync::{AcquireError, OwnedSemaphorePermit};
+use tokio::sync::OwnedSemaphorePermit;
+use tumen_core::entities::mail::effect::{EffectPolicy, Rank};
 
-use crate::entities::{EffectKind, EntityKind};
+use crate::entities::{EffectKind, EntityKind, EntityKinds};
 
 pub(super) struct Queue {
-    entity: Arc<EntityKind>,
-    kind: Arc<EffectKind>,
-    receivers: VecDeque<Arc<str>>,
-    /// Only the first effect asks, so a partition with a long queue doesn't starve the others.
-    asking: Option<BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>>,
+    /// `None`: this program has no such effect.
+    code: Option<(Arc<EntityKind>, Arc<EffectKind>)>,
+    /// Only one effect of each rank asks, so a partition with many doesn't starve the others.
+    asking: [Option<BoxFuture<'static, Turn>>; 3],
 }
 
-/// An effect that may run.
+/// The right to run an attempt.
 pub(super) struct Turn {
     pub(super) entity: Arc<EntityKind>,
     pub(super) kind: Arc<EffectKind>,
-    pub(super) receiver: Arc<str>,
-    _permit: OwnedSemaphorePermit,
+    _permits: [OwnedSemaphorePermit; 2],
 }
 
 impl Queue {
-    pub(super) fn new(entity: &Arc<EntityKind>, kind: &Arc<EffectKind>) -> Self {
-        Self { entity: Arc::clone(entity), kind: Arc::clone(kind), receivers: VecDeque::new(), asking: None }
+    pub(super) fn new(kinds: &EntityKinds, entity_kind: &str, name: &str) -> Self {
+        let code = kinds.get(entity_kind).ok().and_then(|entity| {
+            let kind = entity.effects.iter().find(|kind| kind.name == name)?;
+            Some((Arc::clone(entity), Arc::clone(kind)))
+        });
+        Self { code, asking: Default::default() }
     }
 
-    pub(super) fn push(&mut self, receiver: Arc<str>) {
-        self.receivers.push_back(receiver);
+    /// Waits for the permits of one attempt. `None`: this program has no such effect.
+    pub(super) fn poll_turn(&mut self, rank: Rank, cx: &mut Context<'_>) -> Poll<Option<Turn>> {
+        let Some((entity, kind)) = &self.code else { return Poll::Ready(None) };
+        let ask = || acquire(Arc::clone(entity), Arc::clone(kind), rank).boxed();
+        let turn = ready!(self.asking[rank as usize].get_or_insert_with(ask).poll_unpin(cx));
+        self.stop_asking_for(rank);
+        Poll::Ready(Some(turn))
     }
 
-    /// Takes out the first effect if it gets a permit. Otherwise the next permit wakes `cx`.
-    pub(super) fn next_turn(&mut self, cx: &mut Context<'_>) -> Option<Turn> {
-        self.receivers.front()?;
-        let asking =
-            self.asking.get_or_insert_with(|| Arc::clone(&self.kind.permits).acquire_owned().boxed());
-        let Poll::Ready(permit) = asking.poll_unpin(cx) else { return None };
-        self.asking = None;
-        Some(Turn {
-            _permit: permit.ok()?,
-            entity: Arc::clone(&self.entity),
-            kind: Arc::clone(&self.kind),
-            receiver: self.receivers.pop_front()?,
-        })
-    }
-
+    /// A semaphore assigns a permit to a waiting request even if nobody polls that any more.
     pub(super) fn stop_asking(&mut self) {
-        // The semaphore assigns a permit to a waiting request even if nobody polls that any more.
-        self.asking = None;
+        self.asking = Default::default();
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.receivers.is_empty()
+    pub(super) fn stop_asking_for(&mut self, rank: Rank) {
+        self.asking[rank as usize] = None;
     }
+
+    pub(super) fn kind(&self) -> Option<&EffectKind> {
+        self.code.as_ref().map(|(_, kind)| &**kind)
+    }
+
+    pub(super) fn policy(&self) -> EffectPolicy {
+        self.kind().map_or(EffectPolicy::DEFAULT, |kind| kind.policy)
+    }
+}
+
+async fn acquire(entity: Arc<EntityKind>, kind: Arc<EffectKind>, rank: Rank) -> Turn {
+    let of_rank = Arc::clone(&kind.rank_permits[rank as usize]).acquire_owned().await;
+    let of_kind = Arc::clone(&kind.permits).acquire_owned().await;
+    Turn { entity, kind, _permits: [of_rank, of_kind].map(|it| it.expect("the semaphores are never closed")) }
 }

@@ -1,0 +1,113 @@
+//! The effects that a running handler starts and cancels. They enter the inbox of its own partition.
+
+use bytes::Bytes;
+use tumen_core::cluster::format::needs_upgrade;
+use tumen_core::entities::mail::effect::{Cancellation, History, Progress, id_of};
+use tumen_core::entities::mail::requests::Posted;
+use tumen_core::entities::mail::{BACKLOG_FULL, Letter, Tray};
+use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::request::CallError;
+use tumen_core::table::CollectionId;
+
+use super::{backlog_full, seal};
+use crate::call_chain;
+use crate::entities::kind::EntityScope;
+
+/// An effect that a handler has cancelled.
+#[derive(Clone, Copy, Debug)]
+pub struct CancelledEffect {
+    /// Its id.
+    pub id: u128,
+    /// True if an attempt may have begun.
+    pub may_have_run: bool,
+}
+
+impl EntityScope {
+    /// Prepares for the result of an effect, and returns the incarnation to which it belongs.
+    ///
+    /// # Errors
+    /// The entity's own backlog is full, or the cluster's format has no letters.
+    pub fn prepare_for_result(&mut self) -> Result<CollectionId, CallError> {
+        self.check_format()?;
+        // The result enters the entity's inbox without a check, so the limit has to apply here.
+        if self.post.mail.full_inboxes().get(&*self.id).is_some_and(|fill| *fill > self.post.allowed) {
+            return Err(backlog_full(&self.id));
+        }
+        Ok(self.post.incarnate())
+    }
+
+    /// Adds an effect.
+    ///
+    /// # Errors
+    /// It exceeds a limit, or the entity's share. It was not added.
+    pub fn start_effect(&mut self, posted: &Posted<'_>, history: History) -> Result<(), CallError> {
+        self.check_format()?;
+        let progress = Progress { history, ..Progress::default() }.encode();
+        let trace = call_chain::current_trace();
+        let (_, letter) = seal(posted, &self.id, self.clock.unix(), trace.as_ref(), &progress)?;
+
+        let count = self.post.produced.as_ref().map_or(0, |produced| produced.letters.len()) + 1;
+        let len = self.post.produced_len() + letter.len();
+        if !self.post.mail.effects().has_room(&self.id, posted.name, count, len) {
+            return Err(CallError::Rejected(format!(
+                "{BACKLOG_FULL}: {:?} has used up its share of the effects {}; nothing changed; retry later, and see `tumen effects list`",
+                self.id, posted.name
+            )));
+        }
+        self.post.add_letter(Tray::Inbox, letter)
+    }
+
+    /// Records that an effect was added whose result the entity takes. The handler may then not delete the entity.
+    pub fn await_result(&mut self) {
+        self.post.produced.get_or_insert_default().awaits_result = true;
+    }
+
+    /// Cancels the unfinished effects that a [`Cancellation::target`] names, and returns them.
+    ///
+    /// # Errors
+    /// The handler has reached its limit of messages. Nothing was cancelled.
+    pub fn cancel_effects(&mut self, target: &str) -> Result<Vec<CancelledEffect>, CallError> {
+        let cancellation = Cancellation { entity: &self.id, target, drops_results: false };
+        let claim = self.post.produced.get_or_insert_default().claim.get_or_insert_default();
+        let claimed = self.post.mail.effects().claim(&cancellation, claim);
+
+        let stored = claimed.iter().map(|effect| (effect.letter().to, effect.progress.may_have_run()));
+        let new = self.new_effects().filter(|it| cancellation.covers(it)).map(|it| (it.to, false));
+        let cancelled: Vec<_> = stored
+            .chain(new)
+            .filter_map(|(to, may_have_run)| Some(CancelledEffect { id: id_of(to)?, may_have_run }))
+            .collect();
+
+        if !cancelled.is_empty() {
+            self.post.add_letter(Tray::Inbox, cancellation.encode(self.clock.unix()))?;
+        }
+        Ok(cancelled)
+    }
+
+    /// Id of the last effect that the running handler has started.
+    pub fn last_effect(&self) -> Option<u128> {
+        id_of(self.new_effects().next_back()?.to)
+    }
+
+    fn new_effects(&self) -> impl DoubleEndedIterator<Item = Letter<'_>> {
+        let letters = self.post.produced.iter().flat_map(|produced| &produced.letters);
+        let effects =
+            letters.filter(|(tray, _)| *tray == Tray::Inbox).filter_map(|(_, bytes)| Letter::decode(bytes));
+        effects.filter(|letter| Cancellation::of(letter).is_none())
+    }
+
+    fn check_format(&self) -> Result<(), CallError> {
+        if self.log.has_tables() { Ok(()) } else { Err(refused(needs_upgrade("an effect"))) }
+    }
+}
+
+/// Changes the cancellations of a handler that deletes its entity. Each result would otherwise be a dead letter.
+pub(in crate::entities) fn drop_cancelled_results(letters: &mut [(Tray, Bytes)]) {
+    for (_, bytes) in letters.iter_mut().filter(|(tray, _)| *tray == Tray::Inbox) {
+        if let Some(letter) = Letter::decode(bytes)
+            && let Some(cancellation) = Cancellation::of(&letter)
+        {
+            *bytes = Cancellation { drops_results: true, ..cancellation }.encode(letter.since);
+        }
+    }
+}

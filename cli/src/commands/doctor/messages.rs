@@ -1,0 +1,69 @@
+//! Findings about sent messages and effects: held, stuck, refused, failing or dead.
+
+use std::collections::BTreeMap;
+
+use tumen::MessageBacklog;
+use tumen::http::shapes::UndeliveredMessages;
+use tumen_core::entities::mail::effect::is_effect;
+
+use super::Finding;
+use crate::commands::client::{CliError, Client};
+use crate::commands::messages::shown;
+use crate::commands::{effects, health};
+
+/// Number of effects among which the entity with the most is looked for.
+const EFFECTS_READ: usize = 1000;
+
+/// Partitions are asked only if they `can_answer`. Other findings explain why one doesn't.
+pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>, CliError> {
+    let mut found = Vec::new();
+    if effects::are_held(client)? {
+        let advice = "`tumen effects list` shows them, and `tumen effects release` lets them run.";
+        found.push(Finding::new("effects_held", "An operator holds all effects.".into(), advice));
+    }
+
+    if let Some(reason) = health::reasons(client, "messages_stuck")?.pop() {
+        let most = can_answer.then(|| most_effects(client)).flatten().unwrap_or_default();
+        let advice = "`tumen effects list` and `tumen messages delayed` show the others. `tumen messages skip` and `drop` make room.";
+        found.push(Finding::new(
+            "messages_stuck",
+            format!("A backlog is stuck or full: {}.{most}", reason.message),
+            advice,
+        ));
+    }
+    if can_answer {
+        found.extend(failing(client));
+    }
+
+    if let Some(reason) = health::reasons(client, "dead_letters")?.pop() {
+        let advice =
+            "Mend the cause and run `tumen messages retry`, or give them up with `tumen messages drop`.";
+        found.push(Finding::new("dead_letters", format!("Work is left undone: {}.", reason.message), advice));
+    }
+    Ok(found)
+}
+
+fn most_effects(client: &Client) -> Option<String> {
+    let effects = effects::read(client, None, EFFECTS_READ).ok()?;
+    let mut counts = BTreeMap::<_, usize>::new();
+    for effect in &effects {
+        *counts.entry((&effect.entity, &effect.name)).or_default() += 1;
+    }
+    let ((entity, name), count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+    Some(format!(" {} has at least {count} of the effect {name}.", shown(entity)))
+}
+
+fn failing(client: &Client) -> Option<Finding> {
+    let first =
+        client.get::<UndeliveredMessages>("/cluster/messages/failing?limit=1").ok()?.value.messages.pop()?;
+    let count = client.get::<MessageBacklog>("/cluster/messages").ok()?.value.failing.max(1);
+    let entity = if is_effect(&first.to) { first.from? } else { first.to };
+    let what = format!(
+        "Messages or effects fail ({count}), such as {} of {}: {}.",
+        first.name,
+        shown(&entity),
+        shown(&first.error)
+    );
+    let advice = "They are tried again. `tumen messages failing` lists them, and `tumen messages skip` ends their attempts.";
+    Some(Finding::new("messages_failing", what, advice))
+}

@@ -1,0 +1,70 @@
+//! Each entity's share of a partition's delayed letters. A letter counts for its sender, or else for its receiver.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{DELAYED_LEN_MAX, Letter, MESSAGE_LEN_MAX, is_within_share};
+use crate::wire::stable_hash;
+
+/// Lengths in bytes, by the hashes of the entities' ids.
+#[derive(Debug, Default)]
+pub struct DelayedShares {
+    /// One is negative if a letter has left before the stored ones were [counted](Self::merge).
+    lens: BTreeMap<u64, isize>,
+    /// The few entities that have more than one largest message.
+    large: BTreeSet<u64>,
+}
+
+impl DelayedShares {
+    /// Counts an encoded letter.
+    pub fn add(&mut self, letter: &[u8]) {
+        self.change(owner_of(letter), letter.len().cast_signed());
+    }
+
+    /// Stops counting an encoded letter.
+    pub fn remove(&mut self, letter: &[u8]) {
+        self.change(owner_of(letter), -letter.len().cast_signed());
+    }
+
+    /// Adds the changes in another count.
+    pub fn merge(&mut self, other: &Self) {
+        other.lens.iter().for_each(|(owner, len)| self.change(*owner, *len));
+    }
+
+    fn change(&mut self, owner: u64, by: isize) {
+        let len = self.lens.remove(&owner).unwrap_or(0) + by;
+        if len != 0 {
+            self.lens.insert(owner, len);
+        }
+
+        if len > MESSAGE_LEN_MAX.cast_signed() {
+            self.large.insert(owner);
+        } else {
+            self.large.remove(&owner);
+        }
+    }
+
+    /// Returns whether an entity may add `len` bytes to a partition that has `used`.
+    pub fn has_room(&self, entity: &str, len: usize, used: usize) -> bool {
+        self.fits(stable_hash(entity.as_bytes()), len, used)
+    }
+
+    /// Number of entities that have no room for a largest message. At least one, if a new entity has none.
+    pub fn full_count(&self, used: usize) -> usize {
+        let is_crowded = !self.has_room("", MESSAGE_LEN_MAX, used);
+        self.large
+            .iter()
+            .filter(|owner| !self.fits(**owner, MESSAGE_LEN_MAX, used))
+            .count()
+            .max(is_crowded.into())
+    }
+
+    fn fits(&self, owner: u64, len: usize, used: usize) -> bool {
+        let own = self.lens.get(&owner).copied().unwrap_or(0).max(0).cast_unsigned();
+        is_within_share(own + len, used + len, DELAYED_LEN_MAX)
+    }
+}
+
+fn owner_of(letter: &[u8]) -> u64 {
+    let owner = Letter::decode(letter).map_or("", |it| if it.from.is_empty() { it.to } else { it.from });
+    stable_hash(owner.as_bytes())
+}

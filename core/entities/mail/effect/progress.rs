@@ -1,0 +1,73 @@
+//! What has happened to an effect. It is a text in its letter's `cause`, which every release keeps and backs up.
+//!
+//! ```text
+//!  history · attempts · time of the first failure · end of the pause · last error
+//! ```
+
+use crate::UnixMillis;
+
+/// Length at which an error is cut, in bytes.
+const ERROR_LEN_MAX: usize = 2048;
+
+/// The attempts of an effect.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// Whether there may have been further attempts.
+    pub history: History,
+    /// Number of attempts that have begun.
+    pub attempts: u32,
+    /// Time of the first failure.
+    pub failing_since: Option<UnixMillis>,
+    /// No attempt begins before this time.
+    pub not_before: UnixMillis,
+    /// Reason of the last failure.
+    pub error: String,
+}
+
+/// Whether all attempts of an effect are counted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum History {
+    /// They are.
+    Complete,
+    /// They are, until the partition moves: a member runs a release that doesn't count them.
+    Local,
+    /// It may have run under such a release, after its backup, or before it was a dead letter.
+    #[default]
+    Unknown,
+}
+
+impl Progress {
+    /// Writes it as a text.
+    pub fn encode(&self) -> String {
+        let history = match self.history {
+            History::Complete => "complete",
+            History::Local => "local",
+            History::Unknown => "unknown",
+        };
+        let failing_since = self.failing_since.map_or(0, |since| since.0);
+        let error = &self.error[..self.error.floor_char_boundary(ERROR_LEN_MAX)];
+        format!("{history} {} {failing_since} {} {error}", self.attempts, self.not_before.0)
+    }
+
+    /// Reads that text. An empty one means an unknown history.
+    pub fn decode(text: &str) -> Self {
+        let mut parts = text.splitn(5, ' ');
+        let mut next = || parts.next().unwrap_or_default();
+        Self {
+            history: match next() {
+                "complete" => History::Complete,
+                "local" => History::Local,
+                _ => History::Unknown,
+            },
+            attempts: next().parse().unwrap_or(0),
+            failing_since: next().parse::<u64>().ok().filter(|since| *since > 0).map(UnixMillis),
+            not_before: UnixMillis(next().parse().unwrap_or(0)),
+            error: next().to_owned(),
+        }
+    }
+
+    /// Returns whether an attempt may have begun.
+    pub fn may_have_run(&self) -> bool {
+        self.attempts > 0 || self.history == History::Unknown
+    }
+}

@@ -1,0 +1,73 @@
+//! An entity cancels its unfinished effects.
+
+use super::{Effect, EffectId, all_control_effects};
+use crate::entity::{Entity, EntityContext, EntityMethods};
+use crate::error::{Error, Result};
+
+/// The effects that a handler has cancelled. One that has ended before is in neither list, although its result may still be
+/// on its way.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CancelledEffects {
+    /// These have never run, and never will.
+    pub prevented: Vec<EffectId>,
+    /// These may have acted, or are running. They get no further attempt.
+    pub may_have_run: Vec<EffectId>,
+}
+
+impl<E: EntityMethods> EntityContext<E> {
+    /// Cancels this entity's unfinished effects of one kind, as a part of this transaction: `cx.cancel_effects().charge()?`.
+    /// That call returns [`CancelledEffects`].
+    ///
+    /// The method that `then` names still gets each result, unless this handler deletes the entity. A running attempt ends
+    /// first, and may succeed. Otherwise the result is an error, whose [`Error::changed`] is `Some(false)` if nothing has run.
+    pub fn cancel_effects(&mut self) -> E::Methods<CancelEffects<'_, E>> {
+        E::methods(CancelEffects(self))
+    }
+
+    /// As [`Self::cancel_effects`], for all kinds. Effects that the handler starts afterwards still run.
+    ///
+    /// # Errors
+    /// The handler has reached its limit of sent messages. Nothing was cancelled.
+    pub fn cancel_all_effects(&mut self) -> Result<CancelledEffects> {
+        cancel(self, "")
+    }
+
+    /// As [`Self::cancel_effects`], for one effect. See [`Self::last_effect_id`].
+    ///
+    /// # Errors
+    /// As [`Self::cancel_all_effects`].
+    pub fn cancel_effect(&mut self, id: EffectId) -> Result<CancelledEffects> {
+        cancel(self, &id.to_string())
+    }
+
+    /// Returns the id of the last effect that this handler has started.
+    pub fn last_effect_id(&self) -> Option<EffectId> {
+        self.scope.last_effect().map(EffectId)
+    }
+}
+
+/// See [`EntityContext::cancel_effects`].
+pub struct CancelEffects<'a, E>(&'a mut EntityContext<E>);
+
+impl<E: Entity> CancelEffects<'_, E> {
+    /// Adds the cancellation to the handler's changes.
+    pub fn cancel<P: Effect>(self) -> Result<CancelledEffects> {
+        cancel(self.0, P::NAME)
+    }
+}
+
+fn cancel<E: Entity>(cx: &mut EntityContext<E>, target: &str) -> Result<CancelledEffects> {
+    // An older release that takes the partition over would run them all the same.
+    let is_certain = all_control_effects(cx.node_handle());
+
+    let mut cancelled = CancelledEffects::default();
+    for effect in cx.scope.cancel_effects(target).map_err(Error::from_refusal)? {
+        if is_certain && !effect.may_have_run {
+            cancelled.prevented.push(EffectId(effect.id));
+        } else {
+            cancelled.may_have_run.push(EffectId(effect.id));
+        }
+    }
+    Ok(cancelled)
+}

@@ -1,0 +1,145 @@
+//! Lets operators list, hold and release effects.
+
+use serde::{Deserialize, Serialize};
+use tumen_core::UnixMillis;
+use tumen_core::entities::mail::Letter;
+use tumen_core::entities::mail::effect::{Progress, id_of};
+use tumen_core::entities::mail::requests::{LIST_EFFECTS, Listed};
+
+use super::{Letters, key_of, needs_release, parse_id};
+use crate::entity::EffectId;
+use crate::entity::effects::all_control_effects;
+use crate::error::{Error, Result};
+use crate::node::admin::Admin;
+
+/// An effect that has not ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PendingEffect {
+    /// Its id as a message, for orders and for the next page.
+    pub id: String,
+    /// The id that its attempts see.
+    pub effect_id: EffectId,
+    /// Its entity, as `kind/key`.
+    pub entity: String,
+    /// Name of its kind, such as `order.charge`.
+    pub name: String,
+    /// Time at which it was started, in milliseconds since 1970.
+    pub since_unix_ms: u64,
+    /// Number of attempts that have begun.
+    pub attempts: u32,
+    /// `true` during an attempt.
+    pub is_running: bool,
+    /// `true` after an attempt, and after a restore.
+    pub may_have_run: bool,
+    /// End of its pause, in milliseconds since 1970.
+    pub paused_until_unix_ms: Option<u64>,
+    /// Its last error.
+    pub error: Option<String>,
+}
+
+impl Admin<'_> {
+    /// Lists up to `limit` unfinished effects, in pages as [`Self::failing_messages`]. With `entity`, such as `order/7`, it
+    /// lists only those of that entity, even if it was deleted.
+    ///
+    /// # Errors
+    /// As [`Self::delayed_messages`].
+    pub async fn effects(
+        &self,
+        entity: Option<&str>,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<PendingEffect>> {
+        self.node.letters().list_effects(entity, after, limit).await
+    }
+
+    /// Lets no attempt of any effect begin until [`Self::release_effects`], also after restarts and restores. Running attempts
+    /// end, and handlers can start effects until their backlogs are full.
+    ///
+    /// # Errors
+    /// A member runs a release before 0.1.7, the cluster has no leader, or a partition has not confirmed the hold. Repeat the call.
+    pub async fn hold_effects(&self) -> Result<()> {
+        if !all_control_effects(self.node) {
+            return Err(needs_release());
+        }
+        self.set_effects_hold(true).await
+    }
+
+    /// Ends [`Self::hold_effects`].
+    ///
+    /// # Errors
+    /// The cluster has no leader, or a partition has not confirmed the release. Repeat the call.
+    pub async fn release_effects(&self) -> Result<()> {
+        self.set_effects_hold(false).await
+    }
+
+    /// Returns whether effects are [held](Self::hold_effects), as far as this node knows.
+    pub fn are_effects_held(&self) -> bool {
+        self.node.runtime().lease_guard().restore_pause().effects_hold().is_some()
+    }
+
+    async fn set_effects_hold(&self, is_held: bool) -> Result<()> {
+        let version =
+            self.node.runtime().write_effects_hold(is_held, self.node.call_options().within).await?;
+        self.node.restores().confirm_everywhere(version).await.map_err(|why| {
+            Error::failed(format!(
+                "the order is stored, but a partition has not confirmed it ({}); repeat it",
+                why.code()
+            ))
+        })
+    }
+}
+
+impl Letters {
+    async fn list_effects(
+        &self,
+        entity: Option<&str>,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<PendingEffect>> {
+        let after = (!after.is_empty()).then(|| parse_id(after)).transpose()?;
+        let mut indexes: Vec<u32> = match entity {
+            Some(_) if self.entities.entity_kinds().all.is_empty() => Vec::new(),
+            Some(entity) => vec![self.partitions.partition_of(key_of(entity)?.as_bytes())?.index],
+            None => (0..)
+                .zip(self.backlogs().await?)
+                .filter(|(_, it)| it.waiting > 0)
+                .map(|(index, _)| index)
+                .collect(),
+        };
+        indexes.retain(|index| after.is_none_or(|(first, _)| *index >= first));
+
+        let now = self.partitions.runtime().lease_guard().clock().unix();
+        let mut found = Vec::new();
+        for index in indexes {
+            let mut after = after.filter(|(first, _)| *first == index).map(|(_, number)| (now, number));
+            while found.len() < limit {
+                let page: Vec<(Listed, bool)> =
+                    self.search(index, LIST_EFFECTS, entity, after, limit - found.len()).await?;
+                let Some((last, _)) = page.last() else { break };
+                after = Some((now, last.number));
+                found.extend(
+                    page.iter().filter_map(|(listed, is_running)| pending(now, index, listed, *is_running)),
+                );
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn pending(now: UnixMillis, partition: u32, listed: &Listed, is_running: bool) -> Option<PendingEffect> {
+    let letter = Letter::decode(&listed.letter)?;
+    let progress = Progress::decode(letter.cause);
+    Some(PendingEffect {
+        id: format!("{partition}-{}", listed.number),
+        effect_id: EffectId(id_of(letter.to)?),
+        entity: letter.from.to_owned(),
+        name: letter.name.to_owned(),
+        since_unix_ms: letter.since.0,
+        attempts: progress.attempts,
+        is_running,
+        may_have_run: progress.may_have_run(),
+        paused_until_unix_ms: (!is_running && progress.not_before > now).then_some(progress.not_before.0),
+        error: (!progress.error.is_empty()).then_some(progress.error),
+    })
+}
