@@ -50,11 +50,13 @@ pub enum Feature {
     Trees,
     /// The node takes the lease from snapshots, and reports its last contact with a leader when it votes.
     LeaseSetting,
+    /// The node stores the attempts of effects, and obeys their cancellations and holds.
+    EffectControl,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -74,6 +76,7 @@ impl Feature {
         Self::Supervision,
         Self::Trees,
         Self::LeaseSetting,
+        Self::EffectControl,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -98,6 +101,7 @@ impl Feature {
             Self::Supervision => "supervision",
             Self::Trees => "trees",
             Self::LeaseSetting => "lease-setting",
+            Self::EffectControl => "effect-control",
         }
     }
 

@@ -168,7 +168,7 @@ impl Items {
     /// Checks that the handler may write this many further bytes.
     pub(super) fn check_room(&self, len: usize) -> Result<()> {
         if self.lock().changes_len.saturating_add(len) > CHANGES_LEN_MAX {
-            return Err(Error::refused(
+            return Err(Error::invalid(
                 "a handler may write at most 8 MiB of items; write them in several calls",
             ));
         }
@@ -351,7 +351,7 @@ pub(super) fn encode_item<T: Serialize + DeserializeOwned>(key: &[u8], item: &T)
         encoding::decode::<T>(&bytes).map_err(|why| format!("an item would not read back: {why}"))?;
         checked_row(key, &bytes)
     };
-    binding::with(Binding::None, encode).0.map_err(Error::refused)
+    binding::with(Binding::None, encode).0.map_err(Error::invalid)
 }
 
 pub(super) fn checked_row(key: &[u8], value: &[u8]) -> Result<Row, String> {
@@ -396,7 +396,7 @@ fn combine(
         len += row.as_bytes().len();
         if len > READ_LEN_MAX {
             let count = rows.len();
-            return Err(Error::refused(format!(
+            return Err(Error::invalid(format!(
                 "one read of a collection returns at most {READ_LEN_MAX} bytes, which are {count} of these items; read fewer"
             )));
         }

@@ -107,9 +107,15 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/messages/check", get(letters::check))
         .route("/cluster/messages/failing", get(letters::failing))
         .route("/cluster/messages/dead", get(letters::dead))
+        .route("/cluster/messages/delayed", get(letters::delayed))
         .route("/cluster/messages/{id}", delete(letters::discard))
         .route("/cluster/messages/{id}/retry", post(letters::retry))
         .route("/cluster/messages/{id}/skip", post(letters::skip))
+        .route("/cluster/effects", get(letters::effects))
+        .route(
+            "/cluster/effects/hold",
+            get(letters::held).merge(put(letters::hold)).merge(delete(letters::release)),
+        )
         .route("/cluster/format", get(upgrade::format))
         .route("/cluster/upgrade", post(upgrade::upgrade))
         .route("/cluster/found", post(founding::found_cluster))

@@ -3,6 +3,7 @@
 mod actors;
 mod comparison;
 mod damage;
+mod messages;
 mod quorums;
 mod salvage;
 mod survey;
@@ -91,6 +92,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     found.splice(..0, shortages(&survey));
     found.splice(..0, damage::findings(&survey));
     found.extend(actors::findings(&survey));
+    found.extend(messages::findings(client, unready.is_none() && lost.is_empty())?);
     found.extend(comparison::local_problems(&survey));
     found.extend(violation_finding(&violations(client)?));
     found.extend(settings::differences(client)?.iter().map(|difference| setting_finding(difference)));

@@ -13,9 +13,9 @@ use super::doctor::{count, lost_partitions, name_list, not_ready_reason, violati
 use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
 use super::upgrade::{data_format, format_text};
 use super::{
-    actors, backup, check, cluster, configuration, doctor, draining, entity, exchange, founding, health,
-    messages, names, partition, process, purge, restore, set_aside, settings, state, storage, transfers,
-    tree, watch,
+    actors, backup, check, cluster, configuration, doctor, draining, effects, entity, exchange, founding,
+    health, messages, names, partition, process, purge, restore, set_aside, settings, state, storage,
+    transfers, tree, watch,
 };
 
 /// The operator commands.
@@ -138,6 +138,11 @@ pub(super) enum OperatorCommand {
         #[command(subcommand)]
         command: messages::MessagesCommand,
     },
+    /// List the unfinished effects of entities, or hold and release all effects.
+    Effects {
+        #[command(subcommand)]
+        command: effects::EffectsCommand,
+    },
     /// List the topics with the nodes that have subscribers.
     Topics(PlainArgs),
     /// Publish a message to a topic.
@@ -257,6 +262,9 @@ impl OperatorCommand {
             Self::Entity { command } => {
                 return ignore_broken_pipe(command.run(&client).map(|()| ExitCode::SUCCESS));
             }
+            Self::Effects { command } => {
+                return ignore_broken_pipe(command.run(&client).map(|()| ExitCode::SUCCESS));
+            }
             Self::Messages { command } => return ignore_broken_pipe(command.run(&client)),
             Self::Topics(_) => exchange::topics(&client, common.json),
             Self::Publish(args) => exchange::publish(&client, args),
@@ -317,6 +325,7 @@ impl OperatorCommand {
             Self::Config { command } => return command.common(),
             Self::Entity { command } => command.common(),
             Self::Messages { command } => command.common(),
+            Self::Effects { command } => command.common(),
             Self::Publish(args) => &args.common,
             Self::Groups(args) => &args.common,
             Self::Tree(args) => &args.common,
