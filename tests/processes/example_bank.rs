@@ -77,14 +77,14 @@ fn block(cluster: &Cluster, account: u64, is_blocked: bool) {
     call(cluster, account, "block", &json!({ "is_blocked": is_blocked }));
 }
 
-fn command(cluster: &Cluster, args: &[&str]) -> Command {
+pub(crate) fn command(cluster: &Cluster, args: &[&str]) -> Command {
     let mut command = bare();
     command.args(args).args(["--http", &format!("http://{}", cluster.node(0).http)]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
-fn tumen(cluster: &Cluster, args: &[&str]) -> String {
+pub(crate) fn tumen(cluster: &Cluster, args: &[&str]) -> String {
     let output = command(cluster, args).output().unwrap();
     assert!(output.status.success(), "{args:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()

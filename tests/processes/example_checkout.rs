@@ -11,6 +11,7 @@ use serde_json::{Value as Json, json};
 use tumen_harness::{Cluster, PATIENCE, check, wait_until};
 
 use crate::example_applications::{Client, FEW_PARTITIONS, eventually, start};
+use crate::example_bank::{command, tumen};
 
 const SUPPLIED: u64 = 10_000;
 const CUSTOMERS: usize = 5;
@@ -217,6 +218,34 @@ fn an_orderly_restart_repeats_no_request() {
     shop.cluster.wait_until_balanced();
     shop.order_during(0..60, |cluster| restart_in_order(cluster, 1));
     assert_eq!(shop.audit(60), 0);
+}
+
+#[test]
+fn a_restore_drill_counts_and_holds_the_charges() {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = dir.path().join("backup");
+    let backup = backup.to_str().unwrap();
+    let (live, client) = start("checkout", 1, true, FEW_PARTITIONS);
+    tumen(&live, &["effects", "hold"]);
+    client.send("/entities/stock/tea/supply", &json!({ "count": 1 }));
+    client.send("/entities/order/1/place", &json!({ "item": "tea", "cents": 5 }));
+    wait_until("the charge waits", PATIENCE, || {
+        let listed = tumen(&live, &["effects", "list", "--entity", "order/1"]);
+        check(listed.contains("order.charge"), || listed.clone())
+    });
+    tumen(&live, &["backup", backup]);
+    drop(live);
+
+    let (drill, _) = start("checkout", 1, true, FEW_PARTITIONS);
+    let plan = tumen(&drill, &["restore", backup, "--dry-run"]);
+    assert!(plan.contains("1 of order.charge") && plan.contains("--hold-effects"), "{plan}");
+    tumen(&drill, &["restore", backup, "--hold-effects"]);
+    let doctor = command(&drill, &["doctor", "--json"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&doctor.stdout).contains("effects_held"), "{doctor:?}");
+    assert_eq!(drill.get(0, "/state/entities/order/1")["effects"][0]["attempts"], 0);
+
+    tumen(&drill, &["effects", "release"]);
+    eventually("the order ships", &json!("Shipped"), || drill.get(0, "/entities/order/1")["status"].clone());
 }
 
 #[test]
