@@ -19,8 +19,11 @@
 //! | [`mailbox`] | the limit of the messages that wait for one actor |
 //! | `children`, [`distributed_supervisor`] | children: requests from any node, and those that run on this one |
 //! | [`trees`], [`name_monitor`] | children that own children, and the ends of a name's holders |
-//! | `reclaim` | claims names again after the node has joined another cluster |
+//! | `reclaim` | claims names again after the node has joined another cluster, or a directory has lost them |
+//! | `roll_call` | delays the starts after such a loss |
+//! | [`aliases`] | the former names of singletons that wait for their rename |
 
+pub mod aliases;
 pub mod child;
 mod child_reports;
 mod child_troubles;
@@ -43,6 +46,7 @@ mod pending_reclaims;
 mod queue;
 mod reclaim;
 pub mod registry;
+mod roll_call;
 pub mod supervision_link;
 pub mod table;
 pub mod trees;
@@ -58,12 +62,14 @@ use ractor::ActorCell;
 use tokio::sync::broadcast;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
+use tumen_core::names::balance::Balance;
 use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::placement_registry::PlacementRegistry;
 use tumen_core::names::request::Request;
 use tumen_core::names::{ActorAddress, Claim, FencingToken, Meta, Name, Reason, Spec};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
+use self::aliases::Aliases;
 use self::child::ChildKinds;
 pub(crate) use self::child::child_service;
 use self::children::Children;
@@ -83,17 +89,20 @@ use self::peer_requests::PeerRequests;
 use self::pending_reclaims::PendingReclaims;
 use self::reclaim::Reclaimer;
 use self::registry::{Registry, RegistryActor, RegistryMsg};
+use self::roll_call::RollCall;
 use self::supervision_link::{DistributedSupervisorMsg, SupervisionLink};
 pub use self::table::{NameEntry, NameHolder, NameTable};
 use self::trees::Trees;
 use crate::actor_port::ActorPort;
 use crate::calls::delivery::Delivery;
+use crate::calls::invariant_monitor::InvariantMonitor;
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::cluster::snapshots::Snapshots;
 use crate::opaque::Opaque;
 use crate::partitions::router::CallOptions;
 use crate::partitions::{Router, WorkerTable};
+use crate::supervision::Overseer;
 use crate::transport::{Deadline, Service, Transport};
 
 /// The cluster's names, as one node serves them. Cheap to clone.
@@ -115,6 +124,8 @@ struct Parts {
     supervisor: DistributedSupervisor,
     supervision_link: Arc<SupervisionLink>,
     reclaimer: Reclaimer,
+    aliases: Aliases,
+    overseer: Overseer,
 }
 
 /// The parts of the node that names depend on.
@@ -130,6 +141,7 @@ pub(crate) struct Dependencies {
     pub(crate) transport: Transport,
     pub(crate) clock: Clock,
     pub(crate) on_applied: AppliedCallback,
+    pub(crate) invariant_monitor: InvariantMonitor,
     pub(crate) each_side_serves: bool,
 }
 
@@ -169,11 +181,14 @@ impl Names {
             clock,
             on_applied,
             each_side_serves,
+            invariant_monitor,
         } = dependencies;
 
         // Deadlines of calls and pauses before restarts follow the application's time.
         let clock = clock.running();
         let actors = LocalActors::default();
+        let overseer = lease_guard.overseer().clone();
+        let running_children = Arc::default();
         let reclaims = Arc::new(PendingReclaims::default());
 
         let directories = DirectoryClient {
@@ -183,6 +198,8 @@ impl Names {
             reclaims: Arc::clone(&reclaims),
         };
         let peers = PeerRequests {
+            running_children: Arc::clone(&running_children),
+            reclaims: Arc::clone(&reclaims),
             me: me.clone(),
             table: table.clone(),
             actors: actors.clone(),
@@ -226,6 +243,8 @@ impl Names {
         };
 
         let context = SupervisionContext {
+            roll_call: RollCall { peers: peers.clone(), directories: directories.clone() },
+            invariant_monitor,
             link: Arc::clone(&supervision_link),
             table: table.clone(),
             placements,
@@ -235,6 +254,7 @@ impl Names {
             clock,
         };
         let supervisor = DistributedSupervisor::new(
+            running_children,
             kinds,
             actors.clone(),
             Arc::clone(&reclaims),
@@ -254,6 +274,7 @@ impl Names {
             supervisor: supervisor.clone(),
             messenger: messenger.clone(),
             each_side_serves,
+            last_snapshot: Arc::default(),
             runtime: tokio::runtime::Handle::current(),
         };
 
@@ -273,6 +294,8 @@ impl Names {
             supervisor,
             supervision_link,
             reclaimer,
+            aliases: Aliases::default(),
+            overseer,
         };
         Self { parts: Arc::new(parts) }
     }
@@ -304,7 +327,9 @@ impl Names {
 
     /// Applies a committed snapshot. A node that is not a member of it no longer answers under any name.
     pub(crate) fn handle_snapshot(&self, snapshot: &Arc<Snapshot>) {
+        self.parts.overseer.set_alone(snapshot.servers().all(|member| *member.id() == self.parts.peers.me));
         self.parts.table.handle_snapshot(snapshot);
+        self.parts.reclaimer.handle_snapshot(snapshot);
         self.parts.messenger.handle_snapshot(snapshot);
         self.registry_port().cast(RegistryMsg::Snapshot(Arc::clone(snapshot)));
         self.supervisor_port().cast(DistributedSupervisorMsg::Snapshot(Arc::clone(snapshot)));
@@ -447,10 +472,29 @@ impl Names {
         value: Bytes,
         within: Duration,
     ) -> BoxFuture<'_, Result<(), NameFailure>> {
-        let request = Request::PutSchedules { name: child.clone(), number, value };
+        self.send(Request::PutSchedules { name: child.clone(), number, value }, within)
+    }
+
+    /// Sends a request to its directory, and waits until this node has applied the result.
+    ///
+    /// # Errors
+    /// The directory refused it, or was unreachable.
+    pub fn send(&self, request: Request, within: Duration) -> BoxFuture<'_, Result<(), NameFailure>> {
         Box::pin(async move {
             self.parts.directories.send(&request, Deadline::after(within).instant()).await.map(drop)
         })
+    }
+
+    /// Waits until this node has applied all that a directory has logged until now.
+    ///
+    /// # Errors
+    /// The directory was unreachable.
+    pub fn catch_up(
+        &self,
+        directory: PartitionId,
+        within: Duration,
+    ) -> BoxFuture<'_, Result<(), NameFailure>> {
+        Box::pin(self.parts.directories.catch_up(directory, Deadline::after(within).instant()))
     }
 
     /// Removes the metadata of a key. Returns whether there was any.
@@ -599,7 +643,15 @@ impl Names {
         body: Bytes,
         options: CallOptions,
     ) -> BoxFuture<'a, Result<Bytes, NameFailure>> {
-        Box::pin(self.parts.messenger.call(name, message, body, options))
+        let Some(former) = self.parts.aliases.get(name) else {
+            return Box::pin(self.parts.messenger.call(name, message, body, options));
+        };
+        Box::pin(async move {
+            let deadline = Deadline::after(options.within).instant();
+            let name = aliases::resolve(self.table(), name, &former, deadline).await;
+            let within = deadline.saturating_duration_since(tokio::time::Instant::now());
+            self.parts.messenger.call(name, message, body, CallOptions { within, ..options }).await
+        })
     }
 
     /// Sends a message to the holder of a name without waiting for an answer. `Ok`: the message is on its way to the
@@ -615,6 +667,11 @@ impl Names {
         body: Bytes,
         options: CallOptions,
     ) -> Result<(), NameFailure> {
+        if let Some(former) = self.parts.aliases.get(name)
+            && self.table().claim(name).is_none()
+        {
+            return self.parts.messenger.cast(&former, message, body, options);
+        }
         self.parts.messenger.cast(name, message, body, options)
     }
 
@@ -721,6 +778,34 @@ impl Names {
         within: Duration,
     ) -> BoxFuture<'a, Result<(), NameFailure>> {
         Box::pin(self.parts.children.relocate(name, within))
+    }
+
+    /// Restarts a child in good order with another specification. It keeps its records. Needs [`Self::is_upgraded`].
+    ///
+    /// # Errors
+    /// The directory was unreachable, or the present instance did not end in time.
+    pub fn respecify<'a>(
+        &'a self,
+        name: &'a Name,
+        spec: &'a Spec,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<(), NameFailure>> {
+        Box::pin(self.parts.children.respecify(name, spec, Deadline::after(within).instant()))
+    }
+
+    /// Returns whether all members know saved state, named arguments and declarations.
+    pub fn is_upgraded(&self) -> bool {
+        self.parts.children.is_upgraded()
+    }
+
+    /// Returns how the running children are spread over the nodes.
+    pub fn balance(&self) -> Balance {
+        self.parts.children.balance()
+    }
+
+    /// Returns the former names of the singletons that wait for their rename.
+    pub fn aliases(&self) -> &Aliases {
+        &self.parts.aliases
     }
 
     /// Returns the children that own children.

@@ -16,6 +16,7 @@
 //! Values are written in human-readable form (`is_human_readable`). serde reads the contents of `flatten`, `untagged`
 //! and `tag` types in that form, and a type such as `IpAddr` must be written in the form in which it is read.
 
+mod fingerprint;
 pub mod json_number;
 mod known_names;
 mod positional;
@@ -29,7 +30,8 @@ mod write;
 
 use std::fmt::{self, Display};
 
-pub use positional::{decode_positional, decode_prefix};
+pub use fingerprint::fingerprint;
+pub use positional::{decode_next, decode_positional, decode_prefix};
 pub use read::{DecodedValue, decode, decode_reporting_skipped};
 pub use unknown::{
     Container, KeptData, Outcome, Place, Rewrite, Rewrites, UnknownParts, has_unknown, keep_unknown,

@@ -11,6 +11,13 @@
 //! restart_limit       the limit of restarts that a user has set
 //! given_up            the record of a child that exceeded it
 //! schedules           the record of a child's schedules, and when their runs begin
+//! saved               the record of a child's saved state
+//! declaration         the record of a builder's singleton, and its rename
+//! records             what these records have in common
+//! arguments           the stored form of a child's arguments
+//! era                 the time between two losses of a directory
+//! fences              fencing tokens that keep rising through such losses
+//! balance             the moves that spread children evenly
 //! tree                children that own children, and the orders that end and restart them together
 //! conflict            a name with a holder on each of two sides of the cluster, and which holder keeps it
 //! placement           selection of a node for a child
@@ -35,19 +42,26 @@ use crate::cluster::snapshot::{GroupSpec, Mode};
 use crate::ids::{GroupId, PartitionId};
 use crate::partitioner::Partitioner;
 
+pub mod arguments;
+pub mod balance;
 pub mod claim;
 pub mod commands;
 pub mod conflict;
+pub mod declaration;
 pub mod directory;
+pub mod era;
+pub mod fences;
 pub mod given_up;
 pub mod meta;
 pub mod name;
 pub mod placement;
 pub mod placement_registry;
 pub mod queue;
+pub mod records;
 pub mod request;
 pub mod restart_limit;
 pub mod running_children;
+pub mod saved;
 pub mod schedules;
 pub mod tree;
 
@@ -75,6 +89,11 @@ pub fn group_spec(mode: Mode) -> GroupSpec {
         partitioner: Partitioner::Hash,
         replicated: true,
     }
+}
+
+/// The ids of all directories.
+pub fn directories() -> impl Iterator<Item = PartitionId> {
+    (0..DIRECTORIES).map(|index| PartitionId { group: GroupId::Names, index })
 }
 
 /// The directory that a name belongs to. It depends only on the name's hash, which is the same on every platform and

@@ -6,30 +6,26 @@
 //! cargo run --example singleton -- node-3 127.0.0.1:7103 127.0.0.1:7101
 //! ```
 //!
-//! Stop the node that runs the machine with Ctrl-C, and another node continues with the next number. Kill it with `kill -9`,
-//! and the numbers begin at 1 again, but under a higher fence.
+//! Stop the node that runs the machine with Ctrl-C or `kill -9`. Another node continues with the next number, under a higher
+//! fence.
 #![expect(clippy::print_stdout, reason = "an example speaks to whoever runs it")]
 
 use tumen::prelude::*;
 
-/// The number of the last ticket. It is not replicated.
+/// The number of the last ticket.
 struct Tickets(u64);
 
 #[tumen::child("tickets")]
 impl Tickets {
     fn start(cx: &ChildContext<Self>) -> Result<Self> {
-        let Some(number) = cx.handed() else { return Ok(Self(0)) };
-        Ok(Self(serde_json::from_slice(number)?))
-    }
-
-    fn on_handover(&self) -> Option<String> {
-        Some(self.0.to_string())
+        Ok(Self(cx.saved()?.unwrap_or(0)))
     }
 
     #[http]
-    fn draw(&mut self, cx: &ChildContext<Self>) -> String {
+    async fn draw(&mut self, cx: &ChildContext<Self>) -> Result<String> {
         self.0 += 1;
-        format!("ticket {}.{}, given out on {}", cx.fence().0, self.0, cx.node())
+        cx.save(&self.0).await?; // a majority has the number before anyone sees it
+        Ok(format!("ticket {}, given out on {} under the fence {}", self.0, cx.node(), cx.fence()))
     }
 }
 

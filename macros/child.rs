@@ -3,11 +3,11 @@
 use proc_macro2::TokenStream;
 use quote::{ToTokens, format_ident, quote, quote_spanned};
 use syn::spanned::Spanned;
-use syn::{ImplItem, ImplItemFn, ItemImpl, parse_quote};
+use syn::{ImplItem, ImplItemFn, ItemImpl, Pat, PatType, parse_quote};
 
 use crate::block::actor::Actor;
-use crate::block::function::{self, Options};
-use crate::block::method::check_owned;
+use crate::block::function::{self, Options, ParameterOptions};
+use crate::block::method::{Parameter, check_owned};
 use crate::block::{self, Items, Target, hook};
 use crate::tokens::{Mistakes, at, copy};
 
@@ -66,16 +66,28 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
 
 /// Returns `Args`, and the trait's `start`, which calls the user's.
 fn expand_start(target: &Target, start: &mut ImplItemFn, mistakes: &mut Mistakes) -> TokenStream {
-    let options = Options::take(start);
+    let mut options = Options::take(start);
+    let parameter_options = std::mem::take(&mut options.parameters);
     mistakes.check(hook::prepare(start, &options));
     start.attrs.push(parse_quote!(#[allow(clippy::needless_pass_by_value)]));
     let mut types = Vec::new();
     let mut names = Vec::new();
     let mut arguments = Vec::new();
-    for parameter in function::parameters(&start.sig) {
+    let mut writes = Vec::new();
+    let mut reads = Vec::new();
+    for (parameter, options) in function::parameters(&start.sig).zip(&parameter_options) {
         arguments.push(function::context_argument(parameter).unwrap_or_else(|| {
-            mistakes.check(check_owned(parameter.ty.to_token_stream(), "an argument of `start`"));
             let name = format_ident!("argument_{}", names.len());
+            let stored = mistakes.check(stored_as(target, parameter, options, names.len()));
+            let (wire_name, default) = stored.unwrap_or_default();
+            let default = match default {
+                Some(value) => quote!(::core::option::Option::Some(|| #value)),
+                None => quote!(::core::option::Option::None),
+            };
+            let ty = &parameter.ty;
+            writes.push(quote!(writer.put(#wire_name, #name)?;));
+            reads.push(quote!(reader.take::<#ty>(#wire_name, #default)?));
+
             types.push(&parameter.ty);
             names.push(name.clone());
             quote!(#name)
@@ -91,8 +103,50 @@ fn expand_start(target: &Target, start: &mut ImplItemFn, mistakes: &mut Mistakes
 
         #(#cfg)*
         #[allow(unused_parens, unused_variables)]
+        fn write_child_args(
+            (#(#names),*): &Self::Args,
+            writer: &mut ::tumen::__private::ArgsWriter,
+        ) -> ::core::result::Result<(), ::std::string::String> {
+            #(#writes)*
+            ::core::result::Result::Ok(())
+        }
+
+        #(#cfg)*
+        #[allow(unused_parens, unused_variables, clippy::all)]
+        fn read_child_args(
+            reader: &mut ::tumen::__private::ArgsReader<'_>,
+        ) -> ::core::result::Result<Self::Args, ::std::string::String> {
+            ::core::result::Result::Ok((#(#reads),*))
+        }
+
+        #(#cfg)*
+        #[allow(unused_parens, unused_variables)]
         async fn start((#(#names),*): Self::Args, cx: &mut ::tumen::ChildContext<Self>) -> ::tumen::Result<Self> {
             #call
         }
     }
+}
+
+/// Returns the name under which an argument is stored, and its default. A pattern is named by its position.
+fn stored_as(
+    target: &Target,
+    parameter: &PatType,
+    options: &ParameterOptions,
+    position: usize,
+) -> syn::Result<(String, Option<TokenStream>)> {
+    check_owned(parameter.ty.to_token_stream(), "an argument of `start`")?;
+    if let Some(attribute) = options.serde.first() {
+        return Err(syn::Error::new_spanned(
+            attribute,
+            "a parameter of `start` takes only #[default] and #[was]",
+        ));
+    }
+
+    let mut parameter = PatType { attrs: Vec::new(), ..parameter.clone() };
+    if !matches!(*parameter.pat, Pat::Ident(_)) {
+        let name = format_ident!("_{position}");
+        *parameter.pat = parse_quote!(#name);
+    }
+    let Parameter { wire_name, default, .. } = Parameter::parse(target, &parameter, options, None)?;
+    Ok((wire_name, default))
 }

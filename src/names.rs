@@ -10,6 +10,8 @@
 //! It starts a child on another node only after the former instance has certainly ended. A node that is cut off from the
 //! majority pauses, and its children answer no messages. A *singleton* is a child that is always restarted.
 
+pub(crate) mod arguments;
+mod balance;
 mod child;
 mod child_client;
 mod child_handlers;
@@ -19,10 +21,12 @@ pub mod echo;
 mod hosted;
 mod monitors;
 mod ractor_child;
+mod saved;
 mod schedules;
 mod spec;
 mod tree;
 
+pub use balance::ChildBalance;
 pub use child::{Child, Receive};
 pub use child_client::ChildClient;
 pub use child_handlers::ChildHandlers;
@@ -31,6 +35,7 @@ pub use child_ref::ChildRef;
 pub use context::ChildContext;
 pub use hosted::{HostedActor, RemoteRef};
 pub use ractor_child::{Forward, Ractor, RactorChild};
+pub use saved::SavedState;
 pub use schedules::{Schedule, ScheduledRun};
 pub use spec::ChildSpec;
 pub(crate) use tree::tree_error;

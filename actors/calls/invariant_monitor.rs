@@ -40,6 +40,8 @@ enum Observation {
     RequestCounts(Vec<(PartitionId, Counts)>),
     /// All workers of a partition ended here, and none of its requests waits.
     WorkersEnded(PartitionId, Counts),
+    /// The running children were checked. The text describes one that its directory doesn't have.
+    Instances(Option<String>),
     /// This node left its cluster.
     LeftCluster,
 }
@@ -94,6 +96,11 @@ impl InvariantMonitor {
     /// Reports that all workers of a partition ended here and that every waiting caller received an answer.
     pub(crate) fn record_workers_ended(&self, partition: PartitionId, counts: Counts) {
         self.send(Observation::WorkersEnded(partition, counts));
+    }
+
+    /// Reports a check of the running children. `stray` describes one that its directory doesn't have.
+    pub(crate) fn record_instances(&self, stray: Option<String>) {
+        self.send(Observation::Instances(stray));
     }
 
     /// Reports that this node left its cluster.
@@ -161,6 +168,7 @@ fn check_observation(
             counts.iter().for_each(|(partition, counts)| invariants.handle_counts(*partition, counts, false));
         }
         Observation::WorkersEnded(partition, counts) => invariants.handle_counts(partition, &counts, true),
+        Observation::Instances(stray) => invariants.handle_instances(stray),
         Observation::LeftCluster => {
             *cluster = None;
             invariants.handle_cluster_changed();

@@ -54,9 +54,10 @@ pub fn actor_name(name: &Name, spec: &Spec) -> ActorName {
 pub struct ChildStartInfo {
     /// Name of the child.
     pub name: Name,
-    /// Number of this start, which is the child's fencing token. A system outside the cluster can refuse writes with a
-    /// lower number.
+    /// Number of this start in its directory.
     pub number: FencingToken,
+    /// The fencing token of this start. It is set before the factory runs.
+    pub fence: FencingToken,
     /// Boot of the node on which it runs.
     pub node: NodeBoot,
     /// Number of its actor on that boot.

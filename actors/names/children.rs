@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::release::Release;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
+use tumen_core::names::arguments::Arguments;
+use tumen_core::names::balance::Balance;
 use tumen_core::names::request::Request;
 use tumen_core::names::restart_limit::is_same_child;
 use tumen_core::names::tree::Record;
@@ -14,6 +17,7 @@ use tumen_core::names::{Name, Reason, Spec, given_up};
 
 use super::child::{ChildKinds, child_kind, child_service};
 use super::departing_children::has_children_for_others;
+use super::directory_agent::member_facts;
 use super::directory_client::DirectoryClient;
 use super::failure::NameFailure;
 use super::table::{NameHolder, NameTable, NameWatch};
@@ -56,7 +60,9 @@ impl Children {
         let mut watch = self.table.watch(name);
         // An older primary recognises a child only by exactly its stored specification.
         let stored = self.table.claim(name).and_then(|claim| Some(Arc::clone(&claim.child()?.spec)));
-        let spec = stored.filter(|stored| is_same_child(stored, &spec)).unwrap_or_else(|| Arc::new(spec));
+        let spec = stored
+            .filter(|stored| is_same_child(stored, &spec))
+            .unwrap_or_else(|| self.for_all_members(spec));
         let request = Request::Start { name: name.clone(), spec, value }.in_tree(record);
 
         let request_deadline = deadline.min(Instant::now() + request_within);
@@ -101,10 +107,53 @@ impl Children {
             &self.snapshots,
             self.me.clone(),
             name.clone(),
-            Arc::new(spec),
+            self.for_all_members(spec),
             Bytes::new(),
         );
         self.directories.send(&request, Instant::now() + within).await.map(drop)
+    }
+
+    /// Restarts a child in good order with another specification, and waits until its directory has that.
+    pub(super) async fn respecify(
+        &self,
+        name: &Name,
+        spec: &Spec,
+        deadline: Instant,
+    ) -> Result<(), NameFailure> {
+        let request =
+            Request::Respecify { name: name.clone(), spec: Arc::new(spec.clone()), from: self.me.clone() };
+        let mut watch = self.table.watch(name);
+        while self
+            .table
+            .claim(name)
+            .is_some_and(|claim| claim.child().is_some_and(|child| !is_same_child(&child.spec, spec)))
+        {
+            if Instant::now() >= deadline {
+                return Err(NameFailure::StartTimeout);
+            }
+            self.directories.send(&request, deadline).await?;
+            wait_for_change(&mut watch).await;
+        }
+        Ok(())
+    }
+
+    /// Returns whether all members know saved state, named arguments and declarations.
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.snapshots.newest().is_some_and(|snapshot| snapshot.all_have(Feature::Singletons))
+    }
+
+    /// An older node recognises a child only by the bytes that it would write itself.
+    fn for_all_members(&self, mut spec: Spec) -> Arc<Spec> {
+        if !self.is_upgraded() {
+            spec.args = Bytes::copy_from_slice(Arguments::read(&spec.args).positional);
+        }
+        Arc::new(spec)
+    }
+
+    pub(super) fn balance(&self) -> Balance {
+        let Some(snapshot) = self.snapshots.newest() else { return Balance::default() };
+        let children = self.table.select(b"", usize::MAX, |_, entry| entry.child().is_some());
+        Balance::of(&member_facts(&snapshot), &children)
     }
 
     /// Ends a child for good, and waits until it no longer runs. Dismisses one that was given up.

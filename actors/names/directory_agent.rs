@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use ractor::{Actor, ActorProcessingErr, ActorRef, ActorStatus};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 use tumen_core::Moment;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot};
@@ -28,10 +29,12 @@ use tumen_core::partitions::fence::Fence;
 use super::child::child_kind;
 use super::child_troubles::ChildTroubles;
 use super::directory_worker::{encode_body, log_message};
+use super::roll_call::RollCall;
 use super::supervision_link::{DirectoryAgentMsg, SupervisionLink, SupervisionMessage};
 use super::table::{NameTable, Step};
 use crate::alarm::Alarm;
 use crate::calls::delivery::Delivery;
+use crate::calls::invariant_monitor::InvariantMonitor;
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::partitions::{Router, WorkerTable};
@@ -59,6 +62,8 @@ pub(super) struct SupervisionContext {
     pub(super) worker_table: WorkerTable,
     pub(super) lease_guard: LeaseGuard,
     pub(super) clock: Clock,
+    pub(super) roll_call: RollCall,
+    pub(super) invariant_monitor: InvariantMonitor,
 }
 
 /// The agent of one directory under one epoch.
@@ -81,6 +86,7 @@ pub struct DirectoryAgentState {
     queued_steps: StepQueue,
     alarm: Alarm,
     troubles: ChildTroubles,
+    _opening: AbortOnDropHandle<()>,
 }
 
 /// Steps that wait for the agent. While it isn't empty, a [`DirectoryAgentMsg::Steps`] is on its way.
@@ -268,17 +274,27 @@ impl Actor for DirectoryAgent {
     ) -> Result<Self::State, ActorProcessingErr> {
         let positions = self.context.table.positions(self.fence.partition);
         let mut positions = positions.ok_or("no such directory")?;
-        let epoch = self.fence.epoch;
+        let fence = self.fence;
         let alarm = Alarm::new(myself.clone(), || DirectoryAgentMsg::Wake);
         let troubles = ChildTroubles::new(self.context.lease_guard.overseer().clone(), myself.clone());
 
-        task::spawn(async move {
+        let roll_call = self.context.roll_call.clone();
+        let first_snapshot = Arc::clone(&snapshot);
+        let opening = task::spawn(async move {
             // The opening entry of this epoch is in the table, so all entries before it are committed.
-            if positions.wait_for(|known| known.epoch >= epoch).await.is_ok() {
+            if positions.wait_for(|known| known.epoch >= fence.epoch).await.is_ok() {
+                roll_call.run(&first_snapshot, fence).await;
                 drop(myself.cast(DirectoryAgentMsg::Begin));
             }
         });
-        Ok(DirectoryAgentState { snapshot, active: None, queued_steps: Arc::default(), alarm, troubles })
+        Ok(DirectoryAgentState {
+            snapshot,
+            active: None,
+            queued_steps: Arc::default(),
+            alarm,
+            troubles,
+            _opening: AbortOnDropHandle::new(opening),
+        })
     }
 
     async fn handle(

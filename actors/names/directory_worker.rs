@@ -6,15 +6,19 @@
 //!  agent ──── Log ─────▶        commit
 //! ```
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use tumen_core::ids::{Kind, PartitionId};
+use tumen_core::ids::{Kind, NodeBoot, PartitionId};
 use tumen_core::names::conflict::Resolution;
 use tumen_core::names::directory::{Change, DirectoryEvent, Refused, TransferCheck};
 use tumen_core::names::request::{DirectoryReply, EntryState, Request, TransferredClaim};
-use tumen_core::names::{Directory, FencingToken, Name, schedules};
+use tumen_core::names::restart_limit::is_same_child;
+use tumen_core::names::{
+    Directory, FencingToken, Name, Reason, Spec, declaration, era, fences, records, saved, schedules,
+};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Supervision;
@@ -25,6 +29,7 @@ use crate::calls::state_machine::{ChangeBuffer, StateMachine};
 use crate::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
+use crate::cluster::snapshots::Snapshots;
 use crate::codec;
 
 /// Minimum interval in milliseconds between two clock entries in the log. They are written together with other changes.
@@ -46,15 +51,20 @@ pub(super) fn log_message() -> MessageId {
 
 /// The kind of worker that runs in the partitions for names.
 ///
-/// A client that writes metadata relies on the cluster from then on, and the lease guard records that. Names and
+/// A client that writes metadata or saves a state relies on the cluster from then on, and the lease guard records that. Names and
 /// children don't have this effect, because their nodes claim them again after joining another cluster.
 pub(crate) fn worker_kind(
     table: &NameTable,
+    snapshots: &Snapshots,
     lease_guard: &LeaseGuard,
     conflict_handling: Option<ConflictHandling>,
 ) -> WorkerKind {
-    let context =
-        DirectoryContext { table: table.clone(), lease_guard: lease_guard.clone(), conflict_handling };
+    let context = DirectoryContext {
+        table: table.clone(),
+        snapshots: snapshots.clone(),
+        lease_guard: lease_guard.clone(),
+        conflict_handling,
+    };
     let make = move || -> Box<dyn StateMachine> {
         let directory = Directory::default();
         let context = context.clone();
@@ -84,6 +94,7 @@ pub(crate) struct ConflictHandling {
 #[derive(Clone)]
 struct DirectoryContext {
     table: NameTable,
+    snapshots: Snapshots,
     lease_guard: LeaseGuard,
     conflict_handling: Option<ConflictHandling>,
 }
@@ -130,6 +141,12 @@ impl StateMachine for DirectoryWorker {
         let touched: Vec<Name> = match &change {
             Change::NodeRemoved { node } => self.directory.on_node(node).cloned().collect(),
             Change::MetaPut { .. } | Change::MetaRemoved { .. } | Change::Clock { .. } => Vec::new(),
+            // The same entry adds the child again, and the messages that wait for it have to stay.
+            Change::Released { name, reason: Reason::Moved, .. }
+                if self.directory.get(name).is_some_and(|claim| claim.child().is_some()) =>
+            {
+                Vec::new()
+            }
             Change::Transferred { transferred, .. } => vec![transferred.name.clone()],
             Change::Claimed { name, .. }
             | Change::Updated { name, .. }
@@ -204,8 +221,15 @@ impl StateMachine for DirectoryWorker {
         Err(CallError::Rejected(format!("a directory replica does not handle messages of type {message}")))
     }
 
-    fn into_worker(self: Box<Self>, _: WorkerInfo, change_buffer: ChangeBuffer) -> Box<dyn RunningWorker> {
-        Box::new(Primary { directory: self.directory, context: self.context, change_buffer })
+    fn into_worker(self: Box<Self>, info: WorkerInfo, change_buffer: ChangeBuffer) -> Box<dyn RunningWorker> {
+        Box::new(Primary {
+            directory: self.directory,
+            context: self.context,
+            change_buffer,
+            id: info.partition(),
+            is_open: false,
+            next_specs: BTreeMap::new(),
+        })
     }
 }
 
@@ -214,6 +238,17 @@ struct Primary {
     directory: Directory,
     context: DirectoryContext,
     change_buffer: ChangeBuffer,
+    id: PartitionId,
+    /// True once this primary has raised the fencing tokens.
+    is_open: bool,
+    next_specs: BTreeMap<Name, NextSpec>,
+}
+
+/// The specification that a child gets when its instance with this number has ended.
+struct NextSpec {
+    number: FencingToken,
+    spec: Arc<Spec>,
+    from: NodeBoot,
 }
 
 impl Primary {
@@ -221,6 +256,10 @@ impl Primary {
         let unreadable = |why: codec::DecodeError| {
             CallError::Rejected(format!("the request to a directory is malformed: {why}"))
         };
+
+        if !self.is_open {
+            self.open()?;
+        }
 
         if message == log_message() {
             let changes: Vec<Change> = codec::decode_body(body).map_err(unreadable)?;
@@ -231,9 +270,12 @@ impl Primary {
         }
 
         let request: Request = codec::decode_body(body).map_err(unreadable)?;
+        self.prepare(&request)?;
         let outcome: DirectoryReply = match self.validate(&request) {
             Ok(changes) => {
-                if matches!(request, Request::PutMeta { .. }) && !self.context.lease_guard.mark_relied_on() {
+                if matches!(request, Request::PutMeta { .. } | Request::Save { .. })
+                    && !self.context.lease_guard.mark_relied_on()
+                {
                     return Err(CallError::NotReady);
                 }
                 self.commit_all(&changes, false)?;
@@ -248,12 +290,55 @@ impl Primary {
         Ok(encode_body(&outcome))
     }
 
+    fn open(&mut self) -> Result<(), CallError> {
+        let snapshot = self.context.snapshots.newest().ok_or(CallError::NotReady)?;
+        if let Some(change) = fences::opening(&self.directory, self.id, &snapshot) {
+            self.commit(&change)?;
+        }
+        self.is_open = true;
+        Ok(())
+    }
+
+    /// Takes the step that some requests need before their own changes.
+    fn prepare(&mut self, request: &Request) -> Result<(), CallError> {
+        match request {
+            Request::Inherit(heir) => fences::raise(&self.directory, self.id, heir.last_token)
+                .map_or(Ok(()), |change| self.commit(&change)),
+            Request::Respecify { name, spec, from } => {
+                self.next_specs.remove(name);
+                if let Some(claim) = self.directory.get(name)
+                    && claim.child().is_some_and(|child| !is_same_child(&child.spec, spec))
+                {
+                    let next = NextSpec { number: claim.number, spec: Arc::clone(spec), from: from.clone() };
+                    self.next_specs.insert(name.clone(), next);
+                }
+                self.apply_next_spec(name)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Replaces the specification of a child once it waits. Its records stay, also that of its tree.
+    fn apply_next_spec(&mut self, name: &Name) -> Result<(), CallError> {
+        let Some(next) = self.next_specs.get(name) else { return Ok(()) };
+        if self.directory.get(name).is_some_and(|claim| claim.number == next.number) {
+            let Some(changes) = self.directory.replacement(name, &next.spec, &next.from) else {
+                return Ok(());
+            };
+            changes.iter().try_for_each(|change| self.commit(change))?;
+        }
+        self.next_specs.remove(name);
+        Ok(())
+    }
+
     /// Returns the changes for a request. A refused request can have changes too.
     fn validate(&self, request: &Request) -> Result<Vec<Change>, (Vec<Change>, Refused)> {
         match request {
             Request::TransferClaim(transferred) => self.validate_transfer(transferred),
             Request::InTree { record, request } => {
-                let changes = self.validate(request)?;
+                let mut changes = self.validate(request)?;
+                // An owner withdraws no builder's declaration.
+                changes.retain(|change| !matches!(change, Change::MetaRemoved { .. }));
                 self.directory.validate_in_tree(record, changes).map_err(|refused| (Vec::new(), refused))
             }
             other => self.validate_change(other).map_err(|refused| (Vec::new(), refused)),
@@ -295,20 +380,48 @@ impl Primary {
                 directory.validate_release(name, holder, reason).into_iter().collect()
             }
             Request::Update { name, holder, value } => vec![directory.validate_update(name, holder, value)?],
-            Request::Start { name, spec, value } => {
-                directory.validate_start(name, spec, value)?.into_iter().collect()
+            Request::Start { name, .. } | Request::KeepRunning { name, .. }
+                if declaration::is_renamed(directory, name) =>
+            {
+                let number = directory.last_number();
+                return Err(Refused::AlreadyRegistered { name: name.clone(), holder: None, number });
             }
+            Request::Start { name, spec, value } => match directory.validate_start(name, spec, value)? {
+                Some(added) => vec![added],
+                None => declaration::withdrawal(directory, name),
+            },
             Request::KeepRunning { name, spec, value, from } => {
                 directory.validate_keep_running(name, spec, value, from)?
+            }
+            Request::Terminate { name }
+                if directory.get(name).is_none() && declaration::is_renamed(directory, name) =>
+            {
+                declaration::validate_forget(directory, name)
             }
             Request::Terminate { name } => directory.validate_terminate(name)?.into_iter().collect(),
             Request::Move { name } => directory.validate_move(name).into_iter().collect(),
             Request::PutSchedules { name, number, value } => {
                 schedules::validate_put(directory, name, *number, value)?.into_iter().collect()
             }
+            Request::Save { saved, holder } => saved::validate_save(directory, saved, holder)?,
+            Request::Respecify { name, .. } if !self.next_specs.contains_key(name) => Vec::new(),
+            Request::Respecify { name, .. } => directory.validate_move(name).into_iter().collect(),
+            Request::Declare { name } => declaration::validate_declare(directory, name),
+            Request::Retire { name, to, is_inherited } => {
+                declaration::validate_retire(directory, name, to, *is_inherited)
+            }
+            Request::Inherit(heir) => declaration::validate_inherit(directory, heir)?,
+            Request::Reopen { key, era, vacated } => era::validate_reopen(directory, key, *era, vacated),
             Request::Tree(order) => directory.validate_order(order)?,
             Request::TransferClaim(_) | Request::InTree { .. } => Vec::new(),
             Request::TransferMeta { key, .. } if directory.meta(key).is_some() => Vec::new(),
+            Request::TransferMeta { key, value } if saved::is_key(key) => {
+                saved::validate_transfer(directory, key, value)?
+            }
+            Request::PutMeta { key, value } if saved::is_key(key) => {
+                saved::validate_restore(directory, key, value)?
+            }
+            Request::RemoveMeta { key } if saved::is_key(key) => saved::validate_removal(directory, key)?,
             Request::PutMeta { key, value } | Request::TransferMeta { key, value } => {
                 directory.validate_put_meta(key, value)?.into_iter().collect()
             }
@@ -340,7 +453,13 @@ impl Primary {
             if let Some(of_tree) = self.directory.tree_change_for(change, is_own) {
                 self.commit(&of_tree)?;
             }
+            for removal in records::with_dismissal(&self.directory, change) {
+                self.commit(&removal)?;
+            }
             self.commit(change)?;
+            if let Change::Unassigned { name, .. } | Change::Released { name, .. } = change {
+                self.apply_next_spec(name)?;
+            }
         }
         Ok(())
     }
@@ -352,12 +471,12 @@ impl Primary {
             .commit(encode_body(change), || events = directory.apply(change))
             .map_err(|why| CallError::Rejected(why.to_string()))?;
         for event in events {
-            // A child that won a conflict keeps the schedules of its name.
-            if let DirectoryEvent::Unregistered { name, kind: Some(_), will_restart: false, .. } = event
-                && self.directory.get(&name).is_none()
-                && let Some(removal) = schedules::removal(&self.directory, &name)
+            if let DirectoryEvent::Unregistered { name, reason, kind: Some(_), will_restart: false, .. } =
+                event
             {
-                self.commit(&removal)?;
+                for removal in records::after_release(&self.directory, &name, &reason) {
+                    self.commit(&removal)?;
+                }
             }
         }
         Ok(())

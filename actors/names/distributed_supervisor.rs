@@ -10,7 +10,9 @@
 //! The record of running children (`RunningChildren`) belongs to the node, so a restarted supervisor still knows its
 //! commands. The children themselves end with the supervisor, and their directories start them again.
 
-use std::collections::BTreeMap;
+mod strays;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,6 +48,8 @@ use crate::upkeep;
 
 /// Interval at which unanswered messages are repeated.
 const RESEND_EVERY: Duration = Duration::from_millis(500);
+/// Interval at which the running children are compared with their directories.
+const CHECK_INSTANCES_EVERY: Duration = Duration::from_secs(2);
 /// Pause before a failed agent is restarted.
 const AGENT_RESTART_AFTER: Duration = Duration::from_millis(100);
 
@@ -59,7 +63,7 @@ pub struct DistributedSupervisor {
 }
 
 struct SupervisorParts {
-    running_children: Mutex<RunningChildren>,
+    running_children: Arc<Mutex<RunningChildren>>,
     kinds: ChildKinds,
     actors: LocalActors,
     reclaims: Arc<PendingReclaims>,
@@ -101,6 +105,8 @@ pub struct DistributedSupervisorState {
     instances: BTreeMap<InstanceId, Instance>,
     by_actor: BTreeMap<ActorId, InstanceId>,
     agents: BTreeMap<PartitionId, Agent>,
+    /// Instances that lacked their claim at the last check.
+    suspects: BTreeSet<InstanceId>,
     /// Reports that are not sent yet.
     reports: BTreeMap<PartitionId, Vec<NodeReport>>,
 }
@@ -117,6 +123,7 @@ type Myself = ActorRef<DistributedSupervisorMsg>;
 impl DistributedSupervisor {
     /// Creates the supervisor of this node.
     pub(super) fn new(
+        running_children: Arc<Mutex<RunningChildren>>,
         kinds: ChildKinds,
         actors: LocalActors,
         reclaims: Arc<PendingReclaims>,
@@ -124,7 +131,6 @@ impl DistributedSupervisor {
         on_applied: AppliedCallback,
         each_side_serves: bool,
     ) -> Self {
-        let running_children = Mutex::default();
         let link = Arc::clone(&context.link);
         let shared = SupervisorParts {
             running_children,
@@ -227,6 +233,7 @@ impl DistributedSupervisor {
                     let start_info = ChildStartInfo {
                         name,
                         number: instance.number,
+                        fence: instance.number,
                         node: self.shared.link.me.clone(),
                         actor: self.shared.actors.next_number(),
                         args: spec.args.clone(),
@@ -279,7 +286,10 @@ impl DistributedSupervisor {
         );
         let control = Arc::new(ChildControl::new(watched, self.shared.node_deadline.clone()));
         let tasks = start_info.tasks.clone();
-        let child = ChildActor { tasks, name, lease_guard, factory, control: Arc::clone(&control) };
+        let table = self.shared.context.table.clone();
+        let epoch = self.with_children(|children| children.epoch_of(instance.directory));
+        let child =
+            ChildActor { tasks, table, epoch, name, lease_guard, factory, control: Arc::clone(&control) };
         let actor = start_info.actor;
 
         // The start takes this lock first. So the child is a local actor before it can join a group.
@@ -424,6 +434,10 @@ impl DistributedSupervisor {
             return;
         }
         state.snapshot = Some(Arc::clone(snapshot));
+
+        if !self.shared.each_side_serves {
+            self.end_former_eras(myself, state, snapshot);
+        }
 
         let serves = self.may_serve(snapshot);
         self.shared.actors.set_may_claim(serves);
@@ -599,7 +613,13 @@ impl Actor for DistributedSupervisor {
     async fn pre_start(&self, myself: Myself, (): ()) -> Result<Self::State, ActorProcessingErr> {
         // The timer ends with this actor.
         upkeep::send_every(myself.clone(), RESEND_EVERY, || DistributedSupervisorMsg::Tick);
+        if !self.shared.each_side_serves {
+            upkeep::send_every(myself.clone(), CHECK_INSTANCES_EVERY, || {
+                DistributedSupervisorMsg::CheckInstances
+            });
+        }
         let mut state = DistributedSupervisorState {
+            suspects: BTreeSet::new(),
             snapshot: None,
             instances: BTreeMap::new(),
             by_actor: BTreeMap::new(),
@@ -647,6 +667,7 @@ impl Actor for DistributedSupervisor {
             DistributedSupervisorMsg::StartFailed(instance, why) => {
                 self.handle_start_failed(&myself, state, instance, why);
             }
+            DistributedSupervisorMsg::CheckInstances => self.check_instances(&myself, state),
             DistributedSupervisorMsg::Tick => {
                 let effects = self.with_children(|children| children.handle_tick());
                 self.perform(&myself, state, effects);

@@ -133,7 +133,8 @@ impl LogFollower {
                     self.table.apply_step(directory, previous, last, step);
                 }
             }
-            PeerReply::NotYet | PeerReply::Reached | PeerReply::ActorEnded(_) => {}
+            PeerReply::NotYet | PeerReply::Reached | PeerReply::ActorEnded(_) | PeerReply::Present { .. } => {
+            }
         }
         None
     }

@@ -5,20 +5,27 @@
 //!         └ and a mark         ─▶ and the next part           are gone, they receive the whole directory in parts
 //!  Reached{directory, at}      ─▶ this node knows that too    to wait until all nodes see a name
 //!  MonitorActor{actor}         ─▶ reason for its end          to monitor an actor of another node
+//!  RollCall{fence, era}        ─▶ Present                     before a directory starts children after a loss
 //! ```
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Boot, ClusterId, NodeBoot, NodeName, PartitionId};
+use tumen_core::names::era::Era;
+use tumen_core::names::running_children::RunningChildren;
 use tumen_core::names::{ActorAddress, Name, Reason, directory_of};
+use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 
 use super::failure::NameFailure;
 use super::local_actors::LocalActors;
 use super::partial_directory::{EncodedPart, EncodedStep};
+use super::pending_reclaims::PendingReclaims;
 use super::table::{Mark, NameTable, Progress};
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
@@ -51,6 +58,8 @@ pub(super) enum PeerRequest {
     Reached { directory: PartitionId, at: LogPosition },
     /// Asks whether an actor of this boot of that node still exists.
     MonitorActor { boot: Boot, actor: u64 },
+    /// Asks whether this boot has ended a directory's instances from before this era. Needs `Feature::Singletons`.
+    RollCall { boot: Boot, fence: Fence, era: Era },
 }
 
 /// The answer to a request.
@@ -66,6 +75,8 @@ pub(super) enum PeerReply {
     Reached,
     /// The actor has ended. `None`: the reason is no longer known.
     ActorEnded(Option<Reason>),
+    /// The former instances have ended. `is_vacated`: the node has no others either.
+    Present { is_vacated: bool },
 }
 
 /// Sends requests to other nodes, and answers theirs. Cheap to clone.
@@ -74,6 +85,8 @@ pub(super) struct PeerRequests {
     pub(super) me: NodeBoot,
     pub(super) table: NameTable,
     pub(super) actors: LocalActors,
+    pub(super) running_children: Arc<Mutex<RunningChildren>>,
+    pub(super) reclaims: Arc<PendingReclaims>,
     pub(super) snapshots: Snapshots,
     pub(super) transport: Transport,
     /// True if each side of a network partition keeps serving.
@@ -190,6 +203,8 @@ impl PeerRequests {
                     PeerReply::NotYet
                 }
             }
+            PeerRequest::RollCall { boot, .. } if boot != self.me.boot => PeerReply::NotYet,
+            PeerRequest::RollCall { fence, era, .. } => self.answer_roll_call(fence, era),
             PeerRequest::MonitorActor { boot, .. } if boot != self.me.boot => {
                 PeerReply::ActorEnded(Some(Reason::NodeDown))
             }
@@ -199,6 +214,17 @@ impl PeerRequests {
                     None => PeerReply::NotYet,
                 }
             }
+        }
+    }
+
+    pub(super) fn answer_roll_call(&self, fence: Fence, era: Era) -> PeerReply {
+        // The claims are pending before the running children have the era, so they are read afterwards.
+        let answer = self.running_children.lock().handle_roll_call(fence.partition, era, fence.epoch);
+        match answer {
+            Some(is_vacated) if !self.reclaims.has_pending_in(fence.partition) => {
+                PeerReply::Present { is_vacated }
+            }
+            _ => PeerReply::NotYet,
         }
     }
 

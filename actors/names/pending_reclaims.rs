@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use parking_lot::{Mutex, MutexGuard};
-use tumen_core::names::Name;
+use tumen_core::ids::PartitionId;
+use tumen_core::names::{Name, directory_of};
 
 use crate::watch;
 
@@ -69,6 +70,11 @@ impl PendingReclaims {
     /// Returns whether a name is being claimed. If it is, its absence from the table doesn't mean that it is free.
     pub(super) fn is_pending(&self, name: &Name) -> bool {
         self.lock().0.contains_key(name)
+    }
+
+    /// Returns whether a name or a key is being brought back to this directory.
+    pub(super) fn has_pending_in(&self, directory: PartitionId) -> bool {
+        self.lock().0.keys().any(|name| directory_of(name) == directory)
     }
 
     /// Locks the names that are being claimed. Meanwhile [`Self::is_pending`] waits.

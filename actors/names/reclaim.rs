@@ -1,6 +1,6 @@
 //! Claims this node's names and children again after the node has joined another cluster. The node is either a founder
 //! that dropped its own cluster for another one of the same name, or, with `consistency = "available"`, a node that
-//! changes sides.
+//! changes sides. The same brings names, children and metadata back to a directory that has lost them.
 //!
 //! ```text
 //!  left ─▶ names in the table: Dropped ─▶ member again ─▶ claimed or started again ─┬─ free, or the same child: kept
@@ -19,14 +19,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tumen_core::cluster::release::Release;
+use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{NodeBoot, PartitionId};
 use tumen_core::names::directory::{DirectoryEvent, Refused, restarts_without_node};
+use tumen_core::names::era::Era;
 use tumen_core::names::request::{self, EntryState, Request};
 use tumen_core::names::tree::{Link, Record};
-use tumen_core::names::{ActorAddress, Claim, FencingToken, Name, Owner, Reason, Spec, directory_of};
+use tumen_core::names::{
+    ActorAddress, Claim, FencingToken, Name, Owner, Reason, Spec, directories, directory_of,
+};
 use tumen_core::partitions::request::CallError;
 
 use super::children::keep_running_request;
@@ -102,6 +107,7 @@ pub(super) struct Reclaimer {
     pub(super) messenger: Messenger,
     /// True if each side of a network partition keeps serving.
     pub(super) each_side_serves: bool,
+    pub(super) last_snapshot: Arc<Mutex<Option<Arc<Snapshot>>>>,
     /// Runtime for the claims.
     pub(super) runtime: tokio::runtime::Handle,
 }
@@ -120,7 +126,7 @@ impl Reclaimer {
                 one
             });
             let items: Vec<ReclaimItem> = items.collect();
-            for one in &items {
+            for one in items.iter().chain(&meta) {
                 pending.add(&one.name);
             }
             // The table is cleared under this lock. So a reader that doesn't find a name there finds it among those
@@ -137,18 +143,38 @@ impl Reclaimer {
     /// A directory lost too many of its replicas and continues with what is left. Once it serves, this node claims
     /// again everything that it knows of it.
     pub(super) fn handle_directory_lost(&self, directory: PartitionId) {
-        let is_in_directory = |(name, _): &(Name, Claim)| directory_of(name) == directory;
-        let claims = self.table.all_claims().into_iter().filter(is_in_directory);
-        let items = claims.filter_map(|(name, claim)| self.reclaim_item(&name, &claim));
-        let meta = self.meta_items(|key| directory_of(key) == directory);
-        let items: Vec<ReclaimItem> = items.chain(meta).collect();
-        let mut pending = self.reclaims.lock();
-        for one in items.iter().filter(|one| !matches!(one.kind, ReclaimKind::Meta)) {
-            pending.add(&one.name);
-        }
-        drop(pending);
+        let items = self.begin_reclaim(&[directory]);
         self.supervisor.port().cast(DistributedSupervisorMsg::DirectoryLost(directory));
         self.spawn_reclaim(items);
+    }
+
+    /// After a recovery or an accepted loss, this node's table may have more than the directories. It brings that back.
+    pub(super) fn handle_snapshot(&self, snapshot: &Arc<Snapshot>) {
+        let Some(former) = self.last_snapshot.lock().replace(Arc::clone(snapshot)) else { return };
+        // The table of a node that was removed is outdated.
+        if self.each_side_serves || former.cluster != snapshot.cluster || !self.table.is_member(&self.me) {
+            return;
+        }
+
+        let lost: Vec<PartitionId> =
+            directories().filter(|id| Era::of(snapshot, *id) > Era::of(&former, *id)).collect();
+        if !lost.is_empty() {
+            self.spawn_reclaim(self.begin_reclaim(&lost));
+        }
+    }
+
+    /// Returns all that this node knows of these directories, and marks it as pending.
+    fn begin_reclaim(&self, lost: &[PartitionId]) -> Vec<ReclaimItem> {
+        let is_lost = |name: &Name| lost.contains(&directory_of(name));
+        let claims = self.table.all_claims().into_iter().filter(|(name, _)| is_lost(name));
+        let items = claims.filter_map(|(name, claim)| self.reclaim_item(&name, &claim));
+        let items: Vec<ReclaimItem> = items.chain(self.meta_items(is_lost)).collect();
+
+        let mut pending = self.reclaims.lock();
+        for one in &items {
+            pending.add(&one.name);
+        }
+        items
     }
 
     /// Metadata entries with matching keys.
@@ -254,9 +280,6 @@ impl Reclaimer {
         futures_util::stream::iter(items)
             .for_each_concurrent(CONCURRENT_CLAIMS_MAX, |one| async move {
                 self.reclaim_one(&one).await;
-                if matches!(one.kind, ReclaimKind::Meta) {
-                    return;
-                }
                 self.reclaims.lock().remove(&one.name);
             })
             .await;

@@ -71,6 +71,8 @@ pub enum DistributedSupervisorMsg {
     Commands(CommandBatch),
     /// A child did not start. ractor sends a supervisor no event for a child that ends before it has started.
     StartFailed(InstanceId, ChildStartError),
+    /// Check that the directories have each instance that runs here.
+    CheckInstances,
     /// The interval timer has expired.
     Tick,
     /// The pause after an agent's failure has ended.

@@ -11,6 +11,7 @@
 
 mod entry;
 mod part;
+mod records;
 mod trees;
 mod watchers;
 
@@ -25,14 +26,17 @@ use tokio::sync::broadcast;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
 use tumen_core::names::directory::{Change, DirectoryEvent};
+use tumen_core::names::fences::{self, Fences};
+use tumen_core::names::records::is_internal;
 use tumen_core::names::{
     ActorAddress, Claim, DIRECTORIES, DIRECTORY_REPLICAS, Directory, FencingToken, Meta, Name, Reason,
-    directory_of, directory_of_bytes, given_up, tree,
+    directory_of, directory_of_bytes,
 };
 use tumen_core::partitions::identity::LogPosition;
 
 pub use self::entry::NameEntry;
 use self::entry::Peer;
+use self::records::with_token;
 use self::trees::TreeIndex;
 pub(super) use self::watchers::NameWatch;
 use self::watchers::Watchers;
@@ -71,8 +75,10 @@ pub type Follower = Box<dyn FnMut(&Arc<Step>) -> ControlFlow<()> + Send + Sync>;
 /// The holder of a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NameHolder {
-    /// Number of its claim. For a child, this is the number of its start and its fencing token.
+    /// Number of its claim. For a child, this is the number of its start.
     pub number: FencingToken,
+    /// Its fencing token.
+    pub fence: FencingToken,
     /// The actor that holds the name.
     pub holder: ActorAddress,
     /// Kind of the child, if it is one.
@@ -111,6 +117,8 @@ struct ShardState {
     meta: BTreeMap<Name, Meta>,
     last: FencingToken,
     position: LogPosition,
+    /// The decoded record of the offsets.
+    fences: Fences,
     followers: Vec<Follower>,
     /// Node of the last claim. The next claim often belongs to the same node.
     last_peer: Option<Arc<Peer>>,
@@ -193,7 +201,7 @@ impl NameTable {
             let kind = entry.child().map(|child| child.spec.kind.clone());
             let number = entry.number;
             let value = entry.value().clone();
-            Some(make(name, NameHolder { number, holder, kind, value }))
+            Some(make(name, NameHolder { number, fence: shard.fences.token(number), holder, kind, value }))
         })?
     }
 
@@ -225,14 +233,14 @@ impl NameTable {
     }
 
     /// The first `limit` keys with this prefix, in order, with their metadata.
-    /// The records of given-up children and of trees are left out.
+    /// Internal records are left out.
     pub fn select_meta(&self, prefix: &[u8], limit: usize) -> Vec<(Name, Meta)> {
         let mut found = BTreeMap::new();
         for shard in &self.shared.shards {
             let shard = shard.inner.read();
             let following = shard.meta.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
             let matching = following.take_while(|(key, _)| key.as_bytes().starts_with(prefix));
-            let matching = matching.filter(|(key, _)| !given_up::is_key(key) && !tree::is_key(key));
+            let matching = matching.filter(|(key, _)| !is_internal(key.as_bytes()));
             found.extend(matching.take(limit).map(|(key, meta)| (key.clone(), meta.clone())));
         }
         found.into_iter().take(limit).collect()
@@ -300,7 +308,7 @@ impl NameTable {
         self.shared.watchers.watch(name)
     }
 
-    /// Subscribes to events about names.
+    /// Subscribes to events about names. Their numbers are fencing tokens.
     pub fn events(&self) -> broadcast::Receiver<Arc<DirectoryEvent>> {
         self.shared.events.subscribe()
     }
@@ -343,6 +351,9 @@ impl NameTable {
         }
         self.shared.trees.handle_step(&inner, &step);
         for (key, meta) in &step.meta {
+            if fences::is_key(key) {
+                inner.fences = Fences::read(meta.as_ref());
+            }
             match meta {
                 Some(meta) => drop(inner.meta.insert(key.clone(), meta.clone())),
                 None => drop(inner.meta.remove(key)),
@@ -393,6 +404,10 @@ impl NameTable {
 
         for (name, claim) in contents.iter() {
             let former = inner.entries.get(name).map(NameEntry::claim);
+            if former.as_ref().is_some_and(|former| former.number > claim.number) {
+                // The directory has lost entries. The name's queue would wait for a higher number.
+                self.put(&mut inner, name, None);
+            }
             let moved = former.as_ref().map(|claim| (claim.number, claim.holder().cloned()))
                 != Some((claim.number, claim.holder().cloned()));
             if moved {
@@ -410,6 +425,7 @@ impl NameTable {
         let meta = contents.all_meta().map(|(key, meta)| (key.clone(), meta.clone())).collect();
         self.shared.trees.replace(&mut inner, |shard| shard.meta = meta);
         inner.last = contents.last_number();
+        inner.fences = Fences::read(contents.meta(&fences::key_of(directory)));
         inner.followers.clear();
         inner.recent_steps.clear();
         self.advance(shard, &mut inner, position, &events);
@@ -437,7 +453,7 @@ impl NameTable {
         for event in events {
             self.shared.watchers.handle_event(event);
             if self.shared.events.receiver_count() > 0 {
-                drop(self.shared.events.send(Arc::new(event.clone())));
+                drop(self.shared.events.send(Arc::new(with_token(&inner.fences, event))));
             }
         }
 
@@ -516,6 +532,7 @@ impl NameTable {
     /// Sends an event that doesn't come from a directory.
     pub(super) fn publish(&self, event: DirectoryEvent) {
         self.shared.watchers.handle_event(&event);
+        let event = self.for_listeners(&event).unwrap_or(event);
         // There may be no listener.
         drop(self.shared.events.send(Arc::new(event)));
     }

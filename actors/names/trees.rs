@@ -112,6 +112,10 @@ impl Trees {
                 // An instance that was replaced must not end the children of its successor.
                 self.directories.catch_up(directory_of(&owner.name), deadline).await?;
                 self.claim_of(owner).ok_or(TreeFailure::OwnerEnds)?;
+                if present.matches(&link) && self.keeps_records(wanted) {
+                    self.children.respecify(name, &wanted.spec, deadline).await?;
+                    break;
+                }
                 self.send(entry.order(Action::End), deadline).await?;
             } else if !self.table.forest(|forest| forest.is_orphan(name)) {
                 break;
@@ -121,6 +125,19 @@ impl Trees {
         }
 
         self.start_linked(wanted, link, deadline).await
+    }
+
+    /// Returns whether a child only restarts for a new specification. An owner without any saved state is replaced with its
+    /// tree instead, because its former arguments may have decided which children it has.
+    fn keeps_records(&self, WantedChild { name, spec, .. }: &WantedChild) -> bool {
+        let has_same_kind = self.table.claim(name).is_some_and(|claim| claim.kind() == Some(&spec.kind));
+        let has_state = self.table.saved_state(name).is_some() || self.has_saved_state_below(name);
+        has_same_kind && self.children.is_upgraded() && (has_state || self.descendants(name).is_empty())
+    }
+
+    /// Returns whether the end of an owner would delete the saved state of a child below it.
+    pub fn has_saved_state_below(&self, owner: &Name) -> bool {
+        self.descendants(owner).keys().any(|name| self.table.saved_state(name).is_some())
     }
 
     /// Starts a child of a backup, unless it exists. It belongs to the child that has its owner's name when the restore ends.

@@ -262,6 +262,7 @@ impl PartitionManager {
         let name = snapshot.name_of(partition);
         let fence = Fence { generation: snapshot.generation, epoch, partition };
         let worker_info = WorkerInfo { fence, partition_name: name.into(), node: self.me.node.clone() };
+        self.worker_table.set_fencing_token(fence, snapshot.fencing_token());
         self.replication.leadership().become_primary(&snapshot, fence);
 
         let kinds = self.kinds.of(partition.group);

@@ -15,6 +15,7 @@ use tumen_core::entities::WORKER_KIND;
 use tumen_core::entities::mail::requests::DROP_ALL;
 use tumen_core::entities::requests::RESTORE;
 use tumen_core::ids::{Epoch, GroupId, Kind, PartitionId};
+use tumen_core::names::FencingToken;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::CallError;
 
@@ -265,6 +266,8 @@ pub struct WorkerTable {
     merge_counters: MergeCounters,
     invariant_monitor: InvariantMonitor,
     handovers: TaskTracker,
+    /// The last fence under which each partition has started here, with its token.
+    tokens: Arc<DashMap<PartitionId, (Fence, FencingToken)>>,
 }
 
 impl WorkerTable {
@@ -279,11 +282,25 @@ impl WorkerTable {
         Self {
             handovers,
             slots: Arc::default(),
+            tokens: Arc::default(),
             serving_log,
             request_counters,
             promotions,
             merge_counters,
             invariant_monitor,
+        }
+    }
+
+    /// The workers of a partition are about to start under this fence.
+    pub(crate) fn set_fencing_token(&self, fence: Fence, token: FencingToken) {
+        self.tokens.insert(fence.partition, (fence, token));
+    }
+
+    /// Returns the token of a fence. It is zero once the partition has started here under another one.
+    pub fn fencing_token(&self, fence: Fence) -> FencingToken {
+        match self.tokens.get(&fence.partition).map(|entry| *entry) {
+            Some((present, token)) if present == fence => token,
+            _ => FencingToken(0),
         }
     }
 

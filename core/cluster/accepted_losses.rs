@@ -78,6 +78,11 @@ impl AcceptedLosses {
         self.0.iter().map(|loss| loss.partition)
     }
 
+    /// The first epoch after a partition's last loss. Zero if it has had none.
+    pub fn last_of(&self, partition: PartitionId) -> Epoch {
+        self.0.iter().rfind(|loss| loss.partition == partition).map_or(Epoch::ZERO, |loss| loss.epoch)
+    }
+
     /// The losses of one partition.
     #[must_use]
     pub fn of(&self, partition: PartitionId) -> Self {

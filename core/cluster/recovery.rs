@@ -257,7 +257,7 @@ impl ControlState {
             leader: survivor.name().clone(),
             members,
             groups: former_snapshot.groups.iter().map(group).collect(),
-            computed_at: now,
+            computed_at: former_snapshot.next_time(now),
             ..former_snapshot.clone()
         };
 

@@ -36,6 +36,17 @@ pub fn decode_prefix<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Er
     T::deserialize(&mut Reader { input: bytes, depth: 0 })
 }
 
+/// Same as [`decode_prefix`], and removes the value's bytes from the input.
+///
+/// # Errors
+/// As [`decode_prefix`].
+pub fn decode_next<'de, T: Deserialize<'de>>(input: &mut &'de [u8]) -> Result<T, Error> {
+    let mut reader = Reader { input, depth: 0 };
+    let value = T::deserialize(&mut reader)?;
+    *input = reader.input;
+    Ok(value)
+}
+
 struct Reader<'de> {
     input: &'de [u8],
     depth: u16,

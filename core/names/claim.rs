@@ -20,8 +20,8 @@ use crate::names::tree::SIBLING_FAILED;
 use crate::supervision::Restart;
 use crate::time::UnixMillis;
 
-/// Number of a claim, or of one start of a child. A directory assigns each number once, in rising order. The number of
-/// an instance is its fencing token: an external system can reject writes that carry a lower number.
+/// A number that rises with each holder of a name, and with each primary of a partition. An external system can reject writes
+/// that carry a lower one. It fits a signed 64-bit integer. Directories also use this type to number their entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct FencingToken(pub u64);

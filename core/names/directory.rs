@@ -315,6 +315,10 @@ impl Directory {
             return Vec::new();
         }
         let Some(claim) = self.remove_claim(name) else { return Vec::new() };
+        if reason == Reason::Moved && claim.child().is_some() {
+            // The same entry adds the child again: see `Self::replacement`.
+            return Vec::new();
+        }
         let holder = claim.holder().cloned();
         let kind = claim.kind().cloned();
         vec![DirectoryEvent::Unregistered {
@@ -487,6 +491,15 @@ impl Directory {
     /// The metadata under a key.
     pub fn meta(&self, key: &Name) -> Option<&Meta> {
         self.meta.get(key)
+    }
+
+    /// True if a key of the metadata has this prefix.
+    pub fn has_meta_under(&self, prefix: &str) -> bool {
+        let from = (Bound::Included(prefix.as_bytes()), Bound::Unbounded);
+        self.meta
+            .range::<[u8], _>(from)
+            .next()
+            .is_some_and(|(key, _)| key.as_bytes().starts_with(prefix.as_bytes()))
     }
 
     /// All metadata, in the order of the keys.

@@ -7,8 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeBoot;
 use crate::names::claim::{ActorAddress, FencingToken, Reason, Spec};
+use crate::names::declaration::Heir;
 use crate::names::directory::Refused;
+use crate::names::era::Era;
 use crate::names::name::Name;
+use crate::names::saved::Saved;
 use crate::names::tree::{Order, Record};
 use crate::time::UnixMillis;
 
@@ -128,6 +131,48 @@ pub enum Request {
         /// The record.
         value: Bytes,
     },
+    /// The present instance of a child saves its state. This and all later requests are idempotent, and need
+    /// `Feature::Singletons`.
+    Save {
+        /// The record.
+        saved: Saved,
+        /// The instance.
+        holder: ActorAddress,
+    },
+    /// A child restarts in good order with another specification. A failover may lose the request.
+    Respecify {
+        /// The name.
+        name: Name,
+        /// The new specification.
+        spec: Arc<Spec>,
+        /// The requesting node.
+        from: NodeBoot,
+    },
+    /// A builder declares the child with this name.
+    Declare {
+        /// The name.
+        name: Name,
+    },
+    /// A singleton leaves its former name.
+    Retire {
+        /// The former name.
+        name: Name,
+        /// The new name.
+        to: Name,
+        /// True once the singleton exists under the new name.
+        is_inherited: bool,
+    },
+    /// A singleton continues under a new name.
+    Inherit(Box<Heir>),
+    /// The instances from before a loss have ended. The request is repeated until the directory has recorded the era.
+    Reopen {
+        /// Key of that record.
+        key: Name,
+        /// The present era.
+        era: Era,
+        /// The nodes that have no instance of this directory.
+        vacated: Vec<NodeBoot>,
+    },
 }
 
 impl Request {
@@ -144,7 +189,13 @@ impl Request {
     pub const fn name(&self) -> &Name {
         match self {
             Self::InTree { record, .. } => &record.name,
+            Self::Inherit(heir) => &heir.name,
             Self::Claim { name, .. }
+            | Self::Save { saved: Saved { name, .. }, .. }
+            | Self::Respecify { name, .. }
+            | Self::Declare { name }
+            | Self::Retire { name, .. }
+            | Self::Reopen { key: name, .. }
             | Self::Tree(Order { name, .. })
             | Self::Release { name, .. }
             | Self::Update { name, .. }

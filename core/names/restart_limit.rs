@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use crate::names::arguments::Arguments;
 use crate::names::claim::Spec;
 
 /// A child that needs more than `restarts_max` restarts within `window` is given up.
@@ -47,5 +48,9 @@ impl RestartLimit {
 pub fn is_same_child(one: &Spec, other: &Spec) -> bool {
     let has_same_limit = RestartLimit::as_written(one) == RestartLimit::as_written(other)
         || RestartLimit::of(one) == RestartLimit::of(other);
-    has_same_limit && *one == Spec { restarts_max: one.restarts_max, window: one.window, ..other.clone() }
+    has_same_limit
+        && one.kind == other.kind
+        && one.restart == other.restart
+        && one.placing == other.placing
+        && Arguments::read(&one.args).matches(&Arguments::read(&other.args))
 }

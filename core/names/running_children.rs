@@ -13,11 +13,12 @@
 //! A batch also carries the version of its sender's snapshot. A node that was removed and is a member again with the
 //! same boot ignores commands from before its return.
 
+mod losses;
 mod orphans;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, Kind, PartitionId, Version};
 use crate::names::claim::{FencingToken, Spec};
+use crate::names::era::Era;
 use crate::names::name::Name;
 use crate::supervision::{Exit, Restart};
 
@@ -282,6 +284,9 @@ pub struct RunningChildren {
     /// Instances that keep running without a directory, by name.
     orphans: BTreeMap<Name, Orphan>,
     last_orphan: u64,
+    eras: BTreeMap<PartitionId, Era>,
+    /// Instances from before a loss of their directory, which are ending.
+    outdated: BTreeSet<InstanceId>,
     newest_batches: BTreeMap<PartitionId, BatchPosition>,
     /// Version of the snapshot that made this boot a serving member. `None`: it is not one.
     member_since: Option<Version>,
@@ -308,6 +313,7 @@ impl RunningChildren {
     /// The node left its cluster for another one, whose directories assign numbers independently. All instances end.
     pub fn handle_cluster_left(&mut self) -> Vec<Effect> {
         self.newest_batches.clear();
+        self.eras.clear();
         self.member_again_since = None;
         if self.member_since.is_some() { self.stop_all() } else { Vec::new() }
     }
@@ -471,7 +477,7 @@ impl RunningChildren {
     }
 
     fn end(&mut self, id: InstanceId, report: NodeReport) -> Vec<Effect> {
-        if self.member_since.is_none() {
+        if self.outdated.remove(&id) || self.member_since.is_none() {
             self.instances.remove(&id);
             return self.finish_stop_all().into_iter().collect();
         }

@@ -9,6 +9,7 @@
 //!                       ─▶ zones_apart        in as many zones as possible
 //! requests ended        ─▶ ledger_balanced    no request was lost or ended twice
 //!                       ─▶ ledger_closed      at rest, no request is open
+//! a child runs          ─▶ one_instance       its directory has no other holder for its name
 //! ```
 //!
 //! Observations go in. Violations are counted and described. This module takes no action on them.
@@ -52,11 +53,13 @@ pub enum Invariant {
     LedgerBalanced,
     /// Without any callers, no request is open.
     LedgerClosed,
+    /// Each running child is the instance that its directory has under its name.
+    OneInstance,
 }
 
 impl Invariant {
     /// All invariants.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::OnePrimary,
         Self::VersionMonotone,
         Self::EpochMonotone,
@@ -65,6 +68,7 @@ impl Invariant {
         Self::ZonesApart,
         Self::LedgerBalanced,
         Self::LedgerClosed,
+        Self::OneInstance,
     ];
 
     /// Name of the invariant for programs.
@@ -78,6 +82,7 @@ impl Invariant {
             Self::ZonesApart => "zones_apart",
             Self::LedgerBalanced => "ledger_balanced",
             Self::LedgerClosed => "ledger_closed",
+            Self::OneInstance => "one_instance",
         }
     }
 }
@@ -251,6 +256,11 @@ impl InvariantChecker {
                 });
             }
         }
+    }
+
+    /// A node has compared its running children with their directories. `stray` describes one that they don't have.
+    pub fn handle_instances(&mut self, stray: Option<String>) {
+        self.record_check(Invariant::OneInstance, stray);
     }
 
     /// `node` received a snapshot, whether it applies it or not. All snapshots of one version must be the same.

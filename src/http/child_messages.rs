@@ -35,5 +35,7 @@ pub(super) async fn call(
 }
 
 fn has_kind(node: &Node, name: &Name, kind: &str) -> bool {
-    node.name_client().child_info(name).is_some_and(|child| child.spec.kind.as_str() == kind)
+    let children = node.name_client();
+    let child = children.child_info(name).or_else(|| children.child_info(&node.names().aliases().get(name)?));
+    child.is_some_and(|child| child.spec.kind.as_str() == kind)
 }

@@ -22,8 +22,8 @@ use super::registry::{list_query, name_in_path};
 use super::responses::tagged_by_content;
 use super::{kv, shapes};
 use crate::error::Error;
-use crate::names::ChildSpec;
 use crate::names::echo::Say;
+use crate::names::{ChildBalance, ChildSpec};
 use crate::node::{ChildInfo, Registration};
 use crate::text::text_of;
 
@@ -103,6 +103,14 @@ async fn read_request(app: &AppState, body: Body) -> Result<(shapes::StartChild,
     let args = serde_json::from_slice::<Written>(&body)
         .map_or_else(|_| request.args.to_string(), |written| written.args.to_string());
     Ok((request, args))
+}
+
+pub(super) async fn balance(State(app): State<AppState>) -> Json<ChildBalance> {
+    Json(app.node.admin().child_balance())
+}
+
+pub(super) async fn rebalance(State(app): State<AppState>) -> Result<Json<ChildBalance>, ErrorResponse> {
+    Ok(Json(app.node.take_rebalance_step().await?))
 }
 
 async fn start_child(

@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_core::supervision::Supervision;
 
+use super::arguments::{ArgsReader, ArgsWriter, WHOLE};
 use super::child_handlers::ChildHandlers;
 use super::context::ChildContext;
 use crate::error::Result;
@@ -14,8 +15,8 @@ use crate::worker::Message;
 
 /// A kind of child. The cluster runs one instance for each name under which it is started.
 ///
-/// The state of an instance is lost when the instance ends. The next instance begins with [`Child::start`] and the same
-/// arguments. After a move in good order it also receives the data that the former instance handed over.
+/// The memory of an instance is lost when the instance ends. The next instance begins with [`Child::start`], the same
+/// arguments, and the state that was [saved](ChildContext::save) last.
 ///
 /// ```
 /// # use tumen::prelude::*;
@@ -65,6 +66,18 @@ pub trait Child: Sized + Send + 'static {
     #[doc(hidden)]
     fn register_child_methods(handlers: ChildHandlers<Self>) -> ChildHandlers<Self> {
         handlers
+    }
+
+    /// Writes each argument under the name of its parameter. Only for the macro.
+    #[doc(hidden)]
+    fn write_child_args(args: &Self::Args, writer: &mut ArgsWriter) -> Result<(), String> {
+        writer.put(WHOLE, args)
+    }
+
+    /// Reads them. Only for the macro.
+    #[doc(hidden)]
+    fn read_child_args(reader: &mut ArgsReader<'_>) -> Result<Self::Args, String> {
+        reader.take(WHOLE, None)
     }
 
     /// Starts an instance. By default it has to finish within [`START_WITHIN`](super::START_WITHIN). Other children can start

@@ -16,15 +16,16 @@ use tokio::time::Instant;
 use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::names::child::{ChildFactory, ChildHost, ChildStartInfo, FactoryError};
 use tumen_core::Kind;
-use tumen_core::encoding::{Encoding, decode_prefix};
+use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Supervision;
 
+use super::arguments;
 use super::child::{Child, Receive};
 use super::context::{ChildContext, RunHandler, run_handler};
 use super::schedules::run_offered;
 use crate::error::{ChildError, Error};
-use crate::json::{JsonRoute, ReadArgs, Receiver, describe_route, read_args};
+use crate::json::{JsonRoute, ReadArgs, Receiver, describe_route};
 use crate::node::{Application, NodeCell};
 use crate::worker::Message;
 use crate::worker::message_table::{MessageTable, SameName, SortedMessages, find_message, names_of};
@@ -75,6 +76,8 @@ pub(crate) struct ChildKind {
     pub(crate) kind: Kind,
     pub(crate) start: ChildFactory,
     pub(crate) read_args: ReadArgs,
+    /// Returns whether the kind can start with these stored arguments.
+    pub(crate) accepts_args: fn(&[u8]) -> bool,
     pub(crate) supervision: Supervision,
 }
 
@@ -111,7 +114,8 @@ pub(crate) fn child_kind<C: Child>(
     Ok(ChildKind {
         kind,
         start: Arc::new(start),
-        read_args: read_args::<C::Args>,
+        read_args: arguments::from_json::<C>,
+        accepts_args: |stored| arguments::read::<C>(stored).is_ok(),
         supervision: C::SUPERVISION,
     })
 }
@@ -121,7 +125,7 @@ async fn start_child<C: Child>(
     node: NodeCell,
     info: ChildStartInfo,
 ) -> Result<Box<dyn ChildHost>, FactoryError> {
-    let args = decode_prefix::<C::Args>(&info.args)
+    let args = arguments::read::<C>(&info.args)
         .map_err(|why| FactoryError::Failed(format!("the arguments cannot be read: {why}")))?;
     let mut cx = ChildContext::new(info, node.wait().await);
     let child = C::start(args, &mut cx).await.map_err(|why| match why {

@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Display};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,6 +36,8 @@ pub struct ChildContext<C> {
     pub(super) timers: Timers<RunHandler<C>>,
     pub(crate) replies: Replies,
     pub(super) schedules: Schedules<C>,
+    /// Number of saves that this instance has begun.
+    pub(super) saves: Arc<AtomicU64>,
 }
 
 impl<C> ChildContext<C> {
@@ -48,6 +51,7 @@ impl<C> ChildContext<C> {
             timers: Timers::new(),
             replies: Replies::new(),
             schedules: Schedules::new(),
+            saves: Arc::default(),
         }
     }
 
@@ -92,7 +96,12 @@ impl<C> ChildContext<C> {
     /// write to a system outside the cluster, and let that system reject lower tokens. An instance that was replaced without
     /// noticing it then does no harm there.
     pub const fn fence(&self) -> FencingToken {
-        self.info.number
+        self.info.fence
+    }
+
+    /// The same as [`Self::fence`], under the name that workers and entities have for it.
+    pub const fn fencing_token(&self) -> FencingToken {
+        self.info.fence
     }
 
     /// Returns the name of the node on which the child runs.
@@ -146,7 +155,7 @@ impl<C> fmt::Debug for ChildContext<C> {
         // The output contains neither the arguments nor the handed bytes, which may be private.
         f.debug_struct("ChildContext")
             .field("name", &self.info.name)
-            .field("fence", &self.info.number)
+            .field("fence", &self.info.fence)
             .field("node", &self.info.node)
             .finish_non_exhaustive()
     }

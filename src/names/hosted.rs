@@ -193,11 +193,11 @@ impl<M: Message> HostedActor<M> {
         let name = Name::new(name)?;
         let value = value.into();
         let within = self.node.config().call_deadline;
-        let token = self.node.names().claim(self.address.actor, &name, value, within).await?;
+        let number = self.node.names().claim(self.address.actor, &name, value, within).await?;
         if let Some(mailbox) = self.mailbox.upgrade() {
             mailbox.handle_registered(&name);
         }
-        Ok(token)
+        Ok(self.node.names().table().token(&name, number))
     }
 
     /// Releases a name. Does nothing if the actor does not hold it.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tumen_core::Kind;
-use tumen_core::encoding::Encoding;
 use tumen_core::ids::NameError;
 use tumen_core::names::Spec;
 use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
@@ -13,10 +12,10 @@ use tumen_core::names::restart_limit::RestartLimit;
 use tumen_core::names::tree::Rules;
 use tumen_core::supervision::Restart;
 
+use super::arguments;
 use super::child::Child;
 use super::child_handlers::kind_of;
 use crate::error::{Error, Result};
-use crate::worker::encode;
 
 /// Specification of a child, for [`Node::start_child_with`](crate::Node::start_child_with).
 ///
@@ -152,7 +151,7 @@ impl ChildSpec {
     /// Returns the same for the kind `C` with these arguments.
     pub(crate) fn of_child<C: Child>(self, args: &C::Args) -> Result<(Spec, Bytes)> {
         let kind = kind_of::<C>().map_err(Error::refused)?;
-        let args = encode(args, Encoding::Positional)
+        let args = arguments::write::<C>(args)
             .map_err(|why| Error::refused(format!("the child's arguments {why}")))?;
         self.of(kind, args)
     }

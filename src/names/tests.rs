@@ -21,7 +21,8 @@ fn child_info(args: &impl Serialize, handed: &'static [u8]) -> ChildStartInfo {
     ChildStartInfo {
         actor: 1,
         name: Name::new("one").unwrap(),
-        number: FencingToken(7),
+        number: FencingToken(2),
+        fence: FencingToken(7),
         node: NodeBoot::new(NodeName::new("node-1").unwrap(), Boot(3)),
         args: encode(args, Encoding::Positional).unwrap(),
         handed: Bytes::from_static(handed),
@@ -206,7 +207,7 @@ fn a_kind_that_cannot_be_hosted_is_refused_with_the_reason() {
 #[test]
 fn arguments_are_read_from_json_and_bounded() {
     let kind = child_kind::<Echo>(&mut Application::without_node(), Echo::handlers).unwrap();
-    assert_eq!((kind.read_args)(r#""a""#), encode(&"a", Encoding::Positional));
+    assert_eq!((kind.read_args)(r#""a""#), arguments::write::<Echo>(&"a".into()));
     assert!((kind.read_args)("7").is_err());
     let spec = |len: usize| ChildSpec::new().of_child::<Echo>(&"a".repeat(len));
     assert!(spec(VALUE_LEN_MAX - 8).is_ok());

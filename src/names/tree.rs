@@ -5,6 +5,7 @@ use tumen_actors::names::trees::{TreeFailure, WantedChild};
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::names::Name;
 
+use super::arguments::keep_stored_args;
 use super::{Child, ChildContext, ChildRef, ChildSpec};
 use crate::error::{Error, Result};
 use crate::node::Node;
@@ -14,7 +15,7 @@ impl<C> ChildContext<C> {
     /// it was terminated or given up, or stopped and is not restarted.
     ///
     /// Owned children keep running while their owner moves or restarts. So the next instance can make the same call, which
-    /// then changes nothing. With other arguments or another specification, the call replaces the child.
+    /// then changes nothing. With other arguments or another specification, the child starts again with those.
     ///
     /// The future doesn't borrow the context, so several children can start at the same time.
     ///
@@ -45,7 +46,8 @@ impl<C> ChildContext<C> {
         Box::pin(async move {
             let rules = spec.take_rules();
             let (spec, value) = spec.of_child::<K>(&args)?;
-            let wanted = WantedChild { name: name?, spec, value };
+            let mut wanted = WantedChild { name: name?, spec, value };
+            keep_stored_args::<K>(&node, &wanted.name, &mut wanted.spec);
             let within = node.config().start_deadline;
             node.names().trees().start(&owner, &wanted, rules, within).await.map_err(tree_error)?;
             Ok(ChildRef::of(wanted.name))

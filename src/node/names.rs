@@ -13,7 +13,8 @@ use super::handle::Node;
 use super::name_client::{ChildInfo, Registration, registration};
 use crate::audit;
 use crate::error::{Error, Result};
-use crate::names::{Child, ChildRef, ChildSpec};
+use crate::names::arguments::keep_stored_args;
+use crate::names::{Child, ChildBalance, ChildRef, ChildSpec};
 use crate::worker::Message;
 
 /// Number of children in the cluster.
@@ -71,8 +72,9 @@ impl Node {
         spec: ChildSpec,
     ) -> Result<ChildRef<C>> {
         let name = Name::new(name)?;
-        let (spec, value) = spec.of_child::<C>(&args)?;
+        let (mut spec, value) = spec.of_child::<C>(&args)?;
         drop(args);
+        keep_stored_args::<C>(self, &name, &mut spec);
         self.name_client().start(&name, spec, value).await?;
         Ok(ChildRef::of(name))
     }
@@ -147,7 +149,7 @@ impl Node {
         ChildRef::named(name)
     }
 
-    /// Terminates a child and waits until it has ended. It is not restarted, and its name becomes free. A child that was
+    /// Terminates a child and waits until it has ended. Its saved state is deleted, and its name becomes free. A child that was
     /// given up is no longer reported in health.
     ///
     /// # Errors
@@ -248,6 +250,27 @@ impl Node {
 }
 
 impl Admin<'_> {
+    /// Returns how the running children are spread over the nodes. This is a local read.
+    pub fn child_balance(self) -> ChildBalance {
+        self.node.balance_of_children()
+    }
+
+    /// Moves children from fuller nodes to emptier ones, 25 at a time and at most 100 a second, and waits until they run.
+    /// Temporary children stay, and so do those with a placement of your own.
+    ///
+    /// # Errors
+    /// A directory does not answer, or a moved child does not run again. Earlier moves stay.
+    pub async fn rebalance_children(self) -> Result<ChildBalance> {
+        let mut balance = self.child_balance();
+        let moves_max = balance.moves_max();
+        while balance.to_move > 0 && balance.moved < moves_max {
+            let moved = balance.moved;
+            balance = self.node.take_rebalance_step().await?;
+            balance.moved += moved;
+        }
+        Ok(balance)
+    }
+
     /// Moves a child to another node, if another one can run it. The child can hand data over ([`Child::on_handover`]), and
     /// calls to it wait meanwhile. The method returns when the move is decided, before it is complete.
     ///

@@ -5,6 +5,11 @@
 //!  ready ─▶ start ─ Ok ───────────────────────────────▶ listen ─ lost ─▶ pause ─▶ start
 //!             └ failed ─▶ the directory keeps trying ───┘   └ terminated or ignored ─▶ end
 //! ```
+//!
+//! While it listens, it [follows deploys](deploys) with other arguments or another name.
+
+mod declarations;
+mod deploys;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,16 +19,23 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tumen_actors::clock::random_u64;
 use tumen_actors::names::NameFailure;
-use tumen_actors::names::child::actor_name;
+use tumen_actors::names::child::{ChildFactory, ChildStartInfo, actor_name};
+use tumen_actors::upkeep;
 use tumen_core::names::directory::DirectoryEvent;
+use tumen_core::names::era::Era;
 use tumen_core::names::restart_limit::is_same_child;
-use tumen_core::names::{FencingToken, Name, Reason, Spec};
+use tumen_core::names::{ChildStatus, FencingToken, Name, Reason, Spec, directory_of};
 use tumen_core::supervision::{Supervision, Trouble};
 
+pub(super) use self::declarations::{ASK_SINGLETONS, Declarations, report_undeclared};
+use self::deploys::Deploys;
 use super::handle::Node;
 use crate::audit;
 use crate::error::Error;
+use crate::names::ChildKind;
 
+/// Interval at which a singleton is compared with its declarations.
+const REVIEW_EVERY: Duration = Duration::from_millis(500);
 /// Delay after the first failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Pauses between requests.
@@ -34,6 +46,43 @@ const RETRIES: Supervision = Supervision::new().pauses(RETRY_DELAY, Duration::fr
 pub(super) struct Singleton {
     pub(super) name: Name,
     pub(super) spec: Spec,
+    /// Its names in earlier versions of the program.
+    pub(super) former_names: Vec<Name>,
+}
+
+/// Adds a former name to a singleton of the builder.
+pub(super) fn add_former_name(
+    singletons: &mut [Result<Singleton, Error>],
+    from: &[u8],
+    to: &[u8],
+) -> Result<(), Error> {
+    let to = Name::new(to)?;
+    let Some(singleton) = singletons.iter_mut().flatten().find(|singleton| singleton.name == to) else {
+        return Err(Error::Registration(format!(
+            "there is no singleton {to}; call `singleton` before `renamed_singleton`"
+        )));
+    };
+    singleton.former_names.push(Name::new(from)?);
+    Ok(())
+}
+
+/// Returns the factory of a kind. A singleton whose stored arguments this version can't read starts with the declared ones.
+pub(super) fn factory_of(kind: &ChildKind, singletons: &[Singleton]) -> ChildFactory {
+    let declared: Vec<Singleton> =
+        singletons.iter().filter(|it| it.spec.kind == kind.kind).cloned().collect();
+    let start = Arc::clone(&kind.start);
+    let accepts_args = kind.accepts_args;
+
+    Arc::new(move |mut info: ChildStartInfo| {
+        let singleton =
+            declared.iter().find(|it| it.name == info.name || it.former_names.contains(&info.name));
+        if let Some(singleton) = singleton
+            && !accepts_args(&info.args)
+        {
+            info.args = singleton.spec.args.clone();
+        }
+        start(info)
+    })
 }
 
 /// Keeps the singleton running. Returns when it was terminated or the node has ended.
@@ -47,17 +96,33 @@ pub(super) async fn keep_running(node: Node, singleton: Singleton) {
     }
 }
 
-async fn request_start(node: &Node, Singleton { name, spec }: &Singleton) {
+async fn request_start(node: &Node, singleton: &Singleton) {
+    let Singleton { name, spec, .. } = singleton;
+    let deploys = Deploys::new(node, singleton);
     let mut failures = 0_u32;
     loop {
+        deploys.take_over().await;
         let mut events = node.names().events();
+        let era = era_of(node, name);
         let mut trouble = None;
         let why = match request(node, name, spec).await {
             Ok(since) => {
                 let begun = Instant::now();
-                let Some(reason) = wait_until_lost(node, &mut events, name, since).await else {
+                let mut is_outdated = false;
+                let lost = tokio::select! {
+                    biased;
+                    lost = wait_until_lost(node, &mut events, name, since) => lost,
+                    () = wait_for_next_era(node, name, era) => continue,
+                    never = deploys.follow(&mut is_outdated) => match never {},
+                };
+                let Some(reason) = lost else {
+                    // An operator who terminates a singleton with other arguments wants it to start with the new ones.
+                    if deploys.wait_for_restore().await || deploys.is_renamed() || is_outdated {
+                        continue;
+                    }
                     return;
                 };
+
                 if begun.elapsed() > Supervision::STABLE_AFTER {
                     failures = 0;
                 }
@@ -68,16 +133,7 @@ async fn request_start(node: &Node, Singleton { name, spec }: &Singleton) {
             Err(Error::Name(NameFailure::Ignored)) => {
                 return tracing::info!(%name, "singleton decided not to run");
             }
-            Err(_) if runs_with_other_arguments(node, name, spec) => {
-                tracing::warn!(
-                    %name,
-                    "singleton keeps the arguments of its first start; terminate it, and this node starts it with the new ones"
-                );
-                while runs_with_other_arguments(node, name, spec) {
-                    tumen_actors::upkeep::sleep(RETRY_DELAY).await;
-                }
-                continue;
-            }
+            Err(_) if deploys.is_renamed() => continue,
             Err(why) => {
                 match why {
                     Error::Name(NameFailure::NoSuchKind { .. }) => trouble = Some(Trouble::LacksKind),
@@ -100,21 +156,19 @@ async fn request_start(node: &Node, Singleton { name, spec }: &Singleton) {
 
 /// Makes the directory keep the singleton, and returns the number of its claim. It may not run yet.
 async fn request(node: &Node, name: &Name, spec: &Spec) -> Result<FencingToken, Error> {
-    let kept = || {
-        node.name_client()
-            .child_info(name)
-            .filter(|child| is_same_child(&child.spec, spec))
-            .map(|child| child.fence)
+    let is_declared = || node.names().table().declaration(name).is_some();
+    let present = || {
+        let child = node.name_client().child_info(name)?;
+        let is_ending = matches!(child.stage, ChildStatus::Stopping { moves: false, .. });
+        (!is_ending && (child.spec.kind == spec.kind || is_declared())).then_some(child)
     };
+    let kept = || present().map(|child| child.fence);
 
     // A wait for the restart of a known singleton would mistake its termination for a failed start.
-    if node
-        .name_client()
-        .child_info(name)
-        .is_some_and(|child| child.restarts > 0 && child.stage.holder().is_none())
-        && let Some(number) = kept()
+    if let Some(child) = present()
+        && (child.restarts > 0 || is_declared() || !is_same_child(&child.spec, spec))
     {
-        return Ok(number);
+        return Ok(child.fence);
     }
 
     let started = node.name_client().start(name, spec.clone(), bytes::Bytes::new()).await;
@@ -129,10 +183,16 @@ async fn request(node: &Node, name: &Name, spec: &Spec) -> Result<FencingToken, 
     }
 }
 
-fn runs_with_other_arguments(node: &Node, name: &Name, spec: &Spec) -> bool {
-    node.name_client()
-        .child_info(name)
-        .is_some_and(|child| child.spec.kind == spec.kind && child.spec.args != spec.args)
+fn era_of(node: &Node, name: &Name) -> Option<Era> {
+    node.snapshot().map(|snapshot| Era::of(&snapshot, directory_of(name)))
+}
+
+/// Waits until the directory may have lost the singleton.
+async fn wait_for_next_era(node: &Node, name: &Name, era: Option<Era>) {
+    let mut snapshots = node.runtime().snapshots().subscribe();
+    while era_of(node, name) == era && snapshots.changed().await.is_ok() {}
+    // The nodes bring back what they know, with the arguments that were in force.
+    upkeep::sleep(RETRY_DELAY).await;
 }
 
 /// Waits until the cluster has given the singleton up and returns the reason. Returns `None` if it was terminated, if it is

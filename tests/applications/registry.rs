@@ -106,11 +106,12 @@ async fn concurrent_get_or_starts_with_different_arguments_get_one_child() {
 }
 
 #[tokio::test]
-async fn a_singleton_takes_the_arguments_of_a_deploy_when_it_is_terminated() {
+async fn a_singleton_takes_the_arguments_of_an_unfinished_deploy_when_it_is_terminated() {
     let version = |number| move |node| setup(node).singleton::<Numbered>("one", number);
     let cluster = TestCluster::new(3).seed(10).start(version(1)).await;
     cluster.deploy(version(2));
-    cluster.rolling_restart().await;
+    cluster.restart(0).await;
+    cluster.settle().await;
     sleep(2 * SECOND).await;
     assert_eq!(cluster.node(0).call_name("one", Number).await.unwrap(), 1);
     cluster.node(0).terminate_child("one").await.unwrap();

@@ -49,7 +49,7 @@ impl Drawer {
 
 fn ticket(line: &str) -> Option<Ticket> {
     let (number, from) = line.strip_prefix("ticket ")?.split_once(", given out on ")?;
-    let (fence, number) = number.split_once('.')?;
+    let (from, fence) = from.split_once(" under the fence ")?;
     Some((fence.parse().ok()?, number.parse().ok()?, from.to_owned()))
 }
 
@@ -74,7 +74,7 @@ fn no_ticket_is_given_twice() {
     let mut draw = |drawers: &[Drawer]| -> Ticket {
         let tickets = drawers.iter().map(Drawer::draw);
         tickets.fold((0, 0, String::new()), |last, ticket| {
-            assert!(drawn.insert((ticket.0, ticket.1)), "{ticket:?} is given twice");
+            assert!(drawn.insert(ticket.1), "{ticket:?} is given twice");
             last.max(ticket)
         })
     };
@@ -95,12 +95,12 @@ fn no_ticket_is_given_twice() {
     // the loss of any one.
     assert!(stopped.process.wait().unwrap().success());
 
-    // The current node of the machine is killed. A new instance starts elsewhere and counts from the beginning.
+    // The current node of the machine is killed. A new instance starts elsewhere with the saved number.
     let before = draw(&drawers);
     drop(drawers.remove(of(&drawers, &before.2)));
     let mut after = draw(&drawers);
     while after.0 == before.0 {
         after = draw(&drawers);
     }
-    assert!(after.0 > before.0 && after.2 != before.2, "{after:?} after {before:?}");
+    assert!(after.0 > before.0 && after.1 > before.1 && after.2 != before.2, "{after:?} after {before:?}");
 }

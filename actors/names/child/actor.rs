@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::call_chain::{ActorLabel, CallChain, child_label};
 use tumen_core::crashes::fingerprint;
+use tumen_core::ids::Epoch;
 use tumen_core::names::Name;
 use tumen_core::names::directory::VALUE_LEN_MAX;
 use tumen_core::names::running_children::ChildStartError;
@@ -29,7 +30,7 @@ use super::{ChildControl, ChildFactory, ChildHost, ChildStartInfo, FactoryError}
 use crate::alarm::{Alarm, is_timer_due};
 use crate::calls::delivery::Delivery;
 use crate::cluster::LeaseGuard;
-use crate::names::mailbox;
+use crate::names::{NameTable, mailbox};
 use crate::supervision::Interrupted;
 use crate::tasks::{Owner, Tasks};
 use crate::{call_chain, task};
@@ -57,6 +58,9 @@ pub(in crate::names) struct ChildActor {
     pub(in crate::names) factory: ChildFactory,
     pub(in crate::names) control: Arc<ChildControl>,
     pub(in crate::names) tasks: Tasks,
+    pub(in crate::names) table: NameTable,
+    /// The directory's epoch at the command to start.
+    pub(in crate::names) epoch: Epoch,
 }
 
 /// State of a running child.
@@ -192,7 +196,13 @@ impl ChildActor {
         start_info: ChildStartInfo,
     ) -> Result<Box<dyn ChildHost>, ChildStartError> {
         let watched = &self.control.watched;
-        let made = async { (self.factory)(start_info).await };
+        let made = async {
+            // The command to start may arrive before its log entry.
+            let fence = self.table.wait_for_claim(&self.name, start_info.number, self.epoch).await;
+            let fence = fence.ok_or_else(|| FactoryError::Failed(Interrupted::Replaced.to_string()))?;
+            self.control.fence.get_or_init(|| fence);
+            (self.factory)(ChildStartInfo { fence, ..start_info }).await
+        };
         let made = Box::pin(call_chain::scope(label.clone(), CallChain::EMPTY, made));
         let why = match watched.run(Activity::Start, made).await {
             Ok(Ok(host)) => {

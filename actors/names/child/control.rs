@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tumen_core::names::FencingToken;
 use tumen_core::names::running_children::ChildStartError;
 
 use crate::supervision::Watched;
@@ -52,6 +53,8 @@ pub(in crate::names) struct Outcome {
 pub(in crate::names) struct ChildControl {
     pub(in crate::names) watched: Watched,
     pub(in crate::names) outcome: Mutex<Outcome>,
+    /// Set once this node's table has had the claim of the instance.
+    pub(in crate::names) fence: OnceLock<FencingToken>,
     /// Set by the order to stop: the time from which no handler begins.
     backlog_until: OnceLock<Instant>,
     node_deadline: NodeDeadline,
@@ -59,7 +62,13 @@ pub(in crate::names) struct ChildControl {
 
 impl ChildControl {
     pub(in crate::names) fn new(watched: Watched, node_deadline: NodeDeadline) -> Self {
-        Self { watched, outcome: Mutex::default(), backlog_until: OnceLock::new(), node_deadline }
+        Self {
+            watched,
+            outcome: Mutex::default(),
+            fence: OnceLock::new(),
+            backlog_until: OnceLock::new(),
+            node_deadline,
+        }
     }
 
     /// Raises the stop signal, and limits the time of the handlers.

@@ -371,7 +371,7 @@ impl Coordinator {
             leader: self.me.name().clone(),
             members: draft.members.clone(),
             groups: draft.groups(snapshot, &released),
-            computed_at: now.unix,
+            computed_at: snapshot.next_time(now.unix),
             ..snapshot.clone()
         };
 

@@ -27,7 +27,7 @@ use crate::cluster::lease::Grantor;
 use crate::cluster::mark::Mark;
 use crate::cluster::requests::AcceptLossOutcome;
 use crate::cluster::snapshot::Snapshot;
-use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term, Version};
+use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Term, Version};
 use crate::partitions::replica_set::ReplicaId;
 use crate::partitions::replication::{LossNotAccepted, SealProgress};
 use crate::time::Moment;
@@ -282,12 +282,14 @@ fn draft_loss(
         term,
         leader: leader.clone(),
         groups: draft.groups(&after_loss, &renewed),
-        computed_at: now.unix,
+        computed_at: snapshot.next_time(now.unix),
         ..after_loss
     };
 
-    // Without disks no replica can be set aside.
-    if !snapshot.servers().all(|member| member.info.shows(Mark::InMemory)) {
+    // Without disks no replica can be set aside. But the children of a name directory have to end.
+    if partition.group == GroupId::Names
+        || !snapshot.servers().all(|member| member.info.shows(Mark::InMemory))
+    {
         let mut losses = AcceptedLosses::recorded_in(snapshot);
         losses.add(partition, remaining.newest_entry(), next.epoch_of(partition)?);
         losses.record_in(&mut next.members);

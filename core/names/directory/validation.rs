@@ -172,12 +172,29 @@ impl Directory {
         from: &NodeBoot,
     ) -> Result<Vec<Change>, Refused> {
         let Some(added) = self.validate_start(name, spec, value)? else { return Ok(Vec::new()) };
+        let [assigned, ended] = self.as_restart(name, from, None);
+        Ok(vec![added, assigned, ended])
+    }
+
+    /// Returns the changes that give a waiting child another specification. Replicas of every version can apply them.
+    pub fn replacement(&self, name: &Name, spec: &Arc<Spec>, from: &NodeBoot) -> Option<[Change; 4]> {
+        let claim = self.get(name)?;
+        let child = claim.child().filter(|child| child.status == ChildStatus::Waiting)?;
+
+        let released = Change::Released { name: name.clone(), number: claim.number, reason: Reason::Moved };
+        let added =
+            Change::ChildAdded { name: name.clone(), spec: Arc::clone(spec), value: claim.value.clone() };
+        let [assigned, ended] = self.as_restart(name, from, Some(child.handed.clone()));
+        Some([released, added, assigned, ended])
+    }
+
+    /// Returns the changes that follow a `ChildAdded` with the next number, so that the child's first start is a restart.
+    fn as_restart(&self, name: &Name, from: &NodeBoot, handed: Option<Bytes>) -> [Change; 2] {
         let number = |nth| FencingToken(self.last_number.0 + nth);
-        Ok(vec![
-            added,
+        [
             Change::Assigned { name: name.clone(), number: number(1), node: from.clone() },
-            Change::Unassigned { name: name.clone(), number: number(2), reason: Reason::Moved, handed: None },
-        ])
+            Change::Unassigned { name: name.clone(), number: number(2), reason: Reason::Moved, handed },
+        ]
     }
 
     /// Corrects a change that was decided on the committed state. A child that was terminated since then does not restart.

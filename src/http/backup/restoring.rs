@@ -1,11 +1,15 @@
 //! Writes records of a backup into this cluster.
 
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::trees::WantedChild;
 use tumen_core::cluster::configuration::{ExpectedVersion, Json};
-use tumen_core::names::{Name, schedules, tree};
+use tumen_core::names::records::is_internal;
+use tumen_core::names::restart_limit::is_same_child;
+use tumen_core::names::saved::{self, Saved};
+use tumen_core::names::{Name, directory_of, schedules};
 
 use super::super::shapes::Restored;
 use super::records::{ChildRecord, Subject, ValueRecord};
@@ -71,19 +75,47 @@ pub(super) async fn restore(
         }
         Subject::Meta => {
             let mut records = parse_records::<ValueRecord>(lines).map_err(without_records)?;
+            records.iter_mut().for_each(|record| follow_rename(node, record));
             records.retain(|record| selection.has_name(&record.key.0));
-            // A node of an older version takes the records of trees for the users' metadata.
-            records.retain(|record| !record.key.0.starts_with(tree::KEY_PREFIX.as_bytes()));
+            // A node of an older version takes internal records for the users' metadata.
+            records.retain(|record| !is_internal(&record.key.0));
             write_each(records, |record| restore_meta(node, record, existing)).await
         }
         Subject::Children => {
             let mut records = parse_records::<ChildRecord>(lines).map_err(without_records)?;
+            for record in &mut records {
+                if let Some(present) = Name::new(&record.name.0).ok().and_then(|name| renamed(node, &name)) {
+                    record.name.0 = Bytes::copy_from_slice(present.as_bytes());
+                }
+            }
             records.retain(|record| selection.has_name(&record.name.0));
             write_each(records, |record| restore_child(node, record, existing)).await
         }
         Subject::Names | Subject::Worker(..) | Subject::Cut(..) => Err(without_records(Error::refused(
             "names cannot be restored, because each belongs to the actor that registered it",
         ))),
+    }
+}
+
+/// Returns the present name of a singleton that was renamed since the backup.
+fn renamed(node: &Node, name: &Name) -> Option<Name> {
+    node.names().table().later_names(name).pop()
+}
+
+/// Gives the schedules or the saved state of such a singleton the key of its present name.
+fn follow_rename(node: &Node, record: &mut ValueRecord) {
+    let Ok(key) = Name::new(&record.key.0) else { return };
+    if let Some(former) = Saved::decode(&key, &record.value.0)
+        && let Some(name) = renamed(node, &former.name)
+    {
+        record.key.0 = Bytes::copy_from_slice(saved::key_of(&name).as_bytes());
+        record.value.0 = Saved::brought(name, former.state).encode();
+    } else if schedules::is_key(&key) {
+        let declared = node.names().table().declarations(directory_of(&key));
+        let former = declared.iter().find(|it| it.renamed_to.is_some() && schedules::key_of(&it.name) == key);
+        if let Some(name) = former.and_then(|former| renamed(node, &former.name)) {
+            record.key.0 = Bytes::copy_from_slice(schedules::key_of(&name).as_bytes());
+        }
     }
 }
 
@@ -174,9 +206,13 @@ async fn restore_meta(
     if existing == Existing::Remove {
         node.delete_meta(key.as_bytes()).await?;
     }
+
+    // The rest of a saved state's record describes its writer.
+    let content =
+        |value: &Bytes| Saved::decode(&key, value).map_or_else(|| value.clone(), |saved| saved.state);
     let present = match node.names().meta(&key) {
         None => PresentValue::Nothing,
-        Some(found) if found.value == value => PresentValue::Same,
+        Some(found) if content(&found.value) == content(&value) => PresentValue::Same,
         // A singleton of the new cluster has begun a wait of its own.
         Some(_) if schedules::is_key(&key) => PresentValue::Nothing,
         Some(_) => PresentValue::Other,
@@ -219,8 +255,11 @@ async fn restore_child(
         return Err(NameFailure::NoSuchKind { kind: spec.kind, known }.into());
     }
 
+    // A builder decides the arguments of its singleton.
+    let is_declared = node.names().table().declaration(&name).is_some();
     let present = match node.name_client().child_info(&name) {
-        Some(found) if *found.spec == spec && has_same_owner() => PresentValue::Same,
+        Some(found) if is_same_child(&found.spec, &spec) && has_same_owner() => PresentValue::Same,
+        Some(found) if is_declared && found.spec.kind == spec.kind && has_same_owner() => PresentValue::Same,
         Some(_) => PresentValue::Other,
         None if node.lookup(name.as_bytes()).is_some() => PresentValue::Other,
         None => PresentValue::Nothing,
@@ -228,7 +267,12 @@ async fn restore_child(
 
     let written = must_write(&present, existing);
     if written && matches!(present, PresentValue::Other) && node.name_client().child_info(&name).is_some() {
-        node.terminate_child(name.as_bytes()).await?;
+        if has_same_owner() && node.names().is_upgraded() && node.names().table().saved_state(&name).is_some()
+        {
+            node.names().respecify(&name, &spec, node.config().start_deadline).await?;
+        } else {
+            terminate_keeping_state(node, &name).await?;
+        }
     }
 
     // A child that stays needs its link again, because the restore may replace its owner.
@@ -242,4 +286,15 @@ async fn restore_child(
         _ => {}
     }
     Ok((text_of(name.as_bytes()), present, written))
+}
+
+/// The child's saved state is that of the backup already.
+async fn terminate_keeping_state(node: &Node, name: &Name) -> Result<()> {
+    let key = saved::key_of(name);
+    let restored = node.names().meta(&key);
+    node.terminate_child(name.as_bytes()).await?;
+    if let Some(restored) = restored {
+        node.names().put_meta(&key, restored.value, node.config().call_deadline).await?;
+    }
+    Ok(())
 }

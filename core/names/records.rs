@@ -1,0 +1,92 @@
+//! What the records about a child have in common. Each is metadata under a reserved key in the child's own directory, so
+//! replicas of every version keep it, and it shares a log with the claim.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::encoding;
+use crate::names::directory::{Change, Refused};
+use crate::names::name::NAME_LEN_MAX;
+use crate::names::{
+    Directory, FencingToken, Meta, Name, Reason, declaration, directory_of, era, fences, given_up, saved,
+    schedules, tree,
+};
+use crate::wire::stable_hash;
+
+/// Returns whether a key belongs to a record that has a meaning only in this cluster. Lists and backups omit those.
+pub fn is_internal(key: &[u8]) -> bool {
+    let prefixes = [
+        given_up::KEY_PREFIX,
+        tree::KEY_PREFIX,
+        fences::KEY_PREFIX,
+        era::KEY_PREFIX,
+        declaration::KEY_PREFIX,
+    ];
+    prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+}
+
+/// Returns the changes that remove the records of a child whose name has become free.
+pub fn after_release(directory: &Directory, child: &Name, reason: &Reason) -> Vec<Change> {
+    // A child that won a conflict keeps the records of its name, and a renamed one passes them on.
+    if directory.get(child).is_some() || declaration::is_renamed(directory, child) {
+        return Vec::new();
+    }
+
+    // An operator may start it again, or repeat the restore that brought its state.
+    let may_return = match reason {
+        Reason::GivenUp(_) => directory.meta(&given_up::key_of(child)).is_some(),
+        other => matches!(other, Reason::StartFailed(_)),
+    };
+    let mut changes = removals(directory, child, &[schedules::KEY_PREFIX, declaration::KEY_PREFIX]);
+    if !may_return {
+        changes.extend(removals(directory, child, &[saved::KEY_PREFIX]));
+    }
+    changes
+}
+
+/// Returns the changes that remove the records of a given-up child, if `change` dismisses one.
+pub fn with_dismissal(directory: &Directory, change: &Change) -> Vec<Change> {
+    if let Change::MetaRemoved { key, number } = change
+        && let Some(meta) = directory.meta(key)
+        && meta.number == *number
+        && let Some(dismissed) = given_up::GivenUp::decode(key, &meta.value)
+    {
+        return after_release(directory, &dismissed.name, &Reason::Normal);
+    }
+    Vec::new()
+}
+
+pub(super) fn removals(directory: &Directory, child: &Name, prefixes: &[&str]) -> Vec<Change> {
+    // Most directories have no such records, and the search for a key takes some time.
+    let used = prefixes.iter().filter(|prefix| directory.has_meta_under(prefix));
+    used.filter_map(|prefix| directory.validate_remove_meta(&key_of(prefix, child)).ok()).collect()
+}
+
+/// Refuses the write of an instance that has been replaced.
+pub(super) fn check_instance(
+    directory: &Directory,
+    child: &Name,
+    number: FencingToken,
+) -> Result<(), Refused> {
+    match directory.get(child) {
+        Some(claim) if claim.number == number && claim.node().is_some() => Ok(()),
+        _ => Err(Refused::NotFound(child.clone())),
+    }
+}
+
+/// The key's last part makes it belong to the child's own directory.
+pub(super) fn key_of(prefix: &str, child: &Name) -> Name {
+    let stem = match std::str::from_utf8(child.as_bytes()) {
+        Ok(text) if text.len() <= NAME_LEN_MAX / 2 => format!("{prefix}{text}/"),
+        _ => format!("{prefix}{:016x}-", stable_hash(child.as_bytes())),
+    };
+    tree::key_in(directory_of(child), stem)
+}
+
+pub(super) fn put(key: Name, record: &impl Serialize) -> Change {
+    Change::MetaPut { key, value: encoding::encode(record).expect("plain data").into() }
+}
+
+pub(super) fn decode<T: DeserializeOwned>(meta: Option<&Meta>) -> Option<T> {
+    encoding::decode(&meta?.value).ok()
+}

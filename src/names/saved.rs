@@ -1,0 +1,129 @@
+//! The state that a child saves for its next instances.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tumen_actors::names::NameFailure;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::encoding;
+use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
+use tumen_core::names::request::Request;
+use tumen_core::names::saved::Saved;
+use tumen_core::names::{ActorAddress, FencingToken, Name};
+
+use super::ChildContext;
+use crate::error::{Error, Result};
+use crate::node::Node;
+
+/// One instance's access to the saved state of its child, for a task or a ractor actor. Clones are cheap.
+#[derive(Clone, Debug)]
+pub struct SavedState {
+    node: Node,
+    name: Name,
+    number: FencingToken,
+    holder: ActorAddress,
+    saves: Arc<AtomicU64>,
+}
+
+impl<C> ChildContext<C> {
+    /// Replaces the child's saved state, and waits until a majority of its replicas has it. Each later instance reads it with
+    /// [`Self::saved`], also after a crash. It is part of backups, and is deleted when the child has ended for good.
+    ///
+    /// The value is stored with the names of its fields, in at most [`VALUE_LEN_MAX`] bytes. Fields that only another version
+    /// of the program knows stay.
+    ///
+    /// # Errors
+    /// Nothing was saved: this instance has been replaced, the value is too large, or a member is older than 0.1.7. After a
+    /// timeout the value may have been saved, but it never overwrites a later one.
+    pub fn save<T: Serialize + DeserializeOwned>(&self, state: &T) -> BoxFuture<'static, Result<()>> {
+        self.saved_state().save(state)
+    }
+
+    /// Returns the state that this or an earlier instance has [saved](Self::save) last. This is a local read.
+    ///
+    /// # Errors
+    /// The state is no `T`.
+    pub fn saved<T: DeserializeOwned>(&self) -> Result<Option<T>> {
+        self.saved_state().get()
+    }
+
+    /// Returns a handle by which a task or a ractor actor saves for this instance.
+    pub fn saved_state(&self) -> SavedState {
+        SavedState {
+            node: self.node_handle().clone(),
+            name: self.info.name.clone(),
+            number: self.info.number,
+            holder: ActorAddress { node: self.info.node.clone(), actor: self.info.actor },
+            saves: Arc::clone(&self.saves),
+        }
+    }
+}
+
+impl SavedState {
+    /// See [`ChildContext::save`]. Of concurrent saves, the one that was called last counts.
+    ///
+    /// # Errors
+    /// As [`ChildContext::save`].
+    pub fn save<T: Serialize + DeserializeOwned>(&self, state: &T) -> BoxFuture<'static, Result<()>> {
+        let encoded = encoding::encode(state).and_then(|changed| {
+            match self.node.names().table().saved_state(&self.name) {
+                Some(stored) if encoding::decode::<T>(&stored).is_ok() => {
+                    encoding::keep_unknown(&stored, changed, encoding::rewrite::<T>)
+                }
+                _ => Ok(changed),
+            }
+        });
+        let sequence = self.saves.fetch_add(1, Ordering::Relaxed);
+        Box::pin(self.clone().send(encoded, sequence))
+    }
+
+    /// See [`ChildContext::saved`].
+    ///
+    /// # Errors
+    /// The state is no `T`.
+    pub fn get<T: DeserializeOwned>(&self) -> Result<Option<T>> {
+        let stored = self.node.names().table().saved_state(&self.name);
+        let state = stored.map(|stored| encoding::decode(&stored)).transpose();
+        state.map_err(|why| Error::refused(format!("the saved state of {} cannot be read: {why}", self.name)))
+    }
+
+    async fn send(self, encoded: Result<Vec<u8>, encoding::Error>, sequence: u64) -> Result<()> {
+        let state = encoded.map_err(|why| self.refusal(&why.to_string()))?;
+        if state.len() > VALUE_LEN_MAX {
+            let len = state.len();
+            return Err(self.refusal(&format!(
+                "it has {len} bytes, and the limit is {VALUE_LEN_MAX}; keep more in an entity"
+            )));
+        }
+        self.node.partition_client().check_not_restoring()?;
+
+        let names = self.node.names();
+        let snapshot = self.node.snapshot();
+        if let Some(older) =
+            snapshot.as_ref().and_then(|it| it.servers().find(|member| !member.info.has(Feature::Singletons)))
+        {
+            return Err(
+                self.refusal(&format!("that needs tumen 0.1.7 on all nodes; upgrade {} first", older.name()))
+            );
+        }
+
+        // An instance that has changed sides has another number.
+        let own_claim = names.lookup(&self.name).filter(|found| found.holder == self.holder);
+        let number = own_claim.map_or(self.number, |found| found.number);
+        let saved = Saved { name: self.name.clone(), number, sequence, state: state.into() };
+        let request = Request::Save { saved, holder: self.holder.clone() };
+        match names.send(request, self.node.config().call_deadline).await {
+            Err(NameFailure::Refused(Refused::NotFound(_))) => {
+                Err(self.refusal("this instance has been replaced"))
+            }
+            result => Ok(result?),
+        }
+    }
+
+    fn refusal(&self, why: &str) -> Error {
+        Error::refused(format!("the state of {} was not saved: {why}", self.name))
+    }
+}

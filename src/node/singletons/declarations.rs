@@ -1,0 +1,151 @@
+//! The singletons that the members declare. Those of a boot never change, so a node asks each boot at most once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tumen_actors::names::child::actor_name;
+use tumen_actors::supervision::Reported;
+use tumen_actors::upkeep;
+use tumen_core::NodeBoot;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::names::arguments::Arguments;
+use tumen_core::names::{Name, Spec, directories};
+use tumen_core::supervision::Trouble;
+use tumen_core::wire::{StableHasher, stable_hash};
+
+use super::Singleton;
+use crate::node::{ClusterClient, Node};
+
+/// Body of a request for a node's declarations.
+pub(crate) const ASK_SINGLETONS: &[u8] = b"singletons";
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// A singleton is reported if no member declares it at two checks in a row.
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+
+/// The part of a node that knows its own declarations, and collects those of the others.
+pub(crate) struct Declarations {
+    cluster: ClusterClient,
+    own: Arc<Declared>,
+    others: Mutex<BTreeMap<NodeBoot, Arc<Declared>>>,
+}
+
+/// The singletons of one boot, each with a hash of its kind and arguments.
+#[derive(Serialize, Deserialize)]
+struct Declared {
+    by: NodeBoot,
+    singletons: Vec<(Name, u64)>,
+}
+
+impl Declared {
+    fn hash_of(&self, name: &Name) -> Option<u64> {
+        self.singletons.iter().find(|(declared, _)| declared == name).map(|(_, hash)| *hash)
+    }
+}
+
+impl Declarations {
+    pub(in crate::node) fn new(cluster: ClusterClient, singletons: &[Singleton]) -> Self {
+        let by = cluster.runtime().id().clone();
+        let singletons = singletons.iter().map(|it| (it.name.clone(), hash_of(&it.spec))).collect();
+        Self { cluster, own: Arc::new(Declared { by, singletons }), others: Mutex::default() }
+    }
+
+    pub(in crate::node) fn answer(&self) -> Vec<u8> {
+        serde_json::to_vec(&*self.own).expect("text and numbers")
+    }
+
+    pub(super) fn is_own(&self, name: &Name) -> bool {
+        self.own.hash_of(name).is_some()
+    }
+
+    /// Returns whether it is certain that no member declares this singleton in another way.
+    pub(super) async fn all_agree(&self, singleton: &Singleton) -> bool {
+        let Some(members) = self.of_members().await else { return false };
+        let own = hash_of(&singleton.spec);
+        members.iter().all(|member| member.hash_of(&singleton.name).is_none_or(|hash| hash == own))
+    }
+
+    /// Returns whether it is certain that no member declares this name.
+    pub(super) async fn none_declares(&self, name: &Name) -> bool {
+        let Some(members) = self.of_members().await else { return false };
+        members.iter().all(|member| member.hash_of(name).is_none())
+    }
+
+    /// Returns the declarations of the members that serve. `None`: one is silent or older, or this node is cut off.
+    async fn of_members(&self) -> Option<Vec<Arc<Declared>>> {
+        let snapshot = self.cluster.snapshot()?;
+        if !snapshot.all_have(Feature::Singletons) || !self.cluster.runtime().lease_guard().is_open() {
+            return None;
+        }
+        self.others.lock().retain(|boot, _| snapshot.names(boot));
+
+        let mut all = vec![Arc::clone(&self.own)];
+        for member in &snapshot.members {
+            if member.status.may_serve() && *member.id() != self.own.by {
+                all.push(self.of_boot(member.id()).await?);
+            }
+        }
+        Some(all)
+    }
+
+    async fn of_boot(&self, boot: &NodeBoot) -> Option<Arc<Declared>> {
+        if !self.others.lock().contains_key(boot) {
+            let declared: Declared = self.cluster.ask_json(&boot.node, ASK_SINGLETONS, ANSWER_WITHIN).await?;
+            self.others.lock().insert(declared.by.clone(), Arc::new(declared));
+        }
+        self.others.lock().get(boot).cloned()
+    }
+}
+
+fn hash_of(spec: &Spec) -> u64 {
+    let args = Arguments::read(&spec.args);
+    let mut hash = StableHasher::new();
+    hash.write_str(spec.kind.as_str());
+    hash.write_u64(args.fingerprint.unwrap_or_else(|| stable_hash(args.positional)));
+    hash.finish()
+}
+
+/// Keeps the singletons that no member declares any more in the cluster's health. Runs for as long as the node.
+pub(crate) async fn report_undeclared(node: Node) {
+    let mut found: BTreeMap<Name, Option<Reported>> = BTreeMap::new();
+    loop {
+        upkeep::sleep(CHECK_EVERY).await;
+        let before = std::mem::take(&mut found);
+        for name in declared_by_others(&node) {
+            if node.inquiries().declarations.none_declares(&name).await {
+                let reported = if before.contains_key(&name) { report(&node, &name) } else { None };
+                found.insert(name, reported);
+            }
+        }
+    }
+}
+
+/// Returns the singletons of other builders in the directories that this node leads.
+fn declared_by_others(node: &Node) -> Vec<Name> {
+    let Some(snapshot) = node.snapshot() else { return Vec::new() };
+    let led =
+        directories().filter(|id| snapshot.primary_of(*id).is_some_and(|(primary, _)| primary == node.id()));
+    led.flat_map(|id| node.names().table().declarations(id))
+        .filter(|it| it.renamed_to.is_none() && !node.inquiries().declarations.is_own(&it.name))
+        .map(|it| it.name)
+        .collect()
+}
+
+fn report(node: &Node, name: &Name) -> Option<Reported> {
+    let child = node.name_client().child_info(name)?;
+    let detail = if node.names().trees().has_saved_state_below(name) {
+        "it is kept, and can't be renamed, because the children that it owns would lose their saved state"
+            .to_owned()
+    } else {
+        format!(
+            "it is kept; declare its new name with `renamed_singleton`, or run `tumen singletons stop {name}`"
+        )
+    };
+    Some(node.runtime().lease_guard().overseer().report(
+        actor_name(name, &child.spec),
+        Trouble::Undeclared,
+        detail,
+    ))
+}
