@@ -16,4 +16,5 @@ pub use crate::methods::message::{
     IsNoResult, Method, MethodMessage, NoReply, ReturnType, Returns, StartsAsDefault,
 };
 pub use crate::methods::timers::Timed;
+pub use crate::names::arguments::{ArgsReader, ArgsWriter};
 pub use crate::worker::worker_ref::WorkerReplica;

@@ -98,12 +98,13 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
     let serving_log = ServingLog::new(id.clone(), clock);
     let lease_guard = LeaseGuard::closed(clock, serving_log.clone());
 
+    let snapshots = Snapshots::default();
     let name_table = NameTable::default();
     let each_side_serves = settings.consistency.is_available();
     let side_options = each_side_serves
         .then(|| directory_worker::ConflictHandling { clock, resolver: settings.resolver.clone() });
     let directories =
-        Kinds::new(vec![directory_worker::worker_kind(&name_table, &lease_guard, side_options)])
+        Kinds::new(vec![directory_worker::worker_kind(&name_table, &snapshots, &lease_guard, side_options)])
             .expect("one kind, with names of its own");
     let kinds = KindsByGroup { users: kinds, names: directories };
     let cluster_kinds = ClusterKinds::new(id.clone(), &kinds.users);
@@ -133,7 +134,6 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
         protocol: PROTOCOL,
     };
 
-    let snapshots = Snapshots::default();
     let identity = Arc::new(ClusterIdentity::new(
         info.clone(),
         settings.cluster.clone(),
@@ -243,6 +243,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
         transport: transport.clone(),
         clock,
         on_applied,
+        invariant_monitor: invariant_monitor.clone(),
         each_side_serves,
     });
 

@@ -61,6 +61,8 @@ pub(super) struct OverseerRecords {
     lease_end: Arc<AtomicU64>,
     /// True if a handler may be waiting for the lease.
     is_lease_awaited: AtomicBool,
+    /// True if the newest snapshot has no other node that could take over.
+    is_alone: AtomicBool,
     crashes: Crashes,
     message_names: Mutex<BTreeMap<MessageId, &'static str>>,
     /// The clock that the application sees. It differs from the lease's in a simulation.
@@ -81,6 +83,7 @@ impl Overseer {
             lease_clock: clock,
             lease_end,
             is_lease_awaited: AtomicBool::new(false),
+            is_alone: AtomicBool::new(false),
             crashes: Crashes::default(),
             message_names: Mutex::default(),
             clock: clock.running(),
@@ -304,6 +307,15 @@ impl Overseer {
         self.0.is_lease_awaited.store(true, Ordering::SeqCst);
         // A lease that arrived just now has not seen the flag.
         self.has_lease()
+    }
+
+    pub(crate) fn set_alone(&self, is_alone: bool) {
+        self.0.is_alone.store(is_alone, Ordering::SeqCst);
+    }
+
+    /// Returns whether no other node can take over when the lease ends.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.0.is_alone.load(Ordering::SeqCst)
     }
 
     /// Time until the lease ends. Zero without one.

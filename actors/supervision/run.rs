@@ -140,6 +140,11 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         self
     }
 
+    /// Makes it the run of a linked task or actor, which its owner's kind may allow without a lease.
+    pub(crate) fn linked(self) -> Self {
+        if self.guard.watched.policy().runs_without_lease() { self.without_lease() } else { self }
+    }
+
     /// Polls it without a lease too.
     #[inline]
     pub fn without_lease(mut self) -> Self {

@@ -169,13 +169,16 @@ impl LinkState {
         self.exit.get().cloned().unwrap_or_else(|| Err(Interrupted::Failed("it was killed".into())))
     }
 
-    /// Kills the actor at the first end of a lease at which it has actors below it.
+    /// Kills the actor at the first end of a lease at which it has actors below it, and another node may take over.
     async fn guard_lease(&self, cell: &ActorCell) {
+        if self.owner.policy().runs_without_lease() {
+            return;
+        }
         loop {
             let left = self.owner.overseer().lease_left();
             if !left.is_zero() {
                 upkeep::sleep(left).await;
-            } else if cell.get_children().is_empty() {
+            } else if cell.get_children().is_empty() || self.owner.overseer().is_alone() {
                 upkeep::sleep(LEASE_CHECK_EVERY).await;
             } else {
                 self.exit.get_or_init(|| Err(Interrupted::Failed(LEASE_LOST.into())));
@@ -199,7 +202,7 @@ impl<A> Wrapper<A> {
             self.guard_actors_below(&cell);
             polled
         });
-        let result = self.shared.watched(&cell).run(activity, guarded).await;
+        let result = self.shared.watched(&cell).run(activity, guarded).linked().await;
 
         // The record of the start serves if the application kills the actor, which runs no further function.
         if activity != Activity::Other || !matches!(result, Ok(Ok(_))) {

@@ -100,7 +100,7 @@ impl Alive {
         let part = Part::Task { name: Arc::clone(&self.name), entity: is_entity.then(|| Arc::clone(&label)) };
         let own = watched.watch_part(part, StopSignal::default());
         drop(watched);
-        let run = own.run(Activity::Other, future);
+        let run = own.run(Activity::Other, future).linked();
         let run = if is_entity { run.of_entity(&label, own.policy()) } else { run };
         run.within(Duration::MAX).await?.map_err(Interrupted::Failed)
     }

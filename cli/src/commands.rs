@@ -13,6 +13,7 @@ mod archive;
 mod backup;
 mod certs;
 mod check;
+mod child_balance;
 mod client;
 mod cluster;
 mod completions;

@@ -52,11 +52,13 @@ pub enum Feature {
     LeaseSetting,
     /// The node stores the attempts of effects, and obeys their cancellations and holds.
     EffectControl,
+    /// The node knows saved state, named arguments and declarations, and ends its children when their directory loses data.
+    Singletons,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -76,6 +78,7 @@ impl Feature {
         Self::Supervision,
         Self::Trees,
         Self::LeaseSetting,
+        Self::Singletons,
         Self::EffectControl,
     ];
 
@@ -101,6 +104,7 @@ impl Feature {
             Self::Supervision => "supervision",
             Self::Trees => "trees",
             Self::LeaseSetting => "lease-setting",
+            Self::Singletons => "singletons",
             Self::EffectControl => "effect-control",
         }
     }

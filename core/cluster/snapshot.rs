@@ -131,7 +131,7 @@ pub struct Snapshot {
     pub members: Vec<Member>,
     /// The groups, sorted by id. The users' group always exists.
     pub groups: Vec<GroupPlan>,
-    /// Time of its computation, for people to read.
+    /// Time of its computation. Fencing tokens are derived from it.
     pub computed_at: UnixMillis,
     /// XXH3-64 hash of all fields above. Two nodes with the same hash hold the same snapshot.
     pub hash: u64,
@@ -183,6 +183,11 @@ impl Snapshot {
     /// Position in the order of all states of all snapshots.
     pub const fn order(&self) -> (Version, u64) {
         (self.version, self.steps)
+    }
+
+    /// The time of the next snapshot. It rises even if the leader's clock is behind.
+    pub fn next_time(&self, now: UnixMillis) -> UnixMillis {
+        now.max(UnixMillis(self.computed_at.0.saturating_add(1)))
     }
 
     /// Returns whether this boot of a node is a member.

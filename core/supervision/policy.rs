@@ -17,6 +17,7 @@ pub struct Supervision {
     stop_limit: Duration,
     stuck_limit: Duration,
     handler_limit: Option<Duration>,
+    runs_without_lease: bool,
 }
 
 impl Supervision {
@@ -32,6 +33,7 @@ impl Supervision {
             stop_limit: Duration::from_secs(8),
             stuck_limit: Duration::from_secs(10),
             handler_limit: None,
+            runs_without_lease: false,
         }
     }
 
@@ -75,6 +77,14 @@ impl Supervision {
         self
     }
 
+    /// Lets linked tasks and ractor actors continue without a lease, until the node learns that their owner is replaced. A node
+    /// that is cut off then runs them beside their successors, so they must send the fencing token with each write.
+    #[must_use]
+    pub const fn run_until_replaced(mut self) -> Self {
+        self.runs_without_lease = true;
+        self
+    }
+
     /// Returns the pause after this number of failures in a row, counted from 1. `random` takes up to half of it off, so
     /// that actors that failed together do not start together.
     pub const fn pause(&self, failures: u32, random: u64) -> Duration {
@@ -108,6 +118,11 @@ impl Supervision {
     /// The time of [`Self::stuck_after`].
     pub const fn stuck_limit(&self) -> Duration {
         self.stuck_limit
+    }
+
+    /// True after [`Self::run_until_replaced`].
+    pub const fn runs_without_lease(&self) -> bool {
+        self.runs_without_lease
     }
 
     /// The time of [`Self::restart_after`], if it is set.

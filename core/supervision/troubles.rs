@@ -44,6 +44,8 @@ pub enum Trouble {
     LacksKind,
     /// Its code was running at several crashes of a process.
     CrashesNode,
+    /// It is the singleton of a builder, and no member declares it any more.
+    Undeclared,
 }
 
 impl Trouble {
@@ -63,6 +65,7 @@ impl Trouble {
             Self::GivenUp => "actor_given_up",
             Self::LacksKind => "actor_lacks_kind",
             Self::CrashesNode => "actor_crashes_node",
+            Self::Undeclared => "actor_undeclared",
         }
     }
 }
@@ -79,6 +82,7 @@ impl fmt::Display for Trouble {
             Self::GivenUp => "is given up",
             Self::LacksKind => "is not registered",
             Self::CrashesNode => "crashes its node",
+            Self::Undeclared => "is declared by no member",
         })
     }
 }

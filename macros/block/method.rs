@@ -38,8 +38,8 @@ pub(crate) struct Parameter {
     pub(crate) ty: TokenStream,
     /// Its field in the struct.
     pub(crate) member: Member,
-    pub(super) wire_name: String,
-    default: Option<TokenStream>,
+    pub(crate) wire_name: String,
+    pub(crate) default: Option<TokenStream>,
     serde: Vec<Attribute>,
     pub(super) doc: String,
 }
@@ -145,7 +145,7 @@ impl Method {
 
 impl Parameter {
     /// `position` is its place in a tuple struct.
-    fn parse(
+    pub(crate) fn parse(
         target: &Target,
         parameter: &PatType,
         options: &ParameterOptions,

@@ -69,6 +69,11 @@ impl<E: Entity> EntityContext<E> {
         self.scope.fence
     }
 
+    /// Returns a fencing token that fits a `BIGINT`. Unlike [`Self::fence`], it also rises in a cluster that replaces this one.
+    pub fn fencing_token(&self) -> crate::names::FencingToken {
+        self.node_handle().runtime().worker_table().fencing_token(self.fence())
+    }
+
     /// Returns whether the entity's partition is about to move, or its node to stop. A handler that returns within the stop
     /// time of [`Entity::SUPERVISION`] is stored and answered. A later one is rolled back, and the next primary runs it again.
     pub fn is_stopping(&self) -> bool {

@@ -181,6 +181,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/meta/{key}", get(meta::show).merge(put(meta::put)).merge(delete(meta::delete)))
         .route("/children", get(children::list).merge(post(children::start)))
         .route("/children/{name}", get(children::show).merge(delete(children::terminate)))
+        .route("/balance/children", get(children::balance).merge(post(children::rebalance)))
         .route("/children/{name}/move", post(children::relocate))
         .route("/children/{name}/echo", post(children::echo))
         .route("/singletons", get(children::list_singletons).merge(post(children::start_singleton)))

@@ -25,7 +25,7 @@ use super::cluster_event::ClusterEvent;
 use super::events::record::EventRecord;
 use super::handle::Node;
 use super::settings::{ChildRegistrations, RuntimeHooks};
-use super::singletons::Singleton;
+use super::singletons::{Singleton, add_former_name};
 use crate::config::{Config, Layer, Source, Value};
 use crate::entity::{self, Entity, EntityHandlers};
 use crate::error::{Error, Result};
@@ -449,8 +449,8 @@ impl<C> Builder<C> {
     /// up. All nodes may register the same singleton. If the child is terminated, it stays so until a
     /// node that registers it is restarted.
     ///
-    /// A singleton that runs with other arguments keeps them, and this node logs a warning. Terminate it after the deploy:
-    /// this node then starts it with the new arguments.
+    /// Once all nodes that declare the singleton have the same new arguments, it restarts with them in good order. It keeps its
+    /// schedules and its saved state.
     ///
     /// [`Builder::start`] reports an invalid name or invalid arguments.
     #[expect(
@@ -460,9 +460,20 @@ impl<C> Builder<C> {
     pub fn singleton<K: Child>(mut self, name: impl AsRef<[u8]>, args: K::Args) -> Self {
         let singleton = Name::new(name).map_err(Error::from).and_then(|name| {
             let (spec, _) = ChildSpec::new().of_child::<K>(&args)?;
-            Ok(Singleton { name, spec })
+            Ok(Singleton { name, spec, former_names: Vec::new() })
         });
         self.children.singletons.push(singleton);
+        self
+    }
+
+    /// Declares that the [singleton](Self::singleton) `to` had the name `from`. Call it after `singleton`.
+    ///
+    /// Once no member declares `from`, that singleton ends, and `to` starts with its schedules and its saved state. Until then,
+    /// this node's messages for `to` reach `from`. A rollback of the program renames it back.
+    pub fn renamed_singleton(mut self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> Self {
+        if let Err(why) = add_former_name(&mut self.children.singletons, from.as_ref(), to.as_ref()) {
+            self.children.singletons.push(Err(why));
+        }
         self
     }
 

@@ -13,6 +13,7 @@ use super::load::Loads;
 use super::purge::{ASK_PURGE, Purges};
 use super::round_trips::ASK_NOTHING;
 use super::set_aside::{ASK_SET_ASIDE, SetAsideData};
+use super::singletons::{ASK_SINGLETONS, Declarations};
 use super::views::{ASK_VIEW, Views};
 use crate::supervision::{ASK_RESTART, ASK_TREE, Restarts, Trees};
 
@@ -20,6 +21,7 @@ use crate::supervision::{ASK_RESTART, ASK_TREE, Restarts, Trees};
 pub(crate) struct Inquiries {
     pub(crate) loads: Loads,
     pub(crate) views: Views,
+    pub(crate) declarations: Declarations,
     pub(crate) set_aside: SetAsideData,
     pub(crate) purges: Purges,
     pub(crate) trees: Trees,
@@ -44,6 +46,7 @@ impl Inquiries {
     fn answer(self: Arc<Self>, IncomingRequest { body, reply, .. }: IncomingRequest) {
         match &*body {
             ASK_NOTHING => reply.send(&[]),
+            ASK_SINGLETONS => reply.send(&self.declarations.answer()),
             ASK_VIEW => {
                 task::spawn(async move { reply.send(json!(self.views.own()).to_string().as_bytes()) });
             }

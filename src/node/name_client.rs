@@ -64,12 +64,13 @@ pub struct ChildInfo {
 
 impl ChildInfo {
     /// Converts the claim of a name, if a child holds it.
-    pub(crate) fn of(name: Name, claim: Claim) -> Option<Self> {
+    pub(crate) fn of(names: &Names, name: Name, claim: Claim) -> Option<Self> {
         let Owner::Child(child) = claim.owner else { return None };
         let stage = child.status;
         let spec = child.spec;
         let restarts = child.restarts;
-        Some(Self { name, fence: claim.number, stage, spec, restarts, value: claim.value })
+        let fence = names.table().token(&name, claim.number);
+        Some(Self { name, fence, stage, spec, restarts, value: claim.value })
     }
 }
 
@@ -105,7 +106,7 @@ impl NameClient {
 
     /// Returns the child with this name.
     pub(crate) fn child_info(&self, name: &Name) -> Option<ChildInfo> {
-        ChildInfo::of(name.clone(), self.names().table().claim(name)?)
+        ChildInfo::of(self.names(), name.clone(), self.names().table().claim(name)?)
     }
 
     pub(crate) fn children_where(
@@ -117,7 +118,7 @@ impl NameClient {
         let wanted =
             |_: &Name, standing: &NameEntry| standing.child().is_some_and(|child| wanted(&child.spec));
         let found = self.names().table().select(prefix, limit, wanted);
-        found.into_iter().filter_map(|(name, claim)| ChildInfo::of(name, claim)).collect()
+        found.into_iter().filter_map(|(name, claim)| ChildInfo::of(self.names(), name, claim)).collect()
     }
 
     pub(crate) fn children_of(&self, owner: impl AsRef<[u8]>) -> Vec<Name> {
@@ -280,8 +281,8 @@ fn call_error(failure: NameFailure) -> Error {
 
 #[inline]
 pub(super) fn registration(name: Name, found: NameHolder) -> Registration {
-    let NameHolder { number, holder, kind, value } = found;
-    Registration { name, fence: number, node: holder.node, actor: holder.actor, kind, value }
+    let NameHolder { fence, holder, kind, value, .. } = found;
+    Registration { name, fence, node: holder.node, actor: holder.actor, kind, value }
 }
 
 #[cfg(test)]

@@ -117,9 +117,9 @@ async fn start_node(
     let read_args: BTreeMap<_, _> =
         child_types.iter().map(|one| (one.kind.clone(), one.read_args)).collect_map();
     let policies = child_types.iter().map(|one| (one.kind.clone(), one.supervision)).collect_map();
-    let child_kinds = ChildKinds::new(child_types.into_iter().map(|one| (one.kind, one.start)).collect())
-        .map_err(ChildError::from)?
-        .with_policies(policies);
+    let factories =
+        child_types.iter().map(|one| (one.kind.clone(), singletons::factory_of(one, &singletons))).collect();
+    let child_kinds = ChildKinds::new(factories).map_err(ChildError::from)?.with_policies(policies);
 
     let callback_guard = CallbackGuard::default();
     let strategies = strategies.into_iter().map(|it| callback_guard.strategy(it)).collect();
@@ -180,6 +180,7 @@ async fn start_node(
         loads: Loads::new(cluster.clone(), entities.clone()),
         views: Views::new(cluster.clone(), Arc::clone(&readiness)),
         purges: Purges::new(cluster.clone(), partitions.clone()),
+        declarations: singletons::Declarations::new(cluster.clone(), &singletons),
         set_aside: SetAsideData::new(cluster.clone()),
         trees: Trees::new(cluster.clone(), Arc::clone(&names)),
         restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
@@ -226,6 +227,7 @@ async fn start_node(
 
     let rollout = super::rollout::follow(node.clone(), singletons.iter().map(|it| it.name.clone()).collect());
     task::spawn(stopping.clone().run_until_cancelled_owned(rollout));
+    task::spawn(stopping.clone().run_until_cancelled_owned(singletons::report_undeclared(node.clone())));
     for singleton in singletons {
         let keeping = singletons::keep_running(node.clone(), singleton);
         task::spawn(stopping.clone().run_until_cancelled_owned(keeping));

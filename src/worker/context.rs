@@ -115,6 +115,11 @@ impl<W> Context<W> {
         self.info.fence
     }
 
+    /// Returns a fencing token that fits a `BIGINT`. Unlike [`Self::fence`], it also rises in a cluster that replaces this one.
+    pub fn fencing_token(&self) -> crate::names::FencingToken {
+        self.node_handle().runtime().worker_table().fencing_token(self.fence())
+    }
+
     /// Returns the epoch of the partition. It rises each time the primary changes.
     pub const fn epoch(&self) -> Epoch {
         self.info.fence.epoch

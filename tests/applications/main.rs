@@ -71,6 +71,7 @@ mod restores;
 mod rollouts;
 mod schedules;
 mod sending;
+mod singletons;
 mod slow_handlers;
 mod slow_links;
 mod slow_voters;

@@ -13,9 +13,9 @@ use super::doctor::{count, lost_partitions, name_list, not_ready_reason, violati
 use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
 use super::upgrade::{data_format, format_text};
 use super::{
-    actors, backup, check, cluster, configuration, doctor, draining, effects, entity, exchange, founding,
-    health, messages, names, partition, process, purge, restore, set_aside, settings, state, storage,
-    transfers, tree, watch,
+    actors, backup, check, child_balance, cluster, configuration, doctor, draining, effects, entity,
+    exchange, founding, health, messages, names, partition, process, purge, restore, set_aside, settings,
+    state, storage, transfers, tree, watch,
 };
 
 /// The operator commands.
@@ -65,7 +65,7 @@ pub(super) enum OperatorCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Rebalance the partitions across all nodes with as few moves as possible.
+    /// Rebalance the partitions across all nodes with as few moves as possible, and then the children, up to 100 a second.
     Rebalance(PlainArgs),
     /// Show which replicas would move if nodes were added or removed, without changing anything.
     Plan {
@@ -242,11 +242,7 @@ impl OperatorCommand {
                 common.json,
                 one_partition,
             ),
-            Self::Rebalance(_) => show(
-                &client.post("/partitions/rebalance", &serde_json::json!({}))?,
-                common.json,
-                rebalance_text,
-            ),
+            Self::Rebalance(_) => rebalance(&client, common.json),
             Self::Plan { add, remove, .. } => {
                 show(&client.get(&plan_path(*add, remove.as_deref()))?, common.json, plan_text)
             }
@@ -609,6 +605,31 @@ fn stats_table(stats: &PartitionStats) -> String {
         [name.clone(), primary.to_string(), replica.to_string(), (primary + replica).to_string()]
     });
     format!("{}\n{total_partitions} partitions", table(["NODE", "PRIMARIES", "REPLICAS", "TOTAL"], rows))
+}
+
+fn rebalance(client: &Client, json: bool) -> Result<(), CliError> {
+    #[derive(Serialize)]
+    struct Outcome {
+        #[serde(flatten)]
+        partitions: Rebalanced,
+        children: tumen::names::ChildBalance,
+    }
+
+    let partitions: Rebalanced = client.post("/partitions/rebalance", &serde_json::json!({}))?.value;
+    let children = child_balance::rebalance(client)?;
+    if json {
+        return Ok(print_line(
+            serde_json::to_string(&Outcome { partitions, children }).map_err(io::Error::from)?,
+        )?);
+    }
+
+    if partitions.changed || children.moved == 0 {
+        print_line(rebalance_text(&partitions))?;
+    }
+    if children.moved > 0 {
+        print_line(child_balance::moved_text(&children))?;
+    }
+    Ok(())
 }
 
 fn rebalance_text(done: &Rebalanced) -> String {

@@ -117,7 +117,7 @@ impl Salvage<'_> {
         });
         self.write_subject("config", config)?;
         let meta = node.directories.iter().flat_map(|directory| directory.all_meta());
-        let meta = meta.filter(|(key, _)| !tumen_core::names::tree::is_key(key));
+        let meta = meta.filter(|(key, _)| !tumen_core::names::records::is_internal(key.as_bytes()));
         self.write_subject(
             "meta",
             meta.map(|(key, meta)| ValueRecord { key: text(key.as_bytes()), value: text(&meta.value) }),

@@ -7,7 +7,7 @@ use tumen::supervision::Trouble;
 use super::Finding;
 use super::survey::Survey;
 
-const ADVICE: [(Trouble, &str); 8] = [
+const ADVICE: [(Trouble, &str); 9] = [
     (
         Trouble::Blocking,
         "Move blocking work to `spawn_blocking`. If the handler never returns, restart its node.",
@@ -28,6 +28,10 @@ const ADVICE: [(Trouble, &str); 8] = [
     (
         Trouble::GivenUp,
         "Mend the cause and run `tumen actors restart kind KIND`, or dismiss it with `tumen children stop NAME`.",
+    ),
+    (
+        Trouble::Undeclared,
+        "Declare its new name with `renamed_singleton`, or end it with `tumen singletons stop NAME`.",
     ),
     (Trouble::LacksKind, "Register the kind on that node, or drain the node."),
     (Trouble::CrashesNode, "Deploy a fix. `tumen actors restart kind KIND` lets the code run again."),
