@@ -136,14 +136,15 @@ impl Subject {
         let table = node.names().table();
         let (name, claim) = match self {
             Self::Singleton(name) => {
-                (name.clone(), table.claim(name).filter(|it| it.child().is_some_and(fits))?)
+                let name = node.names().aliases().get(name).unwrap_or_else(|| name.clone());
+                (name.clone(), table.claim(&name).filter(|it| it.child().is_some_and(fits))?)
             }
             Self::Kind(kind) => {
                 let is_meant = |child: &Child| child.spec.kind == *kind && fits(child);
                 table.select(b"", 1, |_, entry| entry.child().is_some_and(is_meant)).pop()?
             }
         };
-        ChildInfo::of(name, claim)
+        ChildInfo::of(node.names(), name, claim)
     }
 }
 
