@@ -72,6 +72,8 @@ impl Purges {
 
     async fn ask_all(&self, request: &[u8]) -> Result<ClusterPurge> {
         let mut nodes = BTreeSet::from_iter(self.cluster.live_nodes());
+        // A node that has been down for long is no member, but may still be a voter.
+        nodes.extend(self.cluster.runtime().voters());
         nodes.extend(self.cluster.require_snapshot()?.members.iter().map(|member| member.name().clone()));
         let asked: Vec<_> = nodes.iter().map(|node| self.ask(node, request)).collect();
         let answers = task::join_all(asked).await;

@@ -8,6 +8,7 @@ use tumen::testing::{Hook, Injection, TestCluster};
 use tumen::{Builder, CallOptions, IdempotencyKey};
 
 use crate::SECOND;
+use crate::http_client::http;
 
 /// Takes the money and never answers, or rejects a second charge.
 async fn charge_once(is_charged: &AtomicBool) -> Result<()> {
@@ -95,8 +96,8 @@ async fn a_workers_rejection_does_not_hide_an_earlier_attempt() {
 #[tokio::test]
 async fn a_childs_rejection_does_not_hide_an_earlier_attempt() {
     let cluster = TestCluster::new(3).seed(1).start(Builder::register::<Clerk>).await;
-    let clerk = cluster.node(0).start_child::<Clerk>("a", ()).await.unwrap();
-    let place = cluster.number_of(&clerk.place().await.unwrap());
+    cluster.node(0).start_child::<Clerk>("a", ()).await.unwrap();
+    let place = cluster.number_of(&cluster.node(0).child::<Clerk>("a").place().await.unwrap());
     sleep(SECOND).await;
 
     let clerk = cluster.node((place + 1) % 3).child::<Clerk>("a").with_options(patient());
@@ -116,4 +117,16 @@ async fn a_worker_that_does_not_start_does_not_hide_a_logged_attempt() {
         interrupt(&cluster, primary, caller.call_with("a", Book::MESSAGES.add(), options)).await;
         assert!(failed_starts.hits() > 0);
     }
+}
+
+#[tokio::test]
+async fn a_request_that_a_deposed_leader_has_begun_stays_in_doubt() {
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(1).register::<Book>()).await;
+    let leader = cluster.number_of(&cluster.node(0).leader().unwrap());
+    cluster.split(&[leader]);
+
+    let json = [("content-type", "application/json")];
+    let (_, body) =
+        http(&cluster, leader, "PUT /cluster/settings/replication", &json, r#"{"value":"2"}"#).await;
+    assert!(body.contains("may still carry out"), "{body}");
 }

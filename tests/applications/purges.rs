@@ -90,7 +90,8 @@ async fn a_purge_names_a_node_that_is_down() {
     let cluster = start().await;
     let down = cluster.node(2).name().to_string();
     cluster.crash(2).await;
-    sleep(5 * SECOND).await;
+    // By then it is no member.
+    sleep(40 * SECOND).await;
 
     let purged = purge(&cluster, "").await;
     let incomplete: Vec<_> =
