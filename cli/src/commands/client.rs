@@ -160,6 +160,7 @@ pub(super) struct Header<'a> {
 }
 
 /// Sends requests to one node.
+#[derive(Clone)]
 pub(super) struct Client {
     agent: Agent,
     base: String,
@@ -378,7 +379,10 @@ impl Client {
     ) -> Result<ParsedResponse<T>, CliError> {
         let request = self.with_token(self.agent.post(self.url(path)).header("accept", "application/json"));
         let timeout = self.timeout.max(STREAM_SILENCE);
-        self.parse_response(request.config().timeout_global(Some(timeout)).build().send(bytes), true)
+        let response = request.config().timeout_global(Some(timeout)).build().send(bytes);
+
+        // An error has to name this timeout.
+        Self { timeout, ..self.clone() }.parse_response(response, true)
     }
 
     fn url(&self, path: &str) -> String {

@@ -197,7 +197,9 @@ fn key(number: u64) -> Vec<u8> {
 
 /// The value for a number. One value has the maximum length.
 fn value(number: u64) -> Value {
-    let len = if number == 7 { tumen::kv::VALUE_LEN_MAX } else { 20 };
+    // A debug build on a busy machine takes a minute to restore the largest value.
+    let large = tumen_harness::shallow_or_deep(300_000, tumen::kv::VALUE_LEN_MAX);
+    let len = if number == 7 { large } else { 20 };
     let bytes: Vec<u8> = (0..len).map(|at| u8::try_from((at as u64 * 31 + number) % 256).unwrap()).collect();
     Value { bytes: bytes.into(), content_type: format!("text/{number}") }
 }
