@@ -50,7 +50,7 @@ pub use self::casts::Cast;
 use self::casts::Casts;
 use self::client_session::ClientSessions;
 pub use self::keyed_call::KeyedMessage;
-pub use self::options::{CallOptions, IdempotencyKey};
+pub use self::options::{CallOptions, IdempotencyKey, key_of_client};
 pub use self::state_transfer::StateTransferReport;
 use self::state_transfer::StateTransfers;
 use self::unregistered::Unregistered;

@@ -19,11 +19,9 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::sync::OwnedSemaphorePermit;
-use tumen_actors::call_chain;
+use tumen_actors::partitions::router::key_of_client;
 use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
 use tumen_core::Epoch;
-use tumen_core::partitions::identity::{KeyDigest, KeyLenError};
-use tumen_core::wire::stable_hash;
 
 use super::app::AppState;
 use super::body_buffer::BodyBuffer;
@@ -179,19 +177,12 @@ fn max_age(uri: &Uri) -> Result<Option<Duration>, ErrorResponse> {
 /// Returns the call options of a change, with its `Idempotency-Key` if it has one.
 pub(super) fn change_options(app: &AppState, headers: &HeaderMap) -> Result<CallOptions, ErrorResponse> {
     let mut keys = headers.get_all(IDEMPOTENCY_KEY).iter();
-    let key = keys.next().map(|key| key_of_client(key.as_bytes())).transpose();
+    let key = keys.next().map(|key| IdempotencyKey::new(key.as_bytes()).map(key_of_client)).transpose();
     let idempotency_key = key.map_err(|why| ErrorResponse::bad_request(why.to_string()))?;
     if keys.next().is_some() {
         return Err(ErrorResponse::bad_request("a request can have only one Idempotency-Key"));
     }
     Ok(CallOptions { idempotency_key, ..app.node.call_options() })
-}
-
-/// Gives each identity keys of its own. A stored reply is returned without the handler, which may have checked the identity.
-fn key_of_client(key: &[u8]) -> Result<IdempotencyKey, KeyLenError> {
-    let Some(identity) = call_chain::identity() else { return IdempotencyKey::new(key) };
-    // No header has a line break, so no client can send this key itself.
-    IdempotencyKey::new(format!("{:x}\n{:x}", stable_hash(identity.as_bytes()), KeyDigest::of(key)?.0))
 }
 
 /// Returns the entity tag of a version.

@@ -8,6 +8,7 @@ use tumen::testing::{Hook, Injection, TestCluster};
 use tumen::{Builder, CallOptions, IdempotencyKey};
 
 use crate::SECOND;
+use crate::clients::leader_first;
 use crate::http_client::http;
 
 /// Takes the money and never answers, or rejects a second charge.
@@ -122,7 +123,7 @@ async fn a_worker_that_does_not_start_does_not_hide_a_logged_attempt() {
 #[tokio::test]
 async fn a_request_that_a_deposed_leader_has_begun_stays_in_doubt() {
     let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(1).register::<Book>()).await;
-    let leader = cluster.number_of(&cluster.node(0).leader().unwrap());
+    let leader = leader_first(&cluster, 3)[0];
     cluster.split(&[leader]);
 
     let json = [("content-type", "application/json")];

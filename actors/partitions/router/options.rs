@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use sha2::{Digest, Sha256};
 use tumen_core::partitions::identity::{KeyDigest, KeyLenError};
+
+use crate::call_chain;
 
 /// Options of a call.
 #[derive(Clone, Copy, Debug)]
@@ -43,4 +46,12 @@ impl IdempotencyKey {
     pub(super) const fn digest(self) -> KeyDigest {
         KeyDigest(u128::from_le_bytes(self.0))
     }
+}
+
+/// Gives the present client's identity keys of its own, because a stored reply is returned without the handler that checks it.
+pub fn key_of_client(key: IdempotencyKey) -> IdempotencyKey {
+    let Some(identity) = call_chain::identity() else { return key };
+    // Users may choose both their name and the key.
+    let hash = Sha256::new().chain_update(key.0).chain_update(identity.as_bytes()).finalize();
+    IdempotencyKey(std::array::from_fn(|at| hash[at]))
 }
