@@ -90,7 +90,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/actors/restart", post(actors::restart))
         .route("/cluster/recovery", get(recovery::survey).merge(post(recovery::recover)))
         .route("/cluster/seeds", get(seeds::list))
-        .route("/cluster/purge", get(purge::status).post(purge::begin))
+        .route("/cluster/purge", get(purge::status).merge(post(purge::begin)))
         .route("/cluster/set-aside", get(set_aside::list))
         .route(
             "/cluster/set-aside/{node}/{name}",
