@@ -81,7 +81,7 @@ pub enum Error {
     /// idempotency key stays unused. A handler that returns this error passes it on to its caller.
     #[error("{0}")]
     NodeFull(String),
-    /// The worker's start fails or hangs, or it waits for a restart. The text names kind, node and error. Nothing changed.
+    /// The start of a worker or child fails or hangs, or it waits for a restart. The text names kind, node and error. Nothing changed.
     #[error("{0}")]
     NotRunning(String),
     /// A handler could not read stored data, because a file is damaged or the disk refuses the read. If the handler returns this
@@ -431,6 +431,10 @@ impl Error {
                 }
                 Some(_) => refusal::refused(why),
             },
+            // The text about a child would pass for the application's final answer.
+            Self::NotRunning(why) if Refusal::parse(&why) != Some(Refusal::NotRunning) => {
+                refusal::refused(why)
+            }
             Self::BacklogFull(why) | Self::NodeFull(why) | Self::NotRunning(why) => {
                 CallError::Rejected(typed::escape(why))
             }
@@ -535,6 +539,10 @@ mod tests {
         assert!(matches!(inner(CallError::NotReady), CallError::Rejected(_)));
         assert!(matches!(inner(CallError::Timeout { maybe_applied: true }), CallError::WorkerFailed(_)));
         assert!(matches!(Error::NoAnswer.into_call_error(), CallError::WorkerFailed(_)));
+        assert_eq!(
+            Error::NotRunning("child a waits".into()).into_call_error(),
+            refusal::refused("child a waits")
+        );
         assert_eq!(Error::rejected("no").into_call_error(), CallError::Rejected("no".into()));
         assert_eq!(Error::failed("half").into_call_error(), CallError::WorkerFailed("half".into()));
     }
