@@ -140,7 +140,8 @@ fn report(node: &Node, name: &Name) -> Option<Reported> {
             .to_owned()
     } else {
         format!(
-            "it is kept; declare its new name with `renamed_singleton`, or run `tumen singletons stop {name}`"
+            "it is kept; `tumen singletons stop {name}` deletes it with its schedules and saved state, and so does \
+             `renamed_singleton` if the new name runs already"
         )
     };
     Some(node.runtime().lease_guard().overseer().report(

@@ -45,7 +45,7 @@ impl<'a> Deploys<'a> {
                 Ok(true) => return aliases.set(name, None),
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::debug!(%name, %error, "directory of a singleton did not answer, retrying")
+                    tracing::debug!(%name, %error, "directory of a singleton did not answer, retrying");
                 }
             }
             upkeep::sleep(REVIEW_EVERY).await;

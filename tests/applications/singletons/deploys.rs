@@ -3,7 +3,6 @@
 use std::collections::{HashMap, HashSet};
 
 use tokio::time::sleep;
-use tumen::prelude::*;
 use tumen::testing::TestCluster;
 
 use super::{Backup, HOUR, Tickets, Version, assert_once, draw, job, request, setup, url};

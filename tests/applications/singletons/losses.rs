@@ -4,7 +4,8 @@ use tokio::time::sleep;
 use tumen::PartitionId;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen_core::names::{Name, directories, directory_of};
+use tumen_core::names::request::Request;
+use tumen_core::names::{Name, directories, directory_of, era};
 
 use super::{Tickets, Version, assert_once, draw, job, request_json};
 use crate::SECOND;
@@ -100,6 +101,25 @@ async fn after_an_accepted_loss_without_disks_each_child_runs_once() {
     for name in &names {
         assert_eq!(draw(&cluster, name).await, 2, "{name}");
     }
+}
+
+#[tokio::test]
+async fn a_second_instance_is_reported_and_ended() {
+    let cluster = TestCluster::new(1).seed(4).start(Version::FIRST.setup()).await;
+    let node = cluster.node(0);
+    draw(&cluster, "old/0").await;
+
+    // The directory is told, wrongly, that the instance has ended.
+    let key = era::key_of(directory_of(&Name::new("old/0").unwrap()));
+    let era = serde_json::from_str(r#"{"generation": 1, "last_loss": 0}"#).unwrap();
+    let request = Request::Reopen { key, era, vacated: vec![node.id().clone()] };
+    node.runtime().names().send(request, SECOND).await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(job("old/0", |job| job.instances), 2);
+
+    sleep(5 * SECOND).await;
+    assert_eq!(job("old/0", |job| job.instances), 1);
+    assert_eq!(node.admin().invariants().invariants["one_instance"].violations, 1);
 }
 
 #[derive(Default)]
