@@ -57,7 +57,7 @@ impl Findings {
         for seed in seeds.fixed.iter().chain(&self.discovered) {
             match self.names.get(seed) {
                 Some(addresses) if addresses.len() > 1 => {
-                    all.extend(addresses.iter().map(ToString::to_string))
+                    all.extend(addresses.iter().map(ToString::to_string));
                 }
                 _ => all.extend([seed.clone()]),
             }
