@@ -470,6 +470,8 @@ impl<C> Builder<C> {
     ///
     /// Once no member declares `from`, that singleton ends, and `to` starts with its schedules and its saved state. Until then,
     /// this node's messages for `to` reach `from`. A rollback of the program renames it back.
+    ///
+    /// If both names run already, `to` continues, and `from` is deleted with its schedules and its saved state.
     pub fn renamed_singleton(mut self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> Self {
         if let Err(why) = add_former_name(&mut self.children.singletons, from.as_ref(), to.as_ref()) {
             self.children.singletons.push(Err(why));
