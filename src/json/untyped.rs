@@ -21,12 +21,8 @@ pub(crate) fn to_json(bytes: &[u8]) -> Result<Value, encoding::Error> {
 
 /// Converts a state as it is stored, with the items of its collections.
 pub(crate) fn with_items(copy: EntityCopy) -> Result<Value, encoding::Error> {
-    let EntityCopy { record, mut items } = copy;
+    let EntityCopy { record, items } = copy;
     let mut state: Untyped = encoding::decode(record.state())?;
-    // A collection that has become empty keeps its handle.
-    for id in record.collections() {
-        items.entry(id).or_default();
-    }
     state.insert_items(&items)?;
     Ok(state.into_json())
 }

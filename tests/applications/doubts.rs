@@ -122,12 +122,15 @@ async fn a_worker_that_does_not_start_does_not_hide_a_logged_attempt() {
 
 #[tokio::test]
 async fn a_request_that_a_deposed_leader_has_begun_stays_in_doubt() {
-    let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(1).register::<Book>()).await;
+    let cluster = TestCluster::new(3)
+        .seed(1)
+        .start(|node| node.partitions(1).mode(Mode::Sync).register::<Book>())
+        .await;
     let leader = leader_first(&cluster, 3)[0];
     cluster.split(&[leader]);
 
     let json = [("content-type", "application/json")];
     let (_, body) =
-        http(&cluster, leader, "PUT /cluster/settings/replication", &json, r#"{"value":"2"}"#).await;
+        http(&cluster, leader, "PUT /cluster/settings/mode", &json, r#"{"value":"strong"}"#).await;
     assert!(body.contains("may still carry out"), "{body}");
 }

@@ -66,11 +66,6 @@ impl Holder {
     fn fill(&mut self, json: String) {
         self.shape = serde_json::from_str(&json).unwrap();
     }
-
-    fn empty(&mut self) -> Result<()> {
-        let Shape::List(list) = &mut self.shape else { return Err(Error::rejected("it is no list")) };
-        list.truncate(0)
-    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -120,11 +115,9 @@ async fn a_state_is_either_refused_or_shown_and_exported_whole() {
     let cluster = TestCluster::new(1).seed(1).disks().start(Builder::register::<Holder>).await;
     let first = cluster.node(0).entity::<Holder>("0");
     assert_fails(first.fill(json!({ "Shadowed": [1] }).to_string()).await, "with all its collections");
-    first.fill(json!({ "List": [1] }).to_string()).await.unwrap();
-    first.empty().await.unwrap();
 
-    let mut states = vec![json!({ "shape": { "List": [] } })];
-    for key in 1..quick_or_long(100, 2000) {
+    let mut states = Vec::new();
+    for key in 0..quick_or_long(100, 2000) {
         let key = key.to_string();
         // The list makes sure that each state has a stored collection.
         let shape = json!({ "Pair": [generate(&cluster, 6), { "List": [1] }] });
