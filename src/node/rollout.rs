@@ -17,6 +17,7 @@ use tumen_actors::node::Runtime;
 use tumen_core::NodeBoot;
 use tumen_core::cluster::failed_starts::WorkerId;
 use tumen_core::cluster::member::{Member, Status};
+use tumen_core::cluster::programs::Programs;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::names::Name;
 use tumen_core::supervision::{Role, Trouble};
@@ -33,7 +34,7 @@ const STEADY_FOR: Duration = Duration::from_secs(3);
 #[derive(Clone)]
 pub(super) struct Obstacle {
     pub(super) text: String,
-    /// False if the eldest node has the same failure. This node then stays in the load balancer.
+    /// False if nothing points to the release, as when the eldest node fails too. This node then stays in the load balancer.
     pub(super) is_of_release: bool,
 }
 
@@ -72,7 +73,7 @@ pub(super) async fn follow(node: Node, singletons: Vec<Name>) {
     let mut trials = Trials::new(&node, singletons);
     let mut steady_since = Instant::now();
     loop {
-        let worker = failing_worker(node.runtime());
+        let worker = failing_worker(node.runtime()).or_else(|| untried_workers(node.runtime()));
         if worker.is_some() || node.not_ready().is_some() {
             steady_since = Instant::now();
         }
@@ -106,8 +107,7 @@ pub(super) fn failing_worker(runtime: &Runtime) -> Option<Obstacle> {
     };
 
     // A node that has received no partition can't try its workers, so the failures on other nodes count for it.
-    let takes_partitions = runtime.info().weight > 0 && !runtime.info().is_caller();
-    let is_untried = takes_partitions && led_by(&snapshot, runtime.id()).is_empty();
+    let is_untried = takes_partitions(runtime) && led_by(&snapshot, runtime.id()).is_empty();
     let counted = reports.iter().filter(|(host, _)| *host == runtime.id() || is_untried);
     let failures = counted.flat_map(|(host, report)| report.workers.keys().map(move |worker| (host, worker)));
     let (host, worker) = failures.min_by_key(|(_, worker)| fails_on_eldest(worker))?;
@@ -120,6 +120,24 @@ pub(super) fn failing_worker(runtime: &Runtime) -> Option<Obstacle> {
     let detail = troubled.map_or_else(|| "see its log".to_owned(), |actor| actor.detail);
     let text = format!("worker {} fails to start on {}: {detail}", worker.kind, host.node);
     Some(Obstacle { text, is_of_release: !fails_on_eldest(worker) })
+}
+
+/// Under manual rebalancing all primaries can gather on the eldest node, so that no other one has started a worker.
+fn untried_workers(runtime: &Runtime) -> Option<Obstacle> {
+    let snapshot = runtime.snapshots().newest()?;
+    let eldest = eldest(up_members(&snapshot).filter(|member| member.info.weight > 0))?;
+    let partitions = snapshot.users().assignments.len();
+    let can_spread = takes_partitions(runtime) && partitions > 1 && !Programs::differ(&snapshot.members);
+    if !can_spread || eldest == runtime.id() || led_by(&snapshot, eldest).len() < partitions {
+        return None;
+    }
+
+    let text = format!("only {} runs workers; if that lasts, run `tumen rebalance` or drain it", eldest.node);
+    Some(Obstacle { text, is_of_release: false })
+}
+
+fn takes_partitions(runtime: &Runtime) -> bool {
+    runtime.info().weight > 0 && !runtime.info().is_caller()
 }
 
 fn up_members(snapshot: &Snapshot) -> impl Iterator<Item = &Member> {

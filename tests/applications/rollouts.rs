@@ -95,9 +95,16 @@ async fn a_worker_that_does_not_start_stops_the_rollout() {
 
 #[tokio::test]
 #[ignore = "slow: .ci/system-tests runs it"]
-async fn a_worker_stops_the_rollout_although_new_nodes_receive_no_partition() {
+async fn a_script_waits_for_a_rebalance_if_no_new_node_has_started_a_worker() {
     let cluster = start(RebalancePolicy::Manual).await;
-    assert_stops(&cluster, SCRIPT, || Injection::panic().kind("pool"), "worker pool").await;
+    cluster.restart(0).await;
+    probe(&cluster, 0, SCRIPT, 9).await.unwrap();
+    cluster.restart(1).await;
+    let why = probe(&cluster, 1, SCRIPT, 9).await.unwrap_err();
+    assert!(why.contains("tumen rebalance"), "{why}");
+
+    cluster.node(2).admin().rebalance().await.unwrap();
+    probe(&cluster, 1, SCRIPT, 30).await.unwrap();
 }
 
 #[tokio::test]
