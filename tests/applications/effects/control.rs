@@ -69,7 +69,7 @@ impl Invoice {
     }
 
     fn erase(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
-        cx.effect().charge([Pays; 2])?;
+        cx.effect().farewell()?;
         cx.cancel_all_effects()?;
         cx.delete();
         cx.effect().farewell()
@@ -120,6 +120,7 @@ async fn a_rejection_keeps_the_doubt_of_earlier_attempts_and_primaries() -> Resu
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn attempts_and_pauses_survive_a_rolling_restart() -> Result<()> {
     let (cluster, bank) = start(3).await;
     for answers in [[Fails; 2], [RetryAfter(900), Pays], [RetryAfter(u32::MAX), Pays]] {

@@ -62,6 +62,7 @@ fn the_guide_has_this_recipe() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn ordered_effects_keep_a_table_equal_to_the_entities() -> Result<()> {
     let connection = Arc::new(Mutex::new(Connection::open_in_memory().unwrap()));
     connection.lock().execute(TABLE, ()).unwrap();

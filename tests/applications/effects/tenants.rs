@@ -113,6 +113,7 @@ async fn delay_beside(dead: usize) -> Duration {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn ten_of_a_thousand_customers_with_dead_webhooks_delay_no_other() {
     let without = delay_beside(0).await;
     let with = delay_beside(10).await;
@@ -143,6 +144,7 @@ async fn only_the_entities_that_fill_their_share_of_effects_are_refused() -> Res
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn an_entity_has_a_share_of_the_delayed_messages_also_at_the_next_primary() -> Result<()> {
     let (cluster, _) = start(1).await;
     let send = async |key: &str| {
