@@ -120,7 +120,7 @@ fn lease_message(lease: &LeaseStatus) -> String {
     let why = match lease.reason {
         LeaseReason::Automatic => "automatic",
         LeaseReason::Lengthened => {
-            "automatic, lengthened for slow round trips, late renewals or many members"
+            "automatic, lengthened for slow round trips or disks, late renewals or many members"
         }
         LeaseReason::Set => "set by a user",
         LeaseReason::Inherited => {

@@ -35,7 +35,7 @@ pub struct LeaseStatus {
 pub enum LeaseReason {
     /// The lease is automatic, and as short as it gets.
     Automatic,
-    /// The lease is automatic, and longer because of slow round trips, late renewals, many members or older nodes.
+    /// The lease is automatic, and longer because of slow round trips or disks, late renewals, many members or older nodes.
     Lengthened,
     /// A user has set the length.
     Set,
