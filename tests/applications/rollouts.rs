@@ -103,7 +103,7 @@ async fn a_script_waits_for_a_rebalance_if_no_new_node_has_started_a_worker() {
     let why = probe(&cluster, 1, SCRIPT, 9).await.unwrap_err();
     assert!(why.contains("tumen rebalance"), "{why}");
 
-    cluster.node(2).admin().rebalance().await.unwrap();
+    cluster.node(2).admin().rebalance_partitions().await.unwrap();
     probe(&cluster, 1, SCRIPT, 30).await.unwrap();
 }
 
