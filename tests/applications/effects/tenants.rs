@@ -84,11 +84,16 @@ impl Customer {
 }
 
 async fn start(partitions: u32) -> (TestCluster, Delays) {
+    start_with(partitions, false).await
+}
+
+async fn start_with(partitions: u32, has_disks: bool) -> (TestCluster, Delays) {
     let delays = Delays { origin: Instant::now(), all: Arc::default() };
     let provided = delays.clone();
     let setup =
         move |node: Builder| node.partitions(partitions).provide(provided.clone()).register::<Customer>();
-    (TestCluster::new(1).disks().start(setup).await, delays)
+    let cluster = if has_disks { TestCluster::new(1).disks() } else { TestCluster::new(1) };
+    (cluster.start(setup).await, delays)
 }
 
 fn customer(cluster: &TestCluster, key: impl std::fmt::Display) -> EntityRef<Customer> {
@@ -144,9 +149,8 @@ async fn only_the_entities_that_fill_their_share_of_effects_are_refused() -> Res
 }
 
 #[tokio::test]
-#[ignore = "slow: .ci/system-tests runs it"]
 async fn an_entity_has_a_share_of_the_delayed_messages_also_at_the_next_primary() -> Result<()> {
-    let (cluster, _) = start(1).await;
+    let (cluster, _) = start_with(1, true).await;
     let send = async |key: &str| {
         customer(&cluster, key).sender_after(9999 * SECOND).note("x".repeat(1_000_000)).await
     };

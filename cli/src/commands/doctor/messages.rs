@@ -13,6 +13,8 @@ use crate::commands::{effects, health};
 
 /// Number of effects among which the entity with the most is looked for.
 const EFFECTS_READ: usize = 1000;
+/// An entity with fewer effects is not the cause of a backlog.
+const EFFECTS_NAMED_FROM: usize = 10;
 
 /// Partitions are asked only if they `can_answer`. Other findings explain why one doesn't.
 pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>, CliError> {
@@ -24,10 +26,11 @@ pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>
 
     if let Some(reason) = health::reasons(client, "messages_stuck")?.pop() {
         let most = can_answer.then(|| most_effects(client)).flatten().unwrap_or_default();
+        let delayed = can_answer.then(|| delayed_count(client)).flatten().unwrap_or_default();
         let advice = "`tumen effects list` and `tumen messages delayed` show the others. `tumen messages skip` and `drop` make room.";
         found.push(Finding::new(
             "messages_stuck",
-            format!("A backlog is stuck or full: {}.{most}", reason.message),
+            format!("A backlog is stuck or full: {}.{most}{delayed}", reason.message),
             advice,
         ));
     }
@@ -50,7 +53,14 @@ fn most_effects(client: &Client) -> Option<String> {
         *counts.entry((&effect.entity, &effect.name)).or_default() += 1;
     }
     let ((entity, name), count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
-    Some(format!(" {} has at least {count} of the effect {name}.", shown(entity)))
+    (count >= EFFECTS_NAMED_FROM)
+        .then(|| format!(" {} has at least {count} of the effect {name}.", shown(entity)))
+}
+
+fn delayed_count(client: &Client) -> Option<String> {
+    let MessageBacklog { full, delayed, .. } = client.get::<MessageBacklog>("/cluster/messages").ok()?.value;
+    (full > 0 && delayed > 0)
+        .then(|| format!(" Delayed messages ({delayed}) can fill an entity's share too."))
 }
 
 fn failing(client: &Client) -> Option<Finding> {
