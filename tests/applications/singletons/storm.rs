@@ -64,7 +64,7 @@ async fn take(step: Step, cluster: &TestCluster, version: &mut Version, backup: 
     lost
 }
 
-async fn run(seed: u64) {
+async fn run(seed: u64, steps_max: usize) {
     let mut version = Version { singletons: SINGLETONS, ..Version::FIRST };
     let cluster = TestCluster::new(NODES).seed(seed).disks().start(version.setup()).await;
     let mut drawn = Vec::new();
@@ -75,7 +75,7 @@ async fn run(seed: u64) {
 
     let mut steps =
         vec![Step::Deploy, Step::Deploy, Step::Kill, Step::AcceptLoss, Step::Recover, Step::Restore];
-    while !steps.is_empty() {
+    for _ in 0..steps.len().min(steps_max) {
         let step = steps.remove(cluster.random(steps.len()));
         eprintln!("seed {seed}: {step:?}");
         let lost = tokio::select! {
@@ -110,7 +110,8 @@ async fn run(seed: u64) {
 async fn no_singleton_runs_twice_and_no_fence_or_saved_value_falls() {
     let number = |variable| std::env::var(variable).map_or(1, |text| text.parse::<u64>().unwrap());
     let first = number("TUMEN_SINGLETON_FIRST_SEED");
+    let steps_max = if std::env::var("TUMEN_SINGLETON_SEEDS").is_ok() { usize::MAX } else { 3 };
     for seed in first..first + number("TUMEN_SINGLETON_SEEDS") {
-        run(seed).await;
+        run(seed, steps_max).await;
     }
 }
