@@ -78,7 +78,7 @@ async fn a_store_id_survives_crashes_and_restarts_and_a_boot_id_never_does() {
 async fn reopen(dir: &Path) -> Store {
     for _ in 0..1000 {
         match open(dir) {
-            Err(StoreError::Locked { .. }) => tokio::time::sleep(std::time::Duration::from_millis(5)).await,
+            Err(StoreError::Locked { .. }) => tokio::time::sleep(Duration::from_millis(5)).await,
             other => return other.unwrap(),
         }
     }
