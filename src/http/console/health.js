@@ -43,7 +43,7 @@ const ADVICE = {
   actor_overloaded: "Send less to this actor, or make its handlers faster.",
   actor_fails_to_start: "Mend the cause. The start is tried again by itself, or at once by `tumen actors restart kind KIND`.",
   actor_given_up: "Mend the cause and run `tumen actors restart kind KIND`, or dismiss it with `tumen children stop NAME`.",
-  actor_undeclared: "Declare its new name with `renamed_singleton`, or end it with `tumen singletons stop NAME`.",
+  actor_undeclared: "Declare it again, or delete it and its saved state with `tumen singletons stop NAME`.",
   actor_lacks_kind: "Register the kind on that node, or drain the node.",
   actor_crashes_node: "Deploy a fix. `tumen actors restart kind KIND` lets the code run again.",
   unknown_data: "Deploy a version that knows the data. The log names its kind.",

@@ -31,7 +31,7 @@ const ADVICE: [(Trouble, &str); 9] = [
     ),
     (
         Trouble::Undeclared,
-        "Declare its new name with `renamed_singleton`, or end it with `tumen singletons stop NAME`.",
+        "Declare it again, or delete it and its saved state with `tumen singletons stop NAME`.",
     ),
     (Trouble::LacksKind, "Register the kind on that node, or drain the node."),
     (Trouble::CrashesNode, "Deploy a fix. `tumen actors restart kind KIND` lets the code run again."),
