@@ -149,6 +149,10 @@ impl Coordinator {
         }
 
         if self.pending_draft.is_some() {
+            // The voters would refuse the snapshot, and its released partitions would start and stop once more.
+            if self.proposals.awaits_in_sync_updates() {
+                return Vec::new();
+            }
             return self.advance_draft(now, term, snapshot);
         }
 

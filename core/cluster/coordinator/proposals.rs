@@ -165,6 +165,11 @@ impl Proposals {
         self.proposed_snapshot.is_some()
     }
 
+    /// Returns whether the outcome of proposed in-sync updates is not known yet.
+    pub(super) const fn awaits_in_sync_updates(&self) -> bool {
+        self.in_sync_updates_proposed
+    }
+
     /// Returns whether in-sync updates are waiting or were proposed.
     pub(super) fn is_updating_in_sync(&self) -> bool {
         self.in_sync_updates_proposed || !self.in_sync_updates.is_empty()
