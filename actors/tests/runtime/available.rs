@@ -270,6 +270,7 @@ async fn a_users_resolver_sees_both_holders_and_one_that_panics_frees_the_name()
     assert_eq!(agreed(&nodes, "panic").await, None, "the name is free");
     // Both actors still run, and either may claim the name.
     claim(&nodes[3], &holders[1], "panic", "again").await;
+    assert_eq!(agreed(&nodes, "panic").await, Some(holders[1].clone()));
     assert_eq!(ask(&nodes[0], "panic").await.0, "node-4 0");
     assert_eq!(ask(&nodes[0], "b").await.0, "node-2 0");
     // A child doesn't outlive its name.
