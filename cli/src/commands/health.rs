@@ -37,7 +37,10 @@ impl HealthArgs {
 /// Queries the health, prints it and returns the exit code.
 pub(super) fn run(client: &Client, args: &HealthArgs) -> Result<ExitCode, CliError> {
     let json = args.common.json;
-    let cluster = client.get::<ClusterHealth>("/health/cluster")?;
+    let mut cluster = client.get::<ClusterHealth>("/health/cluster")?;
+    // Its reasons describe the contacted node already.
+    cluster.caveat = None;
+
     match args {
         HealthArgs { nodes: true, .. } => show(&client.get("/health/nodes")?, json, node_table)?,
         HealthArgs { partitions: true, .. } => {
