@@ -344,7 +344,7 @@ impl Replication {
                 continue;
             }
             let wanted = index.is_some_and(|me| assignment.copies.contains(&me));
-            if !wanted && !assignment.is_in_sync(&self.parts.local.me) {
+            if !wanted {
                 unneeded.push(partition);
             }
 

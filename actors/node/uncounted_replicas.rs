@@ -13,6 +13,9 @@ use crate::replication::Replication;
 use crate::upkeep;
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// Number of checks from one question about the replicas that a snapshot still counts to the next. Their replacement may
+/// end without a further snapshot, but it can take long.
+const COUNTED_EVERY: u64 = 40;
 /// Pause after a replica could not be set aside.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Maximum wait for a primary's report.
@@ -22,9 +25,11 @@ const REQUESTS_MAX: usize = 32;
 
 /// Deletes each unneeded replica once its primary confirms that other replicas have its data.
 pub(super) async fn delete_replaced(parts: Arc<Opaque<NodeParts>>) {
-    loop {
+    for check in 1_u64.. {
         upkeep::sleep(CHECK_EVERY).await;
-        let unneeded = stream::iter(parts.runtime.replication.uncounted().unneeded_replicas());
+        let includes_counted = check.is_multiple_of(COUNTED_EVERY);
+        let unneeded =
+            stream::iter(parts.runtime.replication.uncounted().unneeded_replicas(includes_counted));
         unneeded.for_each_concurrent(REQUESTS_MAX, |partition| delete_if_replaced(&parts, partition)).await;
     }
 }

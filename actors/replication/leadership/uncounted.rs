@@ -33,7 +33,7 @@ pub(crate) struct UncountedReplicas {
     storage: Arc<ReplicaStorage>,
     driver: Arc<Driver>,
     repairs: Arc<Repairs>,
-    /// Replicas that the newest known snapshot neither wants nor counts.
+    /// Replicas that the newest known snapshot doesn't want.
     unneeded: Mutex<Vec<PartitionId>>,
 }
 
@@ -55,13 +55,19 @@ impl UncountedReplicas {
         }
     }
 
-    /// The partitions whose replica on this node is neither wanted nor counted.
-    pub(crate) fn unneeded_replicas(&self) -> Vec<PartitionId> {
+    /// The partitions whose replica on this node is not wanted. With `includes_counted`, also those that the snapshot still counts.
+    pub(crate) fn unneeded_replicas(&self, includes_counted: bool) -> Vec<PartitionId> {
         // A node that has just started may receive older snapshots first, in which replicas did not count yet.
         if self.storage.disk().is_some() && !self.local.lease_guard.is_open() {
             return Vec::new();
         }
-        self.unneeded.lock().clone()
+
+        let Some(snapshot) = self.local.newest_snapshot() else { return Vec::new() };
+        let mut unneeded = self.unneeded.lock().clone();
+        if !includes_counted {
+            unneeded.retain(|id| snapshot.assignment(*id).is_some_and(|it| !it.is_in_sync(&self.local.me)));
+        }
+        unneeded
     }
 
     /// Deletes an unneeded replica if the report of its primary shows that other replicas have its data.
@@ -74,6 +80,7 @@ impl UncountedReplicas {
         let present = report.copies.iter().filter(|copy| copy.state == CopyState::Here).count();
         // A later epoch may follow an accepted loss that this node does not know yet.
         let is_replaced = report.record.epoch == assignment.epoch
+            && report.record.revision >= assignment.revision
             && report.state == State::Serving
             && !self.repairs.has_damaged_member(partition)
             && report.record.life_on(&self.local.me).is_none()
@@ -125,7 +132,7 @@ impl UncountedReplicas {
         Ok(())
     }
 
-    /// A snapshot neither wants nor counts this node's replicas of these partitions.
+    /// A snapshot doesn't want this node's replicas of these partitions.
     pub(in crate::replication) fn set_unneeded(&self, mut partitions: Vec<PartitionId>) {
         partitions.retain(|partition| self.replicas.get(*partition).is_some());
         *self.unneeded.lock() = partitions;
