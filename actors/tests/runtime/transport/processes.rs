@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tumen_actors::clock::{Clock, new_boot};
 use tumen_actors::transport::{Cookie, Settings, network};
 use tumen_harness::{own_process, ports};
@@ -83,6 +83,11 @@ impl Lab for Processes {
 
     async fn freeze(&mut self, node: &str) {
         self.signal(node, Signal::STOP);
+
+        // Until one thread has taken the signal, the others go on reading and confirming messages.
+        let id = Pid::from_child(&self.nodes[node].child);
+        let change = waitpid(Some(id), WaitOptions::UNTRACED).expect("it is a child of this process");
+        assert!(change.is_some_and(|(_, status)| status.stopped()), "{node} did not stop: {change:?}");
     }
 
     async fn thaw(&mut self, node: &str) {
