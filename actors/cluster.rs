@@ -11,6 +11,7 @@
 //! health_monitor          evaluates the cluster's health periodically
 //! ```
 
+pub mod arbiter;
 pub mod assignment_coordinator;
 pub mod config_store;
 pub mod consensus;

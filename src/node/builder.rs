@@ -26,6 +26,7 @@ use super::events::record::EventRecord;
 use super::handle::Node;
 use super::settings::{ChildRegistrations, RuntimeHooks};
 use super::singletons::{Singleton, add_former_name};
+use crate::arbiter::Arbiter;
 use crate::config::{Config, Layer, Source, Value};
 use crate::entity::{self, Entity, EntityHandlers};
 use crate::error::{Error, Result};
@@ -626,6 +627,12 @@ impl<C> Builder<C> {
         F: Future<Output = Vec<String>> + Send + 'static,
     {
         self.hooks.discover = Some(Arc::new(move || Box::pin(find())));
+        self
+    }
+
+    /// Sets an [arbiter](crate::arbiter) of your own, in place of the one in the settings. All nodes need the same record.
+    pub fn own_arbiter(mut self, arbiter: impl Arbiter) -> Self {
+        self.hooks.arbiter = Some(Arc::new(arbiter));
         self
     }
 

@@ -26,6 +26,7 @@ use tumen_core::names::placement_registry::PlacementRegistry;
 
 use super::events::delivery::Callbacks;
 use super::singletons::Singleton;
+use crate::arbiter::Arbiter;
 use crate::config::{Config, Value};
 use crate::error::{ChildError, Result};
 use crate::names::ChildKind;
@@ -66,6 +67,7 @@ impl ChildRegistrations {
 /// Connections of a node to other code in its process.
 pub(super) struct RuntimeHooks {
     pub(super) discover: Option<SeedDiscovery>,
+    pub(super) arbiter: Option<Arc<dyn Arbiter>>,
     pub(super) supervisor: Option<ActorCell>,
     pub(super) callbacks: Callbacks,
     /// Creates what replaces the real network, clock and disk, if the node is simulated.
@@ -74,8 +76,13 @@ pub(super) struct RuntimeHooks {
 
 impl RuntimeHooks {
     /// No connections.
-    pub(super) const NONE: Self =
-        Self { discover: None, supervisor: None, callbacks: Callbacks(Vec::new()), surroundings: None };
+    pub(super) const NONE: Self = Self {
+        discover: None,
+        arbiter: None,
+        supervisor: None,
+        callbacks: Callbacks(Vec::new()),
+        surroundings: None,
+    };
 }
 
 /// The environment in which a node runs.

@@ -1,0 +1,38 @@
+//! The store outside the cluster that decides which generation may serve.
+
+use std::error::Error;
+use std::pin::Pin;
+
+/// A store for one small text, which it replaces atomically. Each cluster needs a record of its own.
+///
+/// The node sets the time limits: it drops a future that takes too long, and calls again. The calls run on the application's
+/// runtime, and may overlap.
+pub trait Arbiter: Send + Sync + 'static {
+    /// Returns the record as the last successful swap left it, never from a cache or a replica. `None`: there is no record.
+    fn read(&self) -> Answer<'_, Option<Record>>;
+
+    /// Stores `text` if the record has the version `expected`. With `None` it creates the record, if there is none.
+    ///
+    /// Returns `false` if the condition did not hold. After an error the text may or may not be stored.
+    fn compare_and_swap<'a>(&'a self, expected: Option<&'a str>, text: &'a str) -> Answer<'a, bool>;
+}
+
+/// The answer of an [`Arbiter`]: `Box::pin(async move { … })`. The error appears in logs and health, so it must contain no secret.
+pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, Box<dyn Error + Send + Sync>>> + Send + 'a>>;
+
+/// The content of an [`Arbiter`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Record {
+    /// The text of the last swap. tumen never writes the same text twice.
+    pub text: String,
+    /// Identifies that swap. No other text may ever have this version, not even after a deletion. The text itself will do.
+    pub version: String,
+}
+
+impl Record {
+    /// Creates a record.
+    pub fn new(text: impl Into<String>, version: impl Into<String>) -> Self {
+        Self { text: text.into(), version: version.into() }
+    }
+}

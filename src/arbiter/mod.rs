@@ -1,0 +1,37 @@
+//! An arbiter lets a cluster continue without an operator after it has lost the majority of its voters.
+//!
+//! It is one record in a store outside the cluster. The leader renews the record, and no node serves for longer than a *window*
+//! after the last renewal. A node that sees no renewal for longer than that takes over. So **the cluster pauses while its
+//! arbiter is down**.
+//!
+//! [`Builder::own_arbiter`](crate::Builder::own_arbiter) takes any store that can compare and swap:
+//!
+//! ```
+//! use tokio::sync::Mutex;
+//! use tumen::arbiter::{Answer, Arbiter, Record};
+//!
+//! /// Stands for a server that all nodes reach.
+//! #[derive(Default)]
+//! struct Store(Mutex<Option<String>>);
+//!
+//! impl Arbiter for Store {
+//!     fn read(&self) -> Answer<'_, Option<Record>> {
+//!         Box::pin(async { Ok(self.0.lock().await.as_ref().map(|text| Record::new(text, text))) })
+//!     }
+//!
+//!     fn compare_and_swap<'a>(&'a self, expected: Option<&'a str>, text: &'a str) -> Answer<'a, bool> {
+//!         Box::pin(async move {
+//!             let mut stored = self.0.lock().await;
+//!             if stored.as_deref() != expected {
+//!                 return Ok(false);
+//!             }
+//!             *stored = Some(text.to_owned());
+//!             Ok(true)
+//!         })
+//!     }
+//! }
+//!
+//! let builder = tumen::Node::fleet("shop").own_arbiter(Store::default());
+//! ```
+
+pub use tumen_actors::cluster::arbiter::{Answer, Arbiter, Record};
