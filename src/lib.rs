@@ -71,6 +71,7 @@
 
 #[doc(hidden)]
 pub mod __private;
+pub mod arbiter;
 mod audit;
 pub mod collections;
 pub mod config;
