@@ -33,6 +33,7 @@ use tumen_core::storage::{StoreMark, Writes};
 use tumen_core::table::ranges::successor;
 
 pub(crate) mod activity;
+mod boot_marks;
 mod commit_mark;
 mod data_dir;
 mod disk;
@@ -49,7 +50,6 @@ mod replacement;
 mod rollback;
 pub mod set_aside;
 mod simulated;
-mod unchecked_mark;
 
 pub use self::data_dir::DataDir;
 pub use self::data_dir::DataFile;
@@ -59,10 +59,10 @@ pub use self::new_file::NewReplicasFile;
 pub use self::offline::StoreCopy;
 pub use self::pages::Pages;
 pub use self::simulated::{SimulatedDisk, TableWork};
+use boot_marks::BootMarks;
 use disk::CommitMode;
 pub use error::StoreError;
 pub use record::{Batch, ScannedRecord, Space};
-use unchecked_mark::UncheckedMark;
 
 /// A submitted batch that may not be on disk yet.
 #[derive(Debug)]
@@ -163,10 +163,7 @@ struct Inner {
     format: AtomicU32,
     previous: PreviousExit,
     journal_position: Option<JournalPosition>,
-    /// The file's mark when it was opened. `None`: the file was new.
-    mark_at_open: Option<StoreMark>,
-    /// `None`: the file was new, or its mark needs no further check.
-    unchecked: Mutex<Option<UncheckedMark>>,
+    boot_marks: Mutex<BootMarks>,
     /// Lock of the store's voter. It ensures that only one Raft node at a time uses this store id.
     voter: Arc<tokio::sync::Mutex<()>>,
 }
@@ -199,7 +196,7 @@ impl Store {
         let boot = clock::new_boot(clock);
         let store_id = clock::new_store_id(clock);
         let node = NodeRecord { format: FORMAT, node: node.clone(), store_id, boot, clean: false };
-        Self::new(Backing::Memory(Arc::default()), node, PreviousExit::None, None, None)
+        Self::new(Backing::Memory(Arc::default()), node, PreviousExit::None, None)
     }
 
     /// Opens the file with this node's votes in `data_dir`, or creates it and the directory. The call blocks while the disk
@@ -305,14 +302,16 @@ impl Store {
         let written = disk.read(Space::Node, WRITTEN_KEY)?;
         let written =
             written.and_then(|bytes| <[u8; 8]>::try_from(&bytes[..]).ok()).map_or(0, u64::from_le_bytes);
-        let mark_at_open = last_boot.map(|boot| StoreMark { store_id, boot, writes: written });
-        let unchecked = mark_at_open.map(|found| UncheckedMark::at_open(&disk, found, boot)).transpose()?;
+        let boot_marks = match last_boot {
+            Some(last) => {
+                BootMarks::at_open(&disk, StoreMark { store_id, boot: last, writes: written }, boot)?
+            }
+            None => BootMarks::new(boot),
+        };
 
-        // The unchecked mark and the journal's position count only with the boot that stored them, so one batch writes all.
-        let mut batch = node_batch(&record).put(Space::Node, WRITTEN_KEY, Bytes::from_static(&[0; 8]));
-        if let Some(unchecked) = &unchecked {
-            batch = unchecked.put(batch);
-        }
+        // The marks and the journal's position count only with the boot that stored them, so one batch writes all.
+        let batch =
+            boot_marks.put(node_batch(&record)).put(Space::Node, WRITTEN_KEY, Bytes::from_static(&[0; 8]));
         if let Backing::Disk(disk) = &disk {
             disk.begin_marks(&record);
         }
@@ -327,8 +326,7 @@ impl Store {
             node: record,
             previous,
             journal_position,
-            mark_at_open,
-            unchecked: Mutex::new(unchecked),
+            boot_marks: Mutex::new(boot_marks),
             voter,
         })
     }
@@ -338,18 +336,16 @@ impl Store {
         node: NodeRecord,
         previous: PreviousExit,
         journal_position: Option<JournalPosition>,
-        mark_at_open: Option<StoreMark>,
     ) -> Self {
         Self {
             inner: Arc::new(Inner {
                 backing,
                 simulated: None,
                 format: node.format.into(),
+                boot_marks: Mutex::new(BootMarks::new(node.boot)),
                 node,
                 previous,
                 journal_position,
-                mark_at_open,
-                unchecked: Mutex::default(),
                 voter: Arc::default(),
             }),
         }
@@ -373,11 +369,6 @@ impl Store {
     /// Returns how the previous boot ended.
     pub fn previous(&self) -> PreviousExit {
         self.inner.previous
-    }
-
-    /// Returns the file's mark when it was opened. `None`: the file was new.
-    pub fn mark_at_open(&self) -> Option<StoreMark> {
-        self.inner.mark_at_open
     }
 
     /// Returns the file's current mark, which counts only writes that are on disk. `None`: there is no file.

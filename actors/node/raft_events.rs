@@ -76,6 +76,7 @@ pub(super) async fn replace_raft_node(
     open: impl FnOnce(&Store) -> Result<Store, StartError> + Send,
 ) -> Result<(), StartError> {
     parts.raft.replace(open).await?;
+    parts.rollback_detector.handle_votes_replaced();
     spawn_raft_tasks(parts);
     Ok(())
 }

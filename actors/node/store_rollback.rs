@@ -12,7 +12,7 @@
 //! knows only the replicas if it was down while the others voted. So neither store counts once one of them is known to be
 //! old.
 //!
-//! A store keeps the mark that a boot has found until its node gets a lease, because that boot may meet no peer.
+//! A store keeps the marks that its last boots have found, because the peer that remembers more may be away for several.
 //!
 //! A node reads a peer's marks before the peer's first message, so no peer ever counts an old vote or an old replica. A node
 //! of version 0.1.0 remembers no marks, and sends none.
@@ -25,7 +25,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tumen_core::cluster::greeting::Greeting;
-use tumen_core::cluster::store_rollback::{KnownStores, is_rolled_back};
+use tumen_core::cluster::store_rollback::KnownStores;
 use tumen_core::cluster::topics::{Message, Topic};
 use tumen_core::ids::NodeBoot;
 use tumen_core::storage::StoreMark;
@@ -137,7 +137,7 @@ impl RollbackDetector {
                     next = upkeep::now() + ANNOUNCE_EVERY + ANNOUNCE_LATER_BY * u32::try_from(members).unwrap_or(0);
                     self.announce_marks(&mut last);
                     if lease_guard.is_open() && !self.has_rolled_back() {
-                        self.end_check_of_earlier_boots();
+                        self.record_served();
                     }
                     if is_new && saved.elapsed() >= SAVE_EVERY {
                         saved = Instant::now();
@@ -155,13 +155,25 @@ impl RollbackDetector {
         }
     }
 
-    /// The node has a lease, so the leader has compared its marks, or an operator has recovered the cluster from it.
-    fn end_check_of_earlier_boots(&self) {
+    /// This node begins a generation from its replicas as they are, or leaves its cluster. What former peers remember of the
+    /// replicas no longer counts.
+    pub(super) fn handle_votes_replaced(&self) {
+        if self.has_rolled_back() {
+            return;
+        }
+        let Some(store) = self.replication.storage().store() else { return };
+        let batch = store.put_losses_settled(Batch::new());
+        if !batch.is_empty() {
+            store.write_soon(batch);
+        }
+    }
+
+    fn record_served(&self) {
         let votes = self.raft.store();
         for store in self.replication.storage().store().into_iter().chain([&votes]) {
-            let batch = store.put_checked(Batch::new());
+            let batch = store.put_served(Batch::new());
             if !batch.is_empty() {
-                // If the write is lost, the next boot only checks once more.
+                // If the write is lost, the mark of this boot is only kept among those without a lease.
                 store.write_soon(batch);
             }
         }
@@ -219,10 +231,7 @@ impl RollbackDetector {
     /// counts any longer.
     pub(super) fn handle_greeting(self: &Arc<Self>, peer: &Greeting) {
         let raft_store = self.raft.store();
-        let old_votes = peer.store_marks().any(|mark| {
-            raft_store.mark_at_open().is_some_and(|found| is_rolled_back(found, raft_store.boot(), mark))
-                || raft_store.was_rolled_back_earlier(mark)
-        });
+        let old_votes = peer.store_marks().any(|mark| raft_store.is_rolled_back(mark));
         let old_copies = peer.store_marks().any(|mark| self.replication.storage().is_rolled_back(mark));
         if !(old_votes || old_copies) || self.rolled_back.swap(true, Ordering::AcqRel) {
             return;
@@ -258,7 +267,7 @@ impl RollbackDetector {
 
         // This comes last, so that the next start can repeat all steps if this one ends before.
         if let Some(store) = self.replication.storage().store()
-            && let Err(error) = store.write(store.put_checked(Batch::new())).await
+            && let Err(error) = store.write(store.put_losses_settled(Batch::new())).await
         {
             return self.lifecycle.fail(format!("outdated replicas cannot be marked: {error}")).await;
         }

@@ -80,8 +80,6 @@ pub(crate) struct Disk {
     limits: Limits,
     /// Number of bytes that the node may use of its disk. It lowers the limits.
     capacity: AtomicU64,
-    /// Mark of the store and its segments when they were opened.
-    mark_at_open: Option<StoreMark>,
     queue: Mutex<Queue>,
     lag: DiskLag,
     wake: Notify,
@@ -145,7 +143,6 @@ impl Disk {
         rebuilt: u64,
     ) -> Self {
         Self {
-            mark_at_open: store.mark_at_open().map(|mark| with_records(mark, &journal)),
             store,
             journal: Arc::new(journal),
             files,

@@ -75,7 +75,7 @@ impl StoreCopy {
         let position =
             journals.filter(|it| it.opened == node.boot).map(|it| it.position).max_by_key(|it| it.records);
         let previous = if node.clean { PreviousExit::Clean } else { PreviousExit::Crashed };
-        let store = Store::new(Backing::Memory(Arc::default()), node, previous, position, None);
+        let store = Store::new(Backing::Memory(Arc::default()), node, previous, position);
         for ((space, key), mut values) in records.extract_if(.., |_, values| values.len() == 1) {
             store.write_soon(Batch::new().put(space, &key, values.remove(0)));
         }

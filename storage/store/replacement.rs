@@ -33,7 +33,7 @@ impl Store {
         let Some(data_dir) = data_dir else {
             let memory = Memory::default();
             memory.write(records(store_id))?;
-            return Ok(Self::new(Backing::Memory(memory.into()), record, PreviousExit::None, None, None));
+            return Ok(Self::new(Backing::Memory(memory.into()), record, PreviousExit::None, None));
         };
         let disk = Disk::open(data_dir, FILE_NAME, CommitMode::TwoPhase, new_boot)?;
         let record = match disk.read(Space::Node, NODE_KEY)? {
@@ -54,7 +54,7 @@ impl Store {
         disk.begin_marks(&record);
         disk.write_blocking(&batch)?;
         disk.finish()?;
-        Ok(Self::new(Backing::Disk(disk), record, PreviousExit::Clean, None, None))
+        Ok(Self::new(Backing::Disk(disk), record, PreviousExit::Clean, None))
     }
 
     /// Moves a new store in memory to the simulated disk of the store that it replaces, if that has one.

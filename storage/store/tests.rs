@@ -23,28 +23,31 @@ fn all(store: &Store) -> Vec<(Vec<u8>, Bytes)> {
 }
 
 #[tokio::test]
-async fn the_mark_that_a_boot_has_found_is_kept_until_it_is_checked() {
+async fn the_mark_that_a_boot_has_found_outlasts_leases_and_a_crash_loop_until_it_is_settled() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).unwrap();
     store.write(put(1, b"promised")).await.unwrap();
     let found = store.mark().unwrap();
     let ahead_by = |writes| StoreMark { writes: found.writes + writes, ..found };
     store.close().await.unwrap();
-    let mut unchecked_marks = Vec::new();
-    for records in [5, 9, 13] {
+
+    let mut later_marks = Vec::new();
+    for start in 0..boot_marks::MARKS_MAX as u64 + 5 {
         let store = open(dir.path()).unwrap();
-        store.write(store.put_records_at_open(records, put(2, b"alone"))).await.unwrap();
-        unchecked_marks.extend(store.mark());
-        assert!(store.was_rolled_back_earlier(ahead_by(6)));
-        assert!(!store.was_rolled_back_earlier(ahead_by(5)));
-        assert!(!unchecked_marks.iter().any(|mark| store.was_rolled_back_earlier(*mark)));
+        let batch = store.put_records_at_open(5 + start, put(2, b"later"));
+        store.write(if start < 2 { store.put_served(batch) } else { batch }).await.unwrap();
+        later_marks.extend(store.mark());
+        assert!(store.is_rolled_back(ahead_by(6)), "start {start}");
+        assert!(!store.is_rolled_back(ahead_by(5)));
+        assert!(!later_marks.iter().any(|mark| store.is_rolled_back(*mark)));
         store.close().await.unwrap();
     }
+
     let store = open(dir.path()).unwrap();
-    store.write(store.put_checked(Batch::new())).await.unwrap();
-    assert!(!store.was_rolled_back_earlier(ahead_by(6)));
+    store.write(store.put_losses_settled(Batch::new())).await.unwrap();
+    assert!(!store.is_rolled_back(ahead_by(6)));
     store.close().await.unwrap();
-    assert!(!open(dir.path()).unwrap().was_rolled_back_earlier(ahead_by(6)));
+    assert!(!open(dir.path()).unwrap().is_rolled_back(ahead_by(6)));
 }
 
 #[tokio::test]

@@ -118,6 +118,41 @@ fn an_older_copy_is_noticed_after_starts_that_reached_no_peer() {
 }
 
 #[test]
+fn an_older_copy_is_noticed_after_its_node_has_served_and_restarted() {
+    let options = Options::default().disks().flags(&["--mode", "strong", "--partitions", "8"]);
+    let mut cluster = Cluster::start(3, options);
+    cluster.put(0, "first", "first");
+    (0..3).for_each(|number| cluster.kill9(number));
+    let older = cluster.dir().join("older");
+    copy_directory(&cluster.node(1).data_dir(), &older);
+    let serve_with = |cluster: &mut Cluster, other: usize| {
+        cluster.launch(1);
+        cluster.launch(other);
+        wait_until("the node serves", PATIENCE, || cluster.try_get(1, "/ready").map(drop));
+    };
+
+    // Only node 2 learns of this boot. Nothing shows when it has stored the mark, which it does once a second.
+    serve_with(&mut cluster, 2);
+    std::thread::sleep(Duration::from_secs(3));
+    cluster.kill9(1);
+    cluster.kill9(2);
+    restore(&cluster, 1, &older);
+
+    serve_with(&mut cluster, 0);
+    std::thread::sleep(Duration::from_millis(500));
+    cluster.kill9(1);
+    cluster.kill9(0);
+    let is_noticed = |cluster: &Cluster| cluster.node(1).log().contains("is older than the peer remembers");
+    assert!(!is_noticed(&cluster));
+
+    cluster.launch(1);
+    cluster.launch(2);
+    wait_until("the node notices the older copy", PATIENCE, || {
+        if is_noticed(&cluster) { Ok(()) } else { Err("its log has no warning".to_owned()) }
+    });
+}
+
+#[test]
 fn a_node_with_an_older_copy_of_its_data_directory_does_not_use_its_former_votes() {
     let options = Options::default().disks().flags(&["--mode", "strong", "--partitions", "16"]);
     let mut cluster = Cluster::start(3, options);

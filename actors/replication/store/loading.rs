@@ -546,12 +546,7 @@ impl Reader {
         let is_whole = self.is_whole;
         tracing::info!(replicas = replicas.len(), rebuilt, ?previous, is_whole, "replicas loaded from disk");
 
-        let mut disk =
-            Disk::new(self.store, journal, trimming, self.files, self.named_files, newest, rebuilt);
-        // The missing records explain a newer mark at a peer, and no replica relies on them.
-        if self.segments.has_gap {
-            disk.mark_at_open = None;
-        }
+        let disk = Disk::new(self.store, journal, trimming, self.files, self.named_files, newest, rebuilt);
         Ok(Contents { disk, replicas, cluster, cleanup })
     }
 
@@ -566,11 +561,12 @@ impl Reader {
         // Until the disk has the new store ids, a crash must not bring back those that have ended.
         manifest.machine_boot =
             if self.is_whole { self.dir.machine_boot().unwrap_or_default() } else { String::new() };
-        let mut batch = self.store.put_records_at_open(records, manifest.put(Batch::new()));
-        if self.segments.has_gap {
-            // As with the mark of this boot, the missing records explain a newer one at a peer.
-            batch = self.store.put_checked(batch);
-        }
+        let batch = if self.segments.has_gap {
+            // No replica relies on the missing records.
+            self.store.put_records_unknown(manifest.put(Batch::new()))
+        } else {
+            self.store.put_records_at_open(records, manifest.put(Batch::new()))
+        };
         self.store.write_blocking(&batch)?;
         // The mark goes after that write. Otherwise a start after a crash in between would trust the journal (K2).
         segments::failed_sync(&self.dir).clear()?;
@@ -597,6 +593,8 @@ impl Reader {
             }
         }
         let followed = JournalPosition { boot: run, records: 0 };
+        // A mark counts no records of run files.
+        let batch = self.store.put_records_at_open(0, batch);
         self.store.write_blocking(&self.store.put_journal_position(Some(followed), batch))?;
         confirm_writes(writes);
         // The former run's files go last, because a start after a crash needs them until the store names this run.

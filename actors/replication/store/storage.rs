@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::cluster::store_rollback::is_rolled_back;
 use tumen_core::ids::PartitionId;
 use tumen_core::storage::{StoreMark, Writes};
 
@@ -109,9 +108,7 @@ impl ReplicaStorage {
 
     /// Returns whether a mark that another node remembers proves that the store has lost writes.
     pub(crate) fn is_rolled_back(&self, remembered: StoreMark) -> bool {
-        let Some(disk) = &self.disk else { return false };
-        disk.mark_at_open.is_some_and(|found| is_rolled_back(found, disk.store.boot(), remembered))
-            || disk.store.was_rolled_back_earlier(remembered)
+        self.store().is_some_and(|store| store.is_rolled_back(remembered))
     }
 
     /// The node's stores are older than other nodes remember. From now on nothing that depends on a replica leaves this

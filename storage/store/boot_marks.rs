@@ -1,0 +1,124 @@
+//! The marks with which the last boots found a store.
+//!
+//! Each boot gives the file a greater mark than any that peers remember. Without this record, a restored data directory would
+//! pass for current after one boot that didn't meet the peer that remembers more (V7).
+
+use serde::{Deserialize, Serialize};
+use tumen_base::codec;
+use tumen_core::cluster::store_rollback::is_rolled_back;
+use tumen_core::ids::Boot;
+use tumen_core::storage::StoreMark;
+
+use super::{Backing, Batch, Space, Store, StoreError};
+
+const KEY: &[u8] = b"boot-marks";
+/// Key of the single mark that 0.1.6 keeps until its node gets a lease.
+const FORMER_KEY: &[u8] = b"unchecked";
+/// The most marks that are kept of boots with a lease. As many are kept of the others, so a crash loop displaces none.
+pub(super) const MARKS_MAX: usize = 64;
+/// Largest length of the record in bytes.
+const LEN_MAX: usize = 16 << 10;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct BootMarks {
+    /// The oldest comes first.
+    marks: Vec<FoundMark>,
+    /// The last boot. An older program doesn't update the record, and may have handled a rollback, so the marks end with it.
+    opened: Boot,
+    /// True once that boot has had a lease.
+    has_served: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct FoundMark {
+    found: StoreMark,
+    found_by: Boot,
+    /// True once `found` includes the records of the journal beside the store.
+    has_records: bool,
+    /// True if the boot that left the mark had a lease, or may have had one.
+    has_served: bool,
+}
+
+impl BootMarks {
+    /// Creates the record of a new store.
+    pub(super) const fn new(opened: Boot) -> Self {
+        Self { marks: Vec::new(), opened, has_served: true }
+    }
+
+    /// Continues the stored record with the mark that this boot has found.
+    pub(super) fn at_open(file: &Backing, found: StoreMark, boot: Boot) -> Result<Self, StoreError> {
+        let stored =
+            file.read(Space::Node, KEY)?.and_then(|bytes| codec::decode::<Self>(&bytes, LEN_MAX).ok());
+        let former = file.read(Space::Node, FORMER_KEY)?.and_then(|bytes| Self::decode_former(&bytes));
+        let last = stored.into_iter().chain(former).find(|record| record.opened == found.boot);
+        let Self { mut marks, has_served, .. } = last.unwrap_or_else(|| Self::new(found.boot));
+
+        let is_alike = |mark: &FoundMark| mark.has_served == has_served;
+        if marks.iter().filter(|mark| is_alike(mark)).count() >= MARKS_MAX
+            && let Some(oldest) = marks.iter().position(is_alike)
+        {
+            marks.remove(oldest);
+        }
+
+        marks.push(FoundMark { found, found_by: boot, has_records: false, has_served });
+        Ok(Self { marks, opened: boot, has_served: false })
+    }
+
+    pub(super) fn put(&self, batch: Batch) -> Batch {
+        batch.put(Space::Node, KEY, codec::encode(self))
+    }
+
+    fn decode_former(bytes: &[u8]) -> Option<Self> {
+        let (found, found_by, has_records, opened) = codec::decode(bytes, LEN_MAX).ok()?;
+        let mark = FoundMark { found, found_by, has_records, has_served: true };
+        Some(Self { marks: vec![mark], opened, has_served: false })
+    }
+}
+
+impl Store {
+    /// Returns whether a mark that a peer remembers proves that the file lost writes before this boot or an earlier one.
+    pub fn is_rolled_back(&self, remembered: StoreMark) -> bool {
+        self.inner.boot_marks.lock().marks.iter().any(|mark| {
+            // The boots since then continue this file, so their marks prove nothing.
+            let is_continuation = (mark.found_by..=self.boot()).contains(&remembered.boot);
+            !is_continuation && is_rolled_back(mark.found, mark.found_by, remembered)
+        })
+    }
+
+    /// Adds to a batch the number of records that the journal has at the start. Write it before the journal grows.
+    pub fn put_records_at_open(&self, records: u64, batch: Batch) -> Batch {
+        let mut record = self.inner.boot_marks.lock();
+        for mark in record.marks.iter_mut().filter(|mark| !mark.has_records) {
+            mark.found.writes += records;
+            mark.has_records = true;
+        }
+        record.put(batch)
+    }
+
+    /// Replaces [`Self::put_records_at_open`] for a journal that is known to lack records. They explain a newer mark at a peer.
+    pub fn put_records_unknown(&self, batch: Batch) -> Batch {
+        let mut record = self.inner.boot_marks.lock();
+        record.marks.retain(|mark| mark.has_records);
+        record.put(batch)
+    }
+
+    /// Adds to a batch that this boot has a lease, unless that is known.
+    pub fn put_served(&self, batch: Batch) -> Batch {
+        let mut record = self.inner.boot_marks.lock();
+        if record.has_served {
+            return batch;
+        }
+        record.has_served = true;
+        record.put(batch)
+    }
+
+    /// Adds to a batch that no node relies on writes that the file may have lost so far.
+    pub fn put_losses_settled(&self, batch: Batch) -> Batch {
+        let mut record = self.inner.boot_marks.lock();
+        if record.marks.is_empty() {
+            return batch;
+        }
+        record.marks.clear();
+        record.put(batch)
+    }
+}
