@@ -39,6 +39,7 @@
 
 mod background_tasks;
 mod handle;
+mod older_leader;
 #[expect(clippy::result_large_err, reason = "openraft's errors are as large as they are")]
 mod raft_network;
 #[expect(clippy::result_large_err, reason = "openraft's errors are as large as they are")]

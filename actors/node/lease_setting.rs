@@ -1,6 +1,6 @@
 //! A node's part of the cluster's [lease setting](Setting): it greets with it, and refuses older nodes that have another.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -25,8 +25,16 @@ struct Known {
     /// It outlasts a move to another cluster, because a side that this node founds continues with it.
     setting: Setting,
     source: Option<Source>,
-    /// The connected nodes that have [`Feature::LeaseSetting`].
-    able_peers: BTreeSet<NodeName>,
+    /// The connected nodes.
+    peers: BTreeMap<NodeName, PeerLease>,
+}
+
+/// The lease that a peer grants and awaits as a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PeerLease {
+    /// That of the snapshot, because the peer has [`Feature::LeaseSetting`].
+    Recorded,
+    Own(Duration),
 }
 
 /// The newest snapshot, which may be the one on this node's disk.
@@ -40,7 +48,7 @@ struct Source {
 impl KnownLease {
     pub(super) const fn new(configured: Duration) -> Self {
         let setting = Setting::new(Origin::Inherited, configured);
-        Self(Mutex::new(Known { setting, source: None, able_peers: BTreeSet::new() }))
+        Self(Mutex::new(Known { setting, source: None, peers: BTreeMap::new() }))
     }
 
     pub(super) fn setting(&self) -> Setting {
@@ -71,22 +79,31 @@ impl KnownLease {
 
     /// Returns whether a connected node has [`Feature::LeaseSetting`].
     pub(super) fn is_followed_by(&self, node: &NodeName) -> bool {
-        self.0.lock().able_peers.contains(node)
+        self.0.lock().peers.get(node) == Some(&PeerLease::Recorded)
+    }
+
+    /// Returns the lease of a connected node that lacks [`Feature::LeaseSetting`].
+    pub(super) fn of_older_peer(&self, node: &NodeName) -> Option<Duration> {
+        match self.0.lock().peers.get(node)? {
+            PeerLease::Recorded => None,
+            PeerLease::Own(length) => Some(*length),
+        }
     }
 
     pub(super) fn handle_peer_down(&self, node: &NodeName) {
-        self.0.lock().able_peers.remove(node);
+        self.0.lock().peers.remove(node);
     }
 }
 
 /// Handles a new session, before any message of the peer.
 pub(super) fn handle_peer_up(parts: &NodeParts, peer: &Greeting) {
-    if peer.info.has(Feature::LeaseSetting) {
-        parts.identity.lease.0.lock().able_peers.insert(peer.info.name().clone());
+    let lease = if peer.info.has(Feature::LeaseSetting) {
+        PeerLease::Recorded
     } else {
-        parts.identity.lease.handle_peer_down(peer.info.name());
-        disconnect_if_unfit(parts, peer);
-    }
+        PeerLease::Own(peer.lease.length)
+    };
+    parts.identity.lease.0.lock().peers.insert(peer.info.name().clone(), lease);
+    disconnect_if_unfit(parts, peer);
 }
 
 /// Handles a snapshot before it counts as applied, so that no older node with another lease is connected by then.

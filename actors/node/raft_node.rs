@@ -236,6 +236,10 @@ impl consensus::RaftPort for RaftTransport {
         self.identity.lease.is_followed_by(node)
     }
 
+    fn older_lease(&self, node: &NodeName) -> Option<Duration> {
+        self.identity.lease.of_older_peer(node)
+    }
+
     fn send(&self, to: &NodeName, body: Bytes) -> Result<(), consensus::PortError> {
         let body = if self.identity.each_side_serves() {
             let side = self.identity.cluster_id().map_or(0, |ours| ours.0);

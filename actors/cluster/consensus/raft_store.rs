@@ -490,6 +490,16 @@ fn machine_write_error<E: std::error::Error + 'static>(error: E) -> StorageError
 
 // The complete state of a voter, read from its store or written to it.
 
+/// Returns the state that follows `applied` if the rest of the log is committed.
+pub(super) fn state_after_log(store: &Store, applied: &AppliedState) -> Result<ControlState, StorageError> {
+    let rest = LogReader { store: store.clone() }.entries(keys(&(applied.index()..)), usize::MAX)?;
+    let mut state = ControlState::clone(&applied.state);
+    for command in rest.iter().filter_map(command_of) {
+        state.apply(command);
+    }
+    Ok(state)
+}
+
 /// Contents of a voter's store.
 #[derive(Debug, Default)]
 pub struct StoredRaftState {

@@ -51,6 +51,11 @@ pub trait RaftPort: Send + Sync + 'static {
     fn has_lease_setting(&self, _node: &NodeName) -> bool {
         false
     }
+
+    /// Returns the lease that a connected node before 0.1.6 was started with.
+    fn older_lease(&self, _node: &NodeName) -> Option<Duration> {
+        None
+    }
 }
 
 /// Why a message was not sent.
@@ -138,6 +143,12 @@ pub enum Refusal {
     /// The request exceeds the size limit.
     #[error("the request exceeds the size limit")]
     TooLong,
+}
+
+impl Refusal {
+    pub(super) fn failed(error: &impl std::error::Error) -> Self {
+        Self::Failed(error.to_string())
+    }
 }
 
 /// Why a request has no reply.

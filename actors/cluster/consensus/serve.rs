@@ -1,12 +1,14 @@
 //! Handles the messages of other nodes' Raft nodes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::error::{InstallSnapshotError, RaftError};
 use openraft::raft::AppendEntriesResponse;
 use tokio::sync::oneshot;
 use tumen_core::ids::{Life, NodeName};
 
+use super::older_leader;
 use super::rpc::{self, Message, Refusal, Reply, Request};
 use super::shared::{ConsensusMsg, ConsensusParts};
 use super::types::Raft;
@@ -26,10 +28,15 @@ pub(super) fn deliver(shared: &Arc<ConsensusParts>, from: &NodeName, body: &[u8]
                 // Before openraft has the request, so that no later vote reports an earlier contact.
                 shared.connections.record_contact(shared.connections.exchange.port.has_lease_setting(from));
             }
+            // The session may end before the task runs.
+            let older_lease = shared.connections.exchange.port.older_lease(from);
+
             let shared = Arc::clone(shared);
             let from = from.clone();
             task::spawn(async move {
-                let reply = serve(&shared, &from, store_id, request).await.unwrap_or_else(Reply::Refused);
+                let reply = serve(&shared, &from, older_lease, store_id, request)
+                    .await
+                    .unwrap_or_else(Reply::Refused);
                 shared.connections.exchange.reply(&from, id, reply);
                 drop(permit);
             });
@@ -40,6 +47,7 @@ pub(super) fn deliver(shared: &Arc<ConsensusParts>, from: &NodeName, body: &[u8]
 async fn serve(
     shared: &ConsensusParts,
     from: &NodeName,
+    older_lease: Option<Duration>,
     store_id: Option<Life>,
     request: Request,
 ) -> Result<Reply, Refusal> {
@@ -63,7 +71,10 @@ async fn serve(
 
     match request {
         Request::Append(rpc) => {
-            let response = raft.append_entries(rpc).await.map_err(|error| failed(&error))?;
+            let response = match older_lease {
+                Some(lease) => older_leader::append(shared, &raft, from, lease, rpc).await?,
+                None => raft.append_entries(rpc).await.map_err(|error| Refusal::failed(&error))?,
+            };
             if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
                 shared.record_leader_message();
             }
@@ -71,7 +82,7 @@ async fn serve(
         }
         Request::Vote(rpc) => {
             shared.cast(ConsensusMsg::RivalStands);
-            let response = raft.vote(rpc).await.map_err(|error| failed(&error))?;
+            let response = raft.vote(rpc).await.map_err(|error| Refusal::failed(&error))?;
             let silence = shared.connections.contacts.lock().silence(shared.clock.now());
             if let Some(silence) = silence
                 && shared.connections.exchange.port.has_lease_setting(from)
@@ -120,10 +131,6 @@ async fn install_snapshot(
         Err(RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch))) => {
             Ok(Reply::Mismatch(mismatch))
         }
-        Err(RaftError::Fatal(fatal)) => Err(failed(&fatal)),
+        Err(RaftError::Fatal(fatal)) => Err(Refusal::failed(&fatal)),
     }
-}
-
-fn failed(error: &impl std::error::Error) -> Refusal {
-    Refusal::Failed(error.to_string())
 }

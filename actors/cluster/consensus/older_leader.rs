@@ -1,0 +1,61 @@
+//! Keeps a leader before 0.1.6 from acting with another lease than the cluster's (L22).
+//!
+//! A voter that has missed a change of the lease accepts a node that was rolled back with the former one, and may elect it.
+//! But the winner's log has the change, and the winner does nothing until the first entry of its term is committed (L6). So a
+//! voter compares the leases when it has received that entry, before it confirms it.
+
+use std::time::Duration;
+
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use tumen_core::cluster::lease::Setting;
+use tumen_core::ids::NodeName;
+
+use super::raft_store::state_after_log;
+use super::rpc::Refusal;
+use super::shared::ConsensusParts;
+use super::types::{LogId, Raft, TypeConfig};
+
+/// Appends the entries of a leader that grants and awaits `lease`, whatever the snapshot records.
+pub(super) async fn append(
+    shared: &ConsensusParts,
+    raft: &Raft,
+    leader: &NodeName,
+    lease: Duration,
+    rpc: AppendEntriesRequest<TypeConfig>,
+) -> Result<AppendEntriesResponse<u64>, Refusal> {
+    let vote = rpc.vote;
+    let is_of_term = |entry: LogId| entry.leader_id == vote.leader_id;
+    let is_established = rpc.leader_commit.is_some_and(is_of_term);
+    let reaches_term =
+        rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id).is_some_and(is_of_term);
+
+    // Its heartbeats would keep this voter from electing another leader.
+    if !is_established && *shared.refused_leader.lock() == Some(vote) {
+        return Err(other_lease(lease));
+    }
+
+    let response = raft.append_entries(rpc).await.map_err(|error| Refusal::failed(&error))?;
+    if is_established || !reaches_term || !response.is_success() {
+        return Ok(response);
+    }
+
+    let applied = shared.published.applied.borrow().clone();
+    let state = state_after_log(&shared.store, &applied).map_err(|error| Refusal::failed(&error))?;
+    let needed =
+        state.snapshot.as_deref().and_then(Setting::recorded_in).map_or(lease, Setting::of_older_nodes);
+    if needed == lease {
+        return Ok(response);
+    }
+
+    *shared.refused_leader.lock() = Some(vote);
+    tracing::error!(
+        %leader, ?lease, ?needed,
+        "leader refused, its lease is not the cluster's: start it with tumen 0.1.6 or later, or with the needed --lease"
+    );
+    Err(other_lease(lease))
+}
+
+/// The leader could not read a new variant.
+fn other_lease(lease: Duration) -> Refusal {
+    Refusal::Failed(format!("the leader's lease of {lease:?} is not the cluster's"))
+}
