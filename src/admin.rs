@@ -1,0 +1,29 @@
+//! What an operator does to a running cluster: [`Admin`], and the arguments and results of its methods.
+//!
+//! ```no_run
+//! # async fn retire(node: tumen::Node) -> tumen::Result<()> {
+//! node.admin().drain().await?; // the other nodes take this node's partitions
+//! node.stop().await;
+//! # Ok(()) }
+//! ```
+
+pub use tumen_actors::node::{NotRecovered, Recovered, Survey};
+pub use tumen_core::cluster::coordinator::{AskError, Move as PlannedMove, Preview};
+pub use tumen_core::cluster::drains::{Progress as DrainProgress, Stage as DrainStage};
+pub use tumen_core::cluster::format::Format;
+pub use tumen_core::cluster::recovery::Lineage;
+pub use tumen_core::cluster::requests::AcceptLossOutcome;
+pub use tumen_core::cluster::settings::{
+    ClusterSetting, Difference as SettingDifference, DifferenceKind, InvalidSetting,
+};
+pub use tumen_core::partitions::invariants::{Report as InvariantReport, Violation};
+pub use tumen_core::partitions::replica_check;
+pub use tumen_core::partitions::request_stats::RequestStats;
+pub use tumen_core::partitions::transfers::messages::Shown as Transfer;
+
+#[doc(inline)]
+pub use crate::node::{
+    Admin, CreateOutcome, LeaseReason, LeaseStatus, MessageBacklog, MessageCheck, MessageGap, PendingEffect,
+    RebalanceOutcome, ReplicaComparison, SecretsReloaded, SettingChanged, SyncTask, UndeliveredMessage,
+    UpgradeOutcome,
+};

@@ -1,0 +1,31 @@
+//! The cluster as a whole: its members in a [`Snapshot`], its [events](ClusterEvent), and the [values](ClusterConfig) that all
+//! nodes share.
+//!
+//! ```no_run
+//! use tumen::cluster::AssignmentsUpdated;
+//!
+//! # async fn follow(node: tumen::Node) {
+//! let mut updates = node.subscribe::<AssignmentsUpdated>();
+//! while let Some(update) = updates.next().await {
+//!     println!("{} members", update.snapshot.members.len());
+//! }
+//! # }
+//! ```
+
+pub use tumen_actors::node::{ConfigFailure, ConfigWriteStep, NotReady};
+pub use tumen_core::cluster::configuration::ExpectedVersion;
+pub use tumen_core::cluster::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
+pub use tumen_core::cluster::member::Member;
+pub use tumen_core::cluster::sides::SplitPolicy;
+pub use tumen_core::cluster::snapshot::Snapshot;
+pub use tumen_core::ids::NameError;
+pub use tumen_core::{
+    Boot, ClusterId, ClusterName, ConfigVersion, Generation, Kind, NodeBoot, NodeName, Term, UnixMillis,
+    Version,
+};
+
+#[doc(inline)]
+pub use crate::node::{
+    AssignmentsUpdated, ClusterConfig, ClusterEvent, ConfigEvent, ConfigValue, ConfigWriteEvent, EventKind,
+    MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
+};

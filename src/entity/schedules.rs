@@ -1,0 +1,112 @@
+//! The schedules of an entity. Each is a reminder whose stored name contains its message, so records keep their format:
+//!
+//! ```text
+//!  tumen.schedule/abandoned/<parameters in base64>/cart.expire
+//! ```
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use data_encoding::BASE64URL_NOPAD;
+use tumen_core::Kind;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::encoding::Encoding;
+use tumen_core::partitions::request::MessageId;
+
+use super::context::EntityContext;
+use super::traits::{Entity, EntityHandler};
+use crate::error::{Error, Result};
+use crate::methods::ActorMethods;
+use crate::methods::delivery::{Deliver, Deliveries, deliveries};
+use crate::worker::{Message, encode};
+
+/// The beginning of each stored name. Plain reminders can't have it.
+pub(super) const PREFIX: &str = "tumen.schedule/";
+
+/// Maximum length of a reminder's name, in bytes.
+const STORED_LEN_MAX: usize = 255;
+
+impl<E: Entity + ActorMethods> EntityContext<E> {
+    /// Calls a method at a period, on whichever node has the entity then. Times that were missed count as one.
+    ///
+    /// A schedule is a [reminder](Self::remind) that calls a method in place of the hook. It is stored with this handler's
+    /// changes, and replaces a schedule or reminder with the same name. A method that fails is
+    /// [repeated](Entity::on_reminder).
+    ///
+    /// # Errors
+    /// As [`Self::remind_every`], or the name has other characters than letters, digits and `._-@:`, or a member is older than
+    /// 0.1.7. The name, the method's name and its parameters share about 180 bytes; keep larger values in the state.
+    pub fn schedule<'a>(&'a mut self, name: &'a str, period: Duration) -> Deliveries<E, Scheduled<'a, E>> {
+        deliveries::<E, _>(Scheduled { cx: self, name, delay: period, repeats: true })
+    }
+
+    /// As [`Self::schedule`], but calls the method once, after a delay.
+    pub fn schedule_once<'a>(
+        &'a mut self,
+        name: &'a str,
+        delay: Duration,
+    ) -> Deliveries<E, Scheduled<'a, E>> {
+        deliveries::<E, _>(Scheduled { cx: self, name, delay, repeats: false })
+    }
+
+    /// Ends a schedule. Returns whether it was set.
+    pub fn cancel_schedule(&mut self, name: &str) -> bool {
+        self.cancel_reminder(name)
+    }
+}
+
+/// A schedule that lacks only its message.
+pub struct Scheduled<'a, E> {
+    cx: &'a mut EntityContext<E>,
+    name: &'a str,
+    delay: Duration,
+    repeats: bool,
+}
+
+impl<M: Message, E: EntityHandler<M>> Deliver<M> for Scheduled<'_, E> {
+    type Output = Result<()>;
+
+    fn deliver(self, message: M) -> Result<()> {
+        let Self { cx, name, delay, repeats } = self;
+        let not_set = |why: String| format!("the schedule {name:?} was not set: {why}");
+
+        Kind::new(name).map_err(|why| Error::invalid(not_set(format!("its name is invalid: {why}"))))?;
+        let body = encode(&message, Encoding::Named)
+            .map_err(|why| Error::invalid(not_set(format!("its message {why}"))))?;
+        let stored = format!("{PREFIX}{name}/{}/{}", BASE64URL_NOPAD.encode(&body), M::name());
+        if stored.len() > STORED_LEN_MAX {
+            return Err(Error::invalid(not_set(
+                "its name and parameters are too long; keep large values in the state".into(),
+            )));
+        }
+
+        // An older node would pass it to `on_reminder`. This feature came with the same version.
+        if let Some(snapshot) = cx.node_handle().snapshot()
+            && let Some(older) = snapshot.servers().find(|member| !member.info.has(Feature::Singletons))
+        {
+            return Err(Error::refused(not_set(format!(
+                "that needs tumen 0.1.7 on all nodes; upgrade {} first",
+                older.name()
+            ))));
+        }
+
+        cx.set_reminder(&stored, delay, repeats)
+    }
+}
+
+/// Returns the name that the application gave a stored reminder or schedule.
+pub(super) fn name_of(stored: &str) -> &str {
+    split(stored).map_or(stored, |(name, _)| name)
+}
+
+/// Returns the type and the body of a schedule's message, or `None` for a plain reminder.
+pub(super) fn message_of(stored: &str) -> Option<(MessageId, Bytes)> {
+    let (_, message) = split(stored)?;
+    let (body, method) = message.split_once('/')?;
+    let body = BASE64URL_NOPAD.decode(body.as_bytes()).ok()?;
+    Some((MessageId::of(method).in_encoding(Encoding::Named), body.into()))
+}
+
+fn split(stored: &str) -> Option<(&str, &str)> {
+    stored.strip_prefix(PREFIX)?.split_once('/')
+}

@@ -1,0 +1,23 @@
+//! Partitions and their replicas: which one has a key, which nodes have it, and how far its log is.
+//!
+//! ```no_run
+//! use tumen::partitions::{Fence, PartitionId};
+//!
+//! # fn report<W: tumen::Worker>(cx: &tumen::Context<W>) {
+//! // In a worker:
+//! let partition: PartitionId = cx.partition();
+//! let fence: Fence = cx.fence();
+//! println!("partition {} in epoch {}", partition.index, fence.epoch);
+//! # }
+//! ```
+
+pub use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec};
+pub use tumen_core::partitioner::{KeyError, Partitioner, PartitionerError};
+pub use tumen_core::partitions::fence::Fence;
+pub use tumen_core::partitions::identity::{KeyLenError, LogPosition};
+pub use tumen_core::partitions::replica_set::ReplicaId;
+pub use tumen_core::partitions::routing::RouteError;
+pub use tumen_core::{Epoch, GroupId, PartitionId};
+
+#[doc(inline)]
+pub use crate::node::{Partition, PartitionStats, ReplicaRead, Replicas, WithPosition, WorkerRegistration};

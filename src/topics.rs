@@ -1,0 +1,23 @@
+//! Messages to many receivers. A [`Topic`] reaches its subscribers, and a [`Group`] calls its members, on all nodes.
+//!
+//! ```no_run
+//! use tumen::TopicEvent;
+//!
+//! # async fn follow(node: tumen::Node) -> tumen::Result<()> {
+//! let prices = node.topic::<u64>("prices")?;
+//! let mut subscription = prices.subscribe();
+//! prices.publish(&250).await?;
+//! assert!(matches!(subscription.next().await, Some(TopicEvent::Said { value: 250, .. })));
+//! # Ok(()) }
+//! ```
+
+pub use tumen_actors::exchange::{GroupInfo, PublishAcks};
+pub use tumen_core::cluster::topics::Overflow;
+pub use tumen_core::exchange::{PublishReport, TopicInfo};
+
+pub use crate::node::group::MemberEvent;
+#[doc(inline)]
+pub use crate::node::{
+    CastReport, DeliveryPermit, Group, GroupEvent, GroupReplies, TOPIC_NAME_LEN_MAX, Topic, TopicEvent,
+    TopicSubscription,
+};
