@@ -18,8 +18,15 @@ Json = Any
 TYPES = {"struct", "enum", "trait"}
 # Programs can't name the first three, and the other two follow from private fields of dependencies.
 IGNORED_TRAITS = {"Freeze", "UnsafeUnpin", "TrivialClone", "UnwindSafe", "RefUnwindSafe"}
-# Functions whose bound became a trait that all types with the former bound implement. A test compiles a generic caller of each.
-WIDENED = {"Builder::register": ("EntityMethods", "Register")}
+ANY_STREAM = (
+    "impl_trait(trait_bound(trait(Stream<constraints(name(Item) binding(equality(T)))>) modifier(none)), "
+    "trait_bound(trait(Send) modifier(none)), outlives('static))"
+)
+# Functions whose bound or parameter became a trait that all former arguments implement. A test compiles a former caller of each.
+WIDENED = {
+    "Builder::register": ("EntityMethods", "Register"),
+    **{f"{cx}::forward": ("Subscription<T>", ANY_STREAM) for cx in ("ChildContext", "Context", "EntityContext")},
+}
 
 
 @dataclass(frozen=True)
@@ -116,9 +123,9 @@ class Api:
                 name = self.former_names.get(item, item.name)
             arguments = self.text(crate, value["args"] or [])
             return f"{name}<{arguments}>" if arguments else name
-        if str(value.get("name")).startswith("impl "):
-            # The argument's own `impl Trait` has the bounds.
-            return ""
+        if "params" in value:
+            # An argument's own `impl Trait` has its bounds.
+            value = {**value, "params": [one for one in value["params"] if not one["name"].startswith("impl ")]}
         if "is_c_variadic" in value:
             value = {"takes": [type for _name, type in value["inputs"]], "returns": value["output"]}
         plain = {"resolved_path", "primitive", "generic", "angle_bracketed", "args", "type"}

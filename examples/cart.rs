@@ -1,4 +1,4 @@
-//! Messages and reminders: items move from the stock into carts, and back when a cart is abandoned.
+//! Messages and schedules: items move from the stock into carts, and back when a cart is abandoned.
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example cart
@@ -37,10 +37,10 @@ impl Cart {
 
     fn put(&mut self, cx: &mut EntityContext<Self>, item: String, count: u64, hold: u32) -> Result<()> {
         self.items.entry(item).and_modify(|held| *held = held.saturating_add(count)).or_insert(count);
-        cx.remind("abandoned", Duration::from_secs(hold.into()))
+        cx.schedule_once("abandoned", Duration::from_secs(hold.into())).expire()
     }
 
-    fn on_reminder(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+    fn expire(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
         cx.delete();
 
         for (item, count) in &self.items {

@@ -4,6 +4,7 @@ mod block;
 mod child;
 mod entity;
 mod fallible;
+mod manual;
 mod tokens;
 mod typed_error;
 mod worker;
@@ -38,4 +39,11 @@ pub fn typed_error(name: TokenStream, item: TokenStream) -> TokenStream {
 #[allow(missing_docs, reason = "`tumen` documents it, where the examples compile")]
 pub fn fallible(arguments: TokenStream, function: TokenStream) -> TokenStream {
     fallible::expand(&arguments.into(), &function.into()).into()
+}
+
+/// Only for the documentation of the crate `tumen`.
+#[doc(hidden)]
+#[proc_macro]
+pub fn manual(_: TokenStream) -> TokenStream {
+    manual::expand().expect("the folder `docs` can be read").into()
 }

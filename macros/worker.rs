@@ -3,11 +3,13 @@
 use proc_macro2::{TokenStream, TokenTree};
 use quote::{quote, quote_spanned};
 use syn::spanned::Spanned;
-use syn::{Error, ImplItem, ImplItemFn, ItemImpl, Visibility};
+use syn::visit_mut::{self, VisitMut};
+use syn::{Error, Expr, ExprMethodCall, Ident, ImplItem, ImplItemFn, ItemImpl, Visibility};
 
 use crate::block::actor::Actor;
 use crate::block::calls::replica_reads;
 use crate::block::function::{self, Options};
+use crate::block::question_marks::context_name;
 use crate::block::{self, Items, Target, TraitItem, hook};
 use crate::tokens::{Mistakes, at, copy};
 
@@ -27,6 +29,7 @@ pub(crate) fn expand(attribute: TokenStream, input: TokenStream) -> TokenStream 
 
 fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -> TokenStream {
     let is_replicated = target.actor == Actor::ReplicatedWorker;
+    let warnings = is_replicated.then(|| warn_of_kept_replies(&mut block));
     let mut items = Items::default();
     for item in std::mem::take(&mut block.items) {
         match item {
@@ -63,6 +66,7 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
         }
 
         #replicated
+        #warnings
 
         impl ::tumen::methods::Register for #ty where for<'a> Self: ::core::default::Default {
             fn register_with<__Config>(builder: ::tumen::Builder<__Config>) -> ::tumen::Builder<__Config> {
@@ -83,6 +87,36 @@ fn replicated(Target { ty, .. }: &Target, items: &[&TraitItem], mistakes: &mut M
         }
     });
     quote_spanned!(at(ty.span())=> impl ::tumen::Replicated for #ty { #substitute #(#items)* })
+}
+
+/// Returns a warning for each `cx.reply_later` and `cx.keep_reply`. An error would break programs that compiled before.
+fn warn_of_kept_replies(block: &mut ItemImpl) -> TokenStream {
+    let mut warnings = TokenStream::new();
+    for item in &mut block.items {
+        if let ImplItem::Fn(function) = item
+            && let Some(context) = function.sig.inputs.iter().find_map(context_name)
+        {
+            KeptReplies { context, warnings: &mut warnings }.visit_block_mut(&mut function.block);
+        }
+    }
+    warnings
+}
+
+struct KeptReplies<'a> {
+    context: &'a Ident,
+    warnings: &'a mut TokenStream,
+}
+
+impl VisitMut for KeptReplies<'_> {
+    fn visit_expr_method_call_mut(&mut self, call: &mut ExprMethodCall) {
+        if (call.method == "reply_later" || call.method == "keep_reply")
+            && matches!(&*call.receiver, Expr::Path(receiver) if receiver.path.is_ident(self.context))
+        {
+            self.warnings
+                .extend(quote_spanned!(call.method.span()=> const _: () = ::tumen::__private::REPLY_LATER;));
+        }
+        visit_mut::visit_expr_method_call_mut(self, call);
+    }
 }
 
 /// True for the functions of `Replicated` that are no hooks.

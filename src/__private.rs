@@ -18,3 +18,7 @@ pub use crate::methods::message::{
 pub use crate::methods::timers::Timed;
 pub use crate::names::arguments::{ArgsReader, ArgsWriter};
 pub use crate::worker::worker_ref::WorkerReplica;
+
+/// A macro can cause a warning only by using a deprecated item.
+#[deprecated(note = "a replicated worker cannot reply later, so this call always fails; return the reply")]
+pub const REPLY_LATER: () = ();

@@ -11,13 +11,13 @@
 //! #[tumen::entity("cart")]
 //! impl Cart {
 //!     fn add(&mut self, cx: &mut EntityContext<Self>, item: String) -> Result<u32> {
-//!         cx.remind("abandoned", Duration::from_secs(900))?;
+//!         cx.schedule_once("abandoned", Duration::from_secs(900)).expire()?;
 //!         let count = self.items.entry(item).or_default();
 //!         *count += 1;
-//!         Ok(*count) // state, reminder and reply are replicated together
+//!         Ok(*count) // state, schedule and reply are replicated together
 //!     }
 //!
-//!     fn on_reminder(&mut self, cx: &mut EntityContext<Self>) { cx.delete() }
+//!     fn expire(&mut self, cx: &mut EntityContext<Self>) { cx.delete() }
 //! }
 //!
 //! # async fn shop() -> Result<()> {
@@ -37,6 +37,7 @@ mod events;
 mod handlers;
 mod listing;
 pub(crate) mod methods;
+mod schedules;
 mod sending;
 mod state;
 mod traits;

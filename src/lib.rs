@@ -27,6 +27,8 @@
 //! }
 //! ```
 //!
+//! Begin with the [concepts](manual::guide::concepts) and the [tutorial](manual::guide::tutorial) of the [manual].
+//!
 //! # Three kinds of actor
 //!
 //! | you need | write | register and reach it with |
@@ -40,15 +42,15 @@
 //! | to | see |
 //! |---|---|
 //! | keep long lists, queues and maps in an entity | [`collections`] |
-//! | set reminders and call other entities | [`EntityContext`] |
+//! | set schedules and call other entities | [`EntityContext`] |
 //! | return errors of your own | [`typed_error`], [`Error`] |
 //! | use `?` on any error in tasks and helpers | [`fallible`] |
 //! | use pools and clients in handlers | [`Builder::provide`] |
 //! | serve your own routes | [`Builder::routes`], [`http`] |
-//! | publish to all nodes | [`Topic`] |
+//! | publish to all nodes | [`topics`] |
 //! | join nodes and store their data | [`Builder`], [`config`], [`logs`] |
 //! | test a whole cluster without processes | the module `testing`, with the feature of that name |
-//! | operate a cluster | [`Node::admin`], [`state`] |
+//! | operate a cluster | [`admin`], [`cluster`], [`state`] |
 //!
 //! # In an existing program
 //!
@@ -71,8 +73,10 @@
 
 #[doc(hidden)]
 pub mod __private;
+pub mod admin;
 pub mod arbiter;
 mod audit;
+pub mod cluster;
 pub mod collections;
 pub mod config;
 pub mod entity;
@@ -88,6 +92,7 @@ pub mod methods;
 pub mod names;
 pub mod node;
 mod old_names;
+pub mod partitions;
 pub mod prelude;
 mod replies;
 pub mod state;
@@ -100,89 +105,19 @@ pub mod testing;
 #[doc(hidden)]
 pub mod text;
 mod timers;
+pub mod topics;
 pub mod worker;
 
 /// The version of axum that this crate uses. Routers that you pass to [`Builder::routes`] must come from it.
 pub use axum;
-pub use entity::{
-    EffectContext, EffectId, Entities, Entity, EntityAsyncQuery, EntityContext, EntityEvents, EntityHandler,
-    EntityHandlers, EntityQuery, EntityRef, EventId, Returned, Watched,
-};
-pub use error::{Error, Result};
-#[doc(hidden)]
-pub use http::shapes::Event;
-pub use names::{
-    Child, ChildClient, ChildContext, ChildError, ChildHandlers, ChildRef, ChildSpec, Forward, HostedActor,
-    Ractor, RactorChild, Receive, RemoteRef, Schedule, ScheduledRun,
-};
-#[doc(hidden)]
-#[allow(deprecated, reason = "earlier versions delivered events in this form")]
-pub use node::EventRecord;
-pub use node::{
-    Admin, AssignmentsUpdated, Builder, CastReport, ChildCounts, ChildInfo, ClusterConfig, ClusterEvent,
-    ConfigEvent, ConfigValue, ConfigWriteEvent, CreateOutcome, DeliveryPermit, Down, EventKind, Group,
-    GroupEvent, GroupReplies, LeaseReason, LeaseStatus, MessageBacklog, MessageCheck, MessageGap, NameEvent,
-    Node, Partition, PartitionStats, RebalanceOutcome, Registration, ReplicaComparison, ReplicaRead,
-    Replicas, SecretsReloaded, SettingChanged, Subscription, SyncTask, Topic, TopicEvent, TopicSubscription,
-    UndeliveredMessage, UpgradeOutcome, WithPosition, WorkerRegistration,
-};
-#[doc(hidden)]
-#[allow(deprecated, reason = "earlier versions exported these names here")]
-pub use old_names::{
-    Comparison, Confirmed, Consistency, ControlReport, CopyId, CrashProof, Create, Created, Expected,
-    Failure, FullSync, Gathered, Handlers, Heard, Hosted, Ledger, LossAccepted, Members, Place, Placed,
-    Position, Published, Rebalance, Rebalanced, Receives, Registered, Reported, Sent, Taken, Told, TopicSeen,
-    equality,
-};
 /// The version of ractor that this crate uses. Actors that you pass to [`Node::host`] must come from it.
 pub use ractor;
-/// Supervisor that a node can be started under. See [`node::Builder::under`].
-pub use ractor::ActorCell;
-pub use replies::ReplyTo;
-pub use state::ClusterState;
-pub use tasks::Myself;
-pub use tumen_actors::exchange::{GroupInfo, PublishAcks};
-pub use tumen_actors::node::{ConfigFailure, ConfigWriteStep, NotReady};
-/// Recovery of a cluster from one surviving node. See [`Admin::recover_cluster`].
-pub use tumen_actors::node::{NotRecovered, Recovered, Survey};
 pub use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
 pub use tumen_core::assignment;
-pub use tumen_core::cluster::configuration::ExpectedVersion;
-pub use tumen_core::cluster::coordinator::{
-    AskError, CrashDetection, CreatePolicy, Move as PlannedMove, Preview, RebalancePolicy,
-};
-/// Result of [`Admin::drain_progress`].
-pub use tumen_core::cluster::drains::{Progress as DrainProgress, Stage as DrainStage};
-pub use tumen_core::cluster::format::Format;
 /// Result of [`Node::health`].
 pub use tumen_core::cluster::health;
-pub use tumen_core::cluster::member::Member;
-pub use tumen_core::cluster::recovery::Lineage;
-pub use tumen_core::cluster::requests::AcceptLossOutcome;
-/// Settings that a running cluster can change. See [`Admin::set_cluster_setting`].
-pub use tumen_core::cluster::settings::{
-    ClusterSetting, Difference as SettingDifference, DifferenceKind, InvalidSetting,
-};
-pub use tumen_core::cluster::sides::SplitPolicy;
-pub use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
-pub use tumen_core::cluster::topics::Overflow;
-pub use tumen_core::exchange::{PublishReport, TopicInfo};
-pub use tumen_core::ids::NameError;
-pub use tumen_core::partitioner::{KeyError, Partitioner, PartitionerError};
-pub use tumen_core::partitions::fence::Fence;
-pub use tumen_core::partitions::identity::{KeyLenError, LogPosition};
-pub use tumen_core::partitions::invariants::{Report as InvariantReport, Violation};
-pub use tumen_core::partitions::replica_check;
-pub use tumen_core::partitions::replica_set::ReplicaId;
+pub use tumen_core::cluster::snapshot::Mode;
 pub use tumen_core::partitions::request::CallError;
-pub use tumen_core::partitions::request_stats::RequestStats;
-pub use tumen_core::partitions::routing::RouteError;
-/// Result of [`Admin::moves`].
-pub use tumen_core::partitions::transfers::messages::Shown as Transfer;
-pub use tumen_core::{
-    Boot, ClusterId, ClusterName, ConfigVersion, Epoch, Generation, GroupId, Kind, NodeBoot, NodeName,
-    PartitionId, Term, UnixMillis, Version,
-};
 #[doc = include_str!("names/macro.md")]
 pub use tumen_macros::child;
 #[doc = include_str!("entity/macro.md")]
@@ -193,48 +128,74 @@ pub use tumen_macros::fallible;
 pub use tumen_macros::typed_error;
 #[doc = include_str!("worker/macro.md")]
 pub use tumen_macros::worker;
-pub use worker::{
-    Backup, Context, Handle, Merge, Message, Query, Replicated, StoredState, Worker, WorkerError,
-    WorkerHandlers, WorkerInfo, WorkerRef,
+
+pub use self::admin::Admin;
+pub use self::entity::{EffectContext, EffectId, Entity, EntityContext, EntityRef, Watched};
+pub use self::error::{Error, Result};
+pub use self::names::{
+    Child, ChildClient, ChildContext, ChildSpec, Down, Forward, Ractor, RactorChild, Schedule,
+};
+pub use self::node::{Builder, Node};
+pub use self::replies::ReplyTo;
+pub use self::tasks::Myself;
+pub use self::topics::{Group, Topic, TopicEvent};
+pub use self::worker::{Context, Message, Worker, WorkerRef};
+
+// Released paths, which keep compiling. rustdoc shows these items in their modules, and new ones go only there.
+#[doc(hidden)]
+pub use self::{
+    admin::{
+        AcceptLossOutcome, AskError, ClusterSetting, CreateOutcome, DifferenceKind, DrainProgress,
+        DrainStage, Format, InvalidSetting, InvariantReport, LeaseReason, LeaseStatus, Lineage,
+        MessageBacklog, MessageCheck, MessageGap, NotRecovered, PlannedMove, Preview, RebalanceOutcome,
+        Recovered, ReplicaComparison, RequestStats, SecretsReloaded, SettingChanged, SettingDifference,
+        Survey, SyncTask, Transfer, UndeliveredMessage, UpgradeOutcome, Violation, replica_check,
+    },
+    cluster::{
+        AssignmentsUpdated, Boot, ClusterConfig, ClusterEvent, ClusterId, ClusterName, ConfigEvent,
+        ConfigFailure, ConfigValue, ConfigVersion, ConfigWriteEvent, ConfigWriteStep, CrashDetection,
+        CreatePolicy, EventKind, ExpectedVersion, Generation, Kind, Member, NameError, NodeBoot, NodeName,
+        NotReady, RebalancePolicy, Snapshot, SplitPolicy, Term, UnixMillis, Version,
+    },
+    entity::{
+        Entities, EntityAsyncQuery, EntityEvents, EntityHandler, EntityHandlers, EntityQuery, EventId,
+        Returned,
+    },
+    http::shapes::Event,
+    names::{
+        ChildCounts, ChildError, ChildHandlers, ChildInfo, ChildRef, HostedActor, NameEvent, Receive,
+        Registration, RemoteRef, ScheduledRun,
+    },
+    node::{ActorCell, Subscription},
+    partitions::{
+        Assignment, Epoch, Fence, GroupId, GroupPlan, GroupSpec, KeyError, KeyLenError, LogPosition,
+        Partition, PartitionId, PartitionStats, Partitioner, PartitionerError, ReplicaId, ReplicaRead,
+        Replicas, RouteError, WithPosition, WorkerRegistration,
+    },
+    state::ClusterState,
+    topics::{
+        CastReport, DeliveryPermit, GroupEvent, GroupInfo, GroupReplies, Overflow, PublishAcks,
+        PublishReport, TopicInfo, TopicSubscription,
+    },
+    worker::{
+        Backup, Handle, Merge, Query, Replicated, StoredState, WorkerError, WorkerHandlers, WorkerInfo,
+    },
+};
+#[doc(hidden)]
+#[allow(deprecated, reason = "earlier versions delivered events in this form")]
+pub use node::EventRecord;
+#[doc(hidden)]
+#[allow(deprecated, reason = "earlier versions exported these names here")]
+pub use old_names::{
+    Comparison, Confirmed, Consistency, ControlReport, CopyId, CrashProof, Create, Created, Expected,
+    Failure, FullSync, Gathered, Handlers, Heard, Hosted, Ledger, LossAccepted, Members, Place, Placed,
+    Position, Published, Rebalance, Rebalanced, Receives, Registered, Reported, Sent, Taken, Told, TopicSeen,
+    equality,
 };
 
-/// The examples of the README and the manual, compiled with the tests.
+#[cfg(any(doc, doctest))]
+tumen_macros::manual!();
+
 #[cfg(doctest)]
-mod manual {
-    #[doc = include_str!("../README.md")]
-    struct Readme;
-    #[doc = include_str!("../docs/guide/tutorial.md")]
-    struct Tutorial;
-    #[doc = include_str!("../docs/guide/existing-program.md")]
-    struct ExistingProgram;
-    #[doc = include_str!("../docs/guide/entities.md")]
-    struct Entities;
-    #[doc = include_str!("../docs/guide/messages.md")]
-    struct Messages;
-    #[doc = include_str!("../docs/guide/effects.md")]
-    struct Effects;
-    #[doc = include_str!("../docs/guide/workers.md")]
-    struct Workers;
-    #[doc = include_str!("../docs/guide/supervision.md")]
-    struct Supervision;
-    #[doc = include_str!("../docs/guide/schedules.md")]
-    struct Schedules;
-    #[doc = include_str!("../docs/guide/names-and-topics.md")]
-    struct NamesAndTopics;
-    #[doc = include_str!("../docs/guide/trees.md")]
-    struct Trees;
-    #[doc = include_str!("../docs/guide/tasks.md")]
-    struct Tasks;
-    #[doc = include_str!("../docs/guide/web.md")]
-    struct Web;
-    #[doc = include_str!("../docs/guide/testing.md")]
-    struct Testing;
-    #[doc = include_str!("../docs/guide/new-versions.md")]
-    struct NewVersions;
-    #[doc = include_str!("../docs/operations/watch.md")]
-    struct Watch;
-    #[doc = include_str!("../docs/operations/recover.md")]
-    struct Recover;
-    #[doc = include_str!("../docs/reference/settings.md")]
-    struct Settings;
-}
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -1,7 +1,7 @@
 //! Names, supervised children and singletons. The cluster runs one instance of each child and finds it by its name.
 //!
 //! ```text
-//!  start_child::<Billing>("billing", args) ─▶ the name is claimed ─▶ a node is chosen ─▶ Billing::start, there
+//!  spawn_child::<Billing>("billing", args) ─▶ the name is claimed ─▶ a node is chosen ─▶ Billing::start, there
 //!  call(Charge { .. }) ─▶ name ─▶ the node that runs it ─▶ ChildHandlers<Billing> ─▶ Receive<Charge>::receive
 //!       Result<Receipt> ◀── bytes ◀───────────────────────────────┘ one message at a time
 //! ```
@@ -23,6 +23,7 @@ mod monitors;
 mod ractor_child;
 mod saved;
 mod schedules;
+mod spawning;
 mod spec;
 mod tree;
 
@@ -58,6 +59,8 @@ pub use tumen_core::supervision::Restart;
 
 #[doc(inline)]
 pub use crate::error::ChildError;
+#[doc(inline)]
+pub use crate::node::{ChildCounts, ChildInfo, Down, NameEvent, Registration};
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions exported these names here")]

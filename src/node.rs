@@ -30,7 +30,7 @@ mod entity_records;
 mod events;
 mod floor;
 mod founding;
-mod group;
+pub(crate) mod group;
 mod handle;
 mod health;
 mod http_discovery;
@@ -79,55 +79,64 @@ mod views;
 mod worker_casts;
 mod worker_registry;
 
-pub use admin::Admin;
 pub(crate) use application::{Application, NodeCell, OwnNode};
 pub(crate) use backup::Backups;
 pub use builder::{Builder, Settings};
-pub use calls::WithPosition;
 pub(crate) use calls::{EncodedMessage, WorkerClient};
 pub(crate) use changed_methods::call_instead;
 pub(crate) use cluster_client::ClusterClient;
-pub use cluster_event::{
-    ClusterEvent, EventKind, MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
-};
-pub use cluster_settings::SettingChanged;
-pub use cluster_wide::{ClusterConfig, ConfigEvent, ConfigValue, ConfigWriteEvent};
 pub(crate) use entity_records::EntityClient;
 pub(crate) use events::NotStored;
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions delivered events in this form")]
 pub use events::record::EventRecord;
-pub use group::{CastReport, Group, GroupEvent, GroupReplies};
 pub use handle::Node;
 pub(crate) use keyed_calls::KeyedContent;
-pub use leader_requests::{CreateOutcome, RebalanceOutcome};
-pub use lease::{LeaseReason, LeaseStatus};
-pub use letters::{MessageBacklog, PendingEffect, UndeliveredMessage};
-pub use message_check::{MessageCheck, MessageGap};
 pub(crate) use message_names::{Address, Forms, Payload, is_unknown_type, readdressed, with_message_name};
-pub use monitors::Down;
 pub(crate) use name_client::NameClient;
-pub use name_client::{ChildInfo, Registration};
-pub use name_events::NameEvent;
-pub use names::ChildCounts;
-pub use partition::{Partition, PartitionStats, Replicas};
 pub(crate) use partition_client::PartitionClient;
+/// Supervisor that a node can be started under. See [`Builder::under`].
+#[doc(no_inline)]
+pub use ractor::ActorCell;
 pub(crate) use readiness::Probe;
-pub use replica_reads::ReplicaRead;
-pub use replicas::{ReplicaComparison, SyncTask};
 pub(crate) use room::wait_for_room;
 pub(crate) use secrets::Secrets;
-pub use secrets::SecretsReloaded;
 /// Only for the package `tumen-cli`; it may change in every version.
 #[doc(hidden)]
 pub use signals::Signals;
 #[cfg(feature = "testing")]
 pub(crate) use simulation::Simulation;
-pub use subscription::{AssignmentsUpdated, News, Subscription};
+pub use subscription::{News, Subscription};
 pub(crate) use topic::PublishScope;
-pub use topic::{DeliveryPermit, TOPIC_NAME_LEN_MAX, Topic, TopicEvent, TopicSubscription};
-pub use upgrade::UpgradeOutcome;
-pub use worker_registry::WorkerRegistration;
+
+// rustdoc shows these in the modules `admin`, `cluster`, `names`, `partitions` and `topics`.
+#[doc(hidden)]
+pub use self::{
+    admin::Admin,
+    calls::WithPosition,
+    cluster_event::{
+        ClusterEvent, EventKind, MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
+    },
+    cluster_settings::SettingChanged,
+    cluster_wide::{ClusterConfig, ConfigEvent, ConfigValue, ConfigWriteEvent},
+    group::{CastReport, Group, GroupEvent, GroupReplies},
+    leader_requests::{CreateOutcome, RebalanceOutcome},
+    lease::{LeaseReason, LeaseStatus},
+    letters::{MessageBacklog, PendingEffect, UndeliveredMessage},
+    message_check::{MessageCheck, MessageGap},
+    monitors::Down,
+    name_client::{ChildInfo, Registration},
+    name_events::NameEvent,
+    names::ChildCounts,
+    partition::{Partition, PartitionStats, Replicas},
+    replica_reads::ReplicaRead,
+    replicas::{ReplicaComparison, SyncTask},
+    secrets::SecretsReloaded,
+    subscription::AssignmentsUpdated,
+    topic::{DeliveryPermit, TOPIC_NAME_LEN_MAX, Topic, TopicEvent, TopicSubscription},
+    upgrade::UpgradeOutcome,
+    worker_registry::WorkerRegistration,
+};
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions exported these names here")]

@@ -2,10 +2,11 @@
 
 pub use serde::{Deserialize, Serialize};
 
+pub use crate::cluster::AssignmentsUpdated;
 pub use crate::entity::{Entity, EntityAsyncQuery, EntityContext, EntityHandler, EntityQuery, EntityRef};
 pub use crate::error::{Error, Result};
 pub use crate::names::{Child, ChildContext, ChildRef, Receive};
-pub use crate::node::{AssignmentsUpdated, Node};
+pub use crate::node::Node;
 pub use crate::worker::{Context, Handle, Merge, Message, Query, Replicated, Worker};
 pub use tumen_core::cluster::snapshot::Mode;
 pub use tumen_core::partitions::request::CallError;

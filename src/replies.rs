@@ -16,8 +16,8 @@ use crate::error::{Error, Result};
 use crate::names::ChildContext;
 use crate::worker::{Context, Message, encode, encode_reply};
 
-/// The right to answer one call later, from another handler or from a task. See
-/// [`ChildContext::reply_later`](crate::ChildContext::reply_later).
+/// The right to answer one call later, from another handler or from a task. A method of a child or a plain worker takes it as
+/// a parameter. A hand-written handler gets it from [`ChildContext::reply_later`](crate::ChildContext::reply_later).
 ///
 /// If it is dropped, or the actor's instance ends, the call fails at once with an error that says that it may have been carried
 /// out. After a move, the caller's node repeats a [`Message::IDEMPOTENT`] call with the next instance.

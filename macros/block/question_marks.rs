@@ -31,7 +31,7 @@ pub(crate) fn widen_block(block: &mut Block, output: &Type) {
 }
 
 /// Returns the name of a parameter that is a context with the method `spawn`.
-fn context_name(parameter: &FnArg) -> Option<&Ident> {
+pub(crate) fn context_name(parameter: &FnArg) -> Option<&Ident> {
     let FnArg::Typed(parameter) = parameter else { return None };
     let Pat::Ident(name) = &*parameter.pat else { return None };
     let Type::Reference(reference) = &*parameter.ty else { return None };

@@ -10,12 +10,13 @@ use futures_util::future::{BoxFuture, select};
 use tumen_actors::entities::EntityScope;
 use tumen_core::NodeName;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::ReminderError;
+use tumen_core::entities::{Reminder, ReminderError};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::entity_ref::EntityRef;
+use super::schedules;
 use super::traits::{Entity, EntityHandler};
 use crate::error::{Error, Result};
 use crate::node::{Node, OwnNode};
@@ -91,16 +92,14 @@ impl<E: Entity> EntityContext<E> {
 
     /// Sets a reminder: the runtime calls [`Entity::on_reminder`] after this delay, on whichever node serves the key then.
     /// The reminder is stored with the state, and replaces one with the same name. It follows the nodes' wall clocks.
+    /// With the macro, prefer [`Self::schedule_once`], which calls a method.
     ///
     /// # Errors
     /// The name is empty or longer than 255 bytes, the entity has [`REMINDERS_MAX`](super::REMINDERS_MAX) reminders, or this
-    /// handler has [deleted](Self::delete) it.
+    /// handler has [deleted](Self::delete) it. Names that begin with `tumen.schedule/` are reserved.
     pub fn remind(&mut self, name: &str, delay: Duration) -> Result<()> {
-        self.check_not_deleted("a reminder")?;
-        self.scope
-            .reminders
-            .set(self.scope.clock.unix(), name, delay, false)
-            .map_err(|why| reminder_error(&why))
+        check_not_reserved(name)?;
+        self.set_reminder(name, delay, false)
     }
 
     /// Sets a reminder that fires at an interval until it is cancelled. Times that were missed count as one.
@@ -108,21 +107,37 @@ impl<E: Entity> EntityContext<E> {
     /// # Errors
     /// As [`Self::remind`], or the period is zero.
     pub fn remind_every(&mut self, name: &str, period: Duration) -> Result<()> {
-        self.check_not_deleted("a reminder")?;
-        self.scope
-            .reminders
-            .set(self.scope.clock.unix(), name, period, true)
-            .map_err(|why| reminder_error(&why))
+        check_not_reserved(name)?;
+        self.set_reminder(name, period, true)
     }
 
-    /// Returns the time at which a reminder fires next, or `None` if it isn't set.
+    /// Returns the time at which a reminder or a schedule fires next, or `None` if it isn't set.
     pub fn reminder(&self, name: &str) -> Option<SystemTime> {
-        Some(SystemTime::UNIX_EPOCH + Duration::from_millis(self.scope.reminders.get(name)?.due.0))
+        Some(SystemTime::UNIX_EPOCH + Duration::from_millis(self.find_reminder(name)?.due.0))
     }
 
     /// Cancels a reminder. Returns whether it was set.
     pub fn cancel_reminder(&mut self, name: &str) -> bool {
-        self.scope.reminders.take(name).is_some()
+        let stored = self.find_reminder(name).map(|reminder| reminder.name.clone());
+        stored.is_some_and(|stored| self.scope.reminders.take(&stored).is_some())
+    }
+
+    pub(super) fn set_reminder(&mut self, stored: &str, delay: Duration, repeats: bool) -> Result<()> {
+        self.check_not_deleted("a reminder")?;
+        if repeats && delay.is_zero() {
+            return Err(reminder_error(&ReminderError::Period));
+        }
+
+        // The former one may be stored with another message. If there is one, `set` can no longer fail.
+        self.cancel_reminder(schedules::name_of(stored));
+        self.scope
+            .reminders
+            .set(self.scope.clock.unix(), stored, delay, repeats)
+            .map_err(|why| reminder_error(&why))
+    }
+
+    fn find_reminder(&self, name: &str) -> Option<&Reminder> {
+        self.scope.reminders.iter().find(|reminder| schedules::name_of(&reminder.name) == name)
     }
 
     /// Deletes the entity with its collections, reminders and timers, if the handler returns `Ok`. The next message finds a new entity.
@@ -166,6 +181,16 @@ impl<E> fmt::Debug for EntityContext<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "EntityContext({:?}, {})", self.scope.id, self.scope.fence)
     }
+}
+
+/// A name can come from a client, and must not select a method.
+fn check_not_reserved(name: &str) -> Result<()> {
+    if name.starts_with(schedules::PREFIX) {
+        return Err(Error::invalid(format!(
+            "the name {name:?} is reserved; the reminder was not set; choose another"
+        )));
+    }
+    Ok(())
 }
 
 fn reminder_error(why: &ReminderError) -> Error {

@@ -24,6 +24,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use super::context::{EntityContext, RunHandler, run_handler};
 use super::effects::{self, Effect};
 use super::events::{EntityEvents, event_as_json};
+use super::schedules;
 use super::sending::Returned;
 use super::state::{self, Surplus, state_as_json};
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
@@ -281,7 +282,18 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
                     .map(|()| Bytes::new())
                     .map_err(|why| cx.fail(why))
             }),
-            Trigger::Reminder(name) => async move { as_reply(state.on_reminder(&name, cx).await) }.boxed(),
+            Trigger::Reminder(name) => {
+                let Some((message, body)) = schedules::message_of(&name) else {
+                    return async move { as_reply(state.on_reminder(&name, cx).await) }.boxed();
+                };
+                match find_message(handlers, message) {
+                    Some(handler) => (handler.function)(state, cx, body),
+                    None => ready(Err(CallError::Rejected(format!(
+                        "this version lacks the method of {name}; nothing changed; add it again"
+                    ))))
+                    .boxed(),
+                }
+            }
             Trigger::Restart => ready(Ok(Bytes::new())).boxed(),
             Trigger::Deactivate => state.on_deactivate(cx).map(|()| Ok(Bytes::new())).boxed(),
         }

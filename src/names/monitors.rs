@@ -1,12 +1,15 @@
 //! Monitors of workers, children and entities. Each is a linked task that turns events into messages.
 
+use std::pin::pin;
+
+use futures_util::{Stream, StreamExt};
 use tumen_core::names::Name;
 use tumen_core::wire::stable_hash;
 
 use super::ChildContext;
 use crate::entity::{Entity, EntityContext};
 use crate::error::Result;
-use crate::node::{Down, Subscription};
+use crate::node::Down;
 use crate::tasks::{Handles, Myself};
 use crate::worker::{Context, Message};
 
@@ -39,15 +42,16 @@ macro_rules! monitor_methods {
             Name::new(name).is_ok_and(|name| self.cancel_task(&task_name(&name)))
         }
 
-        /// Starts a [linked task](Self::spawn) that sends this instance the message `into(event)` for each event, such as
-        /// those of [`Group::events`](crate::Group::events). An error of the handler is logged.
+        /// Starts a [linked task](Self::spawn) that sends this instance the message `into(event)` for each item of a stream,
+        /// such as [`Topic::subscribe`](crate::Topic::subscribe) or [`Node::group_events`](crate::Node::group_events).
+        /// An error of the handler is logged.
         ///
         /// # Errors
         /// As [`Self::spawn`].
         pub fn forward<T: Send + 'static, M: Message, R: 'static>(
             &mut self,
             task: &str,
-            events: Subscription<T>,
+            events: impl Stream<Item = T> + Send + 'static,
             into: impl Fn(T) -> M + Send + 'static,
         ) -> Result<()>
         where
@@ -78,10 +82,11 @@ fn task_name(name: &Name) -> String {
 }
 
 async fn forward<A: Handles<M, R>, T, M: Message, R>(
-    mut events: Subscription<T>,
+    events: impl Stream<Item = T>,
     myself: Myself<A>,
     into: impl Fn(T) -> M,
 ) -> Result<()> {
+    let mut events = pin!(events);
     loop {
         let event = tokio::select! {
             biased;

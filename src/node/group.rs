@@ -9,12 +9,12 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tumen_actors::exchange::GroupInfo;
 use tumen_actors::task;
 use tumen_actors::transport::Deadline;
-use tumen_core::names::Name;
+use tumen_core::names::{ActorAddress, Name};
 
 use super::admin::Admin;
 use super::calls::EncodedMessage;
@@ -51,6 +51,16 @@ pub enum GroupEvent<M> {
     Joined(RemoteRef<M>),
     /// An actor has left or ended, or this node has lost the connection to its node.
     Left(RemoteRef<M>),
+}
+
+/// A change of a group's members. See [`Node::group_events`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum MemberEvent {
+    /// An actor is a member.
+    Joined(ActorAddress),
+    /// An actor has left or ended, or this node has lost the connection to its node.
+    Left(ActorAddress),
 }
 
 /// Number of members to which a message was sent.
@@ -96,6 +106,28 @@ impl Node {
     pub fn group<M: Message>(&self, name: impl AsRef<[u8]>) -> Result<Group<M>> {
         Ok(Group { node: self.clone(), name: Name::new(name)?, message_type: PhantomData })
     }
+
+    /// Reports the present members of a group as joined, and then each change, until the node stops. A subscriber that is more
+    /// than 256 changes behind receives only the difference to the present members.
+    ///
+    /// # Errors
+    /// The name is empty or too long.
+    pub fn group_events(&self, name: impl AsRef<[u8]>) -> Result<Subscription<MemberEvent>> {
+        Ok(self.watch_group(&Name::new(name)?))
+    }
+
+    fn watch_group(&self, name: &Name) -> Subscription<MemberEvent> {
+        let watch = self.runtime().exchange().watch_group(name);
+        Subscription::new(stream::unfold(watch, |mut watch| async move {
+            let change = watch.next().await?;
+            let event = if change.has_joined {
+                MemberEvent::Joined(change.member)
+            } else {
+                MemberEvent::Left(change.member)
+            };
+            Some((event, watch))
+        }))
+    }
 }
 
 impl Admin<'_> {
@@ -127,15 +159,11 @@ impl<M: Message> Group<M> {
         members.into_iter().map(RemoteRef::of).collect()
     }
 
-    /// Reports the present members as joined, and then each change of [`Self::members`], until the node stops. A subscriber
-    /// that is more than 256 changes behind receives only the difference to the present members.
+    /// As [`Node::group_events`], with references that take the group's message.
     pub fn events(&self) -> Subscription<GroupEvent<M>> {
-        let watch = self.node.runtime().exchange().watch_group(&self.name);
-        Subscription::new(stream::unfold(watch, |mut watch| async move {
-            let change = watch.next().await?;
-            let member = RemoteRef::of(change.member);
-            let event = if change.has_joined { GroupEvent::Joined(member) } else { GroupEvent::Left(member) };
-            Some((event, watch))
+        Subscription::new(self.node.watch_group(&self.name).map(|event| match event {
+            MemberEvent::Joined(member) => GroupEvent::Joined(RemoteRef::of(member)),
+            MemberEvent::Left(member) => GroupEvent::Left(RemoteRef::of(member)),
         }))
     }
 

@@ -31,6 +31,8 @@ impl Node {
     /// always restarted when it ends; use [`Node::start_child_with`] for other policies. If several nodes start the same
     /// child, it runs only once.
     ///
+    /// The reference takes hand-written messages. [`Self::spawn_child`] returns one with the child's methods.
+    ///
     /// ```no_run
     /// # use tumen::prelude::*;
     /// # struct Billing;

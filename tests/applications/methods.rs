@@ -3,7 +3,9 @@
 mod children;
 mod compile_errors;
 mod deploys;
+mod entity_schedules;
 mod errors;
+mod forwarding;
 mod resources;
 mod sending;
 mod worker_deploys;

@@ -61,6 +61,7 @@ fn check(name: &str) {
 fn the_macros_explain_what_they_refuse() {
     check("refused.rs");
     check("refused_actors.rs");
+    check("warnings.rs");
 }
 
 #[test]
