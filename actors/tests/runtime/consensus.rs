@@ -2,4 +2,5 @@
 
 mod cluster;
 mod disk;
+mod older_leader;
 mod world;

@@ -16,6 +16,7 @@ use tumen_actors::cluster::consensus::{
 };
 use tumen_actors::store::{Store, StoreError};
 use tumen_core::cluster::control::{Command, Founding, Outcome};
+use tumen_core::cluster::member::Member;
 use tumen_core::cluster::proposed_snapshot::ProposedSnapshot;
 use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
 use tumen_core::cluster::voters::Voters;
@@ -40,6 +41,8 @@ struct NetState {
     cut: BTreeSet<(NodeName, NodeName)>,
     /// Time that each message takes.
     delay: Duration,
+    /// The nodes that pass for versions before 0.1.6, with their leases.
+    older: BTreeMap<NodeName, Duration>,
 }
 
 impl Net {
@@ -54,6 +57,10 @@ struct Port {
 }
 
 impl RaftPort for Port {
+    fn older_lease(&self, node: &NodeName) -> Option<Duration> {
+        self.net.lock().older.get(node).copied()
+    }
+
     fn send(&self, to: &NodeName, body: Bytes) -> Result<(), PortError> {
         let state = self.net.lock();
         let handle = state.handles.get(to).cloned().ok_or(PortError::Unreachable)?;
@@ -186,6 +193,11 @@ impl World {
         self.net.lock().delay = time / 2;
     }
 
+    /// Lets a node pass for a version before 0.1.6 with this lease.
+    pub fn roll_back(&self, name: &str, lease: Duration) {
+        self.net.lock().older.insert(NodeName::new(name).unwrap(), lease);
+    }
+
     pub fn heal(&self) {
         self.net.lock().cut.clear();
     }
@@ -299,8 +311,12 @@ pub fn founding() -> Founding {
     }
 }
 
-/// The snapshot after the one that this node shows. It has no members, because these tests don't use them.
+/// The snapshot after the one that this node shows. It has no members, because most tests don't use them.
 pub fn next_snapshot(handle: &Handle) -> Command {
+    next_snapshot_with(handle, Vec::new())
+}
+
+pub fn next_snapshot_with(handle: &Handle, members: Vec<Member>) -> Command {
     let state = handle.state().borrow().state.clone();
     let assignment =
         Assignment { epoch: Epoch::ZERO, revision: Revision::ZERO, copies: vec![], ..Assignment::default() };
@@ -312,7 +328,7 @@ pub fn next_snapshot(handle: &Handle) -> Command {
         version: based_on.next(),
         term: Term(0),
         leader: NodeName::new("n1").unwrap(),
-        members: vec![],
+        members,
         groups: vec![GroupPlan { id: GroupId::Users, spec: spec(), assignments: vec![assignment; 4] }],
         steps: 0,
         computed_at: UnixMillis(5),
