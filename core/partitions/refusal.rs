@@ -19,6 +19,9 @@ pub const NOT_RUNNING: &str = "a worker does not run";
 /// Text of [`Refusal::NeedsIdentity`].
 pub const NEEDS_IDENTITY: &str =
     "this message was sent as a query, but changes its worker here; nothing changed";
+/// Text of [`Refusal::NoSuchEntity`].
+pub const NO_SUCH_ENTITY: &str =
+    "the entity does not exist, and this message is only for one that does; nothing changed";
 /// Precedes the id of a message type that the receiver doesn't know.
 pub const BEFORE_ID: &str = "messages of type ";
 
@@ -69,6 +72,8 @@ pub enum Refusal {
     KeyUndecided(Fingerprint),
     /// An operator's order applies to no message.
     NoSuchLetter,
+    /// The message is only for a stored entity.
+    NoSuchEntity,
     /// The receiver knows the message's type, but can't decode it.
     UnreadableMessage,
     /// A backup of entities that send messages was requested without a cut.
@@ -144,6 +149,7 @@ impl Refusal {
             KEYS_FULL => Self::KeysFull,
             KEY_REUSED => Self::KeyReused,
             NO_SUCH_LETTER => Self::NoSuchLetter,
+            NO_SUCH_ENTITY => Self::NoSuchEntity,
             NEEDS_CUT => Self::NeedsCut,
             CUT_LOST => Self::CutLost,
             NEEDS_IDENTITY => Self::NeedsIdentity,

@@ -9,9 +9,11 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::condition::Condition;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::request::MessageId;
+use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::request::{MessageId, Reply};
 
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
@@ -27,6 +29,7 @@ pub struct EntityRef<E> {
     pub(super) node: Node,
     /// UTF-8. A short key is inline, which saves each call a cache miss.
     key: SmallVec<[u8; 24]>,
+    pub(super) condition: Condition,
     entity: PhantomData<fn() -> E>,
 }
 
@@ -34,7 +37,18 @@ impl Node {
     /// Returns a reference to an entity. This sends nothing: the entity starts with its first message. A key has 1 to
     /// [`KEY_LEN_MAX`](super::KEY_LEN_MAX) bytes, which calls check.
     pub fn entity<E: Entity>(&self, key: impl Into<String>) -> EntityRef<E> {
-        EntityRef { node: self.clone(), key: key.into().as_bytes().into(), entity: PhantomData }
+        EntityRef {
+            node: self.clone(),
+            key: key.into().as_bytes().into(),
+            condition: Condition::Always,
+            entity: PhantomData,
+        }
+    }
+
+    /// Returns a reference that never creates its entity. If none is stored when a message has its turn, a call or query
+    /// returns [`Error::NoSuchEntity`], and a sent message is dropped.
+    pub fn existing_entity<E: Entity>(&self, key: impl Into<String>) -> EntityRef<E> {
+        EntityRef { condition: Condition::IfExists, ..self.entity::<E>(key) }
     }
 }
 
@@ -188,6 +202,7 @@ impl<E: Entity> EntityRef<E> {
                 reply = call_instead(node, query, keyed, options, None).await.unwrap_or(reply);
             }
 
+            check_understood(self.condition, &reply)?;
             node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
             EncodedMessage::reply(Encoding::Named, reply).decode::<M>()
         }
@@ -198,15 +213,35 @@ impl<E: Entity> EntityRef<E> {
         let key = self.key();
         self.node.entity_client().check_entity(E::KIND, key)?;
         let Address { id, moved } = self.node.message_sender().message_address(M::name(), Encoding::Named);
-        encode_named_after(|buffer| Envelope::begin(E::KIND, key, id, buffer), message)
+        let begin = |buffer: &mut Vec<u8>| {
+            Envelope::begin(E::KIND, key, id, buffer);
+            self.condition.write(buffer);
+        };
+        encode_named_after(begin, message)
             .map(|body| (body, moved))
             .map_err(|why| Error::invalid(format!("the message {:?} cannot be encoded: {why}", M::name())))
     }
 }
 
+/// Explains the refusal of a primary that may not know conditions.
+#[inline]
+pub(crate) fn check_understood(condition: Condition, reply: &Reply) -> Result<()> {
+    match reply {
+        Err(why)
+            if condition == Condition::IfExists && Refusal::of(why) == Some(Refusal::UnreadableMessage) =>
+        {
+            Err(Error::refused(format!(
+                "a call only if the entity exists needs a primary with tumen 0.1.7 or later that can read the message; \
+                 retry after the deploy ({why})"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 impl<E> Clone for EntityRef<E> {
     fn clone(&self) -> Self {
-        Self { node: self.node.clone(), key: self.key.clone(), entity: PhantomData }
+        Self { node: self.node.clone(), key: self.key.clone(), ..*self }
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::condition::{self, Condition};
 use tumen_core::entities::mail::Letter;
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::split_id;
@@ -51,9 +52,33 @@ impl<E: Entity> EntityContext<E> {
         delay: Duration,
         message: impl MessageFor<O>,
     ) -> Result<()> {
+        self.send_on::<O>(Condition::Always, key.as_ref(), delay, message)
+    }
+
+    /// As [`Self::send_after`], but the message never creates its receiver. If that isn't stored when the message has its
+    /// turn, the message comes back to [`Entity::on_returned`] with [`Error::NoSuchEntity`]. It is dropped if this entity
+    /// doesn't take it back, or is the receiver itself.
+    ///
+    /// # Errors
+    /// As [`Self::send`].
+    pub fn send_if_exists<O: Entity>(
+        &mut self,
+        key: impl AsRef<str>,
+        delay: Duration,
+        message: impl MessageFor<O>,
+    ) -> Result<()> {
+        self.send_on::<O>(Condition::IfExists, key.as_ref(), delay, message)
+    }
+
+    pub(super) fn send_on<O: Entity>(
+        &mut self,
+        condition: Condition,
+        key: &str,
+        delay: Duration,
+        message: impl MessageFor<O>,
+    ) -> Result<()> {
         let node = self.node.get();
-        let key = key.as_ref();
-        let outgoing = Outgoing::of(node, O::KIND, key, message)?;
+        let outgoing = Outgoing::of(node, O::KIND, key, condition, message)?;
         let target = node.partition_client().partition_of(key.as_bytes())?;
         self.scope.send(target.index, &outgoing.posted(delay)).map_err(Error::from_refusal)
     }
@@ -92,7 +117,7 @@ impl<E: Entity> EntityRef<E> {
         E: EntityHandler<M>,
     {
         let keyed = options.idempotency_key.map(|_| KeyedContent::for_entity(&message)).transpose()?;
-        let outgoing = Outgoing::of(&self.node, E::KIND, self.key(), message)?;
+        let outgoing = Outgoing::of(&self.node, E::KIND, self.key(), self.condition, message)?;
         self.node.letters().post(&outgoing.posted(delay), keyed, options).await
     }
 }
@@ -110,7 +135,7 @@ impl Outgoing {
         clippy::needless_pass_by_value,
         reason = "a message need not be `Sync`, so no future may borrow it"
     )]
-    fn of<M: Message>(node: &Node, kind: &str, key: &str, message: M) -> Result<Self> {
+    fn of<M: Message>(node: &Node, kind: &str, key: &str, condition: Condition, message: M) -> Result<Self> {
         node.entity_client().check_entity(kind, key)?;
         let name = M::name();
         let id = node.message_sender().message_address(M::name(), Encoding::Named).id;
@@ -119,7 +144,7 @@ impl Outgoing {
                 "{kind} has no registered handler for {name}; nothing changed; register it with `.handles()`"
             )));
         }
-        let body = encode_named_after(|_| {}, &message)
+        let body = encode_named_after(|buffer| condition.write(buffer), &message)
             .map_err(|why| Error::invalid(format!("the message {name:?} cannot be encoded: {why}")))?;
         Ok(Self { to: [kind, "/", key].concat(), message: id, name, body })
     }
@@ -139,7 +164,7 @@ impl Returned {
         let ids = MessageId::all_of(M::name()).map(|(id, _)| (id, M::name())).collect::<Vec<_>>();
         let is_known = ids.iter().any(|(id, _)| *id == letter.message)
             || letter.message.find_moved(ids.into_iter()).is_some();
-        is_known.then(|| decode(letter.body, Encoding::Named).ok())?
+        is_known.then(|| decode(condition::strip(letter.body), Encoding::Named).ok())?
     }
 
     /// Returns the kind of the entity that rejected it.

@@ -10,7 +10,7 @@ use std::fmt::{self, Display};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use tumen_core::partitions::refusal::{self, TYPED};
+use tumen_core::partitions::refusal::{self, Refusal, TYPED};
 use tumen_core::partitions::request::CallError;
 
 use super::Error;
@@ -104,6 +104,9 @@ impl Error {
 impl From<CallError> for Error {
     #[cold]
     fn from(failure: CallError) -> Self {
+        if Refusal::of(&failure) == Some(Refusal::NoSuchEntity) {
+            return Self::NoSuchEntity;
+        }
         let typed = if let CallError::Rejected(text) = &failure { TypedError::decode(text) } else { None };
         typed.map_or(Self::Call(failure), |typed| Self::Typed(Box::new(typed)))
     }

@@ -149,7 +149,11 @@ pub(super) struct Target {
 impl Target {
     /// Decodes the path as its handler does. `None`: the request is for anything else.
     pub(super) fn of(method: &Method, uri: &Uri, json: &JsonInterface) -> Option<Self> {
-        let ["", root, _, _, _] = uri.path().split('/').collect::<Vec<_>>()[..] else { return None };
+        let root = match uri.path().split('/').collect::<Vec<_>>()[..] {
+            ["", root, _, _, _] => root,
+            ["", root @ "entities", _, _, _, "if-exists"] if method == Method::POST => root,
+            _ => return None,
+        };
         let kind = segment(uri, 1).ok()?;
         let key = segment(uri, 2).ok()?;
         let name = segment(uri, 3).ok()?;

@@ -133,6 +133,7 @@ fn status_of(error: &Error) -> StatusCode {
         Error::ClusterConfig(ConfigFailure::Refused(_)) => StatusCode::PRECONDITION_FAILED,
         Error::ClusterConfig(ConfigFailure::NotVisible(_)) => StatusCode::GATEWAY_TIMEOUT,
         Error::Topic(_)
+        | Error::BadLookup(_)
         | Error::Refused(AskError::Setting(_))
         | Error::ClusterConfig(ConfigFailure::Invalid(_))
         | Error::Key { .. }
@@ -140,6 +141,7 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::BadName(_)
         | Error::Route(RouteError::Key(_) | RouteError::KeyTooLong(_)) => StatusCode::BAD_REQUEST,
         Error::NotFound(_)
+        | Error::NoSuchEntity
         | Error::Refused(AskError::NoSuchNode(_) | AskError::NoSuchPartition(_))
         | Error::Name(NameFailure::Refused(Refused::NotFound(_)) | NameFailure::NoSuchActor) => {
             StatusCode::NOT_FOUND
@@ -175,6 +177,7 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::BacklogFull(_)
         | Error::NotRunning(_)
         | Error::Restoring
+        | Error::IndexNotReady(_)
         | Error::NoLeader
         | Error::Stopped
         | Error::Ended(_) => StatusCode::SERVICE_UNAVAILABLE,

@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use tumen_actors::partitions::router::Target;
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::condition::Condition;
 use tumen_core::entities::events::{EventId, QUERY_FOR_WATCH};
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
@@ -22,6 +23,7 @@ use super::entity_events::with_event_id;
 use super::error_response::ErrorResponse;
 use super::role::MayChange;
 use super::{child_messages, kv};
+use crate::entity::check_understood;
 use crate::error::Error;
 use crate::json::{JsonRoute, Receiver};
 use crate::node::{Address, Forms, Payload, call_instead, is_unknown_type, with_message_name};
@@ -32,7 +34,26 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
     answer(&app, request).await
 }
 
-pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response, ErrorResponse> {
+/// The condition is part of the path, because a node before 0.1.7 would ignore a parameter or a header.
+pub(super) async fn call_if_exists(
+    State(app): State<AppState>,
+    request: Request,
+) -> Result<Response, ErrorResponse> {
+    answer_on(Condition::IfExists, &app, request).await
+}
+
+pub(super) fn answer(
+    app: &AppState,
+    request: Request,
+) -> impl Future<Output = Result<Response, ErrorResponse>> {
+    answer_on(Condition::Always, app, request)
+}
+
+async fn answer_on(
+    condition: Condition,
+    app: &AppState,
+    request: Request,
+) -> Result<Response, ErrorResponse> {
     let route = find_route(app, request.uri())?;
     let key = segment(request.uri(), 2)?;
     let delay = sending_delay(route, request.uri())?;
@@ -70,9 +91,12 @@ pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response,
     if let Some(delay) = delay {
         app.node.entity_client().check_entity(route.kind, &key)?;
         let to = &format!("{}/{key}", route.kind);
+        let mut marked = Vec::new();
+        condition.write(&mut marked);
+        marked.extend_from_slice(&body);
         app.node
             .letters()
-            .post(&Posted { to, message, name: route.message_name, delay, body: &body }, keyed, options)
+            .post(&Posted { to, message, name: route.message_name, delay, body: &marked }, keyed, options)
             .await?;
         return Ok(StatusCode::ACCEPTED.into_response());
     }
@@ -84,6 +108,7 @@ pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response,
         app.node.entity_client().check_entity(route.kind, &key)?;
         let mut envelope = Vec::new();
         Envelope::begin(route.kind, &key, message, &mut envelope);
+        condition.write(&mut envelope);
         envelope.extend_from_slice(&body);
         (if route.receiver == Receiver::EntityQuery { QUERY } else { CALL }, envelope.into())
     };
@@ -126,6 +151,7 @@ pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response,
         reply = call_instead(node, query, unused_key, call_options, None).await.unwrap_or(reply);
     }
 
+    check_understood(condition, &reply)?;
     node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
     Ok(with_event_id(respond(route, reply, encoding)?, last_event))
 }

@@ -6,7 +6,7 @@ use axum::http::{HeaderValue, Uri};
 
 use super::error_response::ErrorResponse;
 use super::kv::percent_decoded;
-use super::operations::Operation;
+use super::operations::{MESSAGE_PARAMETERS, Operation};
 
 /// The parameter in which libraries for `EventSource` send the header `Last-Event-ID`.
 pub(super) const LAST_EVENT_ID: &str = "lastEventId";
@@ -67,6 +67,9 @@ fn advice_on(name: &str, operation: &Operation) -> Option<String> {
     let name = letters(name.trim_start_matches("amp;"));
     if OTHER_WORDS.contains(&name.as_str()) {
         return None;
+    }
+    if name == "ifexists" && operation.parameters == MESSAGE_PARAMETERS {
+        return Some("for an entity, add /if-exists to the path".to_owned());
     }
     if let Some(meant) = known.find(|it| resembles(&name, it)) {
         return Some(match meant {

@@ -55,12 +55,8 @@ pub(super) fn required_roles(method: &Method, uri: &Uri, routes: &[JsonRoute]) -
         _ if is_get => &[Role::Read],
         // A backup only reads.
         [Some("backup"), Some("cuts"), ..] => &[Role::Read],
-        [Some("entities"), _, _, Some(_), None] if is_post => {
-            if is_query(uri, "entities", routes) {
-                &[Role::Client, Role::Read]
-            } else {
-                &[Role::Client]
-            }
+        [Some("entities"), _, _, Some(_), None | Some("if-exists")] if is_post => {
+            if is_query(uri, "entities", routes) { &[Role::Client, Role::Read] } else { &[Role::Client] }
         }
         [Some("workers"), _, _, Some(_), None] if is_post && is_query(uri, "workers", routes) => {
             &[Role::Read]

@@ -192,6 +192,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/entities/{kind}", get(entities::keys))
         .route("/entities/{kind}/{key}", get(entities::show))
         .route("/entities/{kind}/{key}/{message}", get(entity_events::watch).merge(post(messages::call)))
+        .route("/entities/{kind}/{key}/{message}/if-exists", post(messages::call_if_exists))
         .route("/workers/{kind}/{key}/{message}", post(messages::call))
         .route("/state/entities/{kind}", get(entities::export))
         .route(

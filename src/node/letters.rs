@@ -15,7 +15,7 @@ use tumen_core::entities::mail::requests::{
     BACKLOG, Backlog, DROP_DELAYED, LIST, LIST_DELAYED, List, Listed, ORDER, Order, Posted, SEND, Search,
 };
 use tumen_core::entities::mail::{Letter, Number};
-use tumen_core::entities::split_id;
+use tumen_core::entities::{condition, split_id};
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::MessageId;
 use tumen_core::{PartitionId, UnixMillis};
@@ -391,7 +391,7 @@ fn undelivered(partition: u32, Listed { number, letter }: &Listed) -> Option<Und
         since_unix_ms: letter.since.0,
         error: TypedError::readable(letter.cause),
         returned: text(&TypedError::readable(letter.rejection)),
-        message: untyped::to_json(letter.body)
+        message: untyped::to_json(condition::strip(letter.body))
             .ok()
             .filter(|json| depth(json) <= DEPTH_MAX)
             .unwrap_or_default(),

@@ -3,6 +3,7 @@
 //! ```text
 //!  handler ─┬─ Ok ─────────▶ removed, in the handler's entry
 //!           ├─ rejects it ─▶ back to its sender; dead if it has none, or is on its way back
+//!           ├─ no entity ──▶ back to its sender; dropped unless that takes it
 //!           ├─ crashes ────▶ dead, once it is found out
 //!           └─ fails ──────▶ pause, again; dead after `RETRY_MESSAGES_FOR`
 //! ```
@@ -10,7 +11,7 @@
 use std::time::Duration;
 
 use tumen_core::entities::mail::{DEAD_LEN_MAX, Letter, Moves, Number, Tray};
-use tumen_core::partitions::refusal::{self, Refusal};
+use tumen_core::partitions::refusal::{self, NO_SUCH_ENTITY, Refusal};
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::Supervision;
 
@@ -26,7 +27,12 @@ pub(super) const RETRY_REFUSED_FOR: Duration = Duration::from_secs(24 * 3600);
 /// The end of one try to handle a letter.
 pub(super) enum Verdict {
     Rejected(String),
-    Failed { why: String, retry_for: Duration },
+    /// The letter is only for a stored entity, and there is none.
+    NoReceiver,
+    Failed {
+        why: String,
+        retry_for: Duration,
+    },
 }
 
 impl Verdict {
@@ -40,6 +46,7 @@ impl Verdict {
             _ if Refusal::parse(&why) == Some(Refusal::NodeFull) => {
                 Self::Failed { why, retry_for: Duration::MAX }
             }
+            Ending::Refused if Refusal::of(error) == Some(Refusal::NoSuchEntity) => Self::NoReceiver,
             Ending::Refused if refusal::is_final(&why) => {
                 Self::Rejected(refusal::escape(refusal::readable(&why).to_owned()))
             }
@@ -61,7 +68,19 @@ pub(super) fn judge(
     verdict: Verdict,
 ) -> Option<Moves> {
     let letter = Letter::decode(&failed.bytes)?;
+    let dropped = || Moves { removed: [(Tray::Inbox, failed.number)].into(), ..Moves::default() };
     let (why, retry_for) = match verdict {
+        // Its return would create the very entity that it must not create.
+        Verdict::NoReceiver if letter.from == letter.to => return Some(dropped()),
+        Verdict::NoReceiver => {
+            return Some(
+                returning(partition, failed.number, &letter, NO_SUCH_ENTITY).unwrap_or_else(dropped),
+            );
+        }
+        // The sender expected that the receiver may be missing, so no operator is needed.
+        Verdict::Rejected(_) if Refusal::parse(letter.rejection) == Some(Refusal::NoSuchEntity) => {
+            return Some(dropped());
+        }
         Verdict::Rejected(why) => {
             let moves = returning(partition, failed.number, &letter, &why)
                 .or_else(|| burying(partition, failed.number, &letter, &why));

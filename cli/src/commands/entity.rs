@@ -97,6 +97,9 @@ pub(super) struct CallArgs {
     /// A text of your choice. If you repeat the command with the same one, the message takes effect once.
     #[arg(long, value_name = "TEXT", value_parser = header_value)]
     idempotency_key: Option<String>,
+    /// Never create the entity. If it doesn't exist, a call fails and a sent message is dropped.
+    #[arg(long)]
+    if_exists: bool,
     /// Store the message and don't wait for its handler. The entity handles it once, and nobody gets the reply.
     #[arg(long)]
     send: bool,
@@ -222,6 +225,9 @@ fn call(client: &Client, args: &CallArgs) -> Result<(), CliError> {
         None => args.body.clone().unwrap_or_default().into_bytes(),
     };
     let mut path = format!("{}/{}", args.entity.path(), encoded(&args.message));
+    if args.if_exists {
+        path += "/if-exists";
+    }
     if args.send {
         path += &format!("?send=true&delay_ms={}", args.delay.unwrap_or_default().as_millis());
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_core::entities::condition::Condition;
 
 use super::EntityMethods;
 use crate::entity::{Entity, EntityContext, EntityHandler, EntityRef, Returned};
@@ -41,7 +42,36 @@ impl<E: Entity> EntityContext<E> {
         key: impl Into<String>,
         delay: Duration,
     ) -> O::Methods<Outbox<'_, E, O>> {
-        O::methods(Outbox { cx: self, key: key.into(), delay, receiver: PhantomData })
+        O::methods(Outbox {
+            cx: self,
+            key: key.into(),
+            delay,
+            condition: Condition::Always,
+            receiver: PhantomData,
+        })
+    }
+
+    /// As [`Self::send_to`], but the message never creates its receiver. See [`Self::send_if_exists`].
+    pub fn send_to_existing<O: EntityMethods>(
+        &mut self,
+        key: impl Into<String>,
+    ) -> O::Methods<Outbox<'_, E, O>> {
+        self.send_to_existing_after::<O>(key, Duration::ZERO)
+    }
+
+    /// As [`Self::send_to_existing`], with the delay of [`Self::send_after`].
+    pub fn send_to_existing_after<O: EntityMethods>(
+        &mut self,
+        key: impl Into<String>,
+        delay: Duration,
+    ) -> O::Methods<Outbox<'_, E, O>> {
+        O::methods(Outbox {
+            cx: self,
+            key: key.into(),
+            delay,
+            condition: Condition::IfExists,
+            receiver: PhantomData,
+        })
     }
 }
 
@@ -68,6 +98,7 @@ pub struct Outbox<'a, E, O> {
     cx: &'a mut EntityContext<E>,
     key: String,
     delay: Duration,
+    condition: Condition,
     receiver: PhantomData<fn() -> O>,
 }
 
@@ -77,7 +108,7 @@ impl<E: Entity, O> Outbox<'_, E, O> {
     where
         O: EntityHandler<M>,
     {
-        self.cx.send_after::<O>(self.key, self.delay, message)
+        self.cx.send_on::<O>(self.condition, &self.key, self.delay, message)
     }
 }
 
