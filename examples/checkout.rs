@@ -10,18 +10,16 @@
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example checkout
 //! curl -d '{"count": 10}' http://127.0.0.1:8101/entities/stock/tea/supply
 //! curl -d '{"item": "tea", "cents": 450}' http://127.0.0.1:8101/entities/order/1/place
-//! curl -d '{}' http://127.0.0.1:8101/entities/open-orders/all/list
+//! curl 'http://127.0.0.1:8101/indexes/order/open?from=400'      # the open orders of 400 cents or more
 //! curl -X POST http://127.0.0.1:8101/entities/order/1/status    # "Shipped"
 //! curl -X POST http://127.0.0.1:8101/entities/order/1/cancel    # false: it is too late
 //! ```
 //!
 //! With `PROVIDER_URL` it posts to `/charge`, `/ship` and `/refund` there. Otherwise it only logs these requests.
 
-use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tumen::collections::Map;
 use tumen::config::LogFormat;
 use tumen::prelude::*;
 use tumen::{EffectContext, EffectId};
@@ -56,7 +54,6 @@ impl Order {
         *self = Self { item, cents, status: Status::Open };
 
         let order = cx.key().to_owned();
-        cx.send_to::<OpenOrders>("all").add(order.clone(), cents)?;
         cx.send_to::<Stock>(&self.item).reserve(order)
     }
 
@@ -72,8 +69,8 @@ impl Order {
     }
 
     #[returned(Stock::reserve)]
-    fn sold_out(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
-        self.close(cx, Status::Cancelled)
+    fn sold_out(&mut self) {
+        self.status = Status::Cancelled;
     }
 
     fn reserved(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
@@ -108,10 +105,11 @@ impl Order {
     }
 
     fn shipped(&mut self, cx: &mut EntityContext<Self>, charge: EffectId, result: Result<()>) -> Result<()> {
-        match result {
-            Ok(()) => self.close(cx, Status::Shipped),
-            Err(_) => cx.effect().refund(charge),
+        if result.is_err() {
+            return cx.effect().refund(charge);
         }
+        self.status = Status::Shipped;
+        Ok(())
     }
 
     #[effect(then = refunded, retry_for = Duration::MAX)]
@@ -129,18 +127,19 @@ impl Order {
     fn status(&self) -> Status {
         self.status
     }
+
+    /// The open orders, by price.
+    #[index]
+    #[http]
+    fn open(&self) -> Option<u64> {
+        matches!(self.status, Status::Open | Status::Cancelling | Status::Shipping).then_some(self.cents)
+    }
 }
 
 impl Order {
     fn release(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
-        cx.send_to::<Stock>(&self.item).supply(1)?;
-        self.close(cx, Status::Cancelled)
-    }
-
-    fn close(&mut self, cx: &mut EntityContext<Self>, status: Status) -> Result<()> {
-        self.status = status;
-        let order = cx.key().to_owned();
-        cx.send_to::<OpenOrders>("all").remove(order)
+        self.status = Status::Cancelled;
+        cx.send_to::<Stock>(&self.item).supply(1)
     }
 }
 
@@ -159,29 +158,6 @@ impl Stock {
     fn reserve(&mut self, cx: &mut EntityContext<Self>, order: String) -> Result<()> {
         self.left = self.left.checked_sub(1).ok_or_else(|| Error::rejected("sold out"))?;
         cx.send_to::<Order>(order).reserved()
-    }
-}
-
-/// An index. The messages of one order arrive in order, so it never keeps a closed one.
-#[derive(Default, Serialize, Deserialize)]
-struct OpenOrders {
-    cents: Map<String, u64>,
-}
-
-#[tumen::entity("open-orders")]
-impl OpenOrders {
-    async fn add(&mut self, order: String, cents: u64) -> Result<bool> {
-        self.cents.insert(&order, &cents).await
-    }
-
-    async fn remove(&mut self, order: String) -> Result<bool> {
-        self.cents.remove(&order).await
-    }
-
-    /// Returns the next 100 open orders with their prices.
-    #[http]
-    async fn list(&self, #[default] after: String) -> Result<Vec<(String, u64)>> {
-        self.cents.range((Excluded(after), Unbounded), 100).await
     }
 }
 
@@ -215,11 +191,5 @@ async fn main() -> Result<()> {
 
     let provider = Provider { url: std::env::var("PROVIDER_URL").ok() };
     let node = Node::builder("checkout", "node-1").mode(Mode::Sync).env().provide(provider);
-    node.register::<Order>()
-        .register::<Stock>()
-        .register::<OpenOrders>()
-        .start()
-        .await?
-        .run_until_signal()
-        .await
+    node.register::<Order>().register::<Stock>().start().await?.run_until_signal().await
 }

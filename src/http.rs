@@ -36,6 +36,7 @@ mod guard;
 mod handlers;
 mod head_timer;
 mod health;
+mod indexes;
 mod kv;
 mod letters;
 mod losses;

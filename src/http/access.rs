@@ -1,4 +1,4 @@
-//! The application's own rules for its messages and events: the pages that may use them, and the hook that admits clients.
+//! The application's own rules for its messages, events and lookups: the pages that may use them, and the hook that admits clients.
 
 use std::fmt;
 use std::pin::pin;
@@ -15,9 +15,10 @@ use tumen_actors::call_chain;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
 
+use super::indexes;
 use super::messages::{segment, sending_delay};
 use crate::error::{Error, Result};
-use crate::json::{JsonInterface, Receiver};
+use crate::json::Receiver;
 use crate::node::Node;
 
 /// Maximum length of an identity in bytes. It travels with each call.
@@ -25,7 +26,7 @@ const IDENTITY_LEN_MAX: usize = 4096;
 
 type Hook = Arc<dyn Fn(Access) -> BoxFuture<'static, Result<bool>> + Send + Sync>;
 
-/// A client's request to send a message or to watch events. The hook of [`Builder::authorize`](crate::Builder::authorize)
+/// A client's request to send a message, to watch events or to look entities up. The hook of [`Builder::authorize`](crate::Builder::authorize)
 /// decides on it.
 #[derive(Clone)]
 pub struct Access {
@@ -46,12 +47,12 @@ impl Access {
         self.target.kind
     }
 
-    /// The key, or the name of a child, without the escapes of a URL.
+    /// The key, or the name of a child, without the escapes of a URL. Empty for a lookup.
     pub fn key(&self) -> &str {
         &self.target.key
     }
 
-    /// The name of the message in the path. `None`: the client wants to watch the events.
+    /// The name of the message in the path. `None`: the client wants to watch the events, or to use an [index](Self::index).
     pub const fn message(&self) -> Option<&str> {
         self.target.message
     }
@@ -60,6 +61,17 @@ impl Access {
     /// calls or watches.
     pub const fn delay(&self) -> Option<Duration> {
         self.target.delay
+    }
+
+    /// The name of the index, if the request is a [lookup](crate::Builder::allow_lookups).
+    pub fn index(&self) -> Option<&str> {
+        Some(self.target.lookup.as_ref()?.index)
+    }
+
+    /// The value that a lookup asks for, as the client wrote it. `part` counts the parts of a tuple from 0. `None`: the lookup
+    /// can find several values of this part, or the request is no lookup.
+    pub fn value(&self, part: usize) -> Option<&str> {
+        self.target.lookup.as_ref()?.values.get(part).map(String::as_str)
     }
 
     /// The value of a cookie. `None` also if it has different values, because a page of a sibling domain can add one.
@@ -136,7 +148,7 @@ pub fn identity() -> Option<String> {
     call_chain::identity().as_deref().map(str::to_owned)
 }
 
-/// A message or a stream of events that the application has registered for HTTP.
+/// A message, a stream of events or an index that the application has registered for HTTP.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     role: Role,
@@ -144,12 +156,23 @@ pub(super) struct Target {
     key: String,
     message: Option<&'static str>,
     delay: Option<Duration>,
+    lookup: Option<LookupTarget>,
+}
+
+#[derive(Clone, Debug)]
+struct LookupTarget {
+    index: &'static str,
+    values: Vec<String>,
 }
 
 impl Target {
     /// Decodes the path as its handler does. `None`: the request is for anything else.
-    pub(super) fn of(method: &Method, uri: &Uri, json: &JsonInterface) -> Option<Self> {
+    pub(super) fn of(method: &Method, uri: &Uri, node: &Node) -> Option<Self> {
+        let json = node.json();
         let root = match uri.path().split('/').collect::<Vec<_>>()[..] {
+            ["", "indexes", _, _] | ["", "indexes", _, _, "count"] if method == Method::GET => {
+                return Self::of_lookup(uri, node);
+            }
             ["", root, _, _, _] => root,
             ["", root @ "entities", _, _, _, "if-exists"] if method == Method::POST => root,
             _ => return None,
@@ -159,7 +182,7 @@ impl Target {
         let name = segment(uri, 3).ok()?;
         if method == Method::GET && root == "entities" && name == "events" {
             let (&kind, _) = json.events.get_key_value(kind.as_str())?;
-            return Some(Self { role: Role::Entity, kind, key, message: None, delay: None });
+            return Some(Self { role: Role::Entity, kind, key, message: None, delay: None, lookup: None });
         }
         if method != Method::POST {
             return None;
@@ -172,7 +195,16 @@ impl Target {
         };
         // The handler refuses invalid parameters.
         let delay = sending_delay(route, uri).unwrap_or_default();
-        Some(Self { role, kind: route.kind, key, message: Some(route.name), delay })
+        Some(Self { role, kind: route.kind, key, message: Some(route.name), delay, lookup: None })
+    }
+
+    fn of_lookup(uri: &Uri, node: &Node) -> Option<Self> {
+        let kind = segment(uri, 1).ok()?;
+        let name = segment(uri, 2).ok()?;
+        let (kind, index) =
+            indexes::all(node).find(|(own, it)| it.is_http && *own == kind && it.name == name)?;
+        let lookup = Some(LookupTarget { index: index.name, values: indexes::values(uri) });
+        Some(Self { role: Role::Entity, kind, key: String::new(), message: None, delay: None, lookup })
     }
 }
 
@@ -183,10 +215,13 @@ pub(crate) struct AccessRules {
     pub(crate) hook: Option<Hook>,
     /// The longest delay of a sent message that the hook can admit. `None`: it admits no sent message.
     pub(crate) delay_max: Option<Duration>,
+    /// True if the hook can admit lookups. An older hook would take one for a watch.
+    pub(crate) allows_lookups: bool,
 }
 
 impl AccessRules {
-    pub(crate) const NONE: Self = Self { origins: Vec::new(), hook: None, delay_max: None };
+    pub(crate) const NONE: Self =
+        Self { origins: Vec::new(), hook: None, delay_max: None, allows_lookups: false };
 
     /// Refuses an origin that no browser would send.
     pub(crate) fn check(&self) -> Result<()> {
@@ -197,8 +232,14 @@ impl AccessRules {
         )))
     }
 
-    /// Returns the reason why the hook can't admit a request, if that sends a message which the application has not allowed.
-    pub(super) fn sending_refusal(&self, target: &Target) -> Option<String> {
+    /// Returns the reason why the hook can't admit a request, if that is a lookup or a sent message which the application has
+    /// not allowed.
+    pub(super) fn refusal(&self, target: &Target) -> Option<String> {
+        if target.lookup.is_some() && !self.allows_lookups {
+            return Some("the application does not allow lookups; use a token, or allow them with Builder::allow_lookups".to_owned());
+        }
+
+        // A sent message is stored, and runs when the hook's decision may no longer hold.
         let delay = target.delay?;
         match self.delay_max {
             Some(max) if delay <= max => None,

@@ -7,12 +7,15 @@ use axum::extract::State;
 use serde_json::{Map, Value, json};
 
 use super::app::AppState;
+use super::indexes;
 use super::operations::{MESSAGE_PARAMETERS, OPERATIONS, Operation, WATCH_PARAMETERS};
 use super::parameters::LAST_EVENT_ID;
+use crate::index::{IndexInfo, PartType};
 use crate::json::{JsonInterface, JsonRoute, Receiver, RouteDocs};
 
 pub(super) async fn show(State(app): State<AppState>) -> Json<Value> {
-    Json(describe(app.node.json()))
+    let offered: Vec<_> = indexes::all(&app.node).filter(|(_, index)| index.is_http).collect();
+    Json(describe(app.node.json(), &offered))
 }
 
 /// Returns the path of each built-in operation.
@@ -42,7 +45,7 @@ impl Paths {
     }
 }
 
-fn describe(application: &JsonInterface) -> Value {
+fn describe(application: &JsonInterface, indexes: &[(&str, IndexInfo)]) -> Value {
     let mut paths = Paths::default();
     for &Operation { method, path, parameters, request, response, summary } in OPERATIONS.iter() {
         let method = method.to_lowercase();
@@ -63,6 +66,9 @@ fn describe(application: &JsonInterface) -> Value {
         let operation =
             operation(&path, WATCH_PARAMETERS, [None, Some(stream)], &format!("Follow the events of {kind}"));
         paths.add("get", &path, &format!("{kind} events"), operation);
+    }
+    for (kind, index) in indexes {
+        add_lookups(&mut paths, kind, index);
     }
 
     json!({
@@ -102,6 +108,44 @@ fn message(route: &JsonRoute) -> Value {
     operation
 }
 
+/// Adds the operations for a page and for a count.
+fn add_lookups(paths: &mut Paths, kind: &str, index: &IndexInfo) {
+    let name = index.name;
+    let mut found = object("key:string! value!");
+    found["properties"]["value"] = index_value(index.parts);
+    let mut page = object("found:array! next!");
+    page["properties"]["found"]["items"] = found;
+    page["properties"]["next"] = json!({ "type": ["string", "null"] });
+
+    for (verb, ending, parameters, schema) in [
+        ("Find", "", "value prefix from to after limit descending", page),
+        ("Count", "/count", "value prefix from to", object("count:integer!")),
+    ] {
+        let path = format!("/indexes/{kind}/{name}{ending}");
+        let summary = format!("{verb} {kind} by {name}");
+        let response = json!({ "application/json": { "schema": schema } });
+        let mut operation = operation(&path, parameters, [None, Some(response)], &summary);
+        operation["description"] = index.description.into();
+        // `value` is repeated for the parts of a tuple.
+        operation["parameters"][0]["schema"] =
+            json!({ "type": "array", "items": { "type": "string" }, "maxItems": index.parts.len() });
+        paths.add("get", &path, &summary, operation);
+    }
+}
+
+fn index_value(parts: &[PartType]) -> Value {
+    let schema = |part: &PartType| match part {
+        PartType::Integer => json!({ "type": "integer" }),
+        PartType::Text => json!({ "type": "string" }),
+        PartType::Bool => json!({ "type": "boolean" }),
+    };
+    if let [part] = parts {
+        return schema(part);
+    }
+    let items: Vec<_> = parts.iter().map(schema).collect();
+    json!({ "type": "array", "prefixItems": items, "minItems": parts.len(), "maxItems": parts.len() })
+}
+
 fn operation(path: &str, parameters: &str, [request, response]: [Option<Value>; 2], summary: &str) -> Value {
     let in_path = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
     let last_event = parameters.contains("Last-Event-ID").then_some(LAST_EVENT_ID);
@@ -126,7 +170,8 @@ fn operation(path: &str, parameters: &str, [request, response]: [Option<Value>; 
 
 fn parameter(name: &str, place: &str, required: bool) -> Value {
     let kind = match name {
-        "send" | "force" | "lost" | "watch" | "retain" | "local" | "names" | "gaps" | "check" => "boolean",
+        "send" | "force" | "lost" | "watch" | "retain" | "local" | "names" | "gaps" | "check"
+        | "descending" => "boolean",
         "delay_ms" | "max_age_ms" | "limit" | "add" => "integer",
         _ => "string",
     };
@@ -204,7 +249,7 @@ mod tests {
 
     #[test]
     fn the_description_has_exactly_the_routes_of_the_router() {
-        let mut paths = describe(&JsonInterface::default())["paths"].as_object().unwrap().clone();
+        let mut paths = describe(&JsonInterface::default(), &[])["paths"].as_object().unwrap().clone();
         let (router, _) = include_str!("routes.rs").split_once(".fallback(").unwrap();
         for route in router.split(".route(").skip(1) {
             let path = route.split('"').nth(1).unwrap().replace('*', "");

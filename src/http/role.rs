@@ -77,7 +77,7 @@ fn is_query(uri: &Uri, root: &str, routes: &[JsonRoute]) -> bool {
 pub(super) fn is_data_path(path: &str) -> bool {
     matches!(
         segments(path),
-        [Some("entities" | "kv" | "topics" | "workers"), ..]
+        [Some("entities" | "indexes" | "kv" | "topics" | "workers"), ..]
             | [Some("children" | "singletons"), _, Some("echo"), None, _]
             | [Some("children"), _, _, Some(_), None]
     )

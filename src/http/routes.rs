@@ -30,6 +30,7 @@ use super::founding;
 use super::guard::{Guard, cors, guard};
 use super::handlers::{delete, get, post, put};
 use super::health;
+use super::indexes;
 use super::kv;
 use super::letters;
 use super::losses;
@@ -71,7 +72,7 @@ pub(super) fn routes(app: AppState, access_guard: Guard) -> Router {
 pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
     let node = &app.node;
     let kv = || get(kv::get).merge(put(kv::put)).merge(delete(kv::delete));
-    let mut routes = Router::new();
+    let mut routes = indexes::routes(node);
     // An application without such messages may have this path for a route of its own.
     if node.json().routes.iter().any(|route| route.receiver == Receiver::Child) {
         routes = routes.route("/children/{kind}/{key}/{message}", post(messages::call));
@@ -102,6 +103,8 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/views", get(health::views))
         .route("/cluster/settings", get(settings::list))
         .route("/cluster/settings/{name}", put(settings::put))
+        .route("/cluster/indexes", get(indexes::list))
+        .route("/cluster/indexes/verify", post(indexes::verify))
         .route("/cluster/lease", get(settings::lease))
         .route("/cluster/messages", get(letters::backlog))
         .route("/cluster/messages/check", get(letters::check))

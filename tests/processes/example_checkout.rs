@@ -134,7 +134,7 @@ impl Shop {
             }
             wait_until("charges run, and their orders are listed", PATIENCE, || {
                 let has_begun = self.requests.lock().unwrap().iter().any(|it| it.order >= middle);
-                check(has_begun && open_orders(&self.client) != json!([]), || "not yet".into())
+                check(has_begun && open_orders(&self.cluster) != json!([]), || "not yet".into())
             });
             fault(&mut self.cluster);
         });
@@ -145,7 +145,7 @@ impl Shop {
     fn audit(&self, orders: u64) -> usize {
         eventually("all orders are closed", &json!([[], 0, 0]), || {
             let backlog = self.cluster.get(0, "/cluster/messages");
-            json!([open_orders(&self.client), backlog["waiting"], backlog["dead"]])
+            json!([open_orders(&self.cluster), backlog["waiting"], backlog["dead"]])
         });
         let requests = self.requests.lock().unwrap().clone();
         let distinct: BTreeSet<_> = requests.iter().collect();
@@ -202,8 +202,11 @@ fn money_kept(requests: &[Request], order: u64) -> u64 {
     by_id.values().sum()
 }
 
-fn open_orders(client: &Client) -> Json {
-    client.send("/entities/open-orders/all/list", &json!({}))
+fn open_orders(cluster: &Cluster) -> Json {
+    wait_until("the index answers", PATIENCE, || {
+        let page = cluster.try_get(0, "/indexes/order/open")?;
+        page.get("found").cloned().ok_or_else(|| page.to_string())
+    })
 }
 
 fn restart_in_order(cluster: &mut Cluster, number: usize) {
@@ -218,6 +221,48 @@ fn an_orderly_restart_repeats_no_request() {
     shop.cluster.wait_until_balanced();
     shop.order_during(0..60, |cluster| restart_in_order(cluster, 1));
     assert_eq!(shop.audit(60), 0);
+}
+
+#[test]
+fn open_orders_are_found_at_once_and_after_a_crash() {
+    let (mut cluster, client) = start("checkout", 3, true, FEW_PARTITIONS);
+    tumen(&cluster, &["effects", "hold"]);
+    client.send("/entities/stock/tea/supply", &json!({ "count": 100 }));
+    let mut placed = Vec::new();
+    for order in 0..20 {
+        if order == 10 {
+            cluster.kill9(2);
+        }
+        client
+            .send(&format!("/entities/order/{order}/place"), &json!({ "item": "tea", "cents": 100 + order }));
+        placed.push(json!({ "key": order.to_string(), "value": 100 + order }));
+        assert_eq!(open_orders(&cluster), json!(placed));
+    }
+    cluster.launch(2);
+    cluster.wait_until_balanced();
+
+    for (line, expected) in [
+        ("status", "order.open is ready\n"),
+        ("partitions --verify", "order.open matches the states of 20 entities"),
+    ] {
+        wait_until(line, PATIENCE, || {
+            let output = command(&cluster, &Vec::from_iter(line.split(' '))).output().unwrap();
+            let is_shown = String::from_utf8_lossy(&output.stdout).contains(expected);
+            check(output.status.success() && is_shown, || format!("{output:?}"))
+        });
+    }
+
+    let run = |line: &str| tumen(&cluster, &Vec::from_iter(line.split(' ')));
+    assert_eq!(run("entity find order open 107"), "7\t107\n");
+    assert_eq!(run("entity find order open --from 105 --to 110 --count"), "5\n");
+    let first: Json = run("entity find order open --descending --limit 18 --json").parse().unwrap();
+    let cursor = first["next"].as_str().unwrap();
+    assert_eq!(run(&format!("entity find order open --descending --after {cursor}")), "1\t101\n0\t100\n");
+
+    assert_eq!(run("entity call order 7 cancel --if-exists"), "true\n");
+    let missing =
+        command(&cluster, &["entity", "call", "order", "77", "cancel", "--if-exists"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&missing.stderr).contains("does not exist"), "{missing:?}");
 }
 
 #[test]
@@ -243,6 +288,7 @@ fn a_restore_drill_counts_and_holds_the_charges() {
     let doctor = command(&drill, &["doctor", "--json"]).output().unwrap();
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("effects_held"), "{doctor:?}");
     assert_eq!(drill.get(0, "/state/entities/order/1")["effects"][0]["attempts"], 0);
+    assert_eq!(open_orders(&drill), json!([{ "key": "1", "value": 5 }]));
 
     tumen(&drill, &["effects", "release"]);
     eventually("the order ships", &json!("Shipped"), || drill.get(0, "/entities/order/1")["status"].clone());

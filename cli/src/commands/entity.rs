@@ -1,4 +1,4 @@
-//! `tumen entity`: lists, reads, calls, watches and deletes entities without the application's types.
+//! `tumen entity`: lists, finds, reads, calls, watches and deletes entities without the application's types.
 
 use std::io::{self, BufRead, BufReader};
 use std::path::PathBuf;
@@ -10,6 +10,7 @@ use serde::de::IgnoredAny;
 use tumen::config::Value;
 
 use super::client::{CliError, Client, CommonArgs, encoded};
+use super::entity_find::FindArgs;
 use super::entity_watch::{self, WatchArgs};
 use super::output::{print_error, print_line, show, table};
 
@@ -21,6 +22,8 @@ const PAGE_LEN: u64 = 10_000;
 pub(super) enum EntityCommand {
     /// List the keys of a kind in order, or count the entities of all kinds.
     List(ListArgs),
+    /// Look entities up in an index, and print their keys and values in the order of the values.
+    Find(FindArgs),
     /// Print the state of an entity as JSON, with its collections.
     Get(EntityArgs),
     /// Send a message or a query to an entity, and print the reply as JSON.
@@ -152,6 +155,7 @@ impl EntityCommand {
     pub(super) const fn common(&self) -> &CommonArgs {
         match self {
             Self::Unreadable { common, .. } | Self::List(ListArgs { common, .. }) => common,
+            Self::Find(args) => &args.common,
             Self::Get(entity)
             | Self::Call(CallArgs { entity, .. })
             | Self::Watch(WatchArgs { entity, .. })
@@ -165,6 +169,7 @@ impl EntityCommand {
         match self {
             Self::List(args) => list(client, args),
             Self::Get(entity) => show(&client.get::<IgnoredAny>(&entity.path())?, true, |_| String::new()),
+            Self::Find(args) => args.run(client),
             Self::Call(args) => call(client, args),
             Self::Watch(args) => entity_watch::run(client, args),
             Self::Unreadable { kind, common } => list_unreadable(client, kind, common.json),
@@ -208,13 +213,17 @@ fn list(client: &Client, args: &ListArgs) -> Result<(), CliError> {
     }
 
     for key in &keys {
-        // A key comes from the application's users, and must not control the terminal.
-        print_line(if key.contains(char::is_control) { format!("{key:?}") } else { key.clone() })?;
+        print_line(printable(key))?;
     }
     if more {
         print_error(&"there are more keys; raise --limit, or continue with --after and the last key");
     }
     Ok(())
+}
+
+/// A text of the application's users must not control the terminal.
+pub(super) fn printable(text: &str) -> String {
+    if text.contains(char::is_control) { format!("{text:?}") } else { text.to_owned() }
 }
 
 fn call(client: &Client, args: &CallArgs) -> Result<(), CliError> {

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use tumen::http::shapes::{CatchingUp, Compared, ComparedCopy, Copying, FullSync, Moves, NodeCatchUp};
 
 use super::client::{CliError, Client};
-use super::output::{show, table};
+use super::indexes;
+use super::output::{print_line, show, table};
 
 /// Prints the transfers, and the progress of each node that receives some.
 pub(super) fn list(client: &Client, json: bool) -> Result<(), CliError> {
@@ -56,9 +57,24 @@ fn transfer_table(moves: &Moves) -> String {
 
 /// Requests the comparison and prints the result.
 pub(super) fn verify(client: &Client, json: bool) -> Result<ExitCode, CliError> {
-    let response = client.post::<FullSync>("/partitions/full-sync", &serde_json::json!({}))?;
+    let mut response = client.post::<FullSync>("/partitions/full-sync", &serde_json::json!({}))?;
+    let checks = indexes::verify(client);
+    if let Ok(checks) = &checks
+        && !checks.is_empty()
+    {
+        let mut all = serde_json::json!(response.value);
+        all["indexes"] = serde_json::json!(checks);
+        response.raw = all.to_string();
+    }
+    // The comparison may show why the indexes could not be checked.
     show(&response, json, comparison_table)?;
-    Ok(if response.value.equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+
+    let checks = checks?;
+    if !json {
+        checks.iter().map(indexes::check_text).try_for_each(print_line)?;
+    }
+    let is_verified = response.value.equal && checks.iter().all(indexes::is_verified);
+    Ok(if is_verified { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn comparison_table(sync: &FullSync) -> String {

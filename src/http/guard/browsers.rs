@@ -1,4 +1,4 @@
-//! Applies the application's [rules](crate::http::access) to its messages and events. No other route passes through here.
+//! Applies the application's [rules](crate::http::access) to its messages, events and lookups. No other route passes through here.
 //!
 //! ```text
 //!  listed origin? ─▶ CORS ─▶ from a page that is trusted? ─▶ hook ─ allows ─▶ handler
@@ -26,6 +26,7 @@ use crate::http::access::{Access, Target};
 use crate::http::content;
 use crate::http::entity_events;
 use crate::http::error_response::ErrorResponse;
+use crate::http::indexes::AdmittedByHook;
 use crate::http::role::{MayChange, Role};
 use crate::node::Node;
 
@@ -44,7 +45,7 @@ pub(in crate::http) async fn cors(State(node): State<Node>, request: Request, ne
     let announced = announced.and_then(|method| Method::from_bytes(method.as_bytes()).ok());
     let method = announced.unwrap_or_else(|| request.method().clone());
     if !node.json().access.lists_origin(request.headers())
-        || Target::of(&method, request.uri(), node.json()).is_none()
+        || Target::of(&method, request.uri(), &node).is_none()
     {
         return next.run(request).await;
     }
@@ -67,7 +68,7 @@ pub(super) fn ruled_target(node: &Node, request: &Request) -> Option<Target> {
     if rules.hook.is_none() && !rules.lists_origin(request.headers()) {
         return None;
     }
-    Target::of(request.method(), request.uri(), node.json())
+    Target::of(request.method(), request.uri(), node)
 }
 
 /// Serves a request if the rules or a token allow it.
@@ -92,8 +93,7 @@ pub(super) async fn serve(
         };
     }
 
-    // A sent message is stored, and runs when the hook's decision may no longer hold.
-    if let Some(why) = node.json().access.sending_refusal(&target) {
+    if let Some(why) = node.json().access.refusal(&target) {
         if guard.overrides_hook(&mut request, required) {
             return run_checked(request, next).await;
         }
@@ -107,12 +107,16 @@ pub(super) async fn serve(
     let access = Access { node, request: head.clone(), target, identity: Arc::default() };
     let identity = Arc::clone(&access.identity);
     let mut request = Request::from_parts(head, body);
-    let watch = access.message().is_none().then(|| access.clone());
+    let is_lookup = access.index().is_some();
+    let watch = (access.message().is_none() && !is_lookup).then(|| access.clone());
 
     // The hook comes first, so that the application's own bearer tokens don't count as wrong ones.
     let decision = if is_trusted { access.decide().await } else { Ok(false) };
     if matches!(decision, Ok(true)) {
         request.extensions_mut().insert(MayChange);
+        if is_lookup {
+            request.extensions_mut().insert(AdmittedByHook);
+        }
         let identity = identity.lock().take();
         let response = match identity {
             Some(identity) => call_chain::for_client(identity, run_checked(request, next)).await,

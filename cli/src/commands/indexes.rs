@@ -1,0 +1,64 @@
+//! The indexes of entities, for `tumen status` and `tumen partitions --verify`.
+
+use serde::Deserialize;
+use tumen::index::{IndexCheck, IndexStatus};
+
+use super::client::{CliError, Client};
+use super::entity::printable;
+
+#[derive(Deserialize)]
+struct Indexes<T> {
+    indexes: Vec<T>,
+}
+
+/// Empty if the contacted node has a version before 0.1.7.
+pub(super) fn of_cluster(client: &Client) -> Result<Vec<IndexStatus>, CliError> {
+    match client.get::<Indexes<IndexStatus>>("/cluster/indexes") {
+        Ok(response) => Ok(response.value.indexes),
+        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(Vec::new()),
+        Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
+        Err(why) => Err(why),
+    }
+}
+
+/// Returns a line for the index, and one for each entity that blocks its build.
+pub(super) fn status_lines(index: &IndexStatus) -> Vec<String> {
+    let IndexStatus { kind, name, partitions, ready, indexed, entities, .. } = index;
+    let Some(reason) = &index.reason else { return vec![format!("{kind}.{name} is ready")] };
+
+    let mut line = format!("{kind}.{name} is ready in {ready} of {partitions} partitions");
+    if *entities > 0 {
+        line += &format!(", and has {indexed} of about {entities} entities of the others");
+    }
+    let mut lines = vec![format!("{line}: {}", printable(reason))];
+    for failed in &index.failed {
+        lines.push(format!("{kind}.{name} cannot index {:?}: {}", failed.key, printable(&failed.error)));
+    }
+    lines
+}
+
+/// Compares the indexes with the states.
+pub(super) fn verify(client: &Client) -> Result<Vec<IndexCheck>, CliError> {
+    if of_cluster(client)?.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(client.post::<Indexes<IndexCheck>>("/cluster/indexes/verify", &serde_json::json!({}))?.value.indexes)
+}
+
+pub(super) const fn is_verified(check: &IndexCheck) -> bool {
+    check.wrong == 0 && check.unchecked == 0
+}
+
+pub(super) fn check_text(check: &IndexCheck) -> String {
+    let IndexCheck { kind, name, entities, wrong, wrong_keys, unchecked, .. } = check;
+    if is_verified(check) {
+        format!("index {kind}.{name} matches the states of {entities} entities")
+    } else if *wrong > 0 {
+        format!(
+            "index {kind}.{name} DIFFERS from the states in {wrong} partitions, and is rebuilt there; check that its \
+             function is pure; keys: {wrong_keys:?}"
+        )
+    } else {
+        format!("index {kind}.{name} was not checked in {unchecked} partitions; `tumen status` shows why")
+    }
+}
