@@ -7,6 +7,7 @@
 //! entities queries and writes compared with `calls`, activations, memory per idle entity
 //! failover from a node's death to the first reply for its keys; start-up time, memory, unnecessary elections
 //! handover write pauses while partitions move, and throughput of state transfers
+//! indexes  a page of an index, writes with and without it, time and memory of its build
 //! config   write of a cluster-wide value, compared with the disk's fsync; read of a value
 //! names    registrations, lookups, time until other nodes see a name, memory per name
 //! children starts, and from a node's death to the first reply of its children
@@ -26,6 +27,7 @@ pub(crate) mod config;
 pub(crate) mod entities;
 pub(crate) mod failover;
 pub(crate) mod handover;
+pub(crate) mod indexes;
 mod load;
 pub(crate) mod measuring;
 pub(crate) mod names;

@@ -17,8 +17,8 @@ use tumen_core::cluster::snapshot::Mode;
 use crate::bench::measuring::default_threads;
 use crate::bench::protocol::{Contestant, Role};
 use crate::bench::{
-    assign, calls, child, children, config, entities, failover, handover, names, pubsub, route, tables, tls,
-    write,
+    assign, calls, child, children, config, entities, failover, handover, indexes, names, pubsub, route,
+    tables, tls, write,
 };
 
 /// Writes an authority and one certificate for these nodes into a directory.
@@ -35,7 +35,7 @@ pub struct BenchArgs {
     /// For `failover`: how long to watch for unnecessary elections under load.
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = <Duration as Value>::parse)]
     load: Duration,
-    /// For `calls`, `entities`, `pubsub`, `tls` and `write`: number of measurements per contestant; the median counts. Default: 9,
+    /// For `calls`, `entities`, `indexes`, `pubsub`, `tls` and `write`: number of measurements per contestant; the median counts. Default: 9,
     /// and 5 for `pubsub` and `write`.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: Option<u32>,
@@ -49,6 +49,9 @@ pub struct BenchArgs {
     /// For `names`: number of names at the end of the run.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(200_000..=20_000_000))]
     names: u64,
+    /// For `indexes`: number of entities. A first run has a tenth of them.
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=20_000_000))]
+    entities: u64,
     /// For `calls` and `entities`: worker threads per process. Default: half of the cores, because two processes run at a time.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_024))]
     threads: Option<u32>,
@@ -163,6 +166,8 @@ enum Bench {
     Entities,
     /// Cost of a list at two lengths, a million idempotency keys, writes within and beyond the caches, and a failover at two numbers of entities.
     Tables,
+    /// A page of an index on three nodes, writes with and without it, and the time and memory of its build.
+    Indexes,
     /// Time from a node's death to the first reply for each of its keys; also start-up time, memory and elections.
     Failover,
     /// Write pauses while primaries move, throughput of state transfers compared with a bare socket, and delays on the topic
@@ -235,6 +240,9 @@ pub fn run_bench(args: &BenchArgs, allocations: fn() -> u64, issue: IssueCertifi
         }
         Bench::Entities => run_rounds(args, entities::measure),
         Bench::Tables => run_rounds(args, tables::measure),
+        Bench::Indexes => {
+            run_rounds(args, |rounds, threads| indexes::measure(args.entities, rounds, threads))
+        }
         Bench::Tls => run_rounds(args, |rounds, threads| tls::measure(rounds, threads, issue)),
         Bench::Write => match write::measure(args.rounds.unwrap_or(5) as usize, args.mode, args.steady) {
             Ok(figures) => print_figures(args.json, &figures, || format_writes(&figures)),

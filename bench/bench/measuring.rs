@@ -69,8 +69,17 @@ pub(super) fn print_step(what: &str) {
 
 /// Resident memory of a process in MB.
 pub(super) fn resident_mb(id: u32) -> Option<f64> {
+    status_mb(id, "VmRSS:")
+}
+
+/// Highest resident memory of a process so far, in MB.
+pub(super) fn peak_resident_mb(id: u32) -> Option<f64> {
+    status_mb(id, "VmHWM:")
+}
+
+fn status_mb(id: u32, label: &str) -> Option<f64> {
     let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
+    let line = status.lines().find(|line| line.starts_with(label))?;
     Some(round_to_hundredths(line.split_whitespace().nth(1)?.parse::<f64>().ok()? / 1024.0))
 }
 

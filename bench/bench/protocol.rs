@@ -163,6 +163,8 @@ pub(super) enum BenchCommand {
     Send { count: u64, hops: u64 },
     /// An order for tables only.
     Tables(super::tables::nodes::Order),
+    /// An order of `bench indexes`, for tables only.
+    Indexes(super::indexes::nodes::Order),
 }
 
 /// Writes the result of an order as one line.

@@ -52,10 +52,17 @@ struct Cost {
 }
 
 /// A node that calls and leads, and three that have the data.
-struct Cluster {
-    caller: BenchProcess,
-    nodes: Vec<BenchProcess>,
+pub(super) struct Cluster {
+    pub(super) caller: BenchProcess,
+    pub(super) nodes: Vec<BenchProcess>,
+    pub(super) setup: Setup,
+}
+
+/// The settings with which a cluster's processes start.
+pub(super) struct Setup {
     directory: PathBuf,
+    threads: usize,
+    pub(super) variables: Vec<(&'static str, OsString)>,
 }
 
 /// Runs the benchmark, with `threads` worker threads per process.
@@ -125,28 +132,44 @@ pub(super) fn message_seconds(threads: usize) -> Result<f64, ProcessError> {
 }
 
 impl Cluster {
-    fn start(partitions: u32, threads: usize) -> Result<Self, ProcessError> {
+    pub(super) fn start(partitions: u32, threads: usize) -> Result<Self, ProcessError> {
         Self::start_with(partitions, threads, None)
     }
 
     fn start_with(partitions: u32, threads: usize, budget: Option<u64>) -> Result<Self, ProcessError> {
         let directory = std::env::temp_dir().join(format!("tumen-bench-tables-{}", std::process::id()));
-        let start = |role, to, name: &str| {
-            let variables = [
-                (DIRECTORY, directory.join(name).into()),
-                (PARTITIONS, OsString::from(partitions.to_string())),
-                (BUDGET, budget.map(|budget| budget.to_string()).unwrap_or_default().into()),
-            ];
-            let mut process = BenchProcess::start_with(Contestant::Tables, role, threads, to, &variables)?;
-            process.read_result::<String>().map(|address| (process, address))
-        };
-        let (caller, address) = start(Role::Caller, None, "caller")?;
-        let mut cluster = Self { caller, nodes: Vec::new(), directory: directory.clone() };
-        for name in ["node-1", "node-2", "node-3"] {
-            cluster.nodes.push(start(Role::Echo, Some(&address), name)?.0);
-        }
-        cluster.execute(Order::Settle)?;
+        let variables = vec![
+            (PARTITIONS, OsString::from(partitions.to_string())),
+            (BUDGET, budget.map(|budget| budget.to_string()).unwrap_or_default().into()),
+        ];
+        let setup = Setup { directory, threads, variables };
+
+        let caller = setup.start(Role::Caller, None, "caller")?;
+        let mut cluster = Self { caller, nodes: Vec::new(), setup };
+        cluster.start_nodes()?;
         Ok(cluster)
+    }
+
+    /// Kills all processes, and starts them with their data.
+    pub(super) fn restart(&mut self) -> Result<(), ProcessError> {
+        self.kill();
+        self.caller = self.setup.start(Role::Caller, None, "caller")?;
+        self.start_nodes()
+    }
+
+    fn start_nodes(&mut self) -> Result<(), ProcessError> {
+        let address: String = self.caller.read_result()?;
+        for name in ["node-1", "node-2", "node-3"] {
+            let mut node = self.setup.start(Role::Echo, Some(&address), name)?;
+            node.read_result::<String>()?;
+            self.nodes.push(node);
+        }
+        self.execute(Order::Settle).map(drop)
+    }
+
+    fn kill(&mut self) {
+        self.caller.kill();
+        self.nodes.drain(..).for_each(|mut node| node.kill());
     }
 
     /// Returns the order's duration in seconds.
@@ -179,9 +202,17 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.nodes.iter_mut().chain([&mut self.caller]).for_each(BenchProcess::kill);
+        self.kill();
         // The system removes temporary files sooner or later.
-        drop(fs::remove_dir_all(&self.directory));
+        drop(fs::remove_dir_all(&self.setup.directory));
+    }
+}
+
+impl Setup {
+    fn start(&self, role: Role, to: Option<&str>, name: &str) -> Result<BenchProcess, ProcessError> {
+        let mut variables = self.variables.clone();
+        variables.push((DIRECTORY, self.directory.join(name).into()));
+        BenchProcess::start_with(Contestant::Tables, role, self.threads, to, &variables)
     }
 }
 

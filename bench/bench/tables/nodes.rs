@@ -1,4 +1,4 @@
-//! The nodes of `bench tables`. The calling node serves nothing.
+//! The nodes of `bench tables` and `bench indexes`. The calling node serves nothing.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
@@ -9,6 +9,7 @@ use tumen::health::Status;
 use tumen::prelude::*;
 use tumen::{CallOptions, IdempotencyKey};
 
+use crate::bench::indexes;
 use crate::bench::load::for_each_number;
 use crate::bench::measuring::median;
 use crate::bench::protocol::{BenchCommand, reject_commands, write_result};
@@ -143,6 +144,7 @@ pub(in crate::bench) async fn run_commands(
         Some(budget) => builder.memory_budget(budget),
         None => builder,
     };
+    let builder = indexes::nodes::register(builder);
     let node = builder.register::<Page>().start().await.map_err(|why| why.to_string())?;
 
     if to.is_some() {
@@ -153,6 +155,7 @@ pub(in crate::bench) async fn run_commands(
     while let Some(command) = commands.recv().await {
         match command {
             BenchCommand::Tables(order) => write_result(&execute(&node, order).await)?,
+            BenchCommand::Indexes(order) => indexes::nodes::answer(&node, order).await?,
             other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
         }
     }
