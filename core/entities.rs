@@ -6,6 +6,7 @@
 //!
 //! Replicas never decode a state. So they need no code of the application, and they keep entities of any kind and version.
 
+pub mod condition;
 pub mod events;
 pub mod export;
 pub mod mail;

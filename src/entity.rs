@@ -45,6 +45,7 @@ mod traits;
 pub use context::EntityContext;
 pub use effects::{CancelledEffects, EffectContext, EffectId};
 pub use entity_ref::EntityRef;
+pub(crate) use entity_ref::check_understood;
 pub use events::{EntityEvents, Watched};
 pub use handlers::EntityHandlers;
 pub(crate) use handlers::register;

@@ -97,6 +97,10 @@ pub enum Error {
     /// The requested object does not exist. Nothing changed.
     #[error("{0}")]
     NotFound(String),
+    /// The message is only for an [existing entity](crate::Node::existing_entity), and none is stored under the key. Nothing
+    /// changed, and an idempotency key stays unused.
+    #[error("{}", refusal::NO_SUCH_ENTITY)]
+    NoSuchEntity,
     /// The cluster's leader rejected the request. Nothing changed.
     #[error(transparent)]
     Refused(#[from] AskError),
@@ -353,6 +357,7 @@ impl Error {
             Self::NotFound(_)
             | Self::Refused(AskError::NoSuchNode(_) | AskError::NoSuchPartition(_))
             | Self::Name(NameFailure::Refused(Refused::NotFound(_))) => "not_found",
+            Self::NoSuchEntity => "no_such_entity",
             Self::BadName(_) => "bad_name",
             Self::Name(NameFailure::Refused(Refused::AlreadyRegistered { .. })) => "already_registered",
             Self::Name(NameFailure::Refused(Refused::NotTheHolder { .. })) => "not_the_holder",
@@ -443,6 +448,7 @@ impl Error {
             Self::ReplyLater => CallError::WorkerFailed(self.to_string()),
             Self::Key { .. }
             | Self::EntityKey { .. }
+            | Self::NoSuchEntity
             | Self::BadName(_)
             | Self::ClusterConfig(ConfigFailure::Invalid(
                 Invalid::KeyLen(_) | Invalid::KeyCharacter(_) | Invalid::Reserved(_) | Invalid::ValueLen(_),

@@ -10,12 +10,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use tumen_core::call_chain::CallChain;
 use tumen_core::entities::events::collection_of;
 use tumen_core::entities::mail::Tray;
-use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
+use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX, condition};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::refusal::{invalid, refused};
 use tumen_core::partitions::request::{CallError, Reply};
@@ -101,11 +101,17 @@ impl HandlerRun {
     }
 
     async fn activate_and_handle(self, oversight: &Oversight) -> Result<HandlerResult, Failure> {
-        let Self { mut instance, stored, trigger, runs_twice } = self;
+        let Self { mut instance, stored, mut trigger, runs_twice } = self;
         instance.scope().post.incarnation = stored.as_ref().and_then(collection_of);
         let kind = &*oversight.kind;
         let activity = trigger.activity();
         let content = oversight.noting.map_or(0, |_| trigger.fingerprint());
+
+        // This comes before the activation, so that none of the application's code runs for a missing entity.
+        if let Trigger::Message(_, body) = &mut trigger {
+            let start = body.len() - condition::check(body, stored.is_some())?.len();
+            body.advance(start);
+        }
 
         if runs_twice && matches!(trigger, Trigger::Message(..) | Trigger::Returned(_) | Trigger::Reminder(_))
         {

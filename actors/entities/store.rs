@@ -17,7 +17,7 @@ use tumen_core::entities::mail::requests::{
 use tumen_core::entities::requests::{
     CALL, COUNT, EXPORT, Envelope, GET, Page, QUERY, RESTORE, SCAN, Scan, WAITERS,
 };
-use tumen_core::entities::{EntityRecord, WORKER_KIND};
+use tumen_core::entities::{EntityRecord, WORKER_KIND, condition};
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Activity, ActorName};
@@ -72,6 +72,7 @@ impl EntityStore {
     /// Runs a query of the application.
     pub(super) fn answer(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
         let code = &self.kinds.get(query.kind)?.code;
+        let query = &Envelope { body: condition::check(query.body, stored.is_some())?, ..*query };
         let answer = || table::blocking(|| code.query(query, stored, &self.table));
         let overseer = self.kinds.hosting.overseer.get();
         let activity = Activity::Message(query.message);

@@ -64,6 +64,11 @@ impl<E: Entity> EntityContext<E> {
         self.node_handle().entity(key)
     }
 
+    /// Returns a reference that never creates its entity. See [`Node::existing_entity`].
+    pub fn existing_entity<O: Entity>(&self, key: impl Into<String>) -> EntityRef<O> {
+        self.node_handle().existing_entity(key)
+    }
+
     /// Returns the fencing token of the entity's partition. Send it with every write to a system outside the cluster, and
     /// let that system reject lower tokens.
     pub const fn fence(&self) -> Fence {

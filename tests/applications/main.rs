@@ -32,6 +32,7 @@ mod entities;
 mod entity_supervision;
 mod evolution;
 mod examples;
+mod existing_entities;
 mod failure_storm;
 mod fair_shares;
 mod flapping;
