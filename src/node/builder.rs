@@ -554,6 +554,14 @@ impl<C> Builder<C> {
         self
     }
 
+    /// Lets the hook of [`Self::authorize`] admit lookups in the indexes that have `#[http]`. By default they need a token.
+    ///
+    /// A lookup reveals keys and values. The hook recognises one by [`Access::index`], and limits it by [`Access::value`].
+    pub fn allow_lookups(mut self) -> Self {
+        self.application.json.access.allows_lookups = true;
+        self
+    }
+
     /// Registers a placement of your own. It chooses the node for each child whose specification names it
     /// ([`ChildSpec::placed_by`](crate::ChildSpec::placed_by)).
     ///

@@ -1,5 +1,6 @@
 //! A simulated cluster: its start, its nodes, and the record of a run. The modules add the faults.
 
+mod indexes;
 mod injection;
 mod network;
 mod nodes;

@@ -45,6 +45,7 @@ mod histories;
 mod http_bodies;
 mod http_client;
 mod http_events;
+mod http_lookups;
 mod http_schemas;
 mod idempotency_keys;
 mod identities;

@@ -14,8 +14,8 @@ use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
 use super::upgrade::{data_format, format_text};
 use super::{
     actors, backup, check, child_balance, cluster, configuration, doctor, draining, effects, entity,
-    exchange, founding, health, messages, names, partition, process, purge, restore, set_aside, settings,
-    state, storage, transfers, tree, watch,
+    exchange, founding, health, indexes, messages, names, partition, process, purge, restore, set_aside,
+    settings, state, storage, transfers, tree, watch,
 };
 
 /// The operator commands.
@@ -38,8 +38,8 @@ pub(super) enum OperatorCommand {
         /// Show the running and the queued transfers instead, and the time left for each node that receives some.
         #[arg(long, conflicts_with = "node")]
         moves: bool,
-        /// Bring all replicas up to date and compare them instead. The exit code is 1 if a replica could not be found equal.
-        /// Increase --timeout if much data has to be copied.
+        /// Bring all replicas up to date and compare them instead, and compare the indexes of entities with their states. The
+        /// exit code is 1 if anything could not be found equal. Increase --timeout if there is much data.
         #[arg(long, conflicts_with_all = ["node", "moves"])]
         verify: bool,
         /// Only lost partitions and name directories: those with too few replicas left to determine what was written.
@@ -128,7 +128,7 @@ pub(super) enum OperatorCommand {
         #[command(subcommand)]
         command: configuration::ConfigCommand,
     },
-    /// List, read, call, watch or delete entities, also those that the application can't read.
+    /// List, find, read, call, watch or delete entities, also those that the application can't read.
     Entity {
         #[command(subcommand)]
         command: entity::EntityCommand,
@@ -359,6 +359,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         storage: BTreeMap<String, tumen::http::shapes::NodeStorage>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         set_aside: Vec<tumen::http::shapes::SetAside>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        indexes: Vec<tumen::index::IndexStatus>,
         #[serde(skip_serializing_if = "Option::is_none")]
         lease: Option<tumen::http::shapes::ClusterLease>,
     }
@@ -376,6 +378,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let lease = settings::lease(client)?;
     let failback_paused = health::reasons(client, "failback_paused")?;
     let storage = storage::of_cluster(client)?;
+    let indexes = indexes::of_cluster(client)?;
     let set_aside = set_aside::of_cluster(client)?.entries;
 
     if json {
@@ -394,6 +397,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             data_format: format.as_ref(),
             failback_paused,
             storage: storage.nodes,
+            indexes,
             set_aside,
             lease,
             lost,
@@ -428,6 +432,9 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     }
     for (label, text) in storage::lines(&storage).into_iter().chain(set_aside::status_line(&set_aside)) {
         print_line(format_args!("{label:<12}{text}"))?;
+    }
+    for text in indexes.iter().flat_map(indexes::status_lines) {
+        print_line(format_args!("{:<12}{text}", "index"))?;
     }
     for catch_up in &catching_up {
         print_line(format_args!("{:<12}{}", "copying", transfers::catch_up_text(catch_up)))?;
