@@ -260,6 +260,13 @@ impl Error {
 
     /// Creates an error for handlers that failed and may have changed something. The caller receives it as
     /// [`CallError::WorkerFailed`]. The worker keeps running; a panic would restart it.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f() -> Result<()> {
+    /// let prices = std::fs::read_to_string("prices.csv").map_err(Error::failed)?;
+    /// # Ok(()) }
+    /// ```
     pub fn failed(why: impl Display) -> Self {
         Self::Call(CallError::WorkerFailed(refusal::escape(why.to_string())))
     }
@@ -279,6 +286,15 @@ impl Error {
     }
 
     /// Returns whether the failed request changed anything, or `None` if this node cannot know.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(error: Error) -> Result<()> {
+    /// if error.changed() == Some(false) {
+    ///     println!("a retry does no harm");
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub const fn changed(&self) -> Option<bool> {
         match self {
             Self::Call(failure)

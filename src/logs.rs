@@ -68,6 +68,13 @@ impl From<LogError> for crate::Error {
 /// Sends the log lines of this process to stderr. `filter` has the syntax of `RUST_LOG`: a level, or directives such as
 /// `info,tumen_actors::transport=debug`. With the feature `otlp` it also exports spans, if `OTEL_EXPORTER_OTLP_ENDPOINT` is set.
 ///
+/// ```no_run
+/// # use tumen::prelude::*;
+/// # async fn f() -> Result<()> {
+/// tumen::logs::init(tumen::config::LogFormat::Text, "warn,shop=debug")?;
+/// # Ok(()) }
+/// ```
+///
 /// # Errors
 /// The filter is invalid, or the process already has a `tracing` subscriber.
 pub fn init(format: LogFormat, filter: &str) -> Result<(), LogError> {

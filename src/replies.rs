@@ -33,6 +33,19 @@ impl<R> ReplyTo<R> {
     ///
     /// Returns false if the caller doesn't receive the value: it has given up, the node has no lease, the instance has ended
     /// or was replaced, or the value can't be encoded. After `true` the reply can still be lost on its way.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default)] struct Importer;
+    /// # #[tumen::child("importer")] impl Importer {
+    /// fn download(&mut self, cx: &mut ChildContext<Self>, reply: tumen::ReplyTo<String>) -> Result<()> {
+    ///     cx.spawn("download", async move {
+    ///         reply.send("done".to_owned());
+    ///         Ok(())
+    ///     })
+    /// }
+    /// # }
+    /// ```
     pub fn send(self, value: R) -> bool
     where
         R: Serialize,
@@ -45,6 +58,13 @@ impl<R> ReplyTo<R> {
     }
 
     /// Answers with an error, as if the handler had returned it. The result is that of [`Self::send`].
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(reply: tumen::ReplyTo<String>) -> Result<()> {
+    /// reply.fail(Error::rejected("the lobby is closed"));
+    /// # Ok(()) }
+    /// ```
     pub fn fail(self, error: impl Into<Error>) -> bool {
         self.kept.send(Err(error.into().into_call_error()))
     }
@@ -52,6 +72,13 @@ impl<R> ReplyTo<R> {
     /// Returns whether nobody waits: the call's deadline has passed, the instance has ended, or the message was a cast or a
     /// timer. A caller on this node that drops its call, or a caller whose node has ended, is usually noticed earlier.
     /// A schedule waits until it is cancelled.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(mut waiting: Vec<tumen::ReplyTo<String>>) -> Result<()> {
+    /// waiting.retain(|reply| !reply.is_abandoned());
+    /// # Ok(()) }
+    /// ```
     pub fn is_abandoned(&self) -> bool {
         self.kept.is_abandoned()
     }

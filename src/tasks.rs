@@ -23,6 +23,20 @@ macro_rules! task_methods {
         /// In a method, `?` passes on any error in `cx.spawn(name, async move { .. })`. A task that is a function of its own
         /// needs [`#[tumen::fallible]`](crate::fallible) for that.
         ///
+        /// ```no_run
+        /// # use tumen::prelude::*;
+        /// # async fn follow_queue() -> Result<()> { Ok(()) }
+        /// # async fn f(cx: &mut ChildContext<impl Child>) -> Result<()> {
+        /// let stopping = cx.stopping();
+        /// cx.spawn("follow", async move {
+        ///     tokio::select! {
+        ///         () = stopping => Ok(()),
+        ///         result = follow_queue() => result,
+        ///     }
+        /// })?;
+        /// # Ok(()) }
+        /// ```
+        ///
         /// # Errors
         /// The name is empty or longer than 255 bytes, or the actor has 1,024 tasks. The task was not started.
         pub fn spawn(&mut self, name: &str, task: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
@@ -33,6 +47,17 @@ macro_rules! task_methods {
         }
 
         /// Returns the reference through which a task reaches this instance, and never a later one.
+        ///
+        /// ```no_run
+        /// # use tumen::prelude::*;
+        /// # #[derive(Default)] struct Importer;
+        /// # #[tumen::child("importer")] impl Importer { fn store(&mut self, cents: u64) {} }
+        /// # async fn download() -> u64 { 250 }
+        /// # async fn f(cx: &mut ChildContext<Importer>) -> Result<()> {
+        /// let importer = cx.myself();
+        /// cx.spawn("refresh", async move { importer.store(download().await).await })?;
+        /// # Ok(()) }
+        /// ```
         pub fn myself(&self) -> $crate::Myself<$actor> {
             $crate::Myself::new(self.$($spawner).+.tasks().clone())
         }
@@ -58,6 +83,13 @@ macro_rules! link_methods {
         /// It runs at once, and is killed if the handler fails. Its failure is this instance's failure. It is stopped after
         /// `on_stop`. It pauses while the node has no lease. If it has actors below it, they are all killed instead, which is
         /// a failure.
+        ///
+        /// ```no_run
+        /// # use tumen::prelude::*;
+        /// # async fn f(cx: &mut ChildContext<impl Child>, pool: impl tumen::ractor::Actor<Arguments = usize>) -> Result<()> {
+        /// let pool = cx.spawn_actor("pool", pool, 8).await?; // its `pre_start` receives the 8
+        /// # Ok(()) }
+        /// ```
         ///
         /// # Errors
         /// As [`Self::spawn`], or its `pre_start` failed.

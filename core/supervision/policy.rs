@@ -55,6 +55,11 @@ impl Supervision {
 
     /// Sets the time that a running handler has to return once a stop is wanted, as OTP's `shutdown` does. Each stop hook
     /// has the same time again. Default 8 s.
+    ///
+    /// ```
+    /// # use {std::time::Duration, tumen_core::supervision::Supervision};
+    /// const SUPERVISION: Supervision = Supervision::new().stop_within(Duration::from_secs(30));
+    /// ```
     #[must_use]
     pub const fn stop_within(mut self, limit: Duration) -> Self {
         self.stop_limit = bounded(limit, Duration::ZERO);
@@ -63,6 +68,11 @@ impl Supervision {
 
     /// Sets the time after which log, health and metrics report a handler or hook that has not returned. It keeps running.
     /// Default 10 s.
+    ///
+    /// ```
+    /// # use {std::time::Duration, tumen_core::supervision::Supervision};
+    /// const SUPERVISION: Supervision = Supervision::new().stuck_after(Duration::from_secs(600));
+    /// ```
     #[must_use]
     pub const fn stuck_after(mut self, limit: Duration) -> Self {
         self.stuck_limit = bounded(limit, Duration::ZERO);
@@ -71,6 +81,11 @@ impl Supervision {
 
     /// Sets the time after which a handler is dropped at its present `await`, and its actor restarts. By default there is no
     /// such limit.
+    ///
+    /// ```
+    /// # use {std::time::Duration, tumen_core::supervision::Supervision};
+    /// const SUPERVISION: Supervision = Supervision::new().restart_after(Duration::from_secs(2));
+    /// ```
     #[must_use]
     pub const fn restart_after(mut self, limit: Duration) -> Self {
         self.handler_limit = Some(bounded(limit, Duration::ZERO));

@@ -24,6 +24,13 @@ impl<T> List<T> {
     }
 
     /// Returns the number of items.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(lines: &tumen::collections::List<String>) -> Result<()> {
+    /// let pages = lines.len().div_ceil(50);
+    /// # Ok(()) }
+    /// ```
     pub const fn len(&self) -> usize {
         self.0.len()
     }
@@ -46,6 +53,13 @@ impl<T> List<T> {
 
 impl<T: Serialize + DeserializeOwned> List<T> {
     /// Adds an item at the end.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(lines: &mut tumen::collections::List<String>) -> Result<()> {
+    /// lines.push(&"hello".to_owned())?; // stored when the handler succeeds
+    /// # Ok(()) }
+    /// ```
     pub fn push(&mut self, item: &T) -> Result<()> {
         self.0.push(item)
     }
@@ -68,6 +82,13 @@ impl<T: Serialize + DeserializeOwned> List<T> {
     }
 
     /// Returns the items in a range of indexes. The range may reach beyond the end.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(lines: &tumen::collections::List<String>) -> Result<()> {
+    /// let latest = lines.range(lines.len().saturating_sub(50)..).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn range(&self, range: impl RangeBounds<usize>) -> Result<Vec<T>> {
         self.0.range(range).await
     }

@@ -37,6 +37,13 @@ pub struct EntityContext<E> {
 
 impl<E: Entity> EntityContext<E> {
     /// Returns the key of the entity.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut EntityContext<impl Entity>) -> Result<()> {
+    /// let user = cx.key(); // "ann" for `node.entity::<Cart>("ann")`
+    /// # Ok(()) }
+    /// ```
     pub fn key(&self) -> &str {
         &self.scope.id[E::KIND.len() + 1..]
     }
@@ -47,11 +54,26 @@ impl<E: Entity> EntityContext<E> {
     }
 
     /// Returns the node on which the entity runs, for calls, topics and configuration.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut EntityContext<impl Entity>) -> Result<()> {
+    /// let now = cx.node_handle().now();
+    /// # Ok(()) }
+    /// ```
     pub const fn node_handle(&self) -> &Node {
         self.node.get()
     }
 
     /// Returns the node's resource of this type, such as a pool. See [`Builder::provide`](crate::Builder::provide).
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # struct Prices;
+    /// # async fn f(cx: &mut EntityContext<impl Entity>) -> Result<()> {
+    /// let prices = cx.get::<Prices>()?; // the value of `.provide(Prices)`
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// The node has none.
@@ -82,6 +104,16 @@ impl<E: Entity> EntityContext<E> {
 
     /// Returns whether the entity's partition is about to move, or its node to stop. A handler that returns within the stop
     /// time of [`Entity::SUPERVISION`] is stored and answered. A later one is rolled back, and the next primary runs it again.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn import_page() {}
+    /// # async fn f(cx: &mut EntityContext<impl Entity>) -> Result<()> {
+    /// while !cx.is_stopping() {
+    ///     import_page().await;
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn is_stopping(&self) -> bool {
         self.scope.stop_signal.is_stopping() || self.scope.spawner.is_stopping()
     }
@@ -147,6 +179,17 @@ impl<E: Entity> EntityContext<E> {
 
     /// Deletes the entity with its collections, reminders and timers, if the handler returns `Ok`. The next message finds a new entity.
     /// Setting a reminder or a timer afterwards is an error.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default, Serialize, Deserialize)] struct Cart { items: Vec<String> }
+    /// # #[tumen::entity("cart")] impl Cart {
+    /// fn check_out(&mut self, cx: &mut EntityContext<Self>) -> Vec<String> {
+    ///     cx.delete();
+    ///     self.items.clone()
+    /// }
+    /// # }
+    /// ```
     pub const fn delete(&mut self) {
         self.scope.is_deleted = true;
     }

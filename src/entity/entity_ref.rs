@@ -36,6 +36,17 @@ pub struct EntityRef<E> {
 impl Node {
     /// Returns a reference to an entity. This sends nothing: the entity starts with its first message. A key has 1 to
     /// [`KEY_LEN_MAX`](super::KEY_LEN_MAX) bytes, which calls check.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default, Serialize, Deserialize)] struct Cart;
+    /// # #[tumen::entity("cart")] impl Cart { fn add(&mut self, item: String) {} }
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let cart = node.entity::<Cart>("ann");
+    /// cart.add("tea".into()).await?;
+    /// cart.once_for("request-7")?.add("milk".into()).await?; // a retry with this key adds nothing
+    /// # Ok(()) }
+    /// ```
     pub fn entity<E: Entity>(&self, key: impl Into<String>) -> EntityRef<E> {
         EntityRef {
             node: self.clone(),

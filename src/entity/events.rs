@@ -47,6 +47,20 @@ pub enum Watched<T> {
 impl<E: EntityEvents> EntityContext<E> {
     /// Emits an event. It is stored with this handler's changes, or not at all. No reader can delay the handler.
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default, Serialize, Deserialize)] struct Cart { items: Vec<String> }
+    /// # #[tumen::entity("cart")] impl Cart {
+    /// type Event = String;
+    ///
+    /// fn add(&mut self, cx: &mut EntityContext<Self>, item: String) -> Result<()> {
+    ///     cx.emit(&item)?;
+    ///     self.items.push(item);
+    ///     Ok(())
+    /// }
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// The event has more than 64 KiB, or this handler has emitted [`EntityEvents::EVENTS_KEPT`] already. It was not emitted.
     pub fn emit(&mut self, event: &E::Event) -> Result<()> {
@@ -62,6 +76,18 @@ impl<E: EntityEvents> EntityRef<E> {
     ///
     /// The stream reads only as fast as you do, and ends when this node stops. It yields an error and continues if the
     /// partition hasn't answered for 30 s, or in place of an event that this program can't read.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cart: EntityRef<impl tumen::entity::EntityEvents<Event = String>>, last_seen: tumen::entity::EventId) -> Result<()> {
+    /// use futures_util::StreamExt;
+    ///
+    /// let mut events = cart.watch(last_seen);
+    /// while let Some(tumen::Watched::Event { event, .. }) = events.next().await.transpose()? {
+    ///     println!("{event} was added");
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn watch(
         &self,
         after: EventId,
@@ -87,6 +113,16 @@ impl<E: EntityEvents> EntityRef<E> {
     }
 
     /// As [`Self::query`]. Also returns the id of the last event whose change the reply contains, to watch from exactly there.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default, Serialize, Deserialize)] struct Cart;
+    /// # #[tumen::entity("cart")] impl Cart { type Event = String; fn size(&self) -> u32 { 0 } }
+    /// # async fn f(cart: EntityRef<Cart>) -> Result<()> {
+    /// let (size, id) = cart.query_for_watch(Cart::MESSAGES.size()).await?;
+    /// let later_events = cart.watch(id);
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// As [`Self::query`].

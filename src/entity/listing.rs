@@ -33,6 +33,14 @@ pub struct Entities<E> {
 
 impl Node {
     /// Returns the stored entities of a kind, to list, count and export them.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f<Cart: Entity>(node: Node) -> Result<()> {
+    /// let carts = node.entities::<Cart>();
+    /// println!("{} carts", carts.count("").await?);
+    /// # Ok(()) }
+    /// ```
     pub fn entities<E: Entity>(&self) -> Entities<E> {
         Entities { node: self.clone(), entity: PhantomData }
     }
@@ -40,6 +48,13 @@ impl Node {
 
 impl<E: Entity> Entities<E> {
     /// Returns a copy of one entity's state, or `None` if it isn't stored. Its collections have all their items in memory.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f<Cart: Entity>(node: Node) -> Result<()> {
+    /// let stored: Option<Cart> = node.entities::<Cart>().get("ann").await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// As [`EntityRef::query`](super::EntityRef::query).
@@ -60,6 +75,13 @@ impl<E: Entity> Entities<E> {
     }
 
     /// Counts the entities whose keys begin with `prefix`.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f<Cart: Entity>(node: Node) -> Result<()> {
+    /// let of_guests = node.entities::<Cart>().count("guest:").await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// A partition did not answer: see [`Node::call`].

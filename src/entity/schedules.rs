@@ -33,6 +33,18 @@ impl<E: Entity + ActorMethods> EntityContext<E> {
     /// changes, and replaces a schedule or reminder with the same name. A method that fails is
     /// [repeated](Entity::on_reminder).
     ///
+    /// ```no_run
+    /// # use {std::time::Duration, tumen::prelude::*};
+    /// # #[derive(Default, Serialize, Deserialize)] struct Cart { items: Vec<String> }
+    /// # #[tumen::entity("cart")] impl Cart {
+    /// fn subscribe(&mut self, cx: &mut EntityContext<Self>, item: String) -> Result<()> {
+    ///     cx.schedule("daily", Duration::from_secs(86_400)).add(item)
+    /// }
+    ///
+    /// fn add(&mut self, item: String) { self.items.push(item) }
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`Self::remind_every`], or the name has other characters than letters, digits and `._-@:`, or a member is older than
     /// 0.1.7. The name, the method's name and its parameters share about 180 bytes; keep larger values in the state.
@@ -41,6 +53,18 @@ impl<E: Entity + ActorMethods> EntityContext<E> {
     }
 
     /// As [`Self::schedule`], but calls the method once, after a delay.
+    ///
+    /// ```no_run
+    /// # use {std::time::Duration, tumen::prelude::*};
+    /// # #[derive(Default, Serialize, Deserialize)] struct Cart { items: Vec<String> }
+    /// # #[tumen::entity("cart")] impl Cart {
+    /// fn touch(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+    ///     cx.schedule_once("abandoned", Duration::from_secs(900)).expire() // each call restarts the wait
+    /// }
+    ///
+    /// fn expire(&mut self, cx: &mut EntityContext<Self>) { cx.delete() }
+    /// # }
+    /// ```
     pub fn schedule_once<'a>(
         &'a mut self,
         name: &'a str,
@@ -50,6 +74,16 @@ impl<E: Entity + ActorMethods> EntityContext<E> {
     }
 
     /// Ends a schedule. Returns whether it was set.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default, Serialize, Deserialize)] struct Cart { items: Vec<String> }
+    /// # #[tumen::entity("cart")] impl Cart {
+    /// fn unsubscribe(&mut self, cx: &mut EntityContext<Self>) -> bool {
+    ///     cx.cancel_schedule("daily")
+    /// }
+    /// # }
+    /// ```
     pub fn cancel_schedule(&mut self, name: &str) -> bool {
         self.cancel_reminder(name)
     }

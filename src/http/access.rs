@@ -43,16 +43,37 @@ impl Access {
     }
 
     /// The receiver's kind.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(access: tumen::http::Access) -> Result<()> {
+    /// let is_public = access.kind() == "catalog";
+    /// # Ok(()) }
+    /// ```
     pub const fn kind(&self) -> &str {
         self.target.kind
     }
 
     /// The key, or the name of a child, without the escapes of a URL. Empty for a lookup.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(access: tumen::http::Access, user: &str) -> Result<()> {
+    /// let is_own_cart = access.kind() == "cart" && access.key() == user;
+    /// # Ok(()) }
+    /// ```
     pub fn key(&self) -> &str {
         &self.target.key
     }
 
     /// The name of the message in the path. `None`: the client wants to watch the events, or to use an [index](Self::index).
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(access: tumen::http::Access) -> Result<()> {
+    /// let only_reads = matches!(access.message(), None | Some("size"));
+    /// # Ok(()) }
+    /// ```
     pub const fn message(&self) -> Option<&str> {
         self.target.message
     }
@@ -75,6 +96,13 @@ impl Access {
     }
 
     /// The value of a cookie. `None` also if it has different values, because a page of a sibling domain can add one.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(access: tumen::http::Access) -> Result<()> {
+    /// let session: Option<&str> = access.cookie("session");
+    /// # Ok(()) }
+    /// ```
     pub fn cookie(&self, name: &str) -> Option<&str> {
         let lines = self.request.headers.get_all(COOKIE).iter();
         let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
@@ -98,12 +126,27 @@ impl Access {
     }
 
     /// The node, for example to look up a session.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # struct Sessions;
+    /// # async fn f(access: tumen::http::Access) -> Result<()> {
+    /// let sessions = access.node().resource::<Sessions>()?;
+    /// # Ok(()) }
+    /// ```
     pub const fn node(&self) -> &Node {
         &self.node
     }
 
     /// Names the client, for example by the id of its user. If the hook admits the request, its handler reads this text with
     /// [`identity`]. Each identity has idempotency keys of its own, so give a retry the same one.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(access: tumen::http::Access) -> Result<()> {
+    /// access.set_identity("ann")?; // the handler reads it with `tumen::http::identity()`
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// It is empty, or longer than 4,096 bytes.
@@ -144,6 +187,13 @@ impl fmt::Debug for Access {
 ///
 /// `None` means unknown, so it must permit nothing. Sent messages, casts, effects, timers and tasks have no identity, nor has a
 /// request that only its token admits.
+///
+/// ```no_run
+/// # use tumen::prelude::*;
+/// # async fn f() -> Result<()> {
+/// let user = tumen::http::identity().ok_or_else(|| Error::rejected("log in first"))?;
+/// # Ok(()) }
+/// ```
 pub fn identity() -> Option<String> {
     call_chain::identity().as_deref().map(str::to_owned)
 }

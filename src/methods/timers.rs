@@ -28,6 +28,18 @@ macro_rules! typed_timers {
         impl<A: $actor + ActorMethods> $context<A> {
             /// Sets a timer that calls a method: `cx.timer("tick").every(period).tick()?`. See [`Self::after`] for its
             /// rules and errors.
+            ///
+            /// ```no_run
+            /// # use {std::time::Duration, tumen::prelude::*};
+            /// # #[derive(Default)] struct Importer;
+            /// # #[tumen::child("importer")] impl Importer {
+            /// fn follow(&mut self, cx: &mut ChildContext<Self>) -> Result<()> {
+            ///     cx.timer("poll").every(Duration::from_secs(5)).poll()
+            /// }
+            ///
+            /// fn poll(&mut self) { println!("polling") }
+            /// # }
+            /// ```
             pub const fn timer<'a>(&'a mut self, name: &'a str) -> Timer<'a, Self> {
                 Timer { cx: self, name }
             }
@@ -40,6 +52,15 @@ macro_rules! typed_timers {
             }
 
             /// Calls the method at an interval. Missed times count as one.
+            ///
+            /// ```no_run
+            /// # use {std::time::Duration, tumen::prelude::*};
+            /// # #[derive(Default)] struct Importer;
+            /// # #[tumen::child("importer")] impl Importer { fn poll(&mut self) {} }
+            /// # async fn f(cx: &mut ChildContext<Importer>) -> Result<()> {
+            /// cx.timer("poll").every(Duration::from_secs(5)).poll()?;
+            /// # Ok(()) }
+            /// ```
             pub fn every(self, period: Duration) -> Deliveries<A, Timed<'a, $context<A>>> {
                 deliveries::<A, _>(Timed { timer: self, delay: period, repeats: true })
             }
@@ -65,6 +86,19 @@ typed_timers! {
 impl<C: Child + ActorMethods> ChildContext<C> {
     /// Calls a method at a period, or at the times of a cron expression, also across moves, deploys and failovers:
     /// `cx.schedule("report", "0 3 * * *").report()?`. See [`Self::schedule_message`] for its rules and errors.
+    ///
+    /// ```no_run
+    /// # use {std::time::Duration, tumen::prelude::*};
+    /// # #[derive(Default)] struct Importer;
+    /// # #[tumen::child("importer")] impl Importer {
+    /// fn start(cx: &mut ChildContext<Self>) -> Result<Self> {
+    ///     cx.schedule("hourly", Duration::from_secs(3600)).import()?;
+    ///     Ok(Self)
+    /// }
+    ///
+    /// fn import(&mut self) { println!("importing") }
+    /// # }
+    /// ```
     pub fn schedule<'a>(
         &'a mut self,
         name: &'a str,

@@ -29,6 +29,15 @@ pub struct ChildClient<C> {
 impl Node {
     /// Returns a reference to the child or singleton with this name: `node.child::<Importer>("importer").report().await?`.
     /// This sends and starts nothing. Calls check the name.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default)] struct Importer;
+    /// # #[tumen::child("importer")] impl Importer { fn lines(&self) -> u64 { 0 } }
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let lines = node.child::<Importer>("prices").lines().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn child<C: Child>(&self, name: impl AsRef<[u8]>) -> ChildClient<C> {
         ChildClient::new(self, Name::new(name))
     }
@@ -47,6 +56,15 @@ impl<C: Child> ChildClient<C> {
     }
 
     /// Sends a hand-written message and waits for the reply.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Serialize, Deserialize)] struct Add(u64);
+    /// # impl Message for Add { type Reply = u64; }
+    /// # async fn f<Counter: Receive<Add>>(node: Node) -> Result<()> {
+    /// let total = node.child::<Counter>("visits").call(Add(1)).await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// As [`Node::call_name`].
@@ -67,6 +85,15 @@ impl<C: Child> ChildClient<C> {
 
 impl<C: ActorMethods> ChildClient<C> {
     /// Sends a call of a method, and waits for no reply: `importer.cast().line(text)?`. See [`Node::cast_name`].
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default)] struct Importer;
+    /// # #[tumen::child("importer")] impl Importer { fn import(&mut self, file: String) {} }
+    /// # async fn f(node: Node) -> Result<()> {
+    /// node.child::<Importer>("prices").cast().import("prices.csv".into())?;
+    /// # Ok(()) }
+    /// ```
     pub fn cast(&self) -> Deliveries<C, &Self> {
         deliveries::<C, _>(self)
     }

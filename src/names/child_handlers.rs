@@ -42,6 +42,15 @@ impl<C: Child> ChildHandlers<C> {
     }
 
     /// Registers messages of type `M`. A repeated registration has no further effect.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Serialize, Deserialize)] struct Add(u64);
+    /// # impl Message for Add { type Reply = u64; }
+    /// # async fn f<Counter: Receive<Add>>(builder: tumen::Builder) -> Result<()> {
+    /// let builder = builder.child::<Counter>(|c| c.receives::<Add>());
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn receives<M: Message>(mut self) -> Self
     where

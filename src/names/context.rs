@@ -78,6 +78,16 @@ impl<C> ChildContext<C> {
 
     /// Returns whether the child is to stop: it moves, was terminated, or its node stops. A long handler should then return.
     /// It is dropped after the stop time of [`Child::SUPERVISION`](super::Child::SUPERVISION), and no hook runs.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn import_page() {}
+    /// # async fn f(cx: &mut ChildContext<impl Child>) -> Result<()> {
+    /// while !cx.is_stopping() {
+    ///     import_page().await;
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn is_stopping(&self) -> bool {
         self.info.stop_signal.is_stopping()
     }
@@ -88,6 +98,13 @@ impl<C> ChildContext<C> {
     }
 
     /// Returns the name of the child.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut ChildContext<impl Child>) -> Result<()> {
+    /// let name_of_step = format!("{}/read", cx.name());
+    /// # Ok(()) }
+    /// ```
     pub const fn name(&self) -> &Name {
         &self.info.name
     }
@@ -95,6 +112,13 @@ impl<C> ChildContext<C> {
     /// Returns the fencing token of this instance. Each later start under this name has a larger one. Send it with every
     /// write to a system outside the cluster, and let that system reject lower tokens. An instance that was replaced without
     /// noticing it then does no harm there.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut ChildContext<impl Child>) -> Result<()> {
+    /// let statement = format!("UPDATE jobs SET is_done = true, fence = {0} WHERE fence <= {0}", cx.fence());
+    /// # Ok(()) }
+    /// ```
     pub const fn fence(&self) -> FencingToken {
         self.info.fence
     }
@@ -110,11 +134,26 @@ impl<C> ChildContext<C> {
     }
 
     /// Returns the node on which the child runs, for calls, topics and configuration.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut ChildContext<impl Child>) -> Result<()> {
+    /// cx.node_handle().topic::<u64>("prices")?.publish(&250).await?;
+    /// # Ok(()) }
+    /// ```
     pub const fn node_handle(&self) -> &Node {
         self.node.get()
     }
 
     /// Returns the node's resource of this type, such as a pool. See [`Builder::provide`](crate::Builder::provide).
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # struct Database;
+    /// # async fn f(cx: &mut ChildContext<impl Child>) -> Result<()> {
+    /// let database = cx.get::<Database>()?; // the value of `.provide(Database)`
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// The node has none.

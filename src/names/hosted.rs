@@ -186,6 +186,13 @@ impl<M: Message> HostedActor<M> {
     /// success this node finds the name immediately, and other nodes find it a moment later. A repeated claim has no further
     /// effect.
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(hosted: tumen::names::HostedActor<impl Message>) -> Result<()> {
+    /// hosted.register("carts/7", "").await?; // each node can now use `call_name("carts/7", ..)`
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Name`](crate::Error::Name): another actor or child holds the name, or the actor has ended.
     /// [`Error::BadName`](crate::Error::BadName).

@@ -23,6 +23,19 @@ macro_rules! monitor_methods {
         ///
         /// A monitor is a [linked task](Self::spawn), so the next instance has to set its own.
         ///
+        /// ```no_run
+        /// # use tumen::prelude::*;
+        /// # #[derive(Default)] struct Importer;
+        /// # #[tumen::child("importer")] impl Importer {
+        /// fn start(cx: &mut ChildContext<Self>) -> Result<Self> {
+        ///     cx.monitor("billing", |down| Self::MESSAGES.ended(down))?;
+        ///     Ok(Self)
+        /// }
+        ///
+        /// fn ended(&mut self, down: tumen::Down) { println!("{}: {}", down.name, down.reason) }
+        /// # }
+        /// ```
+        ///
         /// # Errors
         /// The name is invalid, or as [`Self::spawn`].
         pub fn monitor<M: Message, R: 'static>(
@@ -45,6 +58,20 @@ macro_rules! monitor_methods {
         /// Starts a [linked task](Self::spawn) that sends this instance the message `into(event)` for each item of a stream,
         /// such as [`Topic::subscribe`](crate::Topic::subscribe) or [`Node::group_events`](crate::Node::group_events).
         /// An error of the handler is logged.
+        ///
+        /// ```no_run
+        /// # use tumen::prelude::*;
+        /// # #[derive(Default)] struct Importer;
+        /// # #[tumen::child("importer")] impl Importer {
+        /// fn start(cx: &mut ChildContext<Self>) -> Result<Self> {
+        ///     let prices = cx.node_handle().topic::<u64>("prices")?.subscribe();
+        ///     cx.forward("prices", prices, |event| Self::MESSAGES.price(event))?;
+        ///     Ok(Self)
+        /// }
+        ///
+        /// fn price(&mut self, event: tumen::TopicEvent<u64>) { println!("{event:?}") }
+        /// # }
+        /// ```
         ///
         /// # Errors
         /// As [`Self::spawn`].

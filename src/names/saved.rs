@@ -35,6 +35,15 @@ impl<C> ChildContext<C> {
     /// The value is stored with the names of its fields, in at most [`VALUE_LEN_MAX`] bytes. Fields that only another version
     /// of the program knows stay.
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut ChildContext<impl Child>, cursor: &mut u64) -> Result<()> {
+    /// let next = *cursor + 1;
+    /// cx.save(&next).await?;
+    /// *cursor = next; // only after the save, which may fail
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// Nothing was saved: this instance has been replaced, the value is too large, or a member is older than 0.1.7. After a
     /// timeout the value may have been saved, but it never overwrites a later one.
@@ -43,6 +52,13 @@ impl<C> ChildContext<C> {
     }
 
     /// Returns the state that this or an earlier instance has [saved](Self::save) last. This is a local read.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut ChildContext<impl Child>) -> Result<()> {
+    /// let cursor: u64 = cx.saved()?.unwrap_or(0);
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// The state is no `T`.

@@ -91,6 +91,13 @@ impl<C> ChildContext<C> {
     }
 
     /// Returns the run that the present handler carries out. `None` if its message came from elsewhere.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut ChildContext<impl Child>) -> Result<()> {
+    /// let run = cx.scheduled_run().ok_or_else(|| Error::rejected("only the schedule reports"))?;
+    /// # Ok(()) }
+    /// ```
     pub fn scheduled_run(&self) -> Option<&ScheduledRun> {
         self.schedules.active.as_ref()?.running.as_ref()
     }

@@ -10,6 +10,16 @@ impl Node {
     /// Starts a child under a name, waits until it runs, and returns a reference with its methods. The cluster chooses the
     /// node, and always restarts the child. If several nodes start the same child, it runs only once.
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default)] struct Importer;
+    /// # #[tumen::child("importer")] impl Importer { fn start(file: String) -> Self { Self } fn lines(&self) -> u64 { 0 } }
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let importer = node.spawn_child::<Importer>("prices", "prices.csv".into()).await?;
+    /// println!("{} lines", importer.lines().await?);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// As [`Self::start_child`].
     pub async fn spawn_child<C: Child>(
@@ -21,6 +31,14 @@ impl Node {
     }
 
     /// As [`Self::spawn_child`], with another restart policy or placement.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f<Importer: Child<Args = ()>>(node: Node) -> Result<()> {
+    /// let spec = tumen::ChildSpec::new().restarts_max(3);
+    /// let importer = node.spawn_child_with::<Importer>("prices", (), spec).await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// As [`Self::start_child`].
@@ -37,6 +55,13 @@ impl Node {
 impl<C> ChildContext<C> {
     /// Starts a child that this one [owns](Self::start_child), waits until it runs, and returns a reference with its methods.
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f<Step: Child<Args = ()>>(cx: &mut ChildContext<impl Child>) -> Result<()> {
+    /// let reader = cx.spawn_child::<Step>(format!("{}/read", cx.name()), ()).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// As [`Self::start_child`].
     pub fn spawn_child<K: Child>(
@@ -48,6 +73,14 @@ impl<C> ChildContext<C> {
     }
 
     /// As [`Self::spawn_child`], with a specification. See [`ChildSpec::all_for_one`] and [`ChildSpec::escalate`].
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f<Step: Child<Args = ()>>(cx: &mut ChildContext<impl Child>) -> Result<()> {
+    /// let spec = tumen::ChildSpec::new().restarts_max(3).escalate();
+    /// let reader = cx.spawn_child_with::<Step>("import/read", (), spec).await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// As [`Self::start_child`].

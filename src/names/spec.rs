@@ -73,6 +73,10 @@ impl ChildSpec {
     /// Sets the maximum number of restarts within the window, on all nodes together. If the child needs one more, the
     /// cluster gives it up: its name becomes free, and health reports it until it is started again or terminated. With 0 the
     /// first failure is final. By default there is no limit.
+    ///
+    /// ```
+    /// let spec = tumen::ChildSpec::new().restarts_max(3);
+    /// ```
     pub const fn restarts_max(mut self, restarts_max: u32) -> Self {
         self.restarts_max = Some(restarts_max);
         self
@@ -86,6 +90,10 @@ impl ChildSpec {
 
     /// Sets the rule that chooses a node for the child. By default the node depends only on the child's name and the set of
     /// nodes.
+    ///
+    /// ```
+    /// let spec = tumen::ChildSpec::new().placing(tumen::names::PlacementStrategy::LeastLoaded);
+    /// ```
     pub fn placing(mut self, placing: PlacementStrategy) -> Self {
         self.placing = Ok(placing);
         self
@@ -108,6 +116,15 @@ impl ChildSpec {
     /// Restarts this [owned child](super::ChildContext::start_child) together with its siblings that have the same setting.
     /// If one of them fails or loses its node and is to restart, all of them end, and then all start again. The failure
     /// counts only against the limit of that one. By default each child restarts alone.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f<Step: Child<Args = ()>>(cx: &mut ChildContext<impl Child>) -> Result<()> {
+    /// for name in ["import/read", "import/write"] {
+    ///     cx.spawn_child_with::<Step>(name, (), tumen::ChildSpec::new().all_for_one()).await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub const fn all_for_one(mut self) -> Self {
         self.rules.all_for_one = true;
         self
@@ -116,6 +133,10 @@ impl ChildSpec {
     /// Passes the failure of this [owned child](super::ChildContext::start_child) up when it is not restarted any more. The
     /// owner then fails, and all its children end. Without [`Self::restarts_max`] or [`Self::window`], this happens at the
     /// child's first failure.
+    ///
+    /// ```
+    /// let spec = tumen::ChildSpec::new().restarts_max(3).escalate();
+    /// ```
     pub const fn escalate(mut self) -> Self {
         self.rules.escalates = true;
         self

@@ -74,6 +74,13 @@ impl<C> ChildContext<C> {
     /// Adds this instance to a [group](Node::group) until it leaves or ends. Call it in
     /// [`Child::start`], so that each instance joins. Returns `false` if it was a member before.
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut ChildContext<impl Child>) -> Result<()> {
+    /// cx.join("steps")?; // `node.group("steps")` now reaches this instance
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// The name of the group is invalid, or the node has stopped.
     pub fn join(&self, group: impl AsRef<[u8]>) -> Result<bool> {

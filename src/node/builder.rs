@@ -59,8 +59,9 @@ pub struct Settings {
 
 /// Defines methods that set one setting each.
 macro_rules! setters {
-    ($($name:ident($type:ty) $text:expr;)*) => {$(
+    ($($(#[$example:meta])* $name:ident($type:ty) $text:expr;)*) => {$(
         #[doc = concat!("See [`Config::", stringify!($name), "`].")]
+        $(#[$example])*
         pub fn $name(self, value: $type) -> Self {
             let text: fn($type) -> String = $text;
             self.set_text(stringify!($name), text(value))
@@ -124,6 +125,10 @@ impl Builder {
     }
 
     /// Sets the address of the HTTP interface, such as `127.0.0.1:8080`. By default there is none. See [`Config::http`].
+    ///
+    /// ```
+    /// let builder = tumen::Node::builder("shop", "node-1").http("127.0.0.1:8101");
+    /// ```
     pub fn http(self, address: impl Into<String>) -> Self {
         self.set_text("http", address.into())
     }
@@ -194,8 +199,14 @@ impl Builder {
     setters! {
         caller(bool) |is_caller| is_caller.show();
         weight(u32) |n| n.show();
+        /// ```
+        /// let builder = tumen::Node::builder("shop", "node-1").partitions(12); // one for each shard of a queue
+        /// ```
         partitions(u32) |n| n.show();
         replication(u32) |n| n.show();
+        /// ```
+        /// let builder = tumen::Node::builder("shop", "node-1").mode(tumen::Mode::Strong);
+        /// ```
         mode(Mode) |mode| mode.show();
         consistency(SplitPolicy) |first| first.show();
         conflicts(ConflictPolicy) |rule| rule.show();
@@ -237,6 +248,11 @@ impl Builder {
 
     /// Adds the environment as a source of settings: `NODE_ID`, `HTTP_ADDR`, `KNOWN_NODES`, and `TUMEN_…` for each setting.
     /// It overrides values from code and from the file.
+    ///
+    /// ```
+    /// // NODE_ID=node-2 TUMEN_JOIN=127.0.0.1:7101 cargo run
+    /// let builder = tumen::Node::builder("shop", "node-1").env();
+    /// ```
     pub fn env(mut self) -> Self {
         self.config.others.push(Layer::env(std::env::vars_os()));
         self
@@ -255,6 +271,14 @@ impl Builder {
 
     /// Starts the node. The node binds its ports, joins or founds its cluster, and serves the partitions that it is
     /// assigned. The method does not wait for other nodes; use [`Node::ready`] for that.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f() -> Result<()> {
+    /// let node = Node::builder("shop", "node-1").env().start().await?;
+    /// node.ready().await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// The configuration is invalid, and the error lists all problems; a port is in use; or the process already has a node.
@@ -300,6 +324,13 @@ impl Builder<Config> {
 impl<C> Builder<C> {
     /// Registers a kind of [entity](macro@crate::entity), [child](macro@crate::child) or [worker](macro@crate::worker) with
     /// all its methods and routes. All nodes need the same entities and workers.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f<Cart: tumen::methods::Register, Importer: tumen::methods::Register>(builder: tumen::Builder) -> Result<()> {
+    /// let node = builder.register::<Cart>().register::<Importer>().start().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn register<E: Register>(self) -> Self {
         E::register_with(self)
     }
@@ -318,6 +349,15 @@ impl<C> Builder<C> {
 
     /// As [`Self::provide`], with a function that receives the node's name at the start. It gives each node of a test its own
     /// resource.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(builder: tumen::Builder) -> Result<()> {
+    /// struct ClientId(String);
+    ///
+    /// let builder = builder.provide_with(|node| ClientId(format!("shop-{node}")));
+    /// # Ok(()) }
+    /// ```
     pub fn provide_with<T: Send + Sync + 'static>(
         mut self,
         create: impl FnOnce(&NodeName) -> T + Send + 'static,
@@ -454,6 +494,13 @@ impl<C> Builder<C> {
     /// schedules and its saved state.
     ///
     /// [`Builder::start`] reports an invalid name or invalid arguments.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f<Billing: Child<Args = String> + tumen::methods::Register>(builder: tumen::Builder) -> Result<()> {
+    /// let builder = builder.register::<Billing>().singleton::<Billing>("billing", "EUR".into());
+    /// # Ok(()) }
+    /// ```
     #[expect(
         clippy::needless_pass_by_value,
         reason = "what a child is started with is given away, as to a node"
@@ -473,6 +520,13 @@ impl<C> Builder<C> {
     /// this node's messages for `to` reach `from`. A rollback of the program renames it back.
     ///
     /// If both names run already, `to` continues, and `from` is deleted with its schedules and its saved state.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f<Billing: Child<Args = ()>>(builder: tumen::Builder) -> Result<()> {
+    /// let builder = builder.singleton::<Billing>("invoices", ()).renamed_singleton("billing", "invoices");
+    /// # Ok(()) }
+    /// ```
     pub fn renamed_singleton(mut self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> Self {
         if let Err(why) = add_former_name(&mut self.children.singletons, from.as_ref(), to.as_ref()) {
             self.children.singletons.push(Err(why));
@@ -508,6 +562,16 @@ impl<C> Builder<C> {
     /// routes: to its machine, and not to pages of other sites.
     ///
     /// A browser presents the token of a WebSocket as `new WebSocket(url, ["bearer", token])`.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(builder: tumen::Builder) -> Result<()> {
+    /// use tumen::axum::{Router, routing::get};
+    ///
+    /// let routes = Router::new().route("/api/version", get("1.4"));
+    /// let builder = builder.routes_for(tumen::http::Role::Client, routes);
+    /// # Ok(()) }
+    /// ```
     pub fn routes_for(mut self, role: Role, routes: axum::Router) -> Self {
         self.application.own_routes.add(Some(role), routes);
         self
@@ -516,6 +580,13 @@ impl<C> Builder<C> {
     /// Lets pages of these origins, such as `https://shop.example`, send the application's HTTP messages and watch its events,
     /// with their cookies. They still need a token if the node has one, or the consent of [`Self::authorize`]. All other routes
     /// stay closed to them.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(builder: tumen::Builder) -> Result<()> {
+    /// let builder = builder.allow_origins(["https://shop.example"]);
+    /// # Ok(()) }
+    /// ```
     pub fn allow_origins(mut self, origins: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.application.json.access.origins.extend(origins.into_iter().map(Into::into));
         self
@@ -549,6 +620,13 @@ impl<C> Builder<C> {
     ///
     /// A sent message takes room until it runs, which can be after a logout or after its entity was deleted. The hook
     /// recognises one by [`Access::delay`].
+    ///
+    /// ```no_run
+    /// # use {std::time::Duration, tumen::prelude::*};
+    /// # async fn f(builder: tumen::Builder) -> Result<()> {
+    /// let builder = builder.allow_sending(Duration::from_secs(60));
+    /// # Ok(()) }
+    /// ```
     pub fn allow_sending(mut self, delay_max: Duration) -> Self {
         self.application.json.access.delay_max = Some(delay_max);
         self

@@ -110,6 +110,16 @@ impl Node {
     /// Reports the present members of a group as joined, and then each change, until the node stops. A subscriber that is more
     /// than 256 changes behind receives only the difference to the present members.
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let mut events = node.group_events("importers")?;
+    /// while let Some(event) = events.next().await {
+    ///     println!("{event:?}");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// The name is empty or too long.
     pub fn group_events(&self, name: impl AsRef<[u8]>) -> Result<Subscription<MemberEvent>> {
@@ -175,6 +185,16 @@ impl<M: Message> Group<M> {
 
     /// Sends a message to all members concurrently and waits for their replies, within
     /// [`Config::call_deadline`](crate::config::Config).
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default)] struct Importer;
+    /// # #[tumen::child("importer")] impl Importer { fn lines(&self) -> u64 { 0 } }
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let answers = node.group("importers")?.ask(Importer::MESSAGES.lines()).await?;
+    /// let total: u64 = answers.replies.iter().map(|(_, lines)| lines).sum();
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// The message cannot be encoded, or the node has stopped. A member without a reply is not an error: see

@@ -254,6 +254,13 @@ impl Node {
 
     /// Returns the wall-clock time, in whole milliseconds. In a test cluster it follows the virtual time, which
     /// [`SystemTime::now`] does not.
+    ///
+    /// ```no_run
+    /// # use {std::time::Duration, tumen::prelude::*};
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let expires_at = node.now() + Duration::from_secs(900);
+    /// # Ok(()) }
+    /// ```
     pub fn now(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_millis(self.runtime().lease_guard().clock().unix().0)
     }
@@ -266,6 +273,14 @@ impl Node {
 
     /// Waits until the node is a member, has a snapshot and a lease, and serves all its partitions. There is no deadline: a
     /// node with seeds waits until one of them answers. [`Node::not_ready`] returns what the node waits for.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(builder: tumen::Builder) -> Result<()> {
+    /// let node = builder.start().await?;
+    /// node.ready().await?; // before the first call
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// The node stops meanwhile or ends by itself. A node ends by itself if every seed has rejected it for ten seconds for a
@@ -297,6 +312,14 @@ impl Node {
     ///
     /// Before that, the node keeps serving for [`Config::stop_delay`](crate::config::Config) while it reports that it is not
     /// ready.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node, server: impl Future) -> Result<()> {
+    /// server.await; // its open requests still need the node
+    /// node.stop().await;
+    /// # Ok(()) }
+    /// ```
     pub async fn stop(&self) {
         let delay = self.config().stop_delay;
         if !delay.is_zero() && self.readiness().begin_shutdown() {
@@ -322,6 +345,15 @@ impl Node {
 
     /// Waits until the node has ended. It ends because it was stopped, or because one of its actors failed repeatedly.
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// if let Err(why) = node.ended().await {
+    ///     eprintln!("the node has failed: {why}");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Ended`] names the actor's failure. Other nodes take over the node's partitions after its lease has expired.
     pub async fn ended(&self) -> Result<()> {
@@ -333,6 +365,13 @@ impl Admin<'_> {
     /// Reads the files with cookies, HTTP tokens and certificates again. A file may contain several secrets, one per line. The
     /// node presents the first and accepts all of them. This allows you to replace a secret on one node after the other
     /// while the old one is still valid. Existing sessions between nodes stay open, even if their cookie is no longer valid.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// node.admin().reload_secrets().await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Secrets`]: a file is invalid. The node keeps all of its present secrets.

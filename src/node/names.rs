@@ -154,6 +154,13 @@ impl Node {
     /// Terminates a child and waits until it has ended. Its saved state is deleted, and its name becomes free. A child that was
     /// given up is no longer reported in health.
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// node.terminate_child("import/7").await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// There is no child with this name, or the directory of the name does not answer.
     pub async fn terminate_child(&self, name: impl AsRef<[u8]>) -> Result<()> {
@@ -167,6 +174,14 @@ impl Node {
     }
 
     /// Returns the number of children in the cluster. This is a local read.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let counts = node.count_children();
+    /// println!("{} of {} children run", counts.running, counts.children);
+    /// # Ok(()) }
+    /// ```
     pub fn count_children(&self) -> ChildCounts {
         let table = self.names().table();
         let runs = |_: &Name, it: &NameEntry| it.child().is_some_and(|child| child.status.holder().is_some());
@@ -179,6 +194,13 @@ impl Node {
     /// Returns the present holder of a name, or `None` if there is none or the name is invalid. This is a local read. It
     /// shows changes by this node immediately, and changes by other nodes a moment later. It does not return holders on
     /// nodes that are no longer members.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let has_holder = node.lookup("carts/7").is_some();
+    /// # Ok(()) }
+    /// ```
     pub fn lookup(&self, name: impl AsRef<[u8]>) -> Option<Registration> {
         self.names().table().lookup_with(name.as_ref(), |name, found| registration(name.clone(), found))
     }
@@ -207,6 +229,15 @@ impl Node {
     /// [`Config::call_deadline`](crate::config::Config). On each node, up to [`WAITING_MAX`](crate::names::WAITING_MAX)
     /// messages can wait for one name. Calls and casts of one sender to one name are delivered in the order in which they
     /// were sent. A call is sent when its future is first polled.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Serialize, Deserialize)] struct Add(u64);
+    /// # impl Message for Add { type Reply = u64; }
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let total = node.call_name("carts/7", Add(2)).await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// [`Error::NotFound`]: the name is not registered. [`Error::Name`] with [`NameFailure::QueueFull`]: the queue of the

@@ -40,6 +40,14 @@ impl Node {
     /// Returns the resource of this type that [`Builder::provide`](super::Builder::provide) gave the node. Handlers use
     /// `cx.get::<T>()`.
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # struct Database;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let database = node.resource::<Database>()?; // the value of `.provide(Database)`
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// The node has no such resource. That is a failure and no rejection, because another deploy can mend it.
     pub fn resource<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {

@@ -67,6 +67,14 @@ impl Node {
     /// ([`Admin::reload_secrets`](crate::Admin::reload_secrets)); SIGHUP never ends
     /// the process.
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(builder: tumen::Builder) -> Result<()> {
+    /// let node = builder.start().await?;
+    /// node.run_until_signal().await?; // the last step of `main`
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Who owns the signals
     /// A node handles no signal unless you call this method. From then on SIGINT, SIGTERM and SIGHUP no longer end the process
     /// by themselves, **even after the method has returned or was cancelled**, because tokio never removes a signal handler. So

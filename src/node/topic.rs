@@ -181,6 +181,13 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
     /// topic arrive in order and at most once. If more than 2 MiB are queued for a node, the method waits up to 0.2 s for
     /// it.
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// node.topic::<u64>("prices")?.publish(&250).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// The value cannot be encoded, the value has more than about 1 MiB, or the node has stopped. Nothing was published.
     pub fn publish(&self, value: &T) -> impl Future<Output = Result<PublishReport>> + Send + use<T> {
@@ -248,6 +255,14 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
 
     /// Subscribes to the topic. The subscriber first receives the retained value of each node, and then all future messages,
     /// including those of this node. Up to 1,024 messages can wait. If further messages arrive, the oldest are dropped.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let mut prices = node.topic::<u64>("prices")?.subscribe();
+    /// let first = prices.next().await;
+    /// # Ok(()) }
+    /// ```
     pub fn subscribe(&self) -> TopicSubscription<T> {
         self.subscribe_with(QUEUE_LEN, Overflow::DropOldest)
     }
@@ -302,6 +317,17 @@ impl<T> Topic<T> {
 
 impl<T: DeserializeOwned> TopicSubscription<T> {
     /// Waits for the next event. `None` means that the subscription has ended.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(mut prices: tumen::topics::TopicSubscription<u64>) -> Result<()> {
+    /// while let Some(event) = prices.next().await {
+    ///     if let tumen::TopicEvent::Said { value, .. } = event {
+    ///         println!("{value} cents");
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn next(&mut self) -> Option<TopicEvent<T>> {
         poll_fn(|cx| self.poll_next_unpin(cx)).await
     }

@@ -79,11 +79,32 @@ impl<A> Myself<A> {
     }
 
     /// Returns whether the tasks should finish, or the instance has ended.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn read_batch() {}
+    /// # async fn f(shard: tumen::Myself<impl Worker>) -> Result<()> {
+    /// while !shard.is_stopping() {
+    ///     read_batch().await;
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn is_stopping(&self) -> bool {
         self.tasks.signal().is_stopping()
     }
 
     /// Completes once [`Self::is_stopping`] is true.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn next_record() -> String { String::new() }
+    /// # async fn f(shard: tumen::Myself<impl Worker>) -> Result<()> {
+    /// tokio::select! {
+    ///     () = shard.stopping() => return Ok(()),
+    ///     record = next_record() => println!("{record}"),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<A> {
         self.tasks.signal().stopping()
     }

@@ -104,6 +104,13 @@ struct Member {
 impl TestClusterBuilder {
     /// Sets the seed, from which the [whole run](TestCluster::trace_hash) follows. Default: a new one for each run. The
     /// environment variable `TUMEN_TEST_SEED` overrides both.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(application: fn(tumen::Builder) -> tumen::Builder) -> Result<()> {
+    /// let cluster = TestCluster::new(3).seed(7).start(application).await;
+    /// # Ok(()) }
+    /// ```
     pub const fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
         self
@@ -118,6 +125,14 @@ impl TestClusterBuilder {
 
     /// Gives each node a simulated disk, which keeps its data over restarts and can [stall](TestCluster::stall_disk).
     /// [`Builder::data_dir`] in the setup does the same, whatever its path is. No file is written.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(application: fn(tumen::Builder) -> tumen::Builder) -> Result<()> {
+    /// let cluster = TestCluster::new(3).disks().start(application).await;
+    /// cluster.restart_all().await; // the data stays
+    /// # Ok(()) }
+    /// ```
     pub const fn disks(mut self) -> Self {
         self.has_disks = true;
         self
@@ -125,6 +140,13 @@ impl TestClusterBuilder {
 
     /// Runs each handler of a message or a reminder twice, and drops the first result, as a failover can. An entity's own changes
     /// and the messages that it [sends](crate::EntityContext::send) count once. Calls that aren't safe to repeat show at once.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(application: fn(tumen::Builder) -> tumen::Builder) -> Result<()> {
+    /// let cluster = TestCluster::new(1).handlers_twice().start(application).await;
+    /// # Ok(()) }
+    /// ```
     pub const fn handlers_twice(mut self) -> Self {
         self.runs_handlers_twice = true;
         self
@@ -140,6 +162,13 @@ impl TestClusterBuilder {
 
     /// Pauses tokio's clock, starts the nodes and waits until they have settled. `setup` registers the application on each
     /// node, at each of its starts. It may change the defaults: 8 partitions, up to three replicas, mode `sync`.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f<Cart: tumen::methods::Register>() -> Result<()> {
+    /// let cluster = TestCluster::new(3).start(|node| node.mode(Mode::Strong).register::<Cart>()).await;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Panics
     /// The runtime has several threads, unlike that of `#[tokio::test]`. A node doesn't start, or there is none.
@@ -193,6 +222,13 @@ impl TestClusterBuilder {
 
 impl TestCluster {
     /// Starts to build a cluster with this number of nodes.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(application: fn(tumen::Builder) -> tumen::Builder) -> Result<()> {
+    /// let cluster = TestCluster::new(3).start(application).await;
+    /// # Ok(()) }
+    /// ```
     #[expect(clippy::new_ret_no_self, reason = "a cluster exists only once its nodes run")]
     pub const fn new(nodes: usize) -> TestClusterBuilder {
         TestClusterBuilder {
@@ -221,6 +257,13 @@ impl TestCluster {
 
     /// Returns a number below `bound` that follows from the seed.
     ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(cluster: TestCluster) -> Result<()> {
+    /// cluster.crash(cluster.random(3)).await;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Panics
     /// `bound` is zero.
     pub fn random(&self, bound: usize) -> usize {
@@ -230,11 +273,26 @@ impl TestCluster {
     }
 
     /// Returns the newest boot of a node. After a restart, ask again: calls through the former boot fail.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f<Cart: Entity>(cluster: TestCluster) -> Result<()> {
+    /// let cart = cluster.node(0).entity::<Cart>("ann");
+    /// # Ok(()) }
+    /// ```
     pub fn node(&self, number: usize) -> Node {
         self.lock().members[number].node.clone()
     }
 
     /// Returns the first node that runs and is neither frozen nor cut off.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(cluster: TestCluster) -> Result<()> {
+    /// cluster.crash(0).await;
+    /// let survivor = cluster.any_node();
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Panics
     /// There is none.
@@ -243,6 +301,13 @@ impl TestCluster {
     }
 
     /// Returns the number of the node that serves a key.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(cluster: TestCluster) -> Result<()> {
+    /// cluster.crash(cluster.primary_of("ann")).await;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Panics
     /// The key is invalid, or its partition has no primary.
@@ -286,6 +351,14 @@ impl TestCluster {
     }
 
     /// Replaces the application for nodes that start from now on. With [`Self::rolling_restart`] this is a rolling deploy.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f<NewCart: tumen::methods::Register>(cluster: TestCluster) -> Result<()> {
+    /// cluster.deploy(|node| node.register::<NewCart>());
+    /// cluster.rolling_restart().await;
+    /// # Ok(()) }
+    /// ```
     pub fn deploy(&self, setup: impl Fn(Builder) -> Builder + Send + Sync + 'static) {
         self.lock().setup = Arc::new(setup);
     }
@@ -302,6 +375,14 @@ impl TestCluster {
 
     /// Waits until the reachable nodes are ready, agree on a snapshot without the other nodes, and have complete replicas.
     ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(cluster: TestCluster) -> Result<()> {
+    /// cluster.add_node().await;
+    /// cluster.settle().await;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Panics
     /// That takes more than 2 minutes of virtual time, for example without a majority. The message says what is missing.
     pub async fn settle(&self) {
@@ -317,6 +398,14 @@ impl TestCluster {
     }
 
     /// Checks that no boot of any node has seen a violation of tumen's invariants, such as two primaries in one epoch.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(cluster: TestCluster) -> Result<()> {
+    /// cluster.random_fault().await;
+    /// cluster.assert_invariants();
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Panics
     /// One has. That is a bug in tumen.

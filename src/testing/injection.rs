@@ -50,6 +50,11 @@ pub enum Hook {
 
 impl Injection {
     /// The code panics before its first line.
+    ///
+    /// ```
+    /// # use tumen::testing::Injection;
+    /// let one_panic = Injection::panic().times(1);
+    /// ```
     pub const fn panic() -> Self {
         Self::of(Effect::Panic)
     }
@@ -85,6 +90,11 @@ impl Injection {
     }
 
     /// Only in actors with this `KIND`. That of a hosted actor is the name of its message type, without modules.
+    ///
+    /// ```
+    /// # use tumen::testing::Injection;
+    /// let failing_carts = Injection::error().kind("cart");
+    /// ```
     pub fn kind(mut self, kind: impl Into<String>) -> Self {
         self.kind = Some(kind.into());
         self
@@ -103,12 +113,22 @@ impl Injection {
     }
 
     /// Only on the node with this number, also after its restarts.
+    ///
+    /// ```
+    /// # use {std::time::Duration, tumen::testing::Injection};
+    /// let slow_node = Injection::slow(Duration::from_secs(2)).node(1);
+    /// ```
     pub const fn node(mut self, number: usize) -> Self {
         self.node = Some(number);
         self
     }
 
     /// Only in this hook.
+    ///
+    /// ```
+    /// # use tumen::testing::Injection;
+    /// let broken_start = Injection::panic().hook(tumen::testing::Hook::Start);
+    /// ```
     pub const fn hook(mut self, hook: Hook) -> Self {
         self.hook = Some(hook);
         self

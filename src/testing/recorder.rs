@@ -44,11 +44,23 @@ impl<V: Ord + Clone + Debug> Default for Recorder<V> {
 
 impl<V: Ord + Clone + Debug> Recorder<V> {
     /// Creates an empty history.
+    ///
+    /// ```
+    /// let recorder = tumen::testing::Recorder::<u64>::new();
+    /// ```
     pub fn new() -> Self {
         Self { origin: Instant::now(), state: Mutex::new((History::new(), Moment::ZERO)) }
     }
 
     /// Runs and records a call that reads a key.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn price_of(item: &str) -> Result<Option<u64>> { Ok(None) }
+    /// # async fn f(recorder: tumen::testing::Recorder<u64>) -> Result<()> {
+    /// let _ = recorder.read("tea", price_of("tea")).await; // it may fail during a fault
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// The error of the call.
@@ -57,6 +69,14 @@ impl<V: Ord + Clone + Debug> Recorder<V> {
     }
 
     /// Runs and records a call that sets a key to `value`.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn set_price(item: &str, cents: u64) -> Result<()> { Ok(()) }
+    /// # async fn f(recorder: tumen::testing::Recorder<u64>) -> Result<()> {
+    /// let _ = recorder.write("tea", 250, set_price("tea", 250)).await; // it may fail during a fault
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// The error of the call.
@@ -100,6 +120,14 @@ impl<V: Ord + Clone + Debug> Recorder<V> {
     }
 
     /// As [`Self::check`].
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(recorder: tumen::testing::Recorder<u64>, cluster: TestCluster, client: impl Future) -> Result<()> {
+    /// tokio::join!(client, cluster.random_fault());
+    /// recorder.assert_linearizable();
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Panics
     /// The check fails. The message lists the operations that contradict each other.

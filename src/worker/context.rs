@@ -80,6 +80,13 @@ impl<W> Context<W> {
 
     /// Returns the key of the present call or cast. Its message needs [`Message::WITH_KEY`].
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut Context<impl Worker>) -> Result<()> {
+    /// let user = cx.key()?; // "ann" for `node.worker::<Limiter>("ann")`
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// The key is no UTF-8, or there is none: the message came from a timer or a task, was sent to a partition, or its
     /// sender runs a version of tumen or of the message without keys.
@@ -100,6 +107,13 @@ impl<W> Context<W> {
     }
 
     /// Returns the partition that the worker serves.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut Context<impl Worker>) -> Result<()> {
+    /// let shard = format!("queue/{}.log", cx.partition().index);
+    /// # Ok(()) }
+    /// ```
     pub const fn partition(&self) -> PartitionId {
         self.info.partition()
     }
@@ -131,11 +145,26 @@ impl<W> Context<W> {
     }
 
     /// Returns the node on which the worker runs, for calls, topics and configuration.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut Context<impl Worker>) -> Result<()> {
+    /// let node = cx.node_handle().clone(); // for a task
+    /// # Ok(()) }
+    /// ```
     pub const fn node_handle(&self) -> &Node {
         self.node.get()
     }
 
     /// Returns the node's resource of this type, such as a pool. See [`Builder::provide`](crate::Builder::provide).
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # struct Database;
+    /// # async fn f(cx: &mut Context<impl Worker>) -> Result<()> {
+    /// let database = cx.get::<Database>()?; // the value of `.provide(Database)`
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// The node has none.
@@ -145,6 +174,16 @@ impl<W> Context<W> {
 
     /// Returns whether the worker has to stop, because its partition moves or its node stops. A long handler should return
     /// then. It is dropped after the stop time of [`Worker::SUPERVISION`](super::Worker::SUPERVISION).
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn import_page() {}
+    /// # async fn f(cx: &mut Context<impl Worker>) -> Result<()> {
+    /// while !cx.is_stopping() {
+    ///     import_page().await;
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn is_stopping(&self) -> bool {
         self.stop_signal.is_stopping() || self.spawner.is_stopping()
     }

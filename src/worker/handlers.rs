@@ -69,6 +69,15 @@ impl<W: Worker> WorkerHandlers<W> {
     }
 
     /// Registers messages of type `M`. A repeated registration has no further effect.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Serialize, Deserialize)] struct Add(u64);
+    /// # impl Message for Add { type Reply = u64; }
+    /// # async fn f<Counter: Handle<Add> + Default>(builder: tumen::Builder) -> Result<()> {
+    /// let builder = builder.worker::<Counter>(|w| w.handles::<Add>());
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn handles<M: Message>(mut self) -> Self
     where

@@ -228,6 +228,20 @@ impl<W: Replicated> Context<W> {
     /// Applies a change to the worker's state, and then to every other replica in the same order. The present reply and all
     /// later ones are sent when the guarantee of the durability mode holds for the change.
     ///
+    /// ```
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default, Serialize, Deserialize)] struct Hits(u64);
+    /// #[tumen::worker("hits", replicated)]
+    /// impl Hits {
+    ///     fn add(&mut self, cx: &mut Context<Self>, n: u64) -> Result<u64> {
+    ///         cx.commit(self, n)?;
+    ///         Ok(self.0)
+    ///     }
+    ///
+    ///     fn apply(&mut self, n: u64) { self.0 += n }
+    /// }
+    /// ```
+    ///
     /// # Errors
     /// The change cannot be encoded or read back, it would overwrite data of another version that this one doesn't know, or
     /// the message has too many changes. This change was not applied. Earlier ones were. [`Error::NodeFull`]: see

@@ -37,6 +37,15 @@ enum Address {
 impl Node {
     /// Returns a reference to the worker that serves a key: `node.worker::<Carts>("ann").add(item).await?`. This sends
     /// nothing. Calls check the key.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default)] struct Limiter;
+    /// # #[tumen::worker("limiter")] impl Limiter { fn admit(&mut self) -> bool { true } }
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let is_admitted = node.worker::<Limiter>("ann").admit().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn worker<W: Worker>(&self, key: impl AsRef<[u8]>) -> WorkerRef<W> {
         WorkerRef::new(self, Address::Key(SmallVec::from_slice(key.as_ref())))
     }
@@ -99,6 +108,15 @@ impl<W: Replicated> WorkerRef<W> {
     }
 
     /// As [`Self::with_idempotency_key`], with a text or bytes as the key: `carts.once_for("order-7")?.add(item)`.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default, Serialize, Deserialize)] struct Hits;
+    /// # #[tumen::worker("hits", replicated)] impl Hits { fn apply(&mut self, n: u64) {} fn add(&mut self, n: u64) {} }
+    /// # async fn f(node: Node) -> Result<()> {
+    /// node.worker::<Hits>("ann").once_for("request-7")?.add(1).await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// The key is empty or longer than 255 bytes.

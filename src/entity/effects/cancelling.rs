@@ -21,11 +21,35 @@ impl<E: EntityMethods> EntityContext<E> {
     ///
     /// The method that `then` names still gets each result, unless this handler deletes the entity. A running attempt ends
     /// first, and may succeed. Otherwise the result is an error, whose [`Error::changed`] is `Some(false)` if nothing has run.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default, Serialize, Deserialize)] struct Cart { items: Vec<String> }
+    /// # #[tumen::entity("cart")] impl Cart {
+    /// # #[effect] async fn charge(cx: &tumen::EffectContext) -> Result<()> { Ok(()) }
+    /// fn cancel(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+    ///     cx.cancel_effects().charge()?;
+    ///     Ok(())
+    /// }
+    /// # }
+    /// ```
     pub fn cancel_effects(&mut self) -> E::Methods<CancelEffects<'_, E>> {
         E::methods(CancelEffects(self))
     }
 
     /// As [`Self::cancel_effects`], for all kinds. Effects that the handler starts afterwards still run.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default, Serialize, Deserialize)] struct Cart { items: Vec<String> }
+    /// # #[tumen::entity("cart")] impl Cart {
+    /// fn erase(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+    ///     cx.cancel_all_effects()?;
+    ///     cx.delete();
+    ///     Ok(())
+    /// }
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// The handler has reached its limit of sent messages. Nothing was cancelled.

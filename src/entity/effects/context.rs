@@ -58,6 +58,13 @@ pub struct EffectContext {
 
 impl EffectContext {
     /// Returns the id of the effect. It is the same in every attempt, so send it as the other side's idempotency key.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &tumen::EffectContext) -> Result<()> {
+    /// let header = ("Idempotency-Key", cx.id().to_string());
+    /// # Ok(()) }
+    /// ```
     pub const fn id(&self) -> EffectId {
         self.id
     }
@@ -69,6 +76,16 @@ impl EffectContext {
 
     /// Names the pause that follows if this attempt fails, for example from a `Retry-After` header. It may exceed
     /// `longest_pause`. If it would end after `retry_for`, the failure is final.
+    ///
+    /// ```no_run
+    /// # use {std::time::Duration, tumen::prelude::*};
+    /// # async fn f(cx: &tumen::EffectContext, status: u16) -> Result<()> {
+    /// if status == 429 {
+    ///     cx.retry_after(Duration::from_secs(30));
+    ///     return Err(Error::failed("too many requests"));
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn retry_after(&self, pause: Duration) {
         *self.info.next_pause.lock() = Some(pause);
     }
@@ -77,16 +94,38 @@ impl EffectContext {
     /// deletion. With it the other system can ignore a request that arrives late.
     ///
     /// It may go back with a restore or an accepted loss of data. A retried dead letter gets a new one.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &tumen::EffectContext) -> Result<()> {
+    /// let sequence = format!("{:032x}", cx.sequence()); // sorts correctly in a column of text
+    /// # Ok(()) }
+    /// ```
     pub fn sequence(&self) -> u128 {
         self.info.number.0
     }
 
     /// Returns the key of the entity that started the effect.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &tumen::EffectContext) -> Result<()> {
+    /// let url = format!("https://crm.example/customers/{}", cx.key());
+    /// # Ok(()) }
+    /// ```
     pub fn key(&self) -> &str {
         &self.key
     }
 
     /// Returns the node's resource of this type, such as a client. See [`Builder::provide`](crate::Builder::provide).
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # struct Payments;
+    /// # async fn f(cx: &tumen::EffectContext) -> Result<()> {
+    /// let payments = cx.get::<Payments>()?; // the value of `.provide(Payments)`
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// The node has none.

@@ -17,6 +17,19 @@ use crate::worker::Message;
 impl<E: Entity> EntityContext<E> {
     /// [Sends](Self::send) a call of a method as a part of this transaction: `cx.send_to::<Account>(to).deposit(5)?`. If the
     /// receiver rejects it, it comes back to this entity's method with `#[returned(Account::deposit)]`.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default, Serialize, Deserialize)] struct Cart { items: Vec<String> }
+    /// # #[tumen::entity("cart")] impl Cart {
+    /// fn give(&mut self, cx: &mut EntityContext<Self>, friend: String) -> Result<()> {
+    ///     let items = std::mem::take(&mut self.items);
+    ///     cx.send_to::<Cart>(friend).add_all(items) // leaves only if this handler commits
+    /// }
+    ///
+    /// fn add_all(&mut self, items: Vec<String>) { self.items.extend(items) }
+    /// # }
+    /// ```
     pub fn send_to<O: EntityMethods>(&mut self, key: impl Into<String>) -> O::Methods<Outbox<'_, E, O>> {
         self.send_to_after::<O>(key, Duration::ZERO)
     }

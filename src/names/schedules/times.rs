@@ -35,6 +35,10 @@ impl Schedule {
 
     /// Runs at the times of a cron expression in UTC. `"30 4 * * MON"` is each Monday at 04:30, and a sixth field in front is
     /// the second. The dialect is Vixie cron's, so Sunday is 0 or 7, with steps such as `0/15`. Needs the feature `cron`.
+    ///
+    /// ```
+    /// let mondays = tumen::Schedule::cron("30 4 * * MON");
+    /// ```
     pub fn cron(expression: impl Into<String>) -> Self {
         Self { source: Source::Cron(expression.into()), lateness_max: Duration::MAX }
     }
@@ -44,12 +48,21 @@ impl Schedule {
     ///
     /// A fixed time of day runs once when the clocks change: at the end of a skipped hour, and in the first pass of a doubled
     /// one. With `*` or a step in its second, minute or hour, an expression runs whenever the local clock matches it.
+    ///
+    /// ```
+    /// let mornings = tumen::Schedule::cron_in("Europe/Berlin", "0 8 * * *");
+    /// ```
     pub fn cron_in(zone: &str, expression: &str) -> Self {
         Self::cron(format!("CRON_TZ={zone} {expression}"))
     }
 
     /// Skips a run that can't begin within this time after it was due, and repeats none after that time. By default the last of
     /// the missed runs is made up. The time is at least 100 ms; allow some seconds for a failover.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// let before_nine = tumen::Schedule::cron("0 8 * * *").skip_if_later_than(Duration::from_secs(3600));
+    /// ```
     #[must_use]
     pub fn skip_if_later_than(self, lateness: Duration) -> Self {
         Self { lateness_max: lateness, ..self }
@@ -162,6 +175,13 @@ impl ScheduledRun {
 
     /// Returns an id that is the same for all attempts of this run, and differs for other runs, schedules and children. It can
     /// serve as an idempotency key.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(run: &tumen::names::ScheduledRun) -> Result<()> {
+    /// let header = ("Idempotency-Key", run.id());
+    /// # Ok(()) }
+    /// ```
     pub fn id(&self) -> &str {
         &self.id
     }
@@ -172,6 +192,13 @@ impl ScheduledRun {
     }
 
     /// Returns the time at which the run was due. It is the same for all attempts.
+    ///
+    /// ```no_run
+    /// # use {std::time::Duration, tumen::prelude::*};
+    /// # async fn f(run: &tumen::names::ScheduledRun) -> Result<()> {
+    /// let reported_day = run.due() - Duration::from_secs(86_400)..run.due();
+    /// # Ok(()) }
+    /// ```
     pub fn due(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.due_ms)
     }

@@ -16,6 +16,13 @@ impl TestCluster {
     }
 
     /// Cuts these nodes off from all others until [`Self::heal`]. Pass the smaller side.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(cluster: TestCluster) -> Result<()> {
+    /// cluster.split(&[0]); // node 0 reaches no other
+    /// # Ok(()) }
+    /// ```
     pub fn split(&self, numbers: &[usize]) {
         self.note(format_args!("split {numbers:?}"));
         let mut state = self.lock();

@@ -18,6 +18,13 @@ impl TestCluster {
 
     /// Ends a node as a power cut does. No hook runs. Its disk keeps what an fsync has covered, and a random part of the
     /// rest. Tasks that the application spawned continue.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(cluster: TestCluster) -> Result<()> {
+    /// cluster.crash(cluster.primary_of("ann")).await;
+    /// # Ok(()) }
+    /// ```
     pub async fn crash(&self, number: usize) {
         self.end_at_once("crash", [number], SimulatedDisk::cut_power).await;
     }
@@ -46,6 +53,14 @@ impl TestCluster {
     }
 
     /// Starts a node again, with the data of its disk if it has one. A node that still runs is stopped first.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(cluster: TestCluster) -> Result<()> {
+    /// cluster.crash(1).await;
+    /// cluster.restart(1).await;
+    /// # Ok(()) }
+    /// ```
     pub async fn restart(&self, number: usize) {
         self.stop(number).await;
         // A later boot needs a later time.
@@ -57,6 +72,13 @@ impl TestCluster {
     }
 
     /// Restarts one node after the other, and lets the cluster settle after each.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(cluster: TestCluster, client: impl Future) -> Result<()> {
+    /// tokio::join!(client, cluster.rolling_restart());
+    /// # Ok(()) }
+    /// ```
     pub async fn rolling_restart(&self) {
         for number in 0..self.count() {
             self.restart(number).await;
@@ -65,6 +87,14 @@ impl TestCluster {
     }
 
     /// Starts all nodes that have ended, and lets the cluster settle.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(application: fn(tumen::Builder) -> tumen::Builder) -> Result<()> {
+    /// let cluster = TestCluster::new(3).disks().start(application).await;
+    /// cluster.restart_all().await;
+    /// # Ok(()) }
+    /// ```
     pub async fn restart_all(&self) {
         for number in 0..self.count() {
             if !self.lock().members[number].is_running {

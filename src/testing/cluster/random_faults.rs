@@ -24,6 +24,13 @@ impl TestCluster {
     /// Crashes, stops, freezes or cuts off one node for up to 4 s, brings it back, and lets the cluster settle. A node with
     /// a disk may also be killed, or its disk may stall or, with three replicas or more, be lost. The seed chooses fault,
     /// node and times. Run it beside the test's clients, in a cluster of at least three nodes.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(cluster: TestCluster, client: impl Future) -> Result<()> {
+    /// tokio::join!(client, cluster.random_fault());
+    /// # Ok(()) }
+    /// ```
     pub async fn random_fault(&self) {
         let nth = self.lock().faults.len() as u64;
         let number = self.draw("node", nth, self.count());

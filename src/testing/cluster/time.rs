@@ -35,6 +35,13 @@ impl TestCluster {
     ///
     /// Heartbeats continue until the cluster has [settled](Self::settle), or for 10 to 30 s after a fault that lasts. While
     /// they stand still, a drain or a change of settings makes no progress, and a lost node comes no closer to its removal.
+    ///
+    /// ```no_run
+    /// # use {std::time::Duration, tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(cluster: TestCluster) -> Result<()> {
+    /// cluster.advance(Duration::from_secs(86_400)).await; // the nightly job runs meanwhile
+    /// # Ok(()) }
+    /// ```
     pub async fn advance(&self, duration: Duration) {
         self.record(format_args!("advance by {duration:?}"));
         let end = Instant::now() + duration;
