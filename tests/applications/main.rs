@@ -87,6 +87,7 @@ mod timer_rollback;
 mod timers;
 mod trees;
 mod troubled_actors;
+mod unique_values;
 mod unknown_changes;
 mod unreadable;
 mod watching;
