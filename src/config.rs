@@ -26,6 +26,8 @@ use tumen_core::names::conflict::ConflictPolicy;
 use tumen_core::partitioner::Partitioner;
 use tumen_core::{ClusterName, NodeName};
 
+use crate::arbiter::ArbiterUrl;
+
 mod address;
 mod layer;
 pub(crate) mod lease_setting;
@@ -51,7 +53,7 @@ pub use warning::Warning;
 settings_table! {
     "Identity and directories" {
         /// Name of this node, unique among the running nodes of the cluster. It must stay the same across restarts. If missing,
-        /// with `bootstrap_expect` and without `data_dir`: the name of the host.
+        /// with `bootstrap_expect` or `arbiter` and without `data_dir`: the name of the host.
         needed name: NodeName [also "NODE_ID"];
         /// Name of the cluster. The node rejects nodes of other clusters.
         plain cluster: ClusterName = "tumen";
@@ -75,7 +77,7 @@ settings_table! {
         /// this machine. Without a cookie the node then listens on 127.0.0.1, and it refuses to start with any other address
         /// that is not local. Port 0 takes a free port. If missing: the host of `http` and its port + 10000, so that a
         /// restarted node has the same address. A node that is named after its host listens on every address, at the port
-        /// of its first seed.
+        /// of its first seed, or with only an `arbiter` at 7100.
         needed listen: Listen;
         /// Address that this node gives to other nodes for its cluster port. If missing: the address of `listen`. If that
         /// means every address: the one from which this machine reaches the first seed.
@@ -294,6 +296,18 @@ settings_table! {
         /// needs `join` or `known_nodes`, and tumen 0.1.4 or later on all nodes.
         plain caller: bool = "false";
     }
+    "Arbiter" {
+        /// Store outside the cluster with which any one node continues after the loss of a majority. Write
+        /// `kubernetes://LEASE` or `postgres://USER@HOST/DATABASE`; each needs tumen's feature of that name. Nodes also find
+        /// each other through it. The cluster pauses while it is down. Other users can see flags, so give a password in the
+        /// variable, or with `?password_file=FILE`.
+        maybe arbiter: ArbiterUrl;
+        /// Time for which the cluster serves after the last renewal of the arbiter's record. A takeover waits a little longer.
+        plain arbiter_window: Duration = "10s" [in "2s" to "1h"];
+        /// Lets a takeover give up writes to entities and replicated state. Otherwise a cluster that can have such data waits
+        /// for `tumen cluster recover`. The key-value store of `tumen node` is such data.
+        plain arbiter_may_lose_data: bool = "false";
+    }
 }
 
 impl Config {
@@ -472,8 +486,10 @@ impl Config {
         let seeds = joined.chain(self.known_nodes.iter().map(|seed| &seed.0));
         // Without a seed, an address that is reserved for documentation selects the default route.
         let nobody = [Address::new("192.0.2.1", 9), Address::new("2001:db8::1", 9)];
+        // The arbiter comes last, because it may be behind a proxy on this machine.
+        let arbiter = self.arbiter.as_ref().and_then(|url| url.location.server());
         let from = |local: std::net::IpAddr| {
-            seeds.clone().chain(&nobody).find_map(|Address { host, port }| {
+            seeds.clone().chain(&nobody).chain(&arbiter).find_map(|Address { host, port }| {
                 let socket = std::net::UdpSocket::bind((local, 0)).ok()?;
                 socket.connect((host.as_str(), *port)).ok()?;
                 socket.local_addr().ok().map(|local| local.ip())

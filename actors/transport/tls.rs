@@ -216,7 +216,11 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, St
     all.ok_or_else(|| format!("{} contains no certificates in PEM format, or a damaged one", path.display()))
 }
 
-fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+/// Reads the private key of a PEM file.
+///
+/// # Errors
+/// The file is unreadable, or has no unencrypted key.
+pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     // The parser's error may quote a line of the key.
     PrivateKeyDer::from_pem_slice(&read_file(path)?)
         .map_err(|_| format!("{} contains no unencrypted private key in PEM format", path.display()))

@@ -4,6 +4,7 @@
 //! after the last renewal. A node that sees no renewal for longer than that takes over. So **the cluster pauses while its
 //! arbiter is down**.
 //!
+//! The setting [`arbiter`](Config::arbiter) chooses a Kubernetes Lease or a row in Postgres.
 //! [`Builder::own_arbiter`](crate::Builder::own_arbiter) takes any store that can compare and swap:
 //!
 //! ```
@@ -34,4 +35,25 @@
 //! let builder = tumen::Node::fleet("shop").own_arbiter(Store::default());
 //! ```
 
+use std::io;
+use std::sync::Arc;
+
+use crate::config::Config;
+use crate::error::{Error, Result};
+
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
+#[cfg(feature = "postgres")]
+mod postgres;
+mod url;
+
 pub use tumen_actors::cluster::arbiter::{Answer, Arbiter, Record};
+pub use url::ArbiterUrl;
+
+/// Creates the store that the setting `arbiter` names. It connects at its first call.
+pub(crate) fn from_config(config: &Config) -> Result<Option<Arc<dyn Arbiter>>> {
+    let opened = config.arbiter.as_ref().map(|url| url.location.open(&config.cluster));
+    opened
+        .transpose()
+        .map_err(|why| Error::System { what: "cannot use the arbiter", why: io::Error::other(why) })
+}

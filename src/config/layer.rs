@@ -213,7 +213,8 @@ impl Layer {
     }
 
     fn origin(&self, setting: &Setting, text: String, location: String) -> Origin {
-        let text = if setting.secret { String::new() } else { text };
+        // The arbiter's URL may contain a password.
+        let text = if setting.secret || setting.name == "arbiter" { String::new() } else { text };
         Origin { source: self.source.clone(), text, location }
     }
 }

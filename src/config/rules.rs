@@ -32,7 +32,8 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     let mut validator = Validator::default();
     let mut values = validator.merge_layers(layers);
     validator.check_bounds(&mut values);
-    complete_fleet_node(&mut values);
+    let has_arbiter = values.arbiter.is_some() || validator.invalid.contains(&"arbiter");
+    complete_fleet_node(&mut values, has_arbiter);
     validator.check_name(&mut values);
     validator.read_secrets(&mut values);
     validator.choose_listen_address(&mut values);
@@ -63,21 +64,22 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     }
 }
 
-/// Completes the settings that all nodes of a fleet share: they have `bootstrap_expect`, and neither a name nor a disk. Such
-/// a node takes the name of its host, and listens at the port at which it looks for the others.
-fn complete_fleet_node(values: &mut Values) {
-    if values.name.is_some() || values.data_dir.is_some() || values.bootstrap_expect.is_none() {
+/// Completes the settings that all nodes of a fleet share: they have `bootstrap_expect` or an arbiter, and neither a name nor a
+/// disk. Such a node takes the name of its host, and listens at the port at which it looks for the others.
+fn complete_fleet_node(values: &mut Values, has_arbiter: bool) {
+    let expects_others = has_arbiter || values.bootstrap_expect.is_some();
+    if values.name.is_some() || values.data_dir.is_some() || !expects_others {
         return;
     }
     values.name = platform::host_name().and_then(|host| NodeName::new(&host).ok());
 
+    let port = match values.join.as_ref().and_then(|seeds| seeds.first()) {
+        Some(Seed::Cluster(seed)) if !seed.is_loopback() => seed.port,
+        None if has_arbiter => LISTEN_DEFAULT.1,
+        _ => return,
+    };
     // Without a cookie the address is narrowed to loopback later.
-    if let Some(Seed::Cluster(seed)) = values.join.as_ref().and_then(|seeds| seeds.first())
-        && values.listen.is_none()
-        && !seed.is_loopback()
-    {
-        values.listen = Some(Listen(Address::new("", seed.port)));
-    }
+    values.listen.get_or_insert_with(|| Listen(Address::new("", port)));
 }
 
 /// The setting with which a rule compares another one.
@@ -184,6 +186,7 @@ impl Validator {
             Some(Http::At(Address { host, port })) => {
                 port.checked_add(LISTEN_ABOVE_HTTP).map(|port| Address::new(host.clone(), port))
             }
+            Some(Http::Off) | None if values.arbiter.is_some() => Some(Address::new("", LISTEN_DEFAULT.1)),
             Some(Http::Off) | None => Some(Address::new(LISTEN_DEFAULT.0, LISTEN_DEFAULT.1)),
         };
         if listen.is_none() && !self.invalid.contains(&"listen") {

@@ -1,0 +1,95 @@
+//! The setting `arbiter`: a URL that chooses a built-in store.
+
+use std::fmt;
+use std::sync::Arc;
+
+use tumen_core::ClusterName;
+
+use super::Arbiter;
+use crate::config::{Address, Value};
+
+/// The value of [`Config::arbiter`](crate::config::Config::arbiter). It is shown without its user, password and parameters.
+#[derive(Clone)]
+pub struct ArbiterUrl {
+    shown: String,
+    pub(crate) location: Arc<dyn Location>,
+}
+
+/// A parsed URL of one kind of store. The bounds keep those of `Config`.
+pub(crate) trait Location: Send + Sync + std::panic::RefUnwindSafe {
+    /// Returns the address of the store's server, if it has one.
+    fn server(&self) -> Option<Address>;
+
+    /// Checks the files with credentials and creates the client, which connects at its first call.
+    fn open(&self, cluster: &ClusterName) -> Result<Arc<dyn Arbiter>, String>;
+}
+
+impl Value for ArbiterUrl {
+    const SHAPE: &'static str = "URL";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        // A variable that comes from a file often ends with a line break.
+        let (scheme, rest) = text.trim().split_once("://").unwrap_or_default();
+        let (user, after_user) = rest.rsplit_once('@').unwrap_or(("", rest));
+        // Otherwise a part of a password could pass for the host, and be shown.
+        if user.contains(['@', '/', '?']) {
+            return Err(
+                "is ambiguous; in a user, a password or a parameter write @ as %40, / as %2F and ? as %3F"
+                    .into(),
+            );
+        }
+
+        let (place, _) = after_user.split_once('?').unwrap_or((after_user, ""));
+        Ok(Self { shown: format!("{scheme}://{place}"), location: parse_location(scheme, rest)? })
+    }
+
+    fn show(&self) -> String {
+        self.shown.clone()
+    }
+}
+
+impl fmt::Debug for ArbiterUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.shown)
+    }
+}
+
+fn parse_location(scheme: &str, rest: &str) -> Result<Arc<dyn Location>, String> {
+    let feature = if scheme == "postgresql" { "postgres" } else { scheme };
+    match (feature, rest.split_once('?').unwrap_or((rest, ""))) {
+        #[cfg(feature = "kubernetes")]
+        ("kubernetes", (name, query)) => Ok(Arc::new(super::kubernetes::LeaseUrl::parse(name, query)?)),
+        #[cfg(feature = "postgres")]
+        ("postgres", (base, query)) => Ok(Arc::new(super::postgres::DatabaseUrl::parse(base, query)?)),
+        _ if ["kubernetes", "postgres"].contains(&feature) => Err(format!(
+            "needs tumen's feature `{feature}`; enable it in Cargo.toml, or install the command with `--features {feature}`"
+        )),
+        _ => {
+            Err("is not the URL of an arbiter; write kubernetes://LEASE or postgres://USER@HOST/DATABASE"
+                .into())
+        }
+    }
+}
+
+/// Splits `name=value`, and decodes the value.
+#[cfg(any(feature = "kubernetes", feature = "postgres"))]
+pub(super) fn split_parameter(parameter: &str) -> Result<(&str, String), String> {
+    let (name, value) = parameter.split_once('=').ok_or("has a parameter without a value")?;
+    Ok((name, percent_encoding::percent_decode_str(value).decode_utf8_lossy().into_owned()))
+}
+
+/// Reads a file with one line. Tokens of cloud providers are longer than a `Secret` may be.
+#[cfg(any(feature = "kubernetes", feature = "postgres"))]
+pub(super) fn read_line(path: &std::path::Path) -> Result<String, String> {
+    use std::io::Read;
+    const FILE_LEN_MAX: u64 = 64 * 1024;
+
+    let name = path.display();
+    let file = std::fs::File::open(path).map_err(|why| format!("{name} cannot be read: {why}"))?;
+    let text = crate::text::read(file.take(FILE_LEN_MAX)).map_err(|why| format!("{name} {why}"))?;
+    let line = text.trim_end_matches(['\r', '\n']);
+    if line.is_empty() || line.contains(char::is_control) {
+        return Err(format!("{name} must contain one line of text"));
+    }
+    Ok(line.to_owned())
+}

@@ -1,0 +1,88 @@
+//! The setting `arbiter`. `.ci/arbiters` tests the stores against their servers.
+
+use std::path::Path;
+
+use tumen::Node;
+use tumen::config::{Config, Layer, Source};
+
+/// The same setting as a flag, a variable, a line of a file and code.
+fn sources(url: &str) -> [Layer; 4] {
+    let said = |source| {
+        let mut layer = Layer::new(source);
+        layer.say("arbiter", &[url.to_owned()]);
+        layer
+    };
+    let variable = Layer::env([("TUMEN_ARBITER".into(), url.into())]);
+    let file = Layer::toml(Path::new("tumen.toml"), &format!("arbiter = {url:?}"));
+    [said(Source::Flag), variable, file, said(Source::Builder)]
+}
+
+#[test]
+fn a_url_is_shown_without_its_password() {
+    for (url, shown) in [
+        ("postgres://shop:hunter2@db:5433/shop\n", "postgres://db:5433/shop"),
+        ("postgresql://a,b/shop?sslmode=require&password=hunter2", "postgresql://a,b/shop"),
+        ("kubernetes://shop?namespace=live", "kubernetes://shop"),
+    ] {
+        for layer in sources(url) {
+            assert!(!format!("{layer:?}").contains("hunter2"));
+            let config = Config::resolve([layer]).unwrap();
+            assert!(!format!("{config:?}").contains("hunter2"));
+            assert_eq!(serde_json::to_value(config.effective()).unwrap()["arbiter"], shown);
+        }
+    }
+}
+
+#[test]
+fn an_invalid_url_is_refused_without_its_password() {
+    for (url, reason) in [
+        ("mysql://shop:hunter2@db", "is not the URL of an arbiter"),
+        ("host=db password=hunter2", "is not the URL of an arbiter"),
+        ("postgres://shop:a@hunter2@db", "%40"),
+        ("postgres://db?password=a@hunter2", "%40"),
+        ("postgres://shop:hunter2/shop", "port"),
+        ("postgres://shop:hunter2@/shop", "has no host"),
+        ("postgres://shop:hunter2@db?colour=red", "colour"),
+        ("postgres://shop:hunter2@db?password_file=a", "remove one"),
+        ("postgres://db?password=a&hunter2", "without a value"),
+        ("postgres://db?sslmode=verify", "unknown sslmode"),
+        ("postgres://db?sslmode=verify-full", "add sslrootcert"),
+        ("postgres://db?sslcert=a", "set both"),
+        ("kubernetes://", "invalid name"),
+        ("kubernetes://live/shop", "invalid name"),
+        ("kubernetes://shop?namespace=..", "invalid name"),
+        ("kubernetes://shop?token=hunter2", "unknown parameter token"),
+    ] {
+        for layer in sources(url) {
+            let errors = Config::resolve([layer]).unwrap_err();
+            let text = errors.to_string();
+            assert!(text.contains(reason) && !text.contains("hunter2"), "{url}: {text}");
+            assert_eq!(errors.problems().len(), 1, "{url}: {text}");
+        }
+    }
+}
+
+#[test]
+fn a_pod_needs_only_the_url_and_the_cookie() {
+    for (others, listen) in [
+        ("cookie = 'secret'", "0.0.0.0:7100"),
+        ("cookie = 'secret'\nname = 'pod'", "0.0.0.0:7100"),
+        ("cookie = 'secret'\nhttp = '127.0.0.1:8080'", "0.0.0.0:7100"),
+        ("cookie = 'secret'\njoin = 'pods:7200'", "0.0.0.0:7200"),
+        ("", "127.0.0.1:7100"),
+    ] {
+        let file = Layer::toml(Path::new("tumen.toml"), &format!("arbiter = 'postgres://db'\n{others}"));
+        assert_eq!(Config::resolve([file]).unwrap().listen.0.to_string(), listen, "{others}");
+    }
+}
+
+#[tokio::test]
+async fn a_node_does_not_start_without_its_credentials() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path().display();
+    let url = format!("postgres://?host={folder}&password_file={folder}/missing");
+
+    let started = Node::builder("shop", "pod").listen("127.0.0.1:0").arbiter(url).start().await;
+    let Err(error) = started else { panic!("the node has started") };
+    assert!(error.to_string().contains("/missing cannot be read"), "{error}");
+}
