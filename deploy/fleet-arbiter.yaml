@@ -1,0 +1,84 @@
+# Two pods without volumes, with a Lease as their arbiter; see docs/operations/fleet.md. Use it in place of fleet.yaml.
+# Build the image with the Dockerfile, and create the secret first:
+#   openssl rand -hex 32 > cookie; openssl rand -hex 32 > token
+#   kubectl create secret generic fleet --from-file=cookie --from-file=token
+apiVersion: v1
+kind: ServiceAccount
+metadata: { name: fleet }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: { name: fleet }
+rules:
+  # The first pod creates the Lease. Keep it out of your manifests, so that no deploy resets it.
+  - { apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [fleet], verbs: [get, create, update] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: { name: fleet }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: fleet }
+subjects: [{ kind: ServiceAccount, name: fleet }]
+---
+apiVersion: v1
+kind: Service
+metadata: { name: fleet }
+spec:
+  selector: { app: fleet }
+  ports: [{ name: http, port: 8080 }]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: { name: fleet }
+spec:
+  maxUnavailable: 1
+  selector: { matchLabels: { app: fleet } }
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: { name: fleet }
+spec:
+  replicas: 2
+  minReadySeconds: 10
+  # New pods may vote, so they must stay a minority until they have proven to run.
+  strategy: { rollingUpdate: { maxSurge: 1, maxUnavailable: 0 } }
+  selector: { matchLabels: { app: fleet } }
+  template:
+    metadata: { labels: { app: fleet } }
+    spec:
+      serviceAccountName: fleet
+      enableServiceLinks: false
+      securityContext: { runAsNonRoot: true, fsGroup: 10001, seccompProfile: { type: RuntimeDefault } }
+      # The loss of one host must leave a pod. Each version spreads by itself, because the old pods will be gone.
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector: { matchLabels: { app: fleet } }
+          matchLabelKeys: [pod-template-hash]
+      containers:
+        - name: tumen
+          image: tumen
+          imagePullPolicy: IfNotPresent
+          env:
+            - { name: TUMEN_ARBITER, value: "kubernetes://fleet" }
+            # A program with entities or replicated state takes over only with "true". So does `tumen node`, for its keys.
+            - { name: TUMEN_ARBITER_MAY_LOSE_DATA, value: "false" }
+            # The image sets these two.
+            - { name: TUMEN_DATA_DIR, value: "" }
+            - { name: TUMEN_STATE_DIR, value: "" }
+            - { name: TUMEN_HTTP_ADDR, value: ":8080" }
+            - { name: TUMEN_STOP_DELAY, value: 5s }
+            - { name: TUMEN_LOG, value: json }
+            - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }
+            - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }
+          ports: [{ name: cluster, containerPort: 7100 }, { name: http, containerPort: 8080 }]
+          # `actors=tried` stops a rollout whose workers or children can't start.
+          readinessProbe: { httpGet: { path: "/ready?actors=tried", port: 8080 }, periodSeconds: 2 }
+          livenessProbe: { httpGet: { path: /health, port: 8080 }, timeoutSeconds: 5, failureThreshold: 6 }
+          # There is no CPU limit, because a throttled node loses its lease.
+          resources: { requests: { cpu: 500m, memory: 1Gi }, limits: { memory: 1Gi } }
+          securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
+          volumeMounts: [{ name: secrets, mountPath: /etc/tumen, readOnly: true }]
+      volumes:
+        - { name: secrets, secret: { secretName: fleet, defaultMode: 0440 } }

@@ -1,0 +1,160 @@
+"""Postgres, the API server and pods. All ports are free in the network namespace of `.ci/arbiters`."""
+
+import itertools
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import time
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+if [name for _, name in socket.if_nameindex()] != ["lo"]:
+    raise SystemExit("these tests need a network namespace of their own; run .ci/arbiters")
+
+# The logs stay here until the next run.
+FOLDER = Path(os.environ["TARGET_DIR"], "arbiters")
+shutil.rmtree(FOLDER, ignore_errors=True)
+FOLDER.mkdir()
+
+# No proxy, kubeconfig or database of the caller applies.
+ENVIRONMENT = {"PATH": os.environ["PATH"], "HOME": str(FOLDER)}
+
+
+def run(command, *arguments):
+    """Runs the words of `command` with further arguments, and returns the output."""
+    words = [*command.split(), *arguments]
+    ended = subprocess.run(words, cwd=FOLDER, env=ENVIRONMENT, capture_output=True, text=True, timeout=120)
+    if ended.returncode != 0:
+        raise OSError(f"{words}: {ended.stderr}")
+    return ended.stdout.strip()
+
+
+def wait_for(what, condition):
+    """Returns the first true result. An `OSError` counts as false."""
+    deadline = time.monotonic() + 90
+    while time.monotonic() < deadline:
+        try:
+            last = condition()
+            if last:
+                return last
+        except OSError as error:
+            last = error
+        time.sleep(0.25)
+    raise AssertionError(f"waited in vain for {what}: {last}; see the logs in {FOLDER}")
+
+
+def create_certificates():
+    """Creates two authorities, and the first one's certificates for the servers, their administrator and a role."""
+    request = "openssl req -x509 -noenc -newkey ec -pkeyopt ec_paramgen_curve:P-256"
+    for name in "ca", "other-ca":
+        run(f"{request} -subj /CN={name} -keyout {name}.key -out {name}.crt")
+    for name, group in ("server", "servers"), ("admin", "system:masters"), ("certified", "roles"):
+        run(
+            f"{request} -subj /CN={name}/O={group} -keyout {name}.key -out {name}.crt -CA ca.crt -CAkey ca.key"
+            " -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1"
+        )
+
+
+class Process:
+    def __init__(self, name, words, variables=None):
+        self.name = name
+        self.words = words
+        self.variables = ENVIRONMENT | (variables or {})
+        self.log = FOLDER / f"{name}.log"
+        self.start()
+
+    def start(self):
+        with self.log.open("a") as log:
+            self.process = subprocess.Popen(self.words, cwd=FOLDER, env=self.variables, stdout=log, stderr=log)
+
+    def kill(self, how=signal.SIGKILL):
+        self.process.send_signal(how)
+        self.process.wait()
+
+
+class Postgres(Process):
+    """A server that admits the role `shop` with TLS and a password, and `certified` with a certificate."""
+
+    # Postgres refuses to run as root.
+    AS_USER = "unshare --map-user=1000"
+    ACCESS = """
+        host all postgres 127.0.0.0/8 trust
+        hostssl all shop 127.0.0.0/8 scram-sha-256
+        hostssl all certified 127.0.0.0/8 cert
+    """
+
+    def __init__(self, name, port):
+        self.url = f"postgres://postgres@127.0.0.1:{port}/postgres?sslmode=disable"
+        run(f"{self.AS_USER} initdb --no-sync --username postgres {name}")
+        (FOLDER / name / "pg_hba.conf").write_text(self.ACCESS)
+        command = f"""{self.AS_USER} postgres -D {name} -p {port} -h 0.0.0.0 --unix_socket_directories=
+            --synchronous_commit=off --dynamic_shared_memory_type=mmap
+            --ssl=on --ssl_cert_file=../server.crt --ssl_key_file=../server.key --ssl_ca_file=../ca.crt"""
+        super().__init__(name, command.split())
+
+    def start(self):
+        super().start()
+        wait_for("Postgres", lambda: self.sql("SELECT 1"))
+
+    def kill(self):
+        # It ends all processes of the server as a crash does.
+        super().kill(signal.SIGQUIT)
+
+    def sql(self, statements):
+        return run(f"psql --quiet --no-align --tuples-only {self.url} --command", statements)
+
+
+class ApiServer(Process):
+    def __init__(self):
+        command = """kube-apiserver --etcd-servers http://127.0.0.1:2379 --authorization-mode RBAC
+            --bind-address 127.0.0.1 --advertise-address 127.0.0.1 --endpoint-reconciler-type none
+            --tls-cert-file server.crt --tls-private-key-file server.key --client-ca-file ca.crt
+            --service-account-key-file server.crt --service-account-signing-key-file server.key
+            --service-account-issuer https://127.0.0.1:6443 --service-cluster-ip-range 10.0.0.0/24"""
+        super().__init__("kube-apiserver", command.split())
+
+    def start(self):
+        super().start()
+        wait_for("the API server", lambda: self.kubectl("get --raw /readyz"))
+
+    def kubectl(self, command, *arguments):
+        access = "--certificate-authority ca.crt --client-certificate admin.crt --client-key admin.key"
+        return run(f"kubectl --server https://127.0.0.1:6443 {access} {command}", *arguments)
+
+
+class Pod(Process):
+    """The example with a new host name and a new address. The folder `run` is its `/var/run`."""
+
+    numbers = itertools.count(1)
+
+    def __init__(self, variables):
+        number = next(self.numbers)
+        name = f"pod-{number}"
+        self.http = f"127.0.0.1:{8000 + number}"
+        own = {
+            "TUMEN_COOKIE": "the cookie that all these pods share",
+            "TUMEN_LISTEN": f"127.0.0.1:{7100 + number}",
+            "TUMEN_HTTP_ADDR": self.http,
+            # Between real pods, a refused connection proves nothing.
+            "TUMEN_CRASH_PROOF": "never",
+            "HOME": str(FOLDER / name),
+        }
+        (FOLDER / "run").mkdir(exist_ok=True)
+        script = f'hostname {name} && mount --no-mtab --bind run /var/run && exec "$0"'
+        program = Path(os.environ["TARGET_DIR"], "debug/examples/fleet")
+        super().__init__(name, ["unshare", "--uts", "--mount", "sh", "-c", script, program], own | variables)
+
+    def get(self, path):
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        try:
+            with opener.open(f"http://{self.http}{path}", timeout=5) as response:
+                return json.load(response)
+        except urllib.error.HTTPError as error:
+            raise OSError(error.read().decode()) from None
+
+    def wait_for_log(self, text):
+        wait_for(f"{text!r} in the log of {self.name}", lambda: text in self.log.read_text())

@@ -1,0 +1,259 @@
+"""Two pods whose singleton writes to a database, with each kind of arbiter. Times are printed, and not checked."""
+
+import json
+import signal
+import time
+import unittest
+from pathlib import Path
+
+from servers import FOLDER, ApiServer, Pod, Postgres, Process, create_certificates, wait_for
+
+DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
+WINDOW_SECONDS = 10
+
+# The example's table, with a history of its writes.
+TABLES = """
+    DROP TABLE IF EXISTS meter, writes;
+    CREATE TABLE meter (id int PRIMARY KEY, count bigint, fence bigint, node text);
+    CREATE TABLE writes (at float8, fence bigint, node text);
+    CREATE OR REPLACE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS
+        'BEGIN INSERT INTO writes VALUES (extract(epoch FROM now()), NEW.fence, NEW.node); RETURN NEW; END';
+    CREATE TRIGGER note AFTER UPDATE ON meter FOR EACH ROW EXECUTE FUNCTION note();
+"""
+
+
+def setUpModule():
+    create_certificates()
+    # It is not the arbiter, so that it also sees what the singleton does during an outage.
+    Fleet.database = Postgres("application", 5432)
+    unittest.addModuleCleanup(Fleet.database.kill)
+
+
+class Fleet:
+    """What holds for both arbiters. A subclass has a `server`, the pods' `variables`, and a `record`."""
+
+    def setUp(self):
+        self.pods = []
+        self.secrets = []
+        self.database.sql(TABLES)
+        self.delete_record()
+        self.rotate_credentials()
+
+    def tearDown(self):
+        for pod in self.pods:
+            pod.kill()
+
+        logs = "".join(pod.log.read_text() for pod in self.pods)
+        self.assertFalse("has seen a larger fence" in logs, "two instances ran, or a fence went back")
+        self.assertFalse(any(secret in logs for secret in self.secrets), "a log contains a secret")
+        self.assertFalse(self.database.sql("SELECT fence FROM writes GROUP BY fence HAVING count(DISTINCT node) > 1"))
+
+    def test_the_singleton_returns_after_any_loss_of_pods(self):
+        # The first pod finds its own address.
+        voter = self.start_pod(TUMEN_LISTEN="")
+        self.report("the first pod started")
+        other = self.join()
+
+        other.kill()
+        self.report("the pod without a vote was killed")
+        survivor = self.join()
+
+        voter.kill()
+        self.report("the voter was killed")
+        other = self.join()
+
+        survivor.kill()
+        other.kill()
+        pods = [self.start_pod(), self.start_pod()]
+        self.report("both pods were killed and replaced")
+        self.wait_for_health()
+
+        for pod in pods:
+            pod.kill(signal.SIGTERM)
+        self.start_pod()
+        self.report("both pods were stopped and replaced")
+
+    def test_the_singleton_pauses_while_the_arbiter_is_down(self):
+        pod = self.join()
+        self.join()
+        generation = pod.get("/cluster")["generation"]
+
+        self.server.kill()
+        killed = time.time()
+        time.sleep(WINDOW_SECONDS + 5)
+        # A write may have been under way at the end of the window.
+        late_write = self.first_write_after(killed + WINDOW_SECONDS + 1)
+        self.server.start()
+        self.assertFalse(late_write)
+
+        self.report("the killed arbiter was ready again")
+        self.wait_for_health()
+        self.assertEqual(pod.get("/cluster")["generation"], generation)
+
+    def test_credentials_rotate(self):
+        pod = self.join()
+        self.assertNotIn(self.secrets[0], json.dumps(pod.get("/config")))
+
+        self.revoke_credentials()
+        pod.wait_for_log(self.REVOKED)
+        self.rotate_credentials()
+        self.wait_for_renewal()
+        self.wait_for_health()
+
+    def test_pods_that_start_together_survive_the_deletion_of_their_record(self):
+        self.start_pod()
+        self.join()
+
+        self.delete_record()
+        self.wait_for_renewal()
+        self.report("the deleted record was written again")
+
+    def start_pod(self, **variables):
+        self.pods.append(Pod({"DATABASE_URL": self.database.url} | self.variables | variables))
+        return self.pods[-1]
+
+    def join(self, **variables):
+        pod = self.start_pod(**variables)
+        self.wait_for_health()
+        return pod
+
+    def expect_refusal(self, reason, url):
+        pod = self.start_pod(TUMEN_ARBITER=url)
+        pod.wait_for_log(reason)
+        self.assertRaises(OSError, pod.get, "/ready")
+        pod.kill()
+
+    def wait_for_health(self):
+        running = [pod for pod in self.pods if pod.process.returncode is None]
+        wait_for("ready pods", lambda: all(pod.get("/ready") for pod in running))
+        wait_for("healthy pods", lambda: all(pod.get("/health/cluster")["status"] == "healthy" for pod in running))
+
+    def wait_for_renewal(self):
+        record = self.record()
+        wait_for("a renewal", lambda: self.record() != record)
+
+    def first_write_after(self, moment):
+        # The database may still have been working on the last write of a killed pod.
+        running = ",".join(pod.name for pod in self.pods if pod.process.returncode is None)
+        return self.database.sql(f"SELECT min(at) FROM writes WHERE at > {moment} AND node = ANY('{{{running}}}')")
+
+    def report(self, event):
+        begun = time.time()
+        written = wait_for(f"a write after {event}", lambda: self.first_write_after(begun))
+        print(f"\n    the singleton wrote {float(written) - begun:.1f} s after {event}", end=" ", flush=True)
+
+
+class Row(Fleet, unittest.TestCase):
+    REVOKED = "password authentication failed"
+    URL = "postgres://shop@127.0.0.1:5433/postgres?password_file=password&sslmode=verify-full&sslrootcert=ca.crt"
+
+    @classmethod
+    def setUpClass(cls):
+        cls.server = Postgres("arbiter", 5433)
+        cls.addClassCleanup(cls.server.kill)
+        cls.server.sql("CREATE USER shop; CREATE USER certified; GRANT CREATE ON SCHEMA public TO shop")
+        cls.variables = {"TUMEN_ARBITER": cls.URL}
+
+    def test_a_wrong_certificate_is_refused(self):
+        self.expect_refusal("UnknownIssuer", self.URL.replace("ca.crt", "other-ca.crt"))
+        self.expect_refusal("not valid for name", self.URL.replace("127.0.0.1", "127.0.0.2"))
+        self.expect_refusal("no encryption", self.URL.replace("verify-full", "disable"))
+
+    def test_a_plain_url_uses_tls(self):
+        url = f"postgres://shop:{self.secrets[0]}@127.0.0.1:5433/postgres?channel_binding=require"
+        pod = self.join(TUMEN_ARBITER=url)
+        self.assertNotIn(self.secrets[0], json.dumps(pod.get("/config")))
+
+    def test_a_role_with_a_certificate_and_the_least_rights(self):
+        url = "postgres://certified@127.0.0.2:5433/postgres?sslmode=verify-ca&sslrootcert=ca.crt"
+        url += "&sslcert=certified.crt&sslkey=certified.key"
+        self.expect_refusal("cannot create the table", url)
+
+        self.server.sql("CREATE TABLE tumen_arbiter (cluster text PRIMARY KEY, record text NOT NULL)")
+        self.server.sql("GRANT SELECT, INSERT, UPDATE ON tumen_arbiter TO certified")
+        self.join(TUMEN_ARBITER=url)
+        self.wait_for_renewal()
+
+    def test_a_locked_table_ties_up_no_connections(self):
+        pod = self.join()
+        waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted"
+        self.assertLessEqual(int(self.server.sql(f"LOCK tumen_arbiter; SELECT pg_sleep(12); {waiting}")), 2)
+        pod.wait_for_log("lock timeout")
+        self.wait_for_renewal()
+
+    def record(self):
+        exists = self.server.sql("SELECT to_regclass('tumen_arbiter')")
+        return exists and self.server.sql("SELECT record FROM tumen_arbiter")
+
+    def delete_record(self):
+        self.server.sql("DROP TABLE IF EXISTS tumen_arbiter")
+
+    def revoke_credentials(self):
+        self.server.sql("ALTER USER shop PASSWORD NULL")
+        self.server.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'shop'")
+
+    def rotate_credentials(self):
+        password = f"secret-{time.time_ns()}"
+        self.secrets.append(password)
+        self.server.sql(f"ALTER USER shop PASSWORD '{password}'")
+        (FOLDER / "password").write_text(password + "\n")
+
+
+class Lease(Fleet, unittest.TestCase):
+    REVOKED = "401 Unauthorized"
+    MOUNTED = FOLDER / "run/secrets/kubernetes.io/serviceaccount"
+
+    @classmethod
+    def setUpClass(cls):
+        cls.addClassCleanup(Process("etcd", ["etcd"]).kill)
+        cls.server = ApiServer()
+        cls.addClassCleanup(cls.server.kill)
+
+        # There is no kubelet, so the test gives the pods the arbiter and the account of the Deployment.
+        cls.server.kubectl("apply --filename", DEPLOY / "fleet-arbiter.yaml")
+        pod = json.loads(cls.server.kubectl("get deployment fleet --output jsonpath={.spec.template.spec}"))
+        cls.account = pod["serviceAccountName"]
+        cls.variables = {it["name"]: it["value"] for it in pod["containers"][0]["env"] if "ARBITER" in it["name"]}
+        cls.variables |= {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": "6443"}
+        cls.MOUNTED.mkdir(parents=True)
+        (cls.MOUNTED / "namespace").write_text("default")
+
+    def test_the_api_server_accepts_all_manifests(self):
+        manifests = [path for path in DEPLOY.glob("*.y*ml") if "apiVersion:" in path.read_text()]
+        self.assertGreaterEqual(len(manifests), 3)
+        for path in manifests:
+            self.server.kubectl(f"create namespace {path.stem}")
+            self.server.kubectl(f"apply --validate=strict --warnings-as-errors -n {path.stem} --filename", path)
+
+    def test_the_rights_end_at_the_lease_of_the_manifest(self):
+        self.expect_refusal("needs get, create and update", "kubernetes://other")
+        self.expect_refusal("needs get, create and update", "kubernetes://fleet?namespace=kube-system")
+
+    def test_a_wrong_certificate_is_refused_until_its_authority_is_mounted(self):
+        (self.MOUNTED / "ca.crt").write_text((FOLDER / "other-ca.crt").read_text())
+        self.start_pod().wait_for_log("UnknownIssuer")
+        self.rotate_credentials()
+        self.wait_for_health()
+
+    def test_the_lease_of_another_program_is_left_alone(self):
+        lease = "apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: fleet}\nspec: {holderIdentity: cron}"
+        (FOLDER / "lease.yaml").write_text(lease)
+        self.server.kubectl("create --filename lease.yaml")
+        self.expect_refusal("belongs to cron", "kubernetes://fleet")
+        self.assertFalse(self.record())
+
+    def record(self):
+        return self.server.kubectl("get lease fleet --ignore-not-found --output jsonpath={.metadata.annotations}")
+
+    def delete_record(self):
+        self.server.kubectl("delete lease fleet --ignore-not-found --wait=false")
+
+    def revoke_credentials(self):
+        self.server.kubectl(f"delete serviceaccount {self.account}")
+        self.server.kubectl(f"create serviceaccount {self.account}")
+
+    def rotate_credentials(self):
+        token = self.server.kubectl(f"create token {self.account}")
+        self.secrets.append(token)
+        (self.MOUNTED / "token").write_text(token)
+        (self.MOUNTED / "ca.crt").write_text((FOLDER / "ca.crt").read_text())
