@@ -2,6 +2,7 @@
 
 pub(crate) mod call_details;
 pub mod call_durations;
+pub(crate) mod cast_order;
 pub mod cluster_kinds;
 pub mod delivery;
 pub(crate) mod drop_reason;

@@ -24,6 +24,7 @@ use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::keys::{KeyNote, WITH_NOTE};
 
 use super::call_details::{CallDetails, WITH_DETAILS};
+use super::cast_order::{BatchPlace, IN_BATCH};
 use super::mailbox::MailboxPlace;
 use super::request_counters::PartitionCounters;
 use crate::codec;
@@ -132,6 +133,8 @@ pub struct Delivery {
     pub(crate) key_note: Option<Box<KeyNote>>,
     /// The key of the call, if it was sent. Boxed, because few messages have one.
     pub(crate) key: Option<Box<Bytes>>,
+    /// Set for a cast that travels in a batch.
+    pub(crate) batch_place: Option<Box<BatchPlace>>,
     /// True if the runtime refused the message. An idempotency key stays unused then.
     pub(crate) is_refused: bool,
     /// Its place in the mailbox of a child or a hosted actor, until its handler begins.
@@ -185,6 +188,7 @@ impl Delivery {
             callers: CallChain::EMPTY,
             key_note: None,
             key: None,
+            batch_place: None,
             is_refused: false,
             place: None,
             is_cast: false,
@@ -265,6 +269,12 @@ impl Delivery {
     /// Unpacks a message that carries its key, or the mark of a cast. A malformed one keeps a type that no actor handles.
     #[inline]
     pub(crate) fn unwrap_details(&mut self) {
+        if self.message == IN_BATCH
+            && let Some(place) = BatchPlace::unwrap(&mut self.body)
+        {
+            self.message = WITH_DETAILS;
+            self.batch_place = Some(Box::new(place));
+        }
         if self.message == WITH_DETAILS
             && let Some(CallDetails { message, key, is_cast }) = CallDetails::unwrap(&mut self.body)
         {

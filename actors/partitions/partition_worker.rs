@@ -24,6 +24,7 @@ use super::partition_manager::PartitionManagerMsg;
 use super::worker_table::WorkerSlot;
 use crate::alarm::{Alarm, is_timer_due};
 use crate::call_chain;
+use crate::calls::cast_order::CastOrder;
 use crate::calls::delivery::Delivery;
 use crate::calls::merging::MergeCounters;
 use crate::calls::state_machine::ChangeBuffer;
@@ -99,6 +100,7 @@ pub struct PartitionWorkerState {
     slot: Option<Arc<WorkerSlot>>,
     /// The partition's log, if the worker is replicated.
     log: Option<WorkerLog>,
+    cast_order: CastOrder,
     label: ActorLabel,
     alarm: Alarm,
 }
@@ -232,6 +234,7 @@ impl Actor for PartitionWorker {
             info,
             slot: None,
             log,
+            cast_order: CastOrder::default(),
             alarm: Alarm::new(myself, || PartitionWorkerMsg::Alarm),
         })
     }

@@ -148,6 +148,7 @@ impl Router {
             return;
         }
         self.shared.unregistered.handle_snapshot(snapshot);
+        self.shared.casts.handle_snapshot(snapshot);
         self.store_table(RoutingTable::new(snapshot));
         self.shared.version.send_replace(snapshot.version);
     }

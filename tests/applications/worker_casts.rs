@@ -1,6 +1,7 @@
 //! Casts to workers, and the key of a call.
 
-use tokio::time::sleep;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
 use tumen::prelude::*;
 use tumen::testing::{Hook, Injection, TestCluster};
 use tumen::{CallOptions, GroupId, IdempotencyKey, PartitionId};
@@ -20,9 +21,18 @@ impl Message for Append {
     const WITH_KEY: bool = true;
 }
 
+/// Changes nothing if the journal has this number of lines, and spoils it otherwise.
+#[derive(Serialize, Deserialize)]
+struct Expect(u32);
+
+impl Message for Expect {
+    type Reply = ();
+}
+
 messages! {
     Lines -> Vec<String>;
     Wait -> ();
+    Slow -> ();
 }
 
 impl Worker for Journal {
@@ -58,10 +68,30 @@ impl Handle<Wait> for Journal {
     }
 }
 
+impl Handle<Expect> for Journal {
+    async fn handle(&mut self, Expect(len): Expect, cx: &mut Context<Self>) -> Result<()> {
+        if self.0.len() != len as usize {
+            cx.commit(self, format!("expected {len}"))?;
+        }
+        Ok(())
+    }
+}
+
+impl Handle<Slow> for Journal {
+    async fn handle(&mut self, _: Slow, _: &mut Context<Self>) -> Result<()> {
+        sleep(SECOND / 10).await;
+        Ok(())
+    }
+}
+
 async fn start() -> (TestCluster, usize) {
     let setup = |node: tumen::Builder| {
         node.mode(Mode::Sync).partitions(1).replicated::<Journal>(|w| {
-            w.handles_http::<Append>("append").handles::<Lines>().handles::<Wait>()
+            w.handles_http::<Append>("append")
+                .handles::<Lines>()
+                .handles::<Wait>()
+                .handles::<Expect>()
+                .handles::<Slow>()
         })
     };
     let cluster = TestCluster::new(3).start(setup).await;
@@ -99,7 +129,7 @@ async fn casts_count_once_and_in_order_through_a_crash_and_a_call_stays_behind_t
     let (cluster, sender) = start().await;
     let node = cluster.node(sender);
     (0..200).for_each(|number| node.cast("k", Append(number)).unwrap());
-    sleep(SECOND / 10).await;
+    sleep(SECOND / 100).await;
     cluster.crash(cluster.primary_of("k")).await;
     let patient = CallOptions { within: 60 * SECOND, ..CallOptions::default() };
     assert_eq!(node.call_with("k", Lines, patient).await.unwrap(), lines(200));
@@ -138,4 +168,74 @@ async fn a_full_line_refuses_or_lets_the_sender_wait() {
     node.cast_within("k", Append(0), SECOND).await.unwrap();
     assert_fails(node.cast("", Append(0)), "key");
     assert_fails(node.cast_partition(PartitionId { group: GroupId::Users, index: 1 }, Lines), "no partition");
+}
+
+#[tokio::test]
+async fn casts_are_as_fast_as_64_concurrent_calls() {
+    let (cluster, sender) = start().await;
+    cluster.set_latency(SECOND / 1000);
+    let node = &cluster.node(sender);
+
+    let begun = Instant::now();
+    (0..1024).for_each(|number| node.cast("k", Append(number)).unwrap());
+    assert_eq!(node.call("k", Lines).await.unwrap(), lines(1024));
+    let casts = begun.elapsed();
+
+    let begun = Instant::now();
+    join_all((0..64).map(|_| async move {
+        for number in 0..16 {
+            node.call("k", Append(number)).await.unwrap();
+        }
+    }))
+    .await;
+    let calls = begun.elapsed();
+    eprintln!("casts: {casts:?}, calls: {calls:?}");
+    assert!(casts <= calls);
+}
+
+#[tokio::test]
+async fn a_batch_keeps_its_order_whenever_its_sender_or_its_primary_is_cut_off() {
+    for cuts_sender in [true, false] {
+        for millis in 1..=4 {
+            let (cluster, sender) = start().await;
+            let node = cluster.node(sender);
+            node.call("k", Append(0)).await.unwrap();
+            for number in 1..20 {
+                node.cast("k", Expect(number)).unwrap();
+                node.cast("k", Append(number)).unwrap();
+            }
+
+            sleep(millis * SECOND / 1000).await;
+            cluster.split(&[if cuts_sender { sender } else { cluster.primary_of("k") }]);
+            sleep(6 * SECOND).await;
+            cluster.heal();
+            cluster.settle().await;
+            assert_eq!(node.call("k", Lines).await.unwrap(), lines(20), "sender: {cuts_sender}, {millis} ms");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_failure_in_a_batch_drops_only_its_own_cast() {
+    let (cluster, sender) = start().await;
+    let node = cluster.node(sender);
+    cluster.inject(Injection::panic().message::<Wait>().times(1));
+    for number in 0..100 {
+        node.cast("k", Append(number)).unwrap();
+        if number % 10 == 5 {
+            node.cast("k", Wait).unwrap();
+        }
+    }
+    assert_eq!(node.call("k", Lines).await.unwrap(), lines(100));
+}
+
+#[tokio::test]
+async fn another_node_waits_for_one_slow_cast_and_not_for_its_batch() {
+    let (cluster, sender) = start().await;
+    (0..100).for_each(|_| cluster.node(sender).cast("k", Slow).unwrap());
+    sleep(SECOND / 4).await;
+
+    let begun = Instant::now();
+    cluster.node((sender + 1) % 3).call("k", Lines).await.unwrap();
+    assert!(begun.elapsed() < SECOND / 5, "{:?}", begun.elapsed());
 }

@@ -22,6 +22,7 @@ use tumen_core::supervision::Activity;
 use super::life::Life;
 use super::{PartitionWorker, PartitionWorkerState};
 use crate::call_chain;
+use crate::calls::cast_order::CastOrder;
 use crate::calls::delivery::Delivery;
 use crate::calls::request_counters::BatchCounters;
 use crate::calls::{ChangeBuffer, RunningWorker};
@@ -62,7 +63,9 @@ impl PartitionWorker {
             context.now = self.lease_guard.now();
         }
 
-        let handled = self.handle_replicated(&mut state.worker, slot, log, batch, &mut context).await;
+        let handled = self
+            .handle_replicated(&mut state.worker, slot, log, batch, &mut state.cast_order, &mut context)
+            .await;
         log.flush_together().await;
         handled
     }
@@ -102,6 +105,12 @@ impl PartitionWorker {
         for at in 0..group.len() {
             if let Err(refusal) = self.admit(slot, &group[at], context) {
                 context.reply(&mut group[at], Err(refusal));
+                continue;
+            }
+
+            // The sender's program takes this kind for a replicated one. It sends the cast again, alone.
+            if group[at].batch_place.is_some() {
+                context.reply(&mut group[at], Err(CallError::NotReady));
                 continue;
             }
 
@@ -225,12 +234,19 @@ impl PartitionWorker {
         slot: &WorkerSlot,
         log: &WorkerLog,
         batch: Vec<Delivery>,
+        cast_order: &mut CastOrder,
         context: &mut BatchContext,
     ) -> Result<(), Interrupted> {
         for mut delivery in batch {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             if let Err(refusal) = self.admit(slot, &delivery, context) {
                 context.reply(&mut delivery, Err(refusal));
+                continue;
+            }
+
+            let batch_place = delivery.batch_place.as_deref().copied();
+            if batch_place.is_some_and(|place| !cast_order.admit(context.now, place)) {
+                context.reply(&mut delivery, Err(CallError::NotReady));
                 continue;
             }
 
@@ -281,7 +297,10 @@ impl PartitionWorker {
             };
 
             context.now = self.lease_guard.now();
-            finish_replicated(context, &mut **worker, request, delivery, handled);
+            let has_succeeded = finish_replicated(context, &mut **worker, request, delivery, handled);
+            if has_succeeded && let Some(place) = batch_place {
+                cast_order.handle_succeeded(place);
+            }
 
             if log.must_wait() {
                 Box::pin(log.wait_for_credit()).await;
@@ -310,7 +329,7 @@ fn begin_handler<'a>(
     })
 }
 
-/// Logs the changes and the reply of a handler.
+/// Logs the changes and the reply of a handler. Returns whether both the handler and that have succeeded.
 #[inline]
 fn finish_replicated(
     context: &mut BatchContext,
@@ -318,7 +337,7 @@ fn finish_replicated(
     request: RunningRequest<'_>,
     mut delivery: Delivery,
     handled: Result<Reply, Interrupted>,
-) {
+) -> bool {
     let changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
     let changed = !changes.is_empty();
     let is_withheld = matches!(handled, Err(Interrupted::Failed(_)));
@@ -328,19 +347,21 @@ fn finish_replicated(
         // As after a crash, the changes are lost, and the next primary handles the caller's retry.
         Err(why @ (Interrupted::Replaced | Interrupted::Killed)) => {
             drop(request);
-            return delivery.reply(Err(context.handle_interrupted(why)));
+            delivery.reply(Err(context.handle_interrupted(why)));
+            return false;
         }
         // The changes that it made until then stay. A retry receives the same failure and doesn't run the handler again.
         Err(why) => Err(context.handle_interrupted(why)),
     };
 
     delivery.is_refused = reply.is_err() && (is_withheld || worker.has_refused());
-    if let Err(why) = request.finish_at(context.now, delivery, changes, reply)
-        && changed
-    {
+    let is_ok = reply.is_ok();
+    let Err(why) = request.finish_at(context.now, delivery, changes, reply) else { return is_ok };
+    if changed {
         // The worker's state has changes that the log lacks.
         context.failure = Some(Interrupted::Failed(why.to_string()));
     }
+    false
 }
 
 /// The state of one batch: its request counts, and the time at its start or after the last handler. Only handlers take

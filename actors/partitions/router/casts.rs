@@ -1,28 +1,35 @@
 //! This node's casts to workers. Each is sent as a call, so it follows its partition, and replicated state applies it once.
 //!
 //! ```text
-//!  cast ─▶ line of its worker ─ one task, one cast at a time ─▶ call, repeated while nothing changed
+//!  cast ─▶ line of its worker ─ one task, one cast or batch at a time ─▶ call, repeated while nothing changed
 //!  call ─▶ waits for the casts that are in that line
 //! ```
 //!
-//! A worker may return one message and handle the next. So only one cast is on its way, or it could be overtaken.
+//! A worker may return one message and handle the next. So outside a [`batch`] only one cast is on its way, or it could be
+//! overtaken.
+
+mod batch;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tumen_core::backoff::Backoff;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{ActorName, Role};
 
+use self::batch::{BATCH_LEN_MAX, BATCHES_KIB_MAX};
 use super::{Call, CallOptions, Router, Target};
 use crate::calls::drop_reason::DropReason;
 use crate::partitions::worker_table::MAILBOX_LEN_MAX;
@@ -42,7 +49,7 @@ const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_m
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
 /// A message to a worker whose sender waits for no reply.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Cast {
     /// The worker's partition.
     pub partition: PartitionId,
@@ -61,6 +68,9 @@ pub(super) struct Casts {
     lines: Mutex<BTreeMap<LineId, Line>>,
     /// Changed under the lock of the lines. Each call reads it.
     bytes: AtomicUsize,
+    all_read_batches: AtomicBool,
+    /// In KiB.
+    batch_room: Semaphore,
     stopped: CancellationToken,
     /// A cast may come from a thread without a runtime.
     runtime: Handle,
@@ -75,7 +85,8 @@ struct LineId {
 
 #[derive(Default)]
 struct Line {
-    unsent: VecDeque<Cast>,
+    /// A cast stays here until it has ended.
+    casts: VecDeque<Cast>,
     bytes: usize,
     accepted: u64,
     ended: watch::Sender<u64>,
@@ -85,6 +96,10 @@ impl Cast {
     fn size(&self) -> usize {
         CAST_OVERHEAD + self.key.len() + self.body.len()
     }
+
+    const fn options(&self) -> CallOptions {
+        CallOptions { within: ANSWER_WITHIN, idempotent: self.is_idempotent, idempotency_key: None }
+    }
 }
 
 impl Casts {
@@ -92,6 +107,8 @@ impl Casts {
         Self {
             lines: Mutex::default(),
             bytes: AtomicUsize::new(0),
+            all_read_batches: AtomicBool::new(false),
+            batch_room: Semaphore::new(BATCHES_KIB_MAX),
             stopped: CancellationToken::new(),
             runtime: Handle::current(),
         }
@@ -102,14 +119,22 @@ impl Casts {
         self.bytes.load(Ordering::Relaxed) == 0
     }
 
-    /// Returns the cast if it is the first of its line, and so needs a task.
-    fn accept(&self, id: LineId, cast: Cast) -> Result<Option<Cast>, CallError> {
+    pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
+        self.all_read_batches.store(snapshot.all_have(Feature::Batches), Ordering::Relaxed);
+    }
+
+    fn all_read_batches(&self) -> bool {
+        self.all_read_batches.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the cast is the first of its line, and so needs a task.
+    fn accept(&self, id: LineId, cast: Cast) -> Result<bool, CallError> {
         if self.stopped.is_cancelled() {
             return Err(CallError::NoPartition("this node has stopped; nothing was sent".into()));
         }
 
         let mut lines = self.lines.lock();
-        let is_full = |line: &Line| line.unsent.len() + 1 >= MAILBOX_LEN_MAX || line.bytes >= LINE_BYTES_MAX;
+        let is_full = |line: &Line| line.casts.len() >= MAILBOX_LEN_MAX || line.bytes >= LINE_BYTES_MAX;
         if self.bytes.load(Ordering::Relaxed) >= NODE_BYTES_MAX || lines.get(&id).is_some_and(is_full) {
             return Err(CallError::Overloaded);
         }
@@ -118,26 +143,27 @@ impl Casts {
         let line = lines.entry(id).or_default();
         line.bytes += cast.size();
         line.accepted += 1;
-
-        if line.accepted == 1 {
-            return Ok(Some(cast));
-        }
-        line.unsent.push_back(cast);
-        Ok(None)
+        line.casts.push_back(cast);
+        Ok(line.accepted == 1)
     }
 
-    /// Returns the next cast of the line. Without one, the line ends.
-    fn handle_ended(&self, id: LineId, ended: &Cast) -> Option<Cast> {
+    /// Returns the first cast of the line. Without one, the line ends.
+    fn first_or_end(&self, id: LineId) -> Option<Cast> {
         let mut lines = self.lines.lock();
-        let line = lines.get_mut(&id)?;
-        self.bytes.fetch_sub(ended.size(), Ordering::Relaxed);
-        line.bytes -= ended.size();
-        line.ended.send_replace(line.accepted - line.unsent.len() as u64);
-        let next = line.unsent.pop_front();
-        if next.is_none() {
+        let first = lines.get(&id)?.casts.front().cloned();
+        if first.is_none() {
             lines.remove(&id);
         }
-        next
+        first
+    }
+
+    fn remove_first(&self, id: LineId) {
+        let mut lines = self.lines.lock();
+        let Some(line) = lines.get_mut(&id) else { return };
+        let Some(ended) = line.casts.pop_front() else { return };
+        self.bytes.fetch_sub(ended.size(), Ordering::Relaxed);
+        line.bytes -= ended.size();
+        line.ended.send_replace(line.accepted - line.casts.len() as u64);
     }
 
     /// Waits for the casts that are in the line now.
@@ -161,8 +187,8 @@ impl Router {
         if matches!(accepted, Err(CallError::Overloaded)) {
             self.shared.lease_guard.overseer().record_overload(&self.receiver_of(id));
         }
-        if let Some(first) = accepted? {
-            task::spawn_on(&casts.runtime, self.clone().run_line(id, first));
+        if accepted? {
+            task::spawn_on(&casts.runtime, self.clone().run_line(id));
         }
         Ok(())
     }
@@ -196,34 +222,47 @@ impl Router {
         })
     }
 
-    async fn run_line(self, id: LineId, first: Cast) {
+    async fn run_line(self, id: LineId) {
         let casts = &self.shared.casts;
-        let mut next = Some(first);
-        while let Some(cast) = next {
-            let sent = casts.stopped.run_until_cancelled(self.send_cast(&cast)).await;
-            if let Err(reason) = sent.unwrap_or(Err(DropReason::SenderStopped)) {
-                reason.count(self.shared.lease_guard.overseer(), &self.receiver_of(id));
+        let mut len_max = BATCH_LEN_MAX;
+        while let Some(first) = casts.first_or_end(id) {
+            if casts.stopped.run_until_cancelled(self.send_next(id, &first, &mut len_max)).await.is_none() {
+                self.end_first_cast(id, Err(DropReason::SenderStopped));
             }
-            next = casts.handle_ended(id, &cast);
         }
     }
 
+    /// Ends at least the first cast of a line. `len_max` follows the number of casts that the worker takes at once.
+    async fn send_next(&self, id: LineId, first: &Cast, len_max: &mut usize) {
+        if let Some(batch) = self.next_batch(id, *len_max) {
+            let ended = self.send_batch(id, &batch.casts).await;
+            *len_max = if ended < batch.casts.len() {
+                (*len_max / 2).max(2)
+            } else {
+                (*len_max * 2).min(BATCH_LEN_MAX)
+            };
+            if ended > 0 {
+                return;
+            }
+        }
+
+        let sent = self.send_cast(first).await;
+        self.end_first_cast(id, sent);
+    }
+
+    fn end_first_cast(&self, id: LineId, sent: Result<(), DropReason>) {
+        if let Err(reason) = sent {
+            reason.count(self.shared.lease_guard.overseer(), &self.receiver_of(id));
+        }
+        self.shared.casts.remove_first(id);
+    }
+
     async fn send_cast(&self, cast: &Cast) -> Result<(), DropReason> {
-        let target = Target::Cast(cast);
-        let options =
-            CallOptions { within: ANSWER_WITHIN, idempotent: cast.is_idempotent, idempotency_key: None };
         let mut pause = PAUSES.first;
 
         loop {
-            let call = self.new_call(target, cast.message, cast.body.clone(), options, None);
-            let Err(failure) = self.run_call_now(call).await else { return Ok(()) };
-
-            let is_passing = match &failure {
-                CallError::Rejected(_) => Refusal::of(&failure) == Some(Refusal::NotRunning),
-                CallError::NoPartition(_) => false,
-                other => !other.maybe_changed(),
-            };
-            if !is_passing {
+            let Err(failure) = self.run_call_now(self.call_of(cast)).await else { return Ok(()) };
+            if !is_passing(&failure) {
                 tracing::debug!(partition = %cast.partition, error = %failure, "cast to a worker failed");
                 return Err(DropReason::of(&failure));
             }
@@ -231,6 +270,10 @@ impl Router {
             sleep(pause).await;
             pause = PAUSES.next(pause);
         }
+    }
+
+    fn call_of<'a>(&self, cast: &'a Cast) -> Call<'a> {
+        self.new_call(Target::Cast(cast), cast.message, cast.body.clone(), cast.options(), None)
     }
 
     fn line_of(&self, partition: PartitionId, message: MessageId) -> LineId {
@@ -242,5 +285,14 @@ impl Router {
             Some(kind) => ActorName::worker(&kind.name, partition),
             None => ActorName::new(Role::Worker, "unknown", partition.to_string()),
         }
+    }
+}
+
+/// Returns whether a failure has changed nothing, and a later try may succeed.
+fn is_passing(failure: &CallError) -> bool {
+    match failure {
+        CallError::Rejected(_) => Refusal::of(failure) == Some(Refusal::NotRunning),
+        CallError::NoPartition(_) => false,
+        other => !other.maybe_changed(),
     }
 }

@@ -228,8 +228,12 @@ impl Router {
             };
 
             tracked.handle_attempt_ended(&failure);
+            // A cast outlasts a time without a quorum, and must keep its number to count once.
+            let is_patient =
+                matches!(call.target, Target::Cast(_)) && !matches!(failure, CallError::NoPartition(_));
             let failure = match retry_policy.check(&self.shared.lease_guard, version, failure) {
                 Ok(failure) => failure,
+                Err(_) if is_patient && retry_policy.maybe_applied => CallError::NotReady,
                 Err(error) => return tracked.cancel(error, retry_policy.maybe_applied),
             };
 

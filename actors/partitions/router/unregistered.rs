@@ -83,6 +83,15 @@ impl Unregistered {
 }
 
 impl Router {
+    /// Returns whether this message is known to be for a replicated worker, and no query.
+    pub(super) fn changes_replicated_worker(&self, message: MessageId) -> bool {
+        let unregistered = &self.shared.unregistered;
+        let handling =
+            self.shared.kinds.users.known_handling(message).or_else(|| unregistered.handling(message));
+        handling == Some(DuplicateHandling::AppliedOnce)
+            && unregistered.built_in.known_handling(message).is_none()
+    }
+
     /// Runs a call whose message type this program doesn't register.
     pub(super) fn execute_unregistered<'a>(
         &'a self,

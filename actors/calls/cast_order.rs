@@ -1,0 +1,70 @@
+//! Keeps the casts of a batch in order on their worker.
+//!
+//! They travel as separate calls, and any of them may be refused. So each runs only if the one before it has succeeded.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tumen_core::Moment;
+use tumen_core::partitions::request::MessageId;
+
+/// Type of a message that contains a [`BatchPlace`], and then a cast with its details. The value must never change.
+pub(crate) const IN_BATCH: MessageId = MessageId(0x7475_6d65_6e2e_6962);
+
+/// Time after which a worker refuses the rest of a batch, so that slow casts don't hold up its other messages.
+const BATCH_WITHIN: Duration = Duration::from_millis(10);
+
+/// The place of a cast in its batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BatchPlace {
+    /// A random number.
+    pub(crate) batch: u64,
+    pub(crate) index: u32,
+}
+
+/// The batches that one worker has begun lately.
+#[derive(Default)]
+pub(crate) struct CastOrder {
+    batches: BTreeMap<u64, Progress>,
+}
+
+struct Progress {
+    begun_at: Moment,
+    succeeded: u32,
+}
+
+impl BatchPlace {
+    /// Returns the body of an [`IN_BATCH`] message.
+    pub(crate) fn wrap(self, with_details: &[u8]) -> Bytes {
+        let mut into = BytesMut::with_capacity(with_details.len() + size_of::<Self>());
+        into.put_u64_le(self.batch);
+        into.put_u32_le(self.index);
+        into.put_slice(with_details);
+        into.freeze()
+    }
+
+    /// Removes what [`Self::wrap`] added from `body`. `None`: it is malformed.
+    pub(crate) fn unwrap(body: &mut Bytes) -> Option<Self> {
+        Some(Self { batch: body.try_get_u64_le().ok()?, index: body.try_get_u32_le().ok()? })
+    }
+}
+
+impl CastOrder {
+    /// Returns whether this cast may run now.
+    pub(crate) fn admit(&mut self, now: Moment, BatchPlace { batch, index }: BatchPlace) -> bool {
+        let has_time = |progress: &Progress| now.since(progress.begun_at) < BATCH_WITHIN;
+        if index == 0 {
+            self.batches.retain(|_, progress| has_time(progress));
+            self.batches.insert(batch, Progress { begun_at: now, succeeded: 0 });
+        }
+        self.batches.get(&batch).is_some_and(|progress| progress.succeeded == index && has_time(progress))
+    }
+
+    /// The handler has succeeded, and the log has its reply.
+    pub(crate) fn handle_succeeded(&mut self, place: BatchPlace) {
+        if let Some(progress) = self.batches.get_mut(&place.batch) {
+            progress.succeeded += 1;
+        }
+    }
+}

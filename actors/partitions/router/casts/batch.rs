@@ -1,0 +1,134 @@
+//! Sends several casts to a replicated worker without waiting for each answer.
+//!
+//! Only the first tries travel together. The worker runs a cast only if the one before it has succeeded, so after a refusal
+//! the rest has not run. Casts whose outcome is unknown keep their numbers, and are repeated one at a time.
+
+use tokio::sync::SemaphorePermit;
+use tumen_core::ids::Version;
+use tumen_core::partitions::identity::RequestIdentity;
+use tumen_core::partitions::request::CallError;
+
+use super::{ANSWER_WITHIN, Cast, LineId, is_passing};
+use crate::calls::call_details::CallDetails;
+use crate::calls::cast_order::{BatchPlace, IN_BATCH};
+use crate::calls::delivery::AttemptOutcome;
+use crate::calls::drop_reason::DropReason;
+use crate::partitions::router::attempt::PendingReply;
+use crate::partitions::router::client_session::{NumberedAttempt, NumberedSlot};
+use crate::partitions::router::receiving::is_refused_unseen;
+use crate::partitions::router::{Router, Target};
+use crate::trace::{self, Outcome, Step};
+use crate::transport::Deadline;
+use crate::{call_chain, clock};
+
+/// Maximum number of casts in a batch.
+pub(super) const BATCH_LEN_MAX: usize = 256;
+/// Limit of all batches of a node, which leaves room for calls on the data lane. Each cast counts at least 1 KiB.
+pub(super) const BATCHES_KIB_MAX: usize = 2048;
+
+/// The first casts of a line.
+pub(super) struct Batch<'a> {
+    pub(super) casts: Vec<Cast>,
+    room: Vec<SemaphorePermit<'a>>,
+}
+
+struct FirstTry<'a> {
+    numbered: NumberedSlot<'a>,
+    version: Version,
+    pending: PendingReply,
+}
+
+impl Router {
+    /// Returns the next casts of a line, if several can travel together.
+    pub(super) fn next_batch(&self, id: LineId, len_max: usize) -> Option<Batch<'_>> {
+        let casts = &self.shared.casts;
+        if !casts.all_read_batches() {
+            return None;
+        }
+
+        let mut batch = Batch { casts: Vec::new(), room: Vec::new() };
+        for cast in casts.lines.lock().get(&id)?.casts.iter().take(len_max) {
+            // Others could not be repeated, so a lost node would take the whole batch with it.
+            if !self.changes_replicated_worker(cast.message) {
+                break;
+            }
+            let Ok(room) = casts.batch_room.try_acquire_many(cast.size().div_ceil(1024) as u32) else {
+                break;
+            };
+            batch.room.push(room);
+            batch.casts.push(cast.clone());
+        }
+        (batch.casts.len() > 1).then_some(batch)
+    }
+
+    /// Returns the number of casts that have ended. The others have not run, and stay in their line.
+    pub(super) async fn send_batch(&self, id: LineId, casts: &[Cast]) -> usize {
+        let run = self.run_batch(id, casts);
+        if !trace::is_enabled() {
+            return run.await;
+        }
+        let partition = id.partition.to_string();
+        call_chain::traced(Step::Call, &partition, None, run, |_| Outcome::of(None)).await
+    }
+
+    async fn run_batch(&self, id: LineId, casts: &[Cast]) -> usize {
+        let deadline = Deadline::after(ANSWER_WITHIN);
+        let tries = self.send_first_tries(casts, deadline);
+        let mut ended = 0;
+
+        for FirstTry { numbered, version, pending } in tries {
+            let outcome = pending.wait(deadline).await;
+            if is_returned(&outcome) {
+                break;
+            }
+
+            let cast = &casts[ended];
+            let call = self.call_of(cast);
+            let first_try = NumberedAttempt { numbered, ended: (version, outcome) };
+            let reply =
+                self.execute_exactly_once(&call, Deadline::after(ANSWER_WITHIN), Some(first_try)).await;
+            self.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
+
+            let sent = match reply {
+                Ok(_) => Ok(()),
+                Err(failure) if is_passing(&failure) => self.send_cast(cast).await,
+                Err(failure) => Err(DropReason::of(&failure)),
+            };
+            self.end_first_cast(id, sent);
+            ended += 1;
+        }
+        ended
+    }
+
+    /// Stops at the first cast that would have to wait for its number or for a primary.
+    fn send_first_tries(&self, casts: &[Cast], deadline: Deadline) -> Vec<FirstTry<'_>> {
+        let batch = clock::random_u64();
+        let mut tries = Vec::with_capacity(casts.len());
+
+        for (index, cast) in (0..).zip(casts) {
+            let with_details = CallDetails::wrap(cast.message, &cast.key, true, &cast.body);
+            let body = BatchPlace { batch, index }.wrap(&with_details);
+            let call = self.new_call(Target::Partition(cast.partition), IN_BATCH, body, cast.options(), None);
+
+            let Some(numbered) = self.try_acquire_slot(&call) else { break };
+            let identity = RequestIdentity::Numbered(numbered.1);
+            let (version, Ok(pending)) = self.send_attempt(&call, Some(identity), deadline) else { break };
+            tries.push(FirstTry { numbered, version, pending });
+        }
+        tries
+    }
+}
+
+/// Returns whether a first try has changed nothing, and a later one may succeed.
+fn is_returned(outcome: &AttemptOutcome) -> bool {
+    match outcome {
+        // A primary that has gone back to an older version doesn't know `IN_BATCH`.
+        AttemptOutcome::Reply(Err(failure @ CallError::Rejected(_))) => is_refused_unseen(failure),
+        AttemptOutcome::Reply(Err(failure)) => is_passing(failure),
+        AttemptOutcome::SessionExpired | AttemptOutcome::SessionLost => true,
+        AttemptOutcome::Reply(Ok(_))
+        | AttemptOutcome::ReplyWithPosition { .. }
+        | AttemptOutcome::Running
+        | AttemptOutcome::Final(_) => false,
+    }
+}
