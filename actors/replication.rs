@@ -480,6 +480,7 @@ impl Replication {
                 }
                 self.parts.driver.perform(&replica, out);
             }
+            self.parts.driver.send_heartbeats();
 
             if expires {
                 self.parts.kept_copies.expire(&self.parts.replicas, now);

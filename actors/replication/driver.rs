@@ -98,6 +98,11 @@ impl Driver {
         replica.handle_timer(now, disk_lags, can_arrive, out);
     }
 
+    /// The timers of all replicas have run.
+    pub(super) fn send_heartbeats(&self) {
+        self.peer_queues.send_heartbeats();
+    }
+
     /// This node left its cluster.
     pub(super) fn handle_left(&self) {
         self.delete_all_replicas();
@@ -227,6 +232,7 @@ impl Perform for Arc<Driver> {
     fn perform(&self, replica: &Arc<LocalReplica>, out: ReplicaActions) {
         let ReplicaActions {
             requests,
+            heartbeats,
             state_snapshots,
             in_sync_updates,
             ready_nodes,
@@ -263,6 +269,7 @@ impl Perform for Arc<Driver> {
 
         // `ready_nodes` is left out, because `send_entries` writes the journal once for a whole frame.
         let sends_messages = !(requests.is_empty()
+            && heartbeats.is_empty()
             && state_snapshots.is_empty()
             && in_sync_updates.is_empty()
             && committed_waiters.is_empty());
@@ -285,6 +292,9 @@ impl Perform for Arc<Driver> {
 
         for (to, request) in requests {
             self.peer_queues.get_or_start(self, to).send(request);
+        }
+        for (to, request) in heartbeats {
+            self.peer_queues.get_or_start(self, to).gather_heartbeat(request);
         }
         for node in ready_nodes {
             self.peer_queues.get_or_start(self, node).queue_entries(replica);

@@ -81,6 +81,8 @@ use crate::watch;
 #[derive(Default)]
 pub(crate) struct ReplicaActions {
     pub(crate) requests: Vec<(NodeName, Request<Bytes>)>,
+    /// Requests that wait for the end of the timers' round, and need no acknowledgement.
+    pub(crate) heartbeats: Vec<(NodeName, Request<Bytes>)>,
     pub(crate) state_snapshots: Vec<(NodeName, StateSnapshotHeader)>,
     pub(crate) in_sync_updates: Vec<RequestedUpdate>,
     /// Nodes for which log entries wait.
@@ -485,13 +487,20 @@ impl LocalReplica {
         can_arrive: impl Fn(&NodeName, Awaited) -> bool,
         out: &mut ReplicaActions,
     ) {
-        self.with(out, |inner, effects, _| {
+        self.with(out, |inner, effects, out| {
             if let Some(disk_state) = &mut inner.disk_state {
                 disk_state.set_lagging(&mut inner.role, disk_lags);
             }
             inner.applied.expire_hold(now);
             if let Role::Primary(primary) = &mut inner.role {
-                effects.extend(primary.logic.handle_timer_with(now, can_arrive));
+                for effect in primary.logic.handle_timer_with(now, can_arrive) {
+                    match effect {
+                        Effect::Send { to, request } if is_heartbeat(&primary.logic, &to, &request) => {
+                            out.heartbeats.push((to, request));
+                        }
+                        other => effects.push(other),
+                    }
+                }
                 effects.extend(primary.take_commit_updates(now));
             }
         });
@@ -786,6 +795,14 @@ impl Inner {
             primary.count_phases(self.applied.position().sequence, &mut self.phases, out);
         }
     }
+}
+
+/// Returns whether the primary would ignore the acknowledgement of a request, because it has the same one already.
+fn is_heartbeat(primary: &Primary<Bytes>, to: &NodeName, request: &Request<Bytes>) -> bool {
+    let Request::Append { prev, entries, .. } = request else { return false };
+    entries.is_empty()
+        && *prev == primary.own_replica().last()
+        && primary.progress().any(|(node, acked)| node == to && acked == prev.sequence)
 }
 
 /// Says whether a replica with a disk acknowledges entries before or after the disk has them.

@@ -19,6 +19,7 @@
 //! W is the write quorum: an entry is committed once W members hold it. S is the seal quorum: a new primary needs the
 //! answers of S members. The commit index is the sequence number of the last committed entry that a node knows of.
 
+pub mod heartbeats;
 mod log;
 mod peer;
 mod primary;

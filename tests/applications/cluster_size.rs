@@ -28,6 +28,26 @@ async fn an_idle_member_of_a_larger_cluster_sends_no_more() {
 }
 
 #[tokio::test]
+async fn idle_traffic_does_not_grow_with_the_partitions() {
+    let few = idle_bytes(6).await;
+    let many = idle_bytes(96).await;
+    eprintln!("{few} bytes with 6 partitions, and {many} with 96");
+    assert!(many <= few + few / 10);
+}
+
+/// Returns the bytes that three nodes send while they rest.
+async fn idle_bytes(partitions: u32) -> u64 {
+    let setup = move |node: Builder| node.partitions(partitions).entity::<Idle>(|entity| entity);
+    let cluster = TestCluster::new(3).seed(1).start(setup).await;
+    sleep(3 * SECOND).await;
+
+    let sent = || (0..3).map(|number| cluster.sent_by(number)[1]).sum::<u64>();
+    let before = sent();
+    sleep(IDLE_SECONDS * SECOND).await;
+    sent() - before
+}
+
+#[tokio::test]
 async fn a_burst_of_five_joins_gives_at_most_two_versions() {
     let setup = |node: Builder| node.partitions(64).replication(3).entity::<Idle>(|entity| entity);
     let cluster = TestCluster::new(1).seed(1).start(setup).await;

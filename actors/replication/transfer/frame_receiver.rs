@@ -1,13 +1,19 @@
 //! Passes the requests of other nodes' primaries to the replicas here, and answers each frame.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
+use tumen_core::Moment;
+use tumen_core::ids::NodeBoot;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::WriteNumber;
+use tumen_core::partitions::replication::heartbeats::{LastRound, RoundChanges};
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, Request};
 
-use super::frames::{self, ReplyFrame, ReplySlot, SlottedReply};
+use super::frames::{self, MalformedMessage, ReplyFrame, ReplySlot, SlottedReply};
 use crate::replication::capacity_guard::CapacityGuard;
 use crate::replication::driver::Driver;
 use crate::replication::leadership::uncounted::is_given_up;
@@ -16,7 +22,10 @@ use crate::replication::perform::Perform;
 use crate::replication::replica::LocalReplica;
 use crate::replication::replica_table::ReplicaTable;
 use crate::replication::store::storage::ReplicaStorage;
-use crate::transport::{DATA_LEN_MAX, IncomingRequest, Serve};
+use crate::transport::{DATA_LEN_MAX, IncomingRequest, Responder, Serve};
+
+/// Time for which the last round of heartbeats of a node is kept.
+const ROUND_KEPT_FOR: Duration = Duration::from_secs(60);
 
 /// Serves the frames of other nodes.
 pub(in crate::replication) struct FrameReceiver {
@@ -25,6 +34,12 @@ pub(in crate::replication) struct FrameReceiver {
     capacity: Arc<CapacityGuard>,
     storage: Arc<ReplicaStorage>,
     driver: Arc<Driver>,
+    rounds: Mutex<BTreeMap<NodeBoot, KeptRound>>,
+}
+
+struct KeptRound {
+    round: LastRound,
+    received_at: Moment,
 }
 
 impl FrameReceiver {
@@ -41,7 +56,81 @@ impl FrameReceiver {
             capacity: Arc::clone(capacity),
             storage: Arc::clone(storage),
             driver: Arc::clone(driver),
+            rounds: Mutex::default(),
         }
+    }
+
+    /// Passes a frame's requests to their replicas, and adds those to `changed`. `None`: the primaries have to repeat them.
+    fn handle_frame(
+        &self,
+        from: &NodeBoot,
+        incoming: IncomingRequest,
+        changed: &mut Vec<Arc<LocalReplica>>,
+    ) -> Result<Option<Answers>, MalformedMessage> {
+        if incoming.body.len() > DATA_LEN_MAX || !self.replicas.is_confirmed() {
+            return Ok(None);
+        }
+
+        let now = self.local.now();
+        let round = frames::take_round(&incoming.body)?;
+        let is_round = round.is_some();
+        let requests = match round {
+            Some(changes) => self.restore_round(now, from, changes),
+            None => Some(frames::take_requests(incoming.body)?),
+        };
+        let Some(requests) = requests else { return Ok(None) };
+
+        let mut replies = Vec::with_capacity(requests.len());
+        let mut awaited = Vec::new();
+        changed.reserve(requests.len());
+        for request in requests {
+            if !self.replicas.is_of_this_side(request.fence()) {
+                // The primary repeats its request, and both may be on the same side by then.
+                continue;
+            }
+            if self.capacity.lacks_room_for(&request) {
+                // The primary repeats its request.
+                continue;
+            }
+
+            let replica = self.replicas.get_or_create(request.fence().partition);
+            if self.must_ignore(&replica, &request) {
+                continue;
+            }
+            let answer = self.driver.drive(&replica, |out| replica.handle_request(now, from, request, out));
+            match answer.after {
+                // The primary has this acknowledgement already.
+                _ if is_round && matches!(answer.reply, CopyReply::Acked { .. }) => {}
+                None => replies.push(Some(answer.reply)),
+                Some(after) => {
+                    awaited.push(AwaitedReply {
+                        at: replies.len(),
+                        replica: Arc::clone(&replica),
+                        after,
+                        reply: answer.reply,
+                    });
+                    replies.push(None);
+                }
+            }
+            changed.push(replica);
+        }
+
+        Ok(Some(Answers { replies, awaited, to: incoming.reply }))
+    }
+
+    fn restore_round(
+        &self,
+        now: Moment,
+        from: &NodeBoot,
+        changes: RoundChanges,
+    ) -> Option<Vec<Request<Bytes>>> {
+        let mut rounds = self.rounds.lock();
+        let mut round = rounds.remove(from).map(|kept| kept.round).unwrap_or_default();
+        rounds.retain(|_, kept| now.since(kept.received_at) < ROUND_KEPT_FOR);
+
+        let requests = round.receive(changes);
+        rounds.insert(from.clone(), KeptRound { round, received_at: now });
+        requests
     }
 
     /// Returns whether a request must stay unanswered, because its primary might overwrite given-up entries next.
@@ -66,70 +155,37 @@ struct AwaitedReply {
     reply: CopyReply<Bytes>,
 }
 
+/// The answers to one frame, which wait for the journal.
+struct Answers {
+    replies: Vec<Option<CopyReply<Bytes>>>,
+    awaited: Vec<AwaitedReply>,
+    to: Responder,
+}
+
 impl Serve for FrameReceiver {
     fn serve(&self, batch: &mut Vec<IncomingRequest>) {
-        for mut incoming in batch.drain(..) {
-            let len = incoming.body.len();
-            let requests = match frames::take_requests(std::mem::take(&mut incoming.body)) {
-                Ok(requests) if len <= DATA_LEN_MAX => requests,
-                Ok(_) => continue,
-                Err(error) => {
-                    tracing::warn!(from = %incoming.from(), %error, "malformed replication request dropped");
-                    continue;
-                }
-            };
-            if !self.replicas.is_confirmed() {
-                // The primary repeats its request.
-                continue;
-            }
-
-            let now = self.local.now();
+        let mut changed = Vec::new();
+        let mut answers = Vec::with_capacity(batch.len());
+        for incoming in batch.drain(..) {
             let from = incoming.from().clone();
-            let mut replies = Vec::with_capacity(requests.len());
-            let mut awaited = Vec::new();
-            let mut changed = Vec::with_capacity(requests.len());
-            for request in requests {
-                if !self.replicas.is_of_this_side(request.fence()) {
-                    // The primary repeats its request, and both may be on the same side by then.
-                    continue;
-                }
-                if self.capacity.lacks_room_for(&request) {
-                    // The primary repeats its request.
-                    continue;
-                }
-
-                let replica = self.replicas.get_or_create(request.fence().partition);
-                if self.must_ignore(&replica, &request) {
-                    continue;
-                }
-                let answer =
-                    self.driver.drive(&replica, |out| replica.handle_request(now, &from, request, out));
-                match answer.after {
-                    None => replies.push(Some(answer.reply)),
-                    Some(after) => {
-                        awaited.push(AwaitedReply {
-                            at: replies.len(),
-                            replica: Arc::clone(&replica),
-                            after,
-                            reply: answer.reply,
-                        });
-                        replies.push(None);
-                    }
-                }
-                changed.push(replica);
+            match self.handle_frame(&from, incoming, &mut changed) {
+                Ok(handled) => answers.extend(handled),
+                Err(error) => tracing::warn!(%from, %error, "malformed replication request dropped"),
             }
+        }
 
-            // One journal write for all requests of this frame.
-            if !self.storage.write_journal(&changed) {
-                continue;
-            }
+        // One journal write for all frames of this read.
+        if answers.is_empty() || !self.storage.write_journal(&changed) {
+            return;
+        }
 
+        for Answers { replies, awaited, to } in answers {
             if awaited.is_empty() {
-                frames::send_replies(incoming.reply, &replies.into_iter().flatten().collect::<Vec<_>>());
+                frames::send_replies(to, &replies.into_iter().flatten().collect::<Vec<_>>());
                 continue;
             }
 
-            let frame = ReplyFrame::new(replies, incoming.reply);
+            let frame = ReplyFrame::new(replies, to);
             for AwaitedReply { at, replica, after, reply } in awaited {
                 let answer = SlottedReply { slot: ReplySlot::Frame(Arc::clone(&frame), at), reply };
                 if let Some(SlottedReply { slot, reply }) =

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!  frame   item item item ..
+//!          3 │ a round of heartbeats
 //!  item    1 │ fence · to · counts · prev · mark │ length │ entries, as they stand in a log on disk
 //!          2 │ fence · store id · end
 //!          0 │ length │ anything else
@@ -26,6 +27,7 @@ use tumen_core::ids::{Epoch, Generation, GroupId, Life, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::ReplicaId;
+use tumen_core::partitions::replication::heartbeats::RoundChanges;
 use tumen_core::partitions::replication::wire::{Reply, Request};
 use tumen_core::wire::PutNumber;
 
@@ -41,6 +43,7 @@ const MESSAGES_USUAL: usize = 32;
 const OTHER: u8 = 0;
 const APPEND: u8 = 1;
 const ACKED: u8 = 2;
+const ROUND: u8 = 3;
 
 /// Bytes that aren't a valid message. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -99,6 +102,18 @@ fn take_request(frame: &mut Bytes) -> Result<Request<Bytes>, MalformedMessage> {
         OTHER => take_other(frame),
         _ => Err(MalformedMessage),
     }
+}
+
+/// Encodes a round of heartbeats, which is a frame of its own.
+pub(super) fn put_round(into: &mut BytesMut, round: &RoundChanges) {
+    into.put_u8(ROUND);
+    codec::encode_body_into(round, into).expect("a round has one small request for each partition");
+}
+
+/// Decodes a round of heartbeats. `None`: this is another frame.
+pub(super) fn take_round(frame: &[u8]) -> Result<Option<RoundChanges>, MalformedMessage> {
+    let [ROUND, round @ ..] = frame else { return Ok(None) };
+    codec::decode_body(round).map(Some).map_err(|_| MalformedMessage)
 }
 
 /// Encodes a replica's answer.

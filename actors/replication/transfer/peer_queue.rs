@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  seals, fetches, commit indexes ────────────────────────────────────┐
+//!  heartbeats ─ gathered into a round ─ changes since the last one ───┤
 //!  new entries ───────────────────────────────────────────────────────┼─▶ frames: at most 16 without an answer
 //!  entries of a replica that catches up ─ parked until the next burst ┘
 //! ```
@@ -15,8 +16,10 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tumen_core::ids::{NodeName, PartitionId};
+use tumen_core::cluster::feature::Feature;
+use tumen_core::ids::{Boot, NodeName, PartitionId};
 use tumen_core::partitions::replication::Awaited;
+use tumen_core::partitions::replication::heartbeats::{Heartbeats, LastRound};
 use tumen_core::partitions::replication::wire::{Reply, Request};
 use tumen_core::partitions::transfers::window::BurstWindow;
 use tumen_core::time::Moment;
@@ -103,6 +106,19 @@ impl PeerQueues {
         Arc::clone(self.queues.lock().entry(node).or_insert_with_key(start))
     }
 
+    /// Releases the gathered heartbeats. They replace a round that still waits.
+    pub(in crate::replication) fn send_heartbeats(&self) {
+        let mut queues: Vec<_> = self.queues.lock().values().cloned().collect();
+        queues.sort_unstable_by(|one, other| one.node.cmp(&other.node));
+        for queue in queues {
+            let state = &mut *queue.state.lock();
+            if !state.gathered.is_empty() {
+                state.round = std::mem::take(&mut state.gathered);
+                queue.wake.notify_one();
+            }
+        }
+    }
+
     /// Returns whether what a partition's primary awaits from a node can still arrive.
     pub(in crate::replication) fn can_arrive(
         &self,
@@ -141,6 +157,13 @@ pub(in crate::replication) struct PeerQueue {
 #[derive(Default)]
 struct QueueState {
     requests: Vec<Request<Bytes>>,
+    /// Heartbeats of a round that isn't complete yet.
+    gathered: Heartbeats,
+    /// The next round to send.
+    round: Heartbeats,
+    last_round: LastRound,
+    /// The boot to which that round went.
+    last_round_to: Option<Boot>,
     /// Replicas with entries for the node.
     ready: ReplicaQueue,
     /// Replicas whose missing entries wait for the next burst.
@@ -228,6 +251,11 @@ impl PeerQueue {
         self.wake.notify_one();
     }
 
+    /// Keeps a heartbeat until [`PeerQueues::send_heartbeats`].
+    pub(in crate::replication) fn gather_heartbeat(&self, request: Request<Bytes>) {
+        self.with(|state| state.gathered.insert(request.fence().partition, request));
+    }
+
     /// Queues a partition whose entries wait for the node.
     pub(in crate::replication) fn queue_entries(&self, replica: &Arc<LocalReplica>) {
         let is_first = self.with(|state| {
@@ -273,6 +301,11 @@ impl<P: Perform> FrameSender<P> {
             loop {
                 // The permit comes first, so that the frame includes everything that was queued during the wait.
                 let Ok(permit) = Arc::clone(&self.queue.frames).acquire_owned().await else { return };
+                let round = self.queue.with(|state| std::mem::take(&mut state.round));
+                if !round.is_empty() {
+                    self.send_round(round);
+                }
+
                 let (requests, ready) =
                     self.queue.with(|state| (std::mem::take(&mut state.requests), state.ready.take()));
                 if requests.is_empty() && ready.is_empty() {
@@ -287,6 +320,28 @@ impl<P: Perform> FrameSender<P> {
                 self.send_entries(requests, ready, permit);
             }
         }
+    }
+
+    /// Sends a round of heartbeats. It takes no permit from the entries: its time limit bounds the unanswered rounds.
+    fn send_round(self: &Arc<Self>, round: Heartbeats) {
+        let frame = SentFrame { sent_at: self.local.now(), len: 0 };
+        let Some(boot) = self.boot_that_reads_rounds() else {
+            return self.send_frame(&round.into_values().collect::<Vec<_>>(), frame, None);
+        };
+
+        let changes = self.queue.with(|state| {
+            if state.last_round_to.replace(boot) != Some(boot) {
+                state.last_round.forget();
+            }
+            state.last_round.send(round)
+        });
+        self.send_encoded(|buffer| frames::put_round(buffer, &changes), Vec::new(), frame, None);
+    }
+
+    fn boot_that_reads_rounds(&self) -> Option<Boot> {
+        let snapshot = self.local.newest_snapshot()?;
+        let info = &snapshot.member(self.queue.node.as_str())?.info;
+        info.has(Feature::Batches).then_some(info.id.boot)
     }
 
     /// Sends the seals and fetches, and returns the other requests. The node answers these two only after its disk has
@@ -393,18 +448,27 @@ impl<P: Perform> FrameSender<P> {
         frame: SentFrame,
         permit: Option<OwnedSemaphorePermit>,
     ) {
+        let fetches = requests.iter().take_while(|request| matches!(request, Request::Fetch { .. }));
+        let fetched: Vec<PartitionId> = fetches.map(|request| request.fence().partition).collect();
+        let encode = |buffer: &mut BytesMut| {
+            requests.iter().for_each(|request| frames::put_request(buffer, request));
+        };
+        self.send_encoded(encode, fetched, frame, permit);
+    }
+
+    fn send_encoded(
+        self: &Arc<Self>,
+        encode: impl FnOnce(&mut BytesMut),
+        fetched: Vec<PartitionId>,
+        frame: SentFrame,
+        permit: Option<OwnedSemaphorePermit>,
+    ) {
         let unanswered_len = self.queue.with(|state| {
             state.unanswered.push(frame);
             state.unanswered.iter().map(|frame| frame.len).sum::<usize>()
         });
         // A frame waits behind the earlier ones, so a fixed limit would fail frames on a slow link.
         let within = FRAME_WITHIN + Duration::from_secs((unanswered_len / BYTES_PER_SECOND_MIN) as u64);
-
-        let fetches = requests.iter().take_while(|request| matches!(request, Request::Fetch { .. }));
-        let fetched: Vec<PartitionId> = fetches.map(|request| request.fence().partition).collect();
-        let encode = |buffer: &mut BytesMut| {
-            requests.iter().for_each(|request| frames::put_request(buffer, request));
-        };
 
         let this = Arc::clone(self);
         let transport = self.peers.transport();
@@ -426,7 +490,7 @@ impl<P: Perform> FrameSender<P> {
 
     /// Handles the answer to a frame. Without an answer, the state machine repeats its messages.
     fn handle_replies(&self, answer: Result<Bytes, LaneError>) {
-        let Ok(bytes) = answer else { return };
+        let Ok(bytes) = answer else { return self.queue.with(|state| state.last_round.forget()) };
         let by = &self.queue.node;
         let replies = match frames::take_replies(by, bytes) {
             Ok(replies) => replies,

@@ -164,10 +164,12 @@ impl Peer {
         is_current
     }
 
-    /// True if the replica received nothing for this time.
+    /// True if the replica has received nothing in the present period. All partitions of a node have the same periods, so their
+    /// heartbeats form one round.
     pub(super) fn is_idle(&self, now: Moment, heartbeat_every: Duration) -> bool {
+        let period = |at: Moment| u128::from(at.as_nanos()) / heartbeat_every.as_nanos().max(1);
         self.stage == Stage::Streaming
-            && self.last_sent.is_none_or(|last_sent| now.since(last_sent) >= heartbeat_every)
+            && self.last_sent.is_none_or(|last_sent| period(last_sent) < period(now))
     }
 
     pub(super) fn needs_retry(&self, now: Moment, retry_every: Duration) -> bool {
