@@ -7,7 +7,7 @@
 //! ```
 
 use std::io::{self, Read};
-use std::process::{ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
+use std::process::{ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
 use std::time::Instant;
 
@@ -49,11 +49,6 @@ impl ChildProcess {
     /// closed.
     pub(crate) fn input(&mut self) -> Option<&mut ChildStdin> {
         self.process.stdin.as_mut()
-    }
-
-    /// Takes the child's standard output, if it is piped. Only the first call returns it.
-    pub(crate) fn take_output(&mut self) -> Option<ChildStdout> {
-        self.process.stdout.take()
     }
 
     /// Returns the process id.

@@ -2,7 +2,10 @@
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Write};
-use std::process::{ChildStdout, Command, Stdio};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::Command;
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -10,6 +13,9 @@ use tumen::config::SETTINGS;
 
 use super::protocol::{BenchCommand, Contestant, Role};
 use crate::child_process::ChildProcess;
+
+/// Time for the result of an order of `bench names` or `bench children`. Each wait within an order has a shorter limit.
+const NAMES_WITHIN: Duration = Duration::from_secs(300);
 
 /// Reason why the benchmark failed. The child processes have ended.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +77,7 @@ pub(super) struct BenchProcess {
     contestant: Contestant,
     role: Role,
     child: ChildProcess,
-    output: BufReader<ChildStdout>,
+    output: BufReader<UnixStream>,
 }
 
 impl BenchProcess {
@@ -102,6 +108,10 @@ impl BenchProcess {
             }
             command.env_remove("TUMEN_CONFIG").envs(variables.to_vec());
 
+            // Unlike a pipe, a socket can be read with a time limit.
+            let (output, child_output) = UnixStream::pair()?;
+            output.set_read_timeout(matches!(contestant, Contestant::Names).then_some(NAMES_WITHIN))?;
+
             let contestant = contestant.to_string();
             let part = role.to_string();
             command.args(["bench-child", &contestant, &part, "--threads", &threads.to_string()]);
@@ -109,8 +119,7 @@ impl BenchProcess {
                 command.args(["--to", to]);
             }
 
-            let mut child = ChildProcess::spawn(command.stdout(Stdio::piped()))?;
-            let output = child.take_output().ok_or(io::ErrorKind::BrokenPipe)?;
+            let child = ChildProcess::spawn(command.stdout(OwnedFd::from(child_output)))?;
             Ok((child, BufReader::new(output)))
         };
 
@@ -152,12 +161,20 @@ impl BenchProcess {
     pub(super) fn read_result<T: DeserializeOwned>(&mut self) -> Result<T, ProcessError> {
         let mut line = String::new();
         match self.output.read_line(&mut line) {
-            Ok(0) => Err(self.failure("the process ended".into())),
+            Ok(0) => {
+                self.child.end();
+                let status =
+                    self.child.exit_status().map(|status| format!(" with {status}")).unwrap_or_default();
+                Err(self.failure(format!("the process ended{status}")))
+            }
             Ok(_) => match serde_json::from_str::<CommandResult<T>>(&line) {
                 Ok(CommandResult::Ok(it)) => Ok(it),
                 Ok(CommandResult::Err(why)) => Err(self.failure(why)),
                 Err(why) => Err(self.failure(format!("unexpected output {line:?}: {why}"))),
             },
+            Err(why) if why.kind() == io::ErrorKind::WouldBlock => {
+                Err(self.failure(format!("no result within {NAMES_WITHIN:?}")))
+            }
             Err(why) => Err(self.io_error(why)),
         }
     }

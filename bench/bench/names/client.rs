@@ -50,7 +50,7 @@ pub(in crate::bench) async fn run_commands(
 
     while let Some(command) = commands.recv().await {
         match command {
-            BenchCommand::Connect => write_result(&client.node.ready().await.map_err(|why| why.to_string()))?,
+            BenchCommand::Connect => write_result(&client.wait_until_ready().await)?,
             BenchCommand::Register { from, count, outstanding } => {
                 let claim = |client: Client, number| async move { client.claim(number).await };
                 write_result(&for_each_number(&client, from..from + count, outstanding, claim).await)?;
@@ -78,10 +78,19 @@ fn name(number: u64) -> Name {
 }
 
 impl Client {
+    async fn wait_until_ready(&self) -> Result<(), String> {
+        match tokio::time::timeout(WITHIN, self.node.ready()).await {
+            Ok(ready) => ready.map_err(|why| why.to_string()),
+            Err(_) => {
+                self.node.not_ready().map_or(Ok(()), |why| Err(format!("not ready after {WITHIN:?}: {why}")))
+            }
+        }
+    }
+
     async fn claim(&self, number: u64) -> Result<(), String> {
         let claimed =
             self.node.runtime().names().claim(self.address.actor, &name(number), Bytes::new(), WITHIN).await;
-        claimed.map(drop).map_err(|why| why.to_string())
+        claimed.map(drop).map_err(|why| format!("cannot register {}: {why}", name(number)))
     }
 
     async fn start(&self, number: u64) -> Result<(), String> {
