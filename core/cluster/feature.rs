@@ -54,11 +54,13 @@ pub enum Feature {
     EffectControl,
     /// The node knows saved state, named arguments and declarations, and ends its children when their directory loses data.
     Singletons,
+    /// The node reads casts to workers in batches, and heartbeats in rounds.
+    Batches,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -80,6 +82,7 @@ impl Feature {
         Self::LeaseSetting,
         Self::Singletons,
         Self::EffectControl,
+        Self::Batches,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -106,6 +109,7 @@ impl Feature {
             Self::LeaseSetting => "lease-setting",
             Self::Singletons => "singletons",
             Self::EffectControl => "effect-control",
+            Self::Batches => "batches",
         }
     }
 

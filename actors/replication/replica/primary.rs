@@ -283,6 +283,8 @@ impl PrimaryState {
         let identity = delivery.identity;
         let is_logged = match (&identity, &self.sessions) {
             _ if delivery.is_refused && !changed && !has_logged_steps => false,
+            // A repetition would otherwise run again on the next primary, after the later casts of its batch.
+            _ if delivery.batch_place.is_some() && reply.is_ok() => true,
             (Some(identity), Some(sessions)) => self.open_requests.is_logged(sessions, identity, changed),
             _ => changed,
         };
