@@ -245,6 +245,9 @@ impl PeerQueue {
                 if let Request::Fetch { fence, .. } = &request {
                     state.fetching.insert(fence.partition);
                 }
+                // An older heartbeat must not follow it.
+                state.gathered.remove(&request.fence().partition);
+                state.round.remove(&request.fence().partition);
                 state.requests.push(request);
             }
         });
