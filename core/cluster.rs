@@ -20,6 +20,7 @@
 //! membership         discovers and suspects nodes (foca inside); makes no decisions
 //! store_rollback     detects data directories that went back in time
 //! lease              which nodes may serve, and until when
+//! silence            members without a lease that keep their memory for a grace
 //! requests           requests to the leader and to primaries
 //! coordinator        when to make a new snapshot, and what must be released first
 //! departures         nodes that stop, leave or are drained on purpose
@@ -45,7 +46,7 @@ pub mod configuration;
 pub mod control;
 pub mod coordinator;
 pub mod departures;
-mod directory_replicas;
+pub(crate) mod directory_replicas;
 pub mod disk_stalls;
 pub mod draft;
 pub mod drains;
@@ -75,6 +76,7 @@ pub mod restore;
 pub mod seed_refusals;
 pub mod settings;
 pub mod sides;
+mod silence;
 pub mod slow_disks;
 pub mod snapshot;
 pub mod store_rollback;

@@ -66,6 +66,8 @@ pub trait CoordinatorEnvironment: Send + Sync + 'static {
     fn known_lease(&self) -> Option<lease::Setting>;
     /// Returns the last contact with an earlier leader of the voters that elected this node in `term`, once.
     fn take_last_contact(&self, term: Term) -> Option<Moment>;
+    /// Returns the voters that this node has announced as leader of `term`.
+    fn voters(&self, term: Term) -> Option<BTreeSet<NodeName>>;
     /// Sends a request to one node, this one or another. `None`: it did not answer.
     fn send_request(
         &self,
@@ -104,8 +106,10 @@ pub type ReplySender = oneshot::Sender<RequestResult>;
 pub enum AssignmentCoordinatorMsg {
     /// A session with a peer is up.
     PeerUp(NodeInfo),
-    /// The session with a peer ended.
+    /// The session with a peer was closed.
     PeerDown(NodeBoot),
+    /// The session with a peer ended, because nothing arrived.
+    PeerSilent(NodeBoot),
     /// A node's own address was dialled.
     Probed {
         /// The node.
@@ -202,6 +206,7 @@ impl fmt::Debug for AssignmentCoordinatorMsg {
         f.write_str(match self {
             Self::PeerUp(_) => "PeerUp",
             Self::PeerDown(_) => "PeerDown",
+            Self::PeerSilent(_) => "PeerSilent",
             Self::Probed { .. } => "Probed",
             Self::Leadership { .. } => "Leadership",
             Self::QuorumAck { .. } => "QuorumAck",
@@ -705,6 +710,10 @@ impl Actor for AssignmentCoordinator {
                 state.peers.remove(&id);
                 coordinator.handle_peer_down(now, &id)
             }
+            AssignmentCoordinatorMsg::PeerSilent(id) => {
+                state.peers.remove(&id);
+                coordinator.handle_peer_silent(now, &id)
+            }
             AssignmentCoordinatorMsg::Probed { node, probe } => {
                 coordinator.handle_probed(now, &node, probe == Probe::Refused)
             }
@@ -728,6 +737,7 @@ impl Actor for AssignmentCoordinator {
             // Without a confirmation the coordinator grants no lease, and counts no member as lost.
             AssignmentCoordinatorMsg::QuorumAck { .. } if state.is_flushing => Vec::new(),
             AssignmentCoordinatorMsg::QuorumAck { term, stamp } => {
+                coordinator.set_voters(now.moment, self.environment.voters(term).unwrap_or_default());
                 coordinator.handle_quorum_ack(now, term, stamp)
             }
             AssignmentCoordinatorMsg::ControlStateChanged(control) => {

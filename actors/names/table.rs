@@ -103,6 +103,8 @@ struct ShardsAndWatchers {
     counters: NameCounters,
     /// True if some nodes have no replica of a directory, and therefore request steps.
     keeps_steps: AtomicBool,
+    /// True while a member is silent. Otherwise a sender need not lock `peers`.
+    has_silent: AtomicBool,
 }
 
 struct Shard {
@@ -140,6 +142,7 @@ pub(super) struct SendTarget {
 #[derive(Default)]
 struct Peers {
     members: BTreeMap<NodeName, NodeBoot>,
+    silent: Vec<NodeBoot>,
     known: BTreeMap<NodeBoot, Arc<Peer>>,
 }
 
@@ -172,6 +175,7 @@ impl Default for NameTable {
                 trees: TreeIndex::default(),
                 counters: NameCounters::default(),
                 keeps_steps: AtomicBool::new(false),
+                has_silent: AtomicBool::new(false),
             }),
         }
     }
@@ -209,7 +213,8 @@ impl NameTable {
     pub(super) fn send_target(&self, name: &Name) -> Option<SendTarget> {
         self.read(directory_of(name), |shard| {
             let entry = shard.entries.get(name)?;
-            let holder = entry.reachable_holder();
+            // Messages to a silent member wait here, so that a successor can have them if it is lost.
+            let holder = entry.reachable_holder().filter(|holder| !self.is_silent(&holder.node));
             Some(SendTarget { number: entry.number, holder, queue: Arc::clone(entry.queue()) })
         })?
     }
@@ -506,11 +511,19 @@ impl NameTable {
         let members = serves.map(|member| (member.name().clone(), member.id().clone())).collect();
         let mut peers = self.shared.peers.lock();
         peers.members = members;
-        let Peers { members, known } = &mut *peers;
+        peers.silent =
+            snapshot.members.iter().filter(|it| snapshot.is_silent(it)).map(|it| it.id().clone()).collect();
+        self.shared.has_silent.store(!peers.silent.is_empty(), Ordering::Relaxed);
+
+        let Peers { members, known, .. } = &mut *peers;
         known.retain(|node, peer| {
             peer.set_serves(members.get(&node.node) == Some(node));
             Arc::strong_count(peer) > 1
         });
+    }
+
+    fn is_silent(&self, node: &NodeBoot) -> bool {
+        self.shared.has_silent.load(Ordering::Relaxed) && self.shared.peers.lock().silent.contains(node)
     }
 
     /// Returns whether a boot may hold names, by the newest snapshot.

@@ -1,5 +1,6 @@
 //! Connects the coordinator and the partitions to Raft, to the leader, and to this node's own partitions and lease.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -89,6 +90,10 @@ impl CoordinatorEnvironment for NodeEnvironment {
 
     fn known_lease(&self) -> Option<Setting> {
         Some(self.parts.upgrade()?.identity.lease.setting())
+    }
+
+    fn voters(&self, term: Term) -> Option<BTreeSet<NodeName>> {
+        self.parts.upgrade()?.view.announced_voters(term)
     }
 
     fn take_last_contact(&self, term: Term) -> Option<Moment> {

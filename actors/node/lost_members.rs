@@ -1,4 +1,4 @@
-//! Ends the wait for replies of members that a snapshot has declared lost.
+//! Ends the wait for replies of members that a snapshot has declared lost or silent.
 //!
 //! A frozen node keeps its connections open. Without this, a call to it would wait until its session counts as silent,
 //! although another node has taken over.
@@ -28,10 +28,11 @@ const TAKEN_OVER: [Service; 6] = [
     Service::Configuration,
 ];
 
-/// Abandons the requests to each member that could serve in `previous` and is lost in `snapshot`.
+/// Abandons the requests to each member that could serve in `previous` and has failed in `snapshot`.
 pub(super) fn handle_snapshot(parts: &Arc<Opaque<NodeParts>>, previous: &Snapshot, snapshot: &Snapshot) {
     for member in previous.members.iter().filter(|member| member.status.may_serve()) {
-        if *member.id() != parts.id && is_lost(member, snapshot) {
+        let fell_silent = silent_member(member.id(), snapshot).is_some() && !previous.is_silent(member);
+        if *member.id() != parts.id && (fell_silent || is_lost(member, snapshot)) {
             parts.lifecycle.spawn(abandon_requests(Arc::clone(parts), member.id().clone()));
         }
     }
@@ -49,11 +50,25 @@ fn status_of(node: &NodeBoot, snapshot: &Snapshot) -> Option<Status> {
     snapshot.member(node.node.as_str()).filter(|member| member.id() == node).map(|member| member.status)
 }
 
+fn silent_member<'a>(node: &NodeBoot, snapshot: &'a Snapshot) -> Option<&'a Member> {
+    snapshot.member(node.node.as_str()).filter(|member| member.id() == node && snapshot.is_silent(member))
+}
+
 async fn abandon_requests(parts: Arc<Opaque<NodeParts>>, node: NodeBoot) {
     tokio::time::sleep(LAST_REPLIES_WITHIN).await;
-    let status = parts.view.snapshots.newest().and_then(|snapshot| status_of(&node, &snapshot));
-    // The member may be back, and have new calls.
-    if !status.is_some_and(Status::may_serve) {
-        parts.transport.abandon_requests(&node, &TAKEN_OVER);
+    let snapshot = parts.view.snapshots.newest();
+    let mut services = TAKEN_OVER.to_vec();
+
+    if let Some(snapshot) = &snapshot {
+        if let Some(member) = silent_member(&node, snapshot) {
+            // The actors that it keeps may still reply.
+            let keeps_workers = !snapshot.users().spec.replicated && !member.info.runs_nothing();
+            services
+                .retain(|it| *it != Service::Application && !(keeps_workers && *it == Service::Partition));
+        } else if status_of(&node, snapshot).is_some_and(Status::may_serve) {
+            // The member is back, and may have new calls.
+            return;
+        }
     }
+    parts.transport.abandon_requests(&node, &services);
 }

@@ -17,7 +17,7 @@ use crate::cluster::lease_keeper::{self, LeaseKeeperMsg};
 use crate::codec;
 use crate::opaque::Opaque;
 use crate::partitions::partition_manager::PartitionManagerMsg;
-use crate::transport::{self, Channel};
+use crate::transport::{self, Channel, DownReason};
 
 /// Deadline for a dial that is to prove a crash. A refusal arrives immediately.
 const PROBE_WITHIN: Duration = Duration::from_millis(500);
@@ -169,7 +169,12 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
             parts.identity.lease.handle_peer_down(&peer.node);
             parts.runtime.replication.cluster_kinds().handle_peer_down(&peer);
 
-            parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::PeerDown(peer.clone()));
+            parts.runtime.ports.coordinator.cast(match reason {
+                DownReason::Silence | DownReason::Replaced => {
+                    AssignmentCoordinatorMsg::PeerSilent(peer.clone())
+                }
+                _ => AssignmentCoordinatorMsg::PeerDown(peer.clone()),
+            });
             probe_leader_crash(parts, peer.clone());
             parts.view.events.publish(Event::NodeDown { node: peer, reason: reason.to_string() });
         }

@@ -89,6 +89,7 @@ fn reason_for_promotion(former: &NodeBoot, after: &Snapshot) -> &'static str {
         None => "the former primary left",
         Some(member) if member.id() != former => "the former primary restarted",
         Some(member) => match member.status {
+            Status::Up if after.is_silent(member) => "the former primary is silent",
             Status::Up => "rebalance",
             Status::Leaving => "the former primary is being drained",
             Status::Away => "the former primary stopped",

@@ -81,7 +81,9 @@ impl Completeness {
 
     fn may_serve_in(&self, snapshot: &Snapshot) -> bool {
         let member = snapshot.member(self.local.me.as_str());
-        member.is_some_and(|member| member.id() == &self.local.boot && member.status.may_serve())
+        member.is_some_and(|member| {
+            member.id() == &self.local.boot && member.status.may_serve() && !snapshot.is_silent(member)
+        })
     }
 
     /// As [`Self::count_complete`], for the replicas on the selected nodes.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tumen_core::cluster::capacity::LeftOut;
-use tumen_core::cluster::member::Status;
 use tumen_core::cluster::snapshot::{Assignment, Snapshot};
 use tumen_core::ids::{NodeName, PartitionId};
 
@@ -126,11 +125,11 @@ impl StalledDisks {
 }
 
 /// Nodes that should have a replica by this snapshot, and nodes that are gone, so that writes continue without them.
-/// The second list has all lost nodes, also those whose replica doesn't count. Otherwise the primary would add a
+/// The second list has all lost and silent nodes, also those whose replica doesn't count. Otherwise the primary would add a
 /// dropped replica again, because the last message from it says that it is complete.
 fn wanted_and_gone(snapshot: &Snapshot, assignment: &Assignment) -> Placement {
     let wanted = assignment.copies.iter().map(|at| snapshot.members[*at as usize].name().clone()).collect();
-    let lost = snapshot.members.iter().filter(|member| member.status == Status::Lost);
+    let lost = snapshot.members.iter().filter(|member| snapshot.has_failed(member));
     let lost = lost.map(|member| member.name().clone());
     let former_members = assignment.members.iter().map(|replica| replica.node.clone());
     let former_members = former_members.filter(|node| snapshot.member(node.as_str()).is_none());

@@ -18,7 +18,7 @@
 //! | Question | Parts |
 //! |---|---|
 //! | May this node decide? | `Leadership` |
-//! | Which nodes are members? | `KnownNodes`, `Probes`, `Window` and `DepartureTracker`, combined in `members` |
+//! | Which nodes are members? | `KnownNodes`, `Probes`, `Silence`, `Window` and `DepartureTracker`, combined in `members` |
 //! | Where do replicas go, and which one leads? | `Strategies`, `Primaries`, `RebalanceFollowUp` |
 //! | May a partition move yet? | `Grantor`, `PendingDraft`, `LateReleases` |
 //! | What else changes with a snapshot? | `PendingLosses`, `SettingChange`, `LeaseChange`, `FormatSwitch`, `KindRecords` |
@@ -27,11 +27,13 @@
 mod ask_error;
 mod config;
 mod departure_tracker;
+mod displaced;
 mod drafting;
 mod expected_returns;
 mod failback;
 mod fitness;
 mod follow_up;
+mod grace;
 mod kinds;
 mod known_nodes;
 mod lagging;
@@ -54,6 +56,7 @@ mod steering;
 mod strategies;
 mod unreadable;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,6 +92,7 @@ use crate::cluster::kinds::{KnownKinds, UnknownNumbering};
 use crate::cluster::lease::{self, Grantor, Release, SnapshotId};
 use crate::cluster::member::NodeInfo;
 use crate::cluster::snapshot::Snapshot;
+use crate::cluster::voters::VOTERS_MAX;
 use crate::cluster::weights::Weights;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
 use crate::time::{Moment, UnixMillis};
@@ -155,6 +159,8 @@ pub struct Coordinator {
     departures: DepartureTracker,
     /// Weights that operators set for running nodes.
     weights: Weights,
+    /// The nodes that vote, as far as this leader knows them. The name directories follow them.
+    voters: BTreeSet<NodeName>,
     strategies: Strategies,
     primaries: Primaries,
     follow_up: RebalanceFollowUp,
@@ -197,6 +203,7 @@ impl Coordinator {
             window: Window::default(),
             departures: DepartureTracker::default(),
             weights: Weights::default(),
+            voters: BTreeSet::new(),
             strategies: Strategies::new(strategies),
             primaries: Primaries::default(),
             follow_up: RebalanceFollowUp::default(),
@@ -242,6 +249,15 @@ impl Coordinator {
         }
     }
 
+    /// Sets the nodes that vote. The set is empty while a new leader doesn't know them.
+    pub fn set_voters(&mut self, now: Moment, voters: BTreeSet<NodeName>) {
+        let members = self.control.snapshot.as_ref().map_or(0, |snapshot| snapshot.members.len());
+        if members > VOTERS_MAX && voters != self.voters {
+            self.follow_up.repeat(now, self.config.rebalance == RebalancePolicy::Auto);
+        }
+        self.voters = voters;
+    }
+
     /// A session with a boot of a node opened.
     pub fn handle_peer_up(&mut self, now: Now, info: &NodeInfo) -> Vec<Effect> {
         let older = self.known_nodes.get(info.name()).filter(|seen| seen.info.boot() < info.boot());
@@ -266,9 +282,16 @@ impl Coordinator {
         self.decide(now)
     }
 
-    /// The session with a boot of a node ended. This alone proves nothing.
+    /// The session with a boot of a node was closed. This alone proves nothing, but the node gets no grace.
     pub fn handle_peer_down(&mut self, now: Now, id: &NodeBoot) -> Vec<Effect> {
-        self.known_nodes.handle_disconnected(id);
+        self.known_nodes.handle_disconnected(id, Some(now.moment));
+        self.probes.reset(id);
+        self.decide(now)
+    }
+
+    /// This node ended the session with a boot of a node, because nothing arrived.
+    pub fn handle_peer_silent(&mut self, now: Now, id: &NodeBoot) -> Vec<Effect> {
+        self.known_nodes.handle_disconnected(id, None);
         self.probes.reset(id);
         self.decide(now)
     }

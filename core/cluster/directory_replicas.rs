@@ -1,7 +1,9 @@
-//! The number of replicas of each name directory. It grows with the cluster as the voters do, so that names and children
-//! survive the loss of as many nodes as the voters can.
+//! The replicas of each name directory: on every node of a small cluster, and on the voters of a larger one. So names and
+//! children survive every loss of nodes that the voters survive.
 
-use super::snapshot::GroupSpec;
+use super::feature::Feature;
+use super::member::Member;
+use super::snapshot::{GroupPlan, GroupSpec, Snapshot};
 use super::voters::VOTERS_MAX;
 use crate::ids::GroupId;
 use crate::names::DIRECTORY_REPLICAS;
@@ -13,4 +15,17 @@ pub(super) fn wanted(group: GroupId, spec: &GroupSpec, holders: usize) -> u32 {
         // Four nodes have three voters, which survive the loss of one voter and of the fourth node. So do four replicas.
         GroupId::Names => (holders.min(VOTERS_MAX) as u32).max(DIRECTORY_REPLICAS),
     }
+}
+
+/// Returns whether a group's replicas belong on the voters only. An older node would report that as uneven.
+pub(crate) fn follow_voters(group: GroupId, spec: &GroupSpec, members: &[Member]) -> bool {
+    group == GroupId::Names
+        && spec.replication as usize == VOTERS_MAX
+        && members.iter().all(|member| member.info.has(Feature::Grace))
+}
+
+/// Returns the number of a group's replicas that a snapshot wants on a member.
+pub(super) fn held_by(snapshot: &Snapshot, group: &GroupPlan, member: &Member) -> usize {
+    let replicas = group.assignments.iter().flat_map(|assignment| &assignment.copies);
+    replicas.filter(|at| snapshot.members[**at as usize].name() == member.name()).count()
 }

@@ -75,14 +75,20 @@ impl Draft {
     ///
     /// In a group with replicated workers only an in-sync replica is promoted as long as one exists. If the first replica of
     /// a row is not in sync yet, the present primary stays until it is, in addition to the planned replicas if necessary.
+    /// A silent member hands over as a departing one does. In other groups it keeps its rows.
     pub fn promote(&mut self, previous: &Snapshot, kept_running: impl Fn(&Member) -> bool) {
         let Self { members, rows, .. } = self;
         let eligible: Vec<&Member> = members.iter().filter(|m| m.status.may_lead()).collect();
         let find =
             |name: &NodeName| members.binary_search_by(|m| m.name().cmp(name)).ok().map(|at| &members[at]);
-        let leads = |name: &NodeName| find(name).filter(|member| member.status.may_lead());
+        let silent: Vec<&NodeName> =
+            members.iter().filter(|m| m.is_marked_silent()).map(Member::name).collect();
 
         for (group, rows) in previous.groups.iter().zip(rows) {
+            let leads = |name: &NodeName| {
+                let hands_over = group.spec.replicated && silent.contains(&name);
+                find(name).filter(|member| member.status.may_lead() && !hands_over)
+            };
             let may_promote = |old: &Assignment, name: &NodeName| {
                 !group.spec.replicated || old.members.is_empty() || old.is_in_sync(name)
             };
@@ -120,6 +126,7 @@ impl Draft {
                     .min_by_key(|m| {
                         (
                             !may_promote(old, m.name()),
+                            silent.contains(&m.name()),
                             !kept_running(m),
                             m.info.weight == 0,
                             load[m.name()],
@@ -138,7 +145,9 @@ impl Draft {
                 // No node with a replica is left. A witness (weight 0) holds no data, not even now.
                 let without_replica = || {
                     let others = eligible.iter().filter(|m| m.info.weight > 0 && !row.contains(m.name()));
-                    others.min_by_key(|m| (load[m.name()], m.name())).map(|member| member.name().clone())
+                    others
+                        .min_by_key(|m| (silent.contains(&m.name()), load[m.name()], m.name()))
+                        .map(|member| member.name().clone())
                 };
 
                 let Some(first) = in_sync.or_else(departing_primary).or(best).or_else(without_replica) else {

@@ -320,6 +320,7 @@ fn node_problems(seen: &Seen<'_>) -> Vec<Reason> {
                 found.push(Reason::NodeRestarted { node });
             }
             Membership::Lost => found.push(Reason::NodeLost { node }),
+            Membership::Up if snapshot.is_silent(member) => found.push(Reason::NodeSilent { node }),
             Membership::Away => found.push(Reason::NodeAway { node }),
             Membership::Up | Membership::Leaving if !seen.reached.contains(member.id()) => {
                 found.push(Reason::NodeUnreachable { node });

@@ -123,13 +123,15 @@ impl<'a> LocalView<'a> {
         member.status.may_serve() && !self.is_unreachable(member.id(), member.status)
     }
 
-    /// State of a member, for people and programs: `up`, `leaving`, `away`, `lost`, `unreachable` or `restarted`.
+    /// State of a member, for people and programs: `up`, `silent`, `leaving`, `away`, `lost`, `unreachable` or `restarted`.
     pub fn state_of(&self, id: &NodeBoot, status: Status) -> &'static str {
         let is_unreachable = self.is_unreachable(id, status);
         if (is_unreachable || status == Status::Lost) && self.has_restarted(id) {
             "restarted"
         } else if is_unreachable {
             "unreachable"
+        } else if self.snapshot.member(id.node.as_str()).is_some_and(|it| self.snapshot.is_silent(it)) {
+            "silent"
         } else {
             status.name()
         }

@@ -19,6 +19,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize, Serializer};
 
+use crate::cluster::directory_replicas;
 use crate::cluster::member::{Member, Status, Zone};
 use crate::cluster::snapshot::{Assignment, Snapshot};
 use crate::ids::{Epoch, Generation, GroupId, NodeBoot, NodeName, PartitionId, Revision, Version};
@@ -237,7 +238,8 @@ impl InvariantChecker {
             let holders = snapshot.members.iter().filter(may_hold).filter(|member| !is_left_out(member));
             let eligible: Vec<_> = holders.map(ReplicaLocation::of).collect();
             let wanted = group.spec.replication;
-            let spread_over_zones = group.spec.strategy == "balanced";
+            let spread_over_zones = group.spec.strategy == "balanced"
+                && !directory_replicas::follow_voters(group.id, &group.spec, &snapshot.members);
 
             for (index, assignment) in (0..).zip(&group.assignments) {
                 let partition = PartitionId { group: group.id, index };

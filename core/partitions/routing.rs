@@ -96,11 +96,15 @@ impl Default for RoutingTable {
 impl RoutingTable {
     /// Builds the table of a snapshot.
     pub fn new(snapshot: &Snapshot) -> Self {
+        // Calls to a silent member wait at their sender, so that they are not in doubt if it is lost.
+        let answers: Vec<bool> =
+            snapshot.members.iter().map(|it| it.status.may_serve() && !snapshot.is_silent(it)).collect();
         let routes = |group: &GroupPlan| GroupRoutes {
             partitioner: group.spec.partitioner.clone(),
             routes: (group.assignments.iter())
                 .map(|a| {
-                    let primary = snapshot.primary(a).and(a.copies.first()).copied().unwrap_or(NO_PRIMARY);
+                    let primary =
+                        a.copies.first().copied().filter(|at| answers[*at as usize]).unwrap_or(NO_PRIMARY);
                     Route { primary, epoch: a.epoch }
                 })
                 .collect(),

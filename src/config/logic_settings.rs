@@ -6,6 +6,7 @@ use tumen_actors::replication::Pace;
 use tumen_core::cluster::coordinator::{self, WindowConfig};
 use tumen_core::cluster::format::Format;
 use tumen_core::cluster::settings::StartedWith;
+use tumen_core::cluster::sides::SplitPolicy;
 use tumen_core::cluster::snapshot::GroupSpec;
 use tumen_core::cluster::{health, lease, membership};
 use tumen_core::partitions::transfers::Limits;
@@ -54,6 +55,12 @@ impl Config {
                 quiet_again: self.join_window_busy,
                 longest: self.join_window_max,
                 ..defaults.window
+            },
+            // Where each side serves, a node that is cut off leaves the cluster by itself.
+            silence_grace: if self.consistency == SplitPolicy::Available {
+                Duration::ZERO
+            } else {
+                self.silence_grace
             },
             rebuild_after: self.rebuild_after,
             failback_pause: self.failback_pause,

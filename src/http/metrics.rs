@@ -287,7 +287,7 @@ fn put_cluster(page: &mut Page, node: &Node) {
 
     let help = "Members in the newest snapshot, by state. unreachable: this node is cut off from the majority and from these members. restarted: a new process runs, and is not admitted yet.";
     page.family("tumen_members", Kind::Gauge, help);
-    for state in ["up", "leaving", "away", "lost", "unreachable", "restarted"] {
+    for state in ["up", "leaving", "away", "lost", "unreachable", "restarted", "silent"] {
         let has_state = |view: &LocalView<'_>, one: &Member| view.state_of(one.id(), one.status) == state;
         let of =
             |view: LocalView<'_>| view.snapshot().members.iter().filter(|one| has_state(&view, one)).count();

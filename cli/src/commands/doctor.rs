@@ -359,8 +359,10 @@ fn findings(
         add("uneven", what, "Wait until all moves are complete, then run `tumen rebalance`.");
     }
 
-    for node in
-        cluster.nodes.iter().filter(|node| matches!(node.state.as_str(), "lost" | "away" | "restarted"))
+    for node in cluster
+        .nodes
+        .iter()
+        .filter(|node| matches!(node.state.as_str(), "silent" | "lost" | "away" | "restarted"))
     {
         let what = format!("{} is {}.", node.name, node.state);
         let advice = "Start it again. Otherwise other nodes replace its replicas after a while.";

@@ -90,6 +90,8 @@ pub struct Config {
     pub loopback: Option<Loopback>,
     /// Window that combines a burst of joins into one change.
     pub window: WindowConfig,
+    /// Silence for which a member keeps its names, its children, and partitions without replicated state. Default 3 s.
+    pub silence_grace: Duration,
     /// Time before a lost node's replicas are rebuilt elsewhere. Default 30 s.
     pub rebuild_after: Duration,
     /// Time for which a node gets no primaries after its second failure in a row. It doubles with each further one. Default
@@ -118,6 +120,7 @@ impl Default for Config {
             crash_proof: CrashDetection::Loopback,
             loopback: None,
             window: WindowConfig::default(),
+            silence_grace: Duration::from_secs(3),
             rebuild_after: Duration::from_secs(30),
             failback_pause: Duration::from_secs(10),
             release_within: Duration::from_secs(2),

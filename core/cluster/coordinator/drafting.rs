@@ -5,15 +5,19 @@ use std::time::Duration;
 use super::ask_error::AskError;
 use super::config::{CreatePolicy, RebalancePolicy};
 use super::expected_returns::stop_expecting_returns;
-use super::members::{MemberStatuses, have_same_servers, joining_nodes, next_members, obsolete_weights};
+use super::grace::Silence;
+use super::members::{
+    MemberStatuses, Presence, have_same_servers, joining_nodes, next_members, obsolete_weights,
+};
 use super::pending_draft::{PendingDraft, released_partitions, still_serving};
 use super::replica_placement::replace_replicas;
 use super::{Coordinator, Effect, Now, PLANNING_PAUSE};
 use crate::cluster::accepted_losses::AcceptedLosses;
 use crate::cluster::control::{Command, Founding};
 use crate::cluster::draft::Draft;
-use crate::cluster::lease::Setting;
-use crate::cluster::member::Member;
+use crate::cluster::feature::Feature;
+use crate::cluster::lease::{Setting, SnapshotId};
+use crate::cluster::member::{Member, Status};
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{NodeBoot, Term, Version};
 use crate::time::{Moment, UnixMillis};
@@ -136,13 +140,14 @@ impl Coordinator {
     }
 
     fn draft_next(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Effect> {
-        let statuses =
-            MemberStatuses::of(snapshot, &self.departures, |member| self.is_gone(now.moment, member));
-        if statuses.newly_gone {
+        let statuses = MemberStatuses::of(snapshot, &self.departures, |member| {
+            self.presence_of(now.moment, snapshot, member)
+        });
+        if statuses.has_changed {
             // The partitions of lost members do not wait for releases of others.
             let was_moving = self.pending_draft.take().is_some();
             if was_moving && have_same_servers(&snapshot.members, &statuses.members) {
-                // No later change would repeat the moves that a caller has interrupted.
+                // No later change would repeat the moves that a caller or a silent member has interrupted.
                 self.follow_up.repeat(now.moment, false);
             }
             return self.repair_primaries(now, term, snapshot, statuses.members);
@@ -187,20 +192,44 @@ impl Coordinator {
         self.repair_primaries(now, term, snapshot, snapshot.members.clone())
     }
 
-    /// Returns whether a member's boot surely no longer serves anything. It is proven dead, or its lease is surely over and
-    /// it does not request another.
-    fn is_gone(&self, now: Moment, member: &Member) -> bool {
+    /// A member is gone if it is proven dead, or if its lease and its grace are surely over and it requests no other lease.
+    fn presence_of(&self, now: Moment, snapshot: &Snapshot, member: &Member) -> Presence {
         if *member.id() == self.me.id {
-            return false;
+            return Presence::Present;
         }
         if self.known_nodes.is_dead(member.id()) {
-            return true;
+            return Presence::Gone;
         }
 
-        let last_request = self.known_nodes.get_boot(member.id()).and_then(|seen| seen.last_lease_request);
-        let silent =
-            self.leadership.proves_silence(now, member.name(), last_request, self.grantor.setting().bound);
-        (silent || self.departures.is_stopping(member)) && self.grantor.is_lease_over(now, member.id())
+        let seen = self.known_nodes.get_boot(member.id());
+        if self.grantor.is_lease_over(now, member.id()) {
+            if self.departures.is_stopping(member) {
+                return Presence::Gone;
+            }
+            let last_request = seen.and_then(|seen| seen.last_lease_request);
+            let lease = self.grantor.setting().bound;
+            if let Some(silence) = self.leadership.proven_silence(now, member.name(), last_request, lease) {
+                return if self.has_grace(now, snapshot, member, silence) {
+                    Presence::Silent
+                } else {
+                    Presence::Gone
+                };
+            }
+        }
+
+        // A silent member must see its mark, which tells it that its replicas have missed writes.
+        let is_current = seen.is_some_and(|seen| seen.applied_snapshot >= SnapshotId::from(snapshot));
+        if !is_current && member.is_marked_silent() { Presence::Silent } else { Presence::Present }
+    }
+
+    fn has_grace(&self, now: Moment, snapshot: &Snapshot, member: &Member, silence: Silence) -> bool {
+        // A boot that a newer one has followed does not return.
+        let Some(seen) = self.known_nodes.get_boot(member.id()) else { return false };
+        let stays = member.status == Status::Up && self.departures.get(member.id()).is_none();
+        let end = silence.grace_end(seen.closed_at, self.config.silence_grace, self.grantor.setting().bound);
+
+        // The writes of an older primary would wait for a silent replica.
+        stays && now < end && !member.info.is_caller() && snapshot.all_have(Feature::Grace)
     }
 
     /// Plans for joins, returns, departures, expiries and balance, if there is cause to.
@@ -277,7 +306,7 @@ impl Coordinator {
         } else {
             let mut draft = self.setting_change.draft(snapshot, members);
             if changed || places_replicas {
-                replace_replicas(&self.departures, &mut draft, snapshot, node_returned);
+                replace_replicas(&self.departures, &self.voters, &mut draft, snapshot, node_returned);
             }
             self.primaries.promote(&mut draft, snapshot, |_| true);
             draft
@@ -306,7 +335,7 @@ impl Coordinator {
         members: Vec<Member>,
     ) -> Result<Draft, AskError> {
         let draft = self.setting_change.draft(snapshot, members);
-        self.strategies.balance(snapshot, draft, &self.departures, &self.primaries)
+        self.strategies.balance(snapshot, draft, &self.departures, &self.voters, &self.primaries)
     }
 
     /// Commits the waiting draft once the releases have arrived, or will not arrive.

@@ -66,7 +66,7 @@ impl Failures {
 }
 
 impl Failbacks {
-    /// Counts the members that are newly lost, and begins the pauses of those that have returned.
+    /// Counts the members that are newly lost or silent, and begins the pauses of those that have returned.
     pub(super) fn handle_snapshot(
         &mut self,
         now: Now,
@@ -77,9 +77,15 @@ impl Failbacks {
         // A voter that catches up applies old snapshots.
         let is_recent =
             Duration::from_millis(now.unix.0.saturating_sub(next.computed_at.0)) < FORGOTTEN_AFTER;
+        // Without replicated state a silent member keeps its partitions, and a pause would take them.
+        let has_failed = |it: &Member| {
+            it.status == Status::Lost || (next.users().spec.replicated && it.is_marked_silent())
+        };
+        let serves = |it: &Member| it.status.may_serve() && !has_failed(it);
+
         for member in &next.members {
-            let served = || previous.member(member.name().as_str()).is_some_and(|it| it.status.may_serve());
-            if member.status == Status::Lost && is_recent && served() {
+            let served = || previous.member(member.name().as_str()).is_some_and(serves);
+            if has_failed(member) && is_recent && served() {
                 let before = self.nodes.get(member.name()).map_or(0, |failures| failures.count);
                 let factor = before.checked_sub(1).map_or(0, |doublings| 1 << doublings.min(DOUBLINGS_MAX));
                 let count = before.saturating_add(1);
@@ -89,7 +95,7 @@ impl Failbacks {
                 self.nodes.insert(member.name().clone(), failures);
             } else if let Some(failures) = self.nodes.get_mut(member.name())
                 && failures.phase == Phase::Absent
-                && member.status.may_serve()
+                && serves(member)
             {
                 failures
                     .enter(now.moment, if failures.has_to_wait() { Phase::Paused } else { Phase::Stable });
@@ -125,7 +131,9 @@ impl Failbacks {
     /// Selects the members that should not become primary. None is selected if no other member could lead.
     pub(super) fn waiting_filter(&self, members: &[Member]) -> impl Fn(&Member) -> bool + use<'_> {
         let waits = move |member: &Member| self.nodes.get(member.name()).is_some_and(Failures::has_to_wait);
-        let any_other = members.iter().any(|it| it.status.may_lead() && it.info.weight > 0 && !waits(it));
+        let any_other = members
+            .iter()
+            .any(|it| it.status.may_lead() && it.info.weight > 0 && !it.is_marked_silent() && !waits(it));
         move |member: &Member| any_other && waits(member)
     }
 

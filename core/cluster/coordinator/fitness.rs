@@ -100,7 +100,9 @@ pub(super) fn contenders<'a>(
         }
     };
 
-    let leading = members.iter().filter(|member| member.status.may_lead() && member.info.weight > 0);
+    let leading = members
+        .iter()
+        .filter(|member| member.status.may_lead() && member.info.weight > 0 && !member.is_marked_silent());
     Some(leading.map(|member| (member.name(), contender(member))).collect_map())
 }
 

@@ -42,6 +42,8 @@ pub(super) struct KnownNode {
     pub(super) info: NodeInfo,
     /// True if a session with that boot is open.
     pub(super) connected: bool,
+    /// Time at which its last session was closed, or zero if it had none. `None`: the session is open, or fell silent.
+    pub(super) closed_at: Option<Moment>,
     /// Time of that boot's last lease request in this term. `None` if there was none.
     pub(super) last_lease_request: Option<Moment>,
     /// The newest snapshot that that boot has applied.
@@ -57,6 +59,7 @@ impl KnownNode {
         Self {
             info,
             connected: false,
+            closed_at: Some(Moment::ZERO),
             last_lease_request: None,
             applied_snapshot: SnapshotId::ZERO,
             last_dead_boot: None,
@@ -102,11 +105,13 @@ impl KnownNodes {
         }
         seen.info = info.clone();
         seen.connected = true;
+        seen.closed_at = None;
     }
 
-    pub(super) fn handle_disconnected(&mut self, id: &NodeBoot) {
+    pub(super) fn handle_disconnected(&mut self, id: &NodeBoot, closed_at: Option<Moment>) {
         if let Some(seen) = self.current(id) {
             seen.connected = false;
+            seen.closed_at = closed_at;
         }
     }
 

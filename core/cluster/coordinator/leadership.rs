@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::ask_error::AskError;
+use super::grace::Silence;
 use crate::ids::{NodeName, Term};
 use crate::time::Moment;
 
@@ -87,15 +88,15 @@ impl Leadership {
         self.leading.and_then(|leading| leading.last_quorum_ack).is_some_and(|ack| now < ack + lease)
     }
 
-    /// Returns whether a member has sent this leader no request for a whole lease, although it could have.
-    pub(super) fn proves_silence(
+    /// Returns the silence of a member that has sent this leader no request for a whole lease, although it could have.
+    pub(super) fn proven_silence(
         &self,
         now: Moment,
         node: &NodeName,
         last_request: Option<Moment>,
         lease: Duration,
-    ) -> bool {
-        let Some(leading) = self.leading else { return false };
+    ) -> Option<Silence> {
+        let leading = self.leading?;
         // The predecessor's silence has caused the election. Other members first have to learn who leads.
         let before_election =
             if self.predecessor.as_ref() == Some(node) { lease * 2 / 3 } else { Duration::ZERO };
@@ -104,7 +105,8 @@ impl Leadership {
         // A leader that is cut off receives no requests either. So a majority must have confirmed it during the silence.
         let confirmed =
             leading.last_quorum_ack.is_some_and(|ack| ack.since(silent_since) > cut_off_after(lease));
-        confirmed && now.since(silent_since) > lease
+        let silence = Silence { since: silent_since, leader_returned_at: leading.reconnected_at };
+        (confirmed && now.since(silent_since) > lease).then_some(silence)
     }
 }
 

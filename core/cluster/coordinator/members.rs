@@ -17,35 +17,51 @@ use crate::ids::{NodeBoot, NodeName};
 use crate::sorting::SharedSort;
 use crate::time::Moment;
 
-/// The member list with gone members marked.
+/// The leader's verdict on a member that may serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Presence {
+    Present,
+    /// It is in its grace.
+    Silent,
+    /// It surely serves nothing, and nothing waits for it.
+    Gone,
+}
+
+/// The member list with gone and silent members marked.
 pub(super) struct MemberStatuses {
-    /// The members. Only gone members differ, which must be committed immediately.
     pub(super) members: Vec<Member>,
-    /// True if a member is newly marked.
-    pub(super) newly_gone: bool,
+    /// True if the list differs from the snapshot's, which must be committed immediately.
+    pub(super) has_changed: bool,
 }
 
 impl MemberStatuses {
-    /// Returns the members, and marks those that are surely gone. Such a caller is left out, because nothing waits for it.
+    /// Returns the members with their presence. A caller that is gone is left out, because nothing waits for it.
     pub(super) fn of(
         snapshot: &Snapshot,
         departures: &DepartureTracker,
-        is_gone: impl Fn(&Member) -> bool,
+        presence_of: impl Fn(&Member) -> Presence,
     ) -> Self {
-        let mut newly_gone = false;
-        let mark = |member: &Member| {
-            let gone = member.status.may_serve() && is_gone(member);
-            let stopping = departures.is_stopping(member);
-            let status = match (gone, stopping) {
-                (false, _) => member.status,
-                (true, true) => Status::Away,
-                (true, false) => Status::Lost,
-            };
-            newly_gone |= status != member.status;
-            (!(gone && member.info.is_caller())).then(|| Member { info: member.info.clone(), status })
-        };
-        let members = snapshot.members.iter().filter_map(mark).collect();
-        Self { members, newly_gone }
+        let mut members = snapshot.members.clone();
+        let mut has_changed = false;
+        members.retain_mut(|member| {
+            if !member.status.may_serve() {
+                return true;
+            }
+            let presence = presence_of(member);
+            let is_silent = presence == Presence::Silent;
+            if is_silent != member.is_marked_silent() {
+                member.mark_silent(is_silent);
+                has_changed = true;
+            }
+            if presence != Presence::Gone {
+                return true;
+            }
+
+            member.status = if departures.is_stopping(member) { Status::Away } else { Status::Lost };
+            has_changed = true;
+            !member.info.is_caller()
+        });
+        Self { members, has_changed }
     }
 }
 

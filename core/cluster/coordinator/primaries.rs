@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::Now;
 use super::config::{Config, RebalancePolicy};
+use super::displaced::Displaced;
 use super::failback::Failbacks;
 use super::fitness::contenders;
 use super::follow_up::RebalanceFollowUp;
@@ -25,6 +26,9 @@ use crate::time::Moment;
 #[derive(Debug, Default)]
 pub(super) struct Primaries {
     failbacks: Failbacks,
+    displaced: Displaced,
+    /// Time at which members that were silent receive their share again.
+    returns_at: Option<Moment>,
     lagging: Lagging,
     /// Replicas that their node's program cannot read.
     unreadable: UnreadableReplicas,
@@ -57,6 +61,14 @@ impl Primaries {
         if let Some(previous) = previous.filter(|previous| previous.version < next.version) {
             self.follow_failbacks(now.moment, config, follow_up);
             self.failbacks.handle_snapshot(now, previous, next, config.failback_pause);
+            self.displaced.handle_snapshot(now.moment, previous, next);
+
+            let is_back =
+                |was: &Member| next.member(was.name().as_str()).is_some_and(|it| !next.has_failed(it));
+            if previous.members.iter().any(|was| was.is_marked_silent() && is_back(was)) {
+                // Like a node that joins, it first has time to report its replicas that lag.
+                self.returns_at = Some(now.moment + config.window.quiet);
+            }
         }
         // A change of members with different programs counts as a step of a deploy.
         if previous.is_none_or(|previous| !have_same_servers(&previous.members, &next.members)) {
@@ -127,9 +139,13 @@ impl Primaries {
         self.failbacks.end_pauses(now);
     }
 
-    /// Plans again once a pause has ended, or the members' programs count as different for good.
+    /// Plans again once a pause has ended, a silent member is back, or the members' programs count as different for good.
     pub(super) fn advance(&mut self, now: Moment, config: &Config, follow_up: &mut RebalanceFollowUp) {
         self.follow_failbacks(now, config, follow_up);
+        self.displaced.advance(now);
+        if self.returns_at.take_if(|at| *at <= now).is_some() && config.rebalance == RebalancePolicy::Auto {
+            follow_up.handle_recovery(now);
+        }
         if self.deploy_ends_at.take_if(|at| *at <= now).is_some() {
             follow_up.repeat(now, config.rebalance == RebalancePolicy::Auto);
         }
@@ -190,6 +206,14 @@ impl Primaries {
         }
     }
 
+    /// Corrects the balanced rows of the users' partitions, so that those move which a failover has displaced.
+    pub(super) fn move_displaced_first(&self, rows: &mut [Row], promotable: &Snapshot, members: &[Member]) {
+        // Otherwise it matters which node gets which partition.
+        if promotable.users().spec.strategy == "balanced" && self.steering(promotable, members).is_none() {
+            self.displaced.move_first(rows, promotable, members);
+        }
+    }
+
     fn steering<'a>(&'a self, snapshot: &'a Snapshot, members: &'a [Member]) -> Option<Steering<'a>> {
         let contenders = contenders(members, &self.failed_starts)?;
         let waits = self.failbacks.waiting_filter(members);
@@ -220,8 +244,8 @@ impl Primaries {
         &self.lagging
     }
 
-    /// Times at which a pause or a deploy ends.
+    /// Times at which a pause or a deploy ends, or a member receives its share again.
     pub(super) fn due_at(&self) -> impl Iterator<Item = Moment> {
-        self.failbacks.due_at().chain(self.deploy_ends_at)
+        self.failbacks.due_at().chain(self.deploy_ends_at).chain(self.returns_at)
     }
 }

@@ -6,7 +6,8 @@
 //!                                                                                      stay on drained nodes
 //! ```
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::departure_tracker::DepartureTracker;
 use crate::assignment::{Candidate, Layout};
@@ -85,6 +86,30 @@ fn left_out<'a>(
     idle.into_iter().skip(needed.saturating_sub(able.len())).map(Member::name).collect()
 }
 
+/// Returns the members that get no replica of the name directories, because the voters hold them. In place of a voter that
+/// holds no data, the member with the most of them stays in.
+pub(super) fn without_directories<'a>(
+    departures: &DepartureTracker,
+    voters: &BTreeSet<NodeName>,
+    snapshot: &Snapshot,
+    group: &GroupPlan,
+    spec: &GroupSpec,
+    members: &'a [Member],
+) -> Vec<&'a NodeName> {
+    if !directory_replicas::follow_voters(group.id, spec, members) {
+        return Vec::new();
+    }
+
+    let hands_over = departures.handover_filter(members);
+    let mut holders: Vec<&Member> =
+        members.iter().filter(|member| member.info.weight > 0 && !hands_over(member)).collect();
+    holders.shared_sort_by_cached_key(|member| {
+        let held = directory_replicas::held_by(snapshot, group, member);
+        (!voters.contains(member.name()), !member.status.may_lead(), Reverse(held))
+    });
+    holders.into_iter().skip(spec.replication as usize).map(Member::name).collect()
+}
+
 /// Adds the replicas that stay on drained nodes to a strategy's layout, if too few other nodes are present to hold them.
 pub(super) fn with_drained_replicas(
     departures: &DepartureTracker,
@@ -112,6 +137,7 @@ pub(super) fn with_drained_replicas(
 /// partition gets as many replicas as are wanted.
 pub(super) fn replace_replicas(
     departures: &DepartureTracker,
+    voters: &BTreeSet<NodeName>,
     draft: &mut Draft,
     snapshot: &Snapshot,
     node_returned: bool,
@@ -130,7 +156,9 @@ pub(super) fn replace_replicas(
         spec.replication =
             wanted_replicas(departures, snapshot, group.id, spec, members).min(spec.replication);
 
-        let left_out = left_out(departures, group.id, spec, members, Some(&layout_of(snapshot, group)));
+        let without_vote = without_directories(departures, voters, snapshot, group, spec, members);
+        let mut left_out = left_out(departures, group.id, spec, members, Some(&layout_of(snapshot, group)));
+        left_out.extend(&without_vote);
         let receivers: Vec<&Member> =
             members.iter().filter(can_receive).filter(|member| !left_out.contains(&member.name())).collect();
         let mut load: BTreeMap<&NodeName, u64> =
@@ -145,7 +173,7 @@ pub(super) fn replace_replicas(
             let wanted = spec.replication as usize;
             let had = old.copies.len().max(old.high as usize);
             let enough = if node_returned { wanted } else { had.min(wanted) };
-            row.retain(|name| !leaving.contains(&name));
+            row.retain(|name| !leaving.contains(&name) && !without_vote.contains(&name));
             row.truncate(wanted);
 
             while row.len() < enough {

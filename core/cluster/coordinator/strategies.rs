@@ -1,11 +1,15 @@
 //! Computes layouts with the strategies: for the first snapshot, for a rebalance and for a preview.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::ask_error::AskError;
 use super::departure_tracker::DepartureTracker;
 use super::primaries::Primaries;
-use super::replica_placement::{candidates, layout_of, wanted_replicas, with_drained_replicas};
+use super::replica_placement::{
+    candidates, layout_of, wanted_replicas, with_drained_replicas, without_directories,
+};
 use crate::assignment::{self, Candidate, Layout, Problem, Strategy, certificate};
 use crate::cluster::control::Founding;
 use crate::cluster::draft::{Draft, Row};
@@ -75,6 +79,7 @@ impl Strategies {
         snapshot: &Snapshot,
         mut draft: Draft,
         departures: &DepartureTracker,
+        voters: &BTreeSet<NodeName>,
         primaries: &Primaries,
     ) -> Result<Draft, AskError> {
         let promotable = primaries.promotable_snapshot(snapshot, &draft.members);
@@ -84,7 +89,10 @@ impl Strategies {
             draft.specs[at].replication =
                 wanted_replicas(departures, snapshot, group.id, &draft.specs[at], &draft.members);
             let spec = &draft.specs[at];
-            let nodes = candidates(departures, group.id, spec, &draft.members, Some(&previous));
+            let mut nodes = candidates(departures, group.id, spec, &draft.members, Some(&previous));
+            let left_out = without_directories(departures, voters, snapshot, group, spec, &draft.members);
+            nodes.iter_mut().filter(|node| left_out.contains(&&node.name)).for_each(|node| node.weight = 0);
+
             let layout = self.compute_layout(
                 nodes,
                 spec,
@@ -105,6 +113,11 @@ impl Strategies {
         }
 
         primaries.promote(&mut draft, snapshot, |_| true);
+        if let Some(users) = snapshot.groups.iter().position(|group| group.id == GroupId::Users)
+            && draft.specs[users] == snapshot.users().spec
+        {
+            primaries.move_displaced_first(&mut draft.rows[users], &promotable, &draft.members);
+        }
         Ok(draft)
     }
 
@@ -135,6 +148,7 @@ impl Strategies {
         let layout = with_drained_replicas(departures, layout, snapshot, users, &users.spec, &members);
         let mut rows = rows_of(&layout);
         primaries.steer(&mut rows, snapshot, &members);
+        primaries.move_displaced_first(&mut rows, snapshot, &members);
         let layout = Layout::from_names(&rows);
 
         let problem = Problem::new(&nodes, users.spec.partitions, users.spec.replication).after(&previous);
@@ -167,8 +181,10 @@ impl Strategies {
                 .for_each(|(node, _)| node.weight = 0);
         }
 
+        let leads_nothing =
+            |m: &&Member| !m.status.may_lead() || waits(m) || (spec.replicated && m.is_marked_silent());
         let copies_only: Vec<NodeName> =
-            members.iter().filter(|m| !m.status.may_lead() || waits(m)).map(|m| m.name().clone()).collect();
+            members.iter().filter(leads_nothing).map(|m| m.name().clone()).collect();
         let mut problem = Problem::new(&nodes, spec.partitions, spec.replication);
         problem.previous = previous;
         problem.copies_only = &copies_only;

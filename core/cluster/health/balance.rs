@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::assignment::{Candidate, Problem, certify};
 use crate::cluster::coordinator::layout_of;
-use crate::cluster::member::Status;
+use crate::cluster::directory_replicas;
+use crate::cluster::member::{Member, Status};
 use crate::cluster::programs::Programs;
 use crate::cluster::snapshot::{GroupPlan, Snapshot};
 use crate::ids::{GroupId, NodeName};
@@ -37,16 +38,26 @@ impl Balance {
     }
 
     fn of_group(snapshot: &Snapshot, group: &GroupPlan) -> Self {
+        let is_on_voters = directory_replicas::follow_voters(group.id, &group.spec, &snapshot.members);
+        let is_left_out =
+            |member: &Member| is_on_voters && directory_replicas::held_by(snapshot, group, member) == 0;
+
         // A leaving node hands over what it has, and receives nothing.
         let nodes: Vec<Candidate> = (snapshot.members.iter())
             .map(|member| Candidate {
                 name: member.name().clone(),
                 zone: member.info.zone.clone(),
-                weight: if member.status == Status::Leaving { 0 } else { member.info.weight },
+                weight: if member.status == Status::Leaving || is_left_out(member) {
+                    0
+                } else {
+                    member.info.weight
+                },
             })
             .collect();
         let copies_only: Vec<NodeName> = (snapshot.members.iter())
-            .filter(|member| !member.status.may_lead())
+            .filter(|member| {
+                !member.status.may_lead() || (group.spec.replicated && snapshot.is_silent(member))
+            })
             .map(|member| member.name().clone())
             .collect();
 

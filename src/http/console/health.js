@@ -11,6 +11,7 @@ const ADVICE = {
   two_clusters: "Save the data of the cluster that you give up with `tumen backup` first.",
   node_lost: "Start it again, or check its network. After `--rebuild-after` other nodes replace its replicas.",
   node_away: "Start it within `--rejoin-grace`, and no data moves.",
+  node_silent: "It is replaced unless it answers within `silence_grace`. Check its load, and the network to it.",
   node_unreachable: "Check its process, and the network to it.",
   link_cut: "Check the network and the firewalls between the two nodes. They connect again by themselves.",
   disk_slow: "Check the disk of this node. Elections and failovers take longer meanwhile.",

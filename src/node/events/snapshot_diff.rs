@@ -250,6 +250,7 @@ fn move_reason(before: &Snapshot, after: &Snapshot, was: &Assignment, served: bo
             Status::Lost => MoveReason::NodeLost,
             Status::Away => MoveReason::NodeAway,
             Status::Leaving => MoveReason::Drain,
+            Status::Up if after.is_silent(is) => MoveReason::NodeLost,
             Status::Up => MoveReason::Balance,
         },
     }
