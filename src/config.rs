@@ -290,6 +290,12 @@ settings_table! {
         /// itself.
         plain log_filter: String = "info,openraft=off,ractor=error,ractor_cluster=error,tumen::audit=info" [also "RUST_LOG"];
     };
+    "Silent nodes" {
+        /// Length of a pause or a network failure through which a node keeps its names and children, and the workers of an
+        /// application without replicated state. Calls to them wait meanwhile, so keep it below `call_deadline`. Replicated
+        /// partitions, and nodes whose connections have closed, are replaced after the lease. So is everything with 0s.
+        plain silence_grace: Duration = "3s" [in "0s" to "10m"];
+    }
     "Role" {
         /// Joins the cluster only to call it, as a web server does. A caller has no data, no vote and no children, and no
         /// partition moves when it comes or goes. It calls workers, entities and children without registering them. It

@@ -218,6 +218,7 @@ impl Builder {
         rebalance(RebalancePolicy) |when| when.show();
         rebuild_after(Duration) |time| time.show();
         failback_pause(Duration) |time| time.show();
+        silence_grace(Duration) |time| time.show();
         rejoin_grace(Duration) |time| time.show();
         lease(Duration) |time| time.show();
         crash_proof(CrashDetection) |proof| proof.show();

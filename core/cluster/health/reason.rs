@@ -325,6 +325,11 @@ pub enum Reason {
         /// Time that a durable write usually takes, in milliseconds.
         write_ms: u64,
     },
+    /// A member has no lease, and keeps what lives in its memory for a grace.
+    NodeSilent {
+        /// The member.
+        node: NodeName,
+    },
 }
 
 impl Reason {
@@ -336,6 +341,7 @@ impl Reason {
             Self::NoLeader => "no_leader",
             Self::NoLease => "no_lease",
             Self::NodeLost { .. } => "node_lost",
+            Self::NodeSilent { .. } => "node_silent",
             Self::NodeAway { .. } => "node_away",
             Self::NodeUnreachable { .. } => "node_unreachable",
             Self::LinkCut { .. } => "link_cut",
@@ -414,6 +420,7 @@ impl Reason {
             | Self::FailbackPaused(_)
             | Self::VotersSlow { .. }
             | Self::DiskSlow { .. }
+            | Self::NodeSilent { .. }
             | Self::NodeUnreachable { .. } => About::Nodes,
             Self::PartitionsLost(_)
             | Self::PartitionsUnserved(_)
@@ -450,6 +457,7 @@ impl Reason {
             | Self::NodeLost { node }
             | Self::NodeAway { node }
             | Self::DiskSlow { node, .. }
+            | Self::NodeSilent { node }
             | Self::NodeUnreachable { node } => Some(node),
             _ => None,
         }
@@ -532,6 +540,7 @@ impl Reason {
             | Self::DiskStalled { .. }
             | Self::RestoreUnfinished { .. }
             | Self::NodeRestarted { .. }
+            | Self::NodeSilent { .. }
             | Self::NodeUnreachable { .. } => Vec::new(),
         }
     }
@@ -608,6 +617,7 @@ impl fmt::Display for Reason {
             Self::NoLeader => f.write_str("the cluster has no leader"),
             Self::NoLease => f.write_str("this node has no lease: it reaches no majority of the voters"),
             Self::NodeLost { node } => write!(f, "{node} is lost"),
+            Self::NodeSilent { node } => write!(f, "{node} is silent, and calls to its actors wait"),
             Self::NodeAway { node } => write!(f, "{node} has stopped and is expected back"),
             Self::NodeUnreachable { node } => write!(f, "{node} cannot be reached from this node"),
             Self::NodeRestarted { node } => write!(f, "{node} has restarted and is not a member again yet"),
