@@ -56,11 +56,13 @@ pub enum Feature {
     Singletons,
     /// The node reads casts to workers in batches, and heartbeats in rounds.
     Batches,
+    /// The node knows silent members, and expects the name directories on the voters.
+    Grace,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -83,6 +85,7 @@ impl Feature {
         Self::Singletons,
         Self::EffectControl,
         Self::Batches,
+        Self::Grace,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -110,6 +113,7 @@ impl Feature {
             Self::Singletons => "singletons",
             Self::EffectControl => "effect-control",
             Self::Batches => "batches",
+            Self::Grace => "grace",
         }
     }
 
