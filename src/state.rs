@@ -65,7 +65,7 @@ pub struct ClusterState {
 pub struct NodeState {
     /// Name of the node.
     pub name: String,
-    /// `up`, `leaving`, `away` or `lost`. The state is `unreachable` if the answering node is cut off from the majority and
+    /// `up`, `silent`, `leaving`, `away` or `lost`. The state is `unreachable` if the answering node is cut off from the majority and
     /// from this node, and `restarted` if a new process of the node runs that is not admitted yet.
     pub state: String,
     /// Address of its cluster port.

@@ -232,7 +232,7 @@ pub struct Cluster {
 pub struct Node {
     /// Name of the node. It survives restarts.
     pub name: String,
-    /// State of the node: `up`, `leaving`, `away`, `lost`, or `joining` before it is a committed member. The state is
+    /// State of the node: `up`, `silent`, `leaving`, `away`, `lost`, or `joining` before it is a committed member. The state is
     /// `unreachable` if the answering node is cut off from the majority of the voters and from this node. It is `restarted`
     /// if a new process of the node runs, which the leader has not admitted yet.
     pub state: String,

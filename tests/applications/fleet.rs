@@ -1,14 +1,18 @@
 //! Pods that find each other through one name, are some milliseconds apart, and are replaced under new names.
 
+mod pauses;
+
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tumen::prelude::*;
 use tumen::testing::{TestCluster, TestClusterBuilder};
+use tumen_actors::platform;
+use tumen_core::cluster::coordinator::RebalancePolicy;
 
 use crate::SECOND;
 use crate::clients::{leader_first, reason};
-use crate::http_client::HttpClient;
+use crate::http_client::{HttpClient, http};
 
 const CHILDREN: usize = 30;
 
@@ -26,7 +30,11 @@ impl Job {
 }
 
 async fn start(pods: TestClusterBuilder) -> TestCluster {
-    let cluster = pods.fleet().start(|node| node.register::<Job>().health_interval(SECOND)).await;
+    start_with(pods, |node| node).await
+}
+
+async fn start_with(pods: TestClusterBuilder, setup: fn(tumen::Builder) -> tumen::Builder) -> TestCluster {
+    let cluster = pods.fleet().start(move |node| setup(node).register::<Job>().health_interval(SECOND)).await;
     for nth in 0..CHILDREN {
         cluster.node(0).start_child::<Job>(format!("job-{nth}"), ()).await.unwrap();
     }
@@ -169,4 +177,85 @@ async fn elections_and_the_lease_adapt_to_slow_disks() {
     settle_within(&cluster, 10 * SECOND).await;
     assert_eq!(node.snapshot().unwrap().term, term);
     assert_eq!(instances(&node).await, before);
+}
+
+/// Kills all pods but three voters. The leader is among the victims.
+async fn kill_all_but_a_majority(cluster: &TestCluster, pods: usize) {
+    let voters = cluster.any_node().runtime().voters();
+    assert_eq!(voters.len(), 5);
+    let mut victims = leader_first(cluster, pods);
+    victims.sort_by_key(|number| voters.contains(cluster.node(*number).name()));
+    for number in &victims[..pods - 3] {
+        cluster.kill(*number).await;
+    }
+    settle_within(cluster, 10 * SECOND).await;
+}
+
+#[tokio::test]
+async fn children_survive_all_but_three_voters_of_seven_pods() {
+    let cluster = start(TestCluster::new(7).seed(1)).await;
+    sleep(2 * SECOND).await;
+
+    kill_all_but_a_majority(&cluster, 7).await;
+    instances(&cluster.any_node()).await;
+    cluster.assert_invariants();
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
+async fn directories_follow_the_votes_even_without_a_rebalance() {
+    let manual = |node: tumen::Builder| node.rebalance(RebalancePolicy::Manual);
+    let cluster = start_with(TestCluster::new(8).seed(1), manual).await;
+    assert_eq!(http(&cluster, 0, "POST /partitions/rebalance", &[], "").await.0, 200);
+    sleep(3 * SECOND).await;
+    let health = cluster.node(0).health();
+    assert!(
+        health.balance.iter().all(|(_, it)| it.copy_moves + it.primary_moves == 0),
+        "{:?}",
+        health.balance
+    );
+
+    for voter in cluster.node(0).runtime().voters().iter().take(2) {
+        cluster.kill(cluster.number_of(voter)).await;
+    }
+    sleep(6 * SECOND).await;
+
+    kill_all_but_a_majority(&cluster, 8).await;
+    instances(&cluster.any_node()).await;
+    cluster.assert_invariants();
+}
+
+#[tokio::test]
+async fn lost_directories_are_listed_and_noted_in_answers_about_names() {
+    let cluster = start(TestCluster::new(3).seed(1)).await;
+    // With two witnesses the voters outlast the directories.
+    cluster.deploy(|node| node.weight(0));
+    cluster.add_node().await;
+    let witness = cluster.add_node().await;
+    sleep(4 * SECOND).await;
+    cluster.kill(1).await;
+    cluster.kill(2).await;
+    sleep(4 * SECOND).await;
+
+    let (_, lost) = http(&cluster, witness, "GET /partitions?lost=true&group=names", &[], "").await;
+    assert_eq!(lost.matches(r#""lost":true"#).count(), 16, "{lost}");
+    assert_eq!(caveat(&cluster, witness, "GET /children").await, "200 names_lost");
+    assert_eq!(caveat(&cluster, witness, "GET /registry/nobody").await, "404 names_lost");
+    assert_eq!(caveat(&cluster, witness, "GET /partitions").await, "200 none");
+
+    for id in tumen_core::names::directories() {
+        cluster.node(0).admin().accept_loss(id).await.unwrap();
+    }
+    instances(&cluster.node(0)).await;
+    assert_eq!(caveat(&cluster, 0, "GET /children").await, "200 none");
+}
+
+#[tokio::test]
+async fn a_pod_takes_the_name_of_its_host_and_the_port_of_its_seed() {
+    let pod = |_| Node::fleet("shop").join(["shop-nodes:7345"]).bootstrap_expect(1);
+    let cluster = start_with(TestCluster::new(1), pod).await;
+    let node = cluster.node(0);
+    assert_eq!(Some(node.name().to_string()), platform::host_name());
+    assert_eq!(node.config().listen.0.port, 7345);
+    instances(&node).await;
 }

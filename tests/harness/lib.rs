@@ -436,6 +436,17 @@ impl Cluster {
         self.wait_until_settled_within(PATIENCE)
     }
 
+    /// Waits until this many nodes vote, and returns their numbers.
+    pub fn wait_for_voters(&self, count: usize) -> Vec<usize> {
+        wait_until(&format!("{count} nodes vote"), PATIENCE, || {
+            let shown = self.try_get(self.awake()[0], "/cluster")?;
+            let voting = shown["nodes"].as_array().unwrap().iter().filter(|node| node["votes"] == true);
+            let voters: Vec<usize> =
+                voting.map(|node| self.number_of(node["name"].as_str().unwrap())).collect();
+            check(voters.len() == count, || shown.to_string()).map(|()| voters)
+        })
+    }
+
     /// Waits until the cluster is settled and the numbers of primaries per node differ by at most one.
     pub fn wait_until_balanced(&self) -> Json {
         let asked = self.awake()[0];
@@ -467,6 +478,8 @@ impl Cluster {
                 let shown = self.try_get(number, "/cluster")?;
                 let up = up(&shown);
                 check(up == names, || format!("{} holds {up:?} for up", self.nodes[number].name))?;
+                let is_silent = |node: &Node| state_of(&shown, &node.name) == Some("silent");
+                check(!self.nodes.iter().any(is_silent), || format!("a node is in its grace: {shown}"))?;
                 check(shown["leader"].is_string(), || format!("nobody leads: {shown}"))?;
                 let same = |other: &Json| {
                     ["id", "version", "term", "leader"].iter().all(|field| other[field] == shown[field])

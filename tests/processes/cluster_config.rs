@@ -51,19 +51,11 @@ fn wait_until_all_agree(cluster: &Cluster) -> Json {
     })
 }
 
-fn wait_until_five_vote(cluster: &Cluster) {
-    wait_until("five vote", PATIENCE, || {
-        let shown = cluster.try_get(0, "/cluster")?;
-        let voting = shown["nodes"].as_array().unwrap().iter().filter(|node| node["votes"] == true).count();
-        check(voting == 5, || shown.to_string())
-    });
-}
-
 #[test]
 #[ignore = "also shown on the simulated cluster: .ci/full runs it"]
 fn three_of_five_nodes_commit_configuration_and_two_return_the_true_outcome() {
     let mut cluster = Cluster::start(5, Options::default().small());
-    wait_until_five_vote(&cluster);
+    cluster.wait_for_voters(5);
     let leader = cluster.leader(0);
     let frozen = [(leader + 1) % 5, (leader + 2) % 5];
     frozen.iter().for_each(|number| cluster.freeze(*number));

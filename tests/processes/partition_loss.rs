@@ -361,3 +361,26 @@ fn a_loss_that_is_refused_without_a_majority_leaves_a_damaged_replica_as_it_is()
         assert!(read.body == value(key), "{key}: status {}", read.status);
     }
 }
+
+#[test]
+fn the_command_lists_lost_name_directories() {
+    let mut cluster = Cluster::prepare(5, Options::default().small().flags(&["--rebuild-after", "10m"]));
+    // With two witnesses the voters outlast the directories.
+    for witness in [3, 4] {
+        cluster.node_mut(witness).flag(&["--weight", "0"]);
+    }
+    cluster.start_all();
+    cluster.wait_until_settled();
+    cluster.wait_for_voters(5);
+
+    [1, 2].into_iter().for_each(|number| cluster.freeze(number));
+    [1, 2].into_iter().for_each(|number| cluster.kill9(number));
+    wait_until("a directory is listed", PATIENCE, || {
+        let table = text(&tumen(&cluster, 0, &["partitions", "--lost"]).stdout);
+        check(table.lines().any(|line| line.contains("names-") && line.contains("LOST")), || table.clone())
+    });
+    wait_until("the list of children has a warning", PATIENCE, || {
+        let listed = tumen(&cluster, 0, &["children"]);
+        check(text(&listed.stderr).contains("name directories are lost"), || format!("{listed:?}"))
+    });
+}

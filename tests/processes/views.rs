@@ -170,7 +170,7 @@ fn look(http: &Http, node: &str, truth: &Truth) -> Result<(), String> {
     let metrics = http.get(node, "/metrics")?.text();
     let sample =
         |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<usize>().ok());
-    for state in ["up", "leaving", "away", "lost", "unreachable", "restarted"] {
+    for state in ["up", "leaving", "away", "lost", "unreachable", "restarted", "silent"] {
         let counted = sample(&format!("tumen_members{{state=\"{state}\"}}"));
         let known = counts(&known);
         let wanted = known.get(state).copied().unwrap_or(0);

@@ -2,6 +2,7 @@
 
 mod drains;
 mod formats;
+mod grace;
 mod lagging;
 mod late_releases;
 mod settings;
@@ -22,7 +23,8 @@ const fn ms(millis: u64) -> Duration {
 }
 
 fn cluster_of(nodes: usize, seed: u64) -> World {
-    let mut world = World::new(seed, 16, 3, Config { min_nodes: nodes, ..Config::default() });
+    let mut world =
+        World::new(seed, 16, 3, Config { min_nodes: nodes, silence_grace: ms(0), ..Config::default() });
     let boots: Vec<_> = (1..=nodes).map(|n| world.start(n)).collect();
     world.pass(ms(10));
     world.lead(&boots[0]);
@@ -363,8 +365,13 @@ fn storms_never_make_two_primaries_and_always_clear() {
     }
 }
 
+/// Every second seed has a grace, which some of the storms' freezes outlast.
+fn config_of(seed: u64) -> Config {
+    Config { silence_grace: ms(if seed.is_multiple_of(2) { 2000 } else { 0 }), ..Config::default() }
+}
+
 fn storm(seed: u64) {
-    let mut world = World::new(seed, 12, 2, Config { min_nodes: 3, ..Config::default() });
+    let mut world = World::new(seed, 12, 2, Config { min_nodes: 3, ..config_of(seed) });
     world.unknown_outcomes = 100;
     for n in 1..=5 {
         world.start(n);
@@ -418,7 +425,7 @@ fn storm(seed: u64) {
 }
 
 fn replicated_cluster_of(nodes: usize, seed: u64) -> World {
-    let mut world = World::replicated(seed, 16, 3, Config { min_nodes: nodes, ..Config::default() });
+    let mut world = World::replicated(seed, 16, 3, Config { min_nodes: nodes, ..config_of(seed) });
     let boots: Vec<_> = (1..=nodes).map(|n| world.start(n)).collect();
     world.pass(ms(10));
     world.lead(&boots[0]);

@@ -129,7 +129,7 @@ pub struct NodeHealth {
     /// Status of the node. It is `critical` if the node is lost. The answering node also reports itself as `critical` while
     /// it has no lease.
     pub status: Status,
-    /// State of the node in the cluster: `up`, `leaving`, `away` or `lost`. The state is `unreachable` if the answering node
+    /// State of the node in the cluster: `up`, `silent`, `leaving`, `away` or `lost`. The state is `unreachable` if the answering node
     /// is cut off from the majority and from this node.
     pub state: String,
     /// Boot id of the node, in hexadecimal.

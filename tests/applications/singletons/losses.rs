@@ -10,7 +10,7 @@ use tumen_core::names::{Name, directories, directory_of, era};
 use super::{Tickets, Version, assert_once, draw, job, request_json};
 use crate::SECOND;
 
-/// Of seven nodes, some have no replica of a directory.
+/// Of seven nodes, two have no replica of the directories.
 pub(super) const NODES: usize = 7;
 
 /// Ends all nodes but one for good, and continues from that one.
@@ -27,9 +27,15 @@ pub(super) async fn recover_from(cluster: &TestCluster, survivor: usize) {
 
 /// Ends three replicas of a name's directory for good, but no majority of the voters. Returns the losses that it has accepted.
 pub(super) async fn lose_directory(cluster: &TestCluster, names: &[String]) -> Vec<PartitionId> {
-    let snapshot = cluster.any_node().snapshot().unwrap();
     let voters =
         (0..NODES).map(|number| cluster.node(number).runtime().voters()).max_by_key(|it| it.len()).unwrap();
+
+    // The voters outlast a directory only if one of them holds no data.
+    let witness = cluster.node(cluster.number_of(voters.first().unwrap()));
+    witness.admin().set_weight(witness.name(), 0).await.unwrap();
+    sleep(3 * SECOND).await;
+
+    let snapshot = witness.snapshot().unwrap();
     let victims = names.iter().find_map(|name| {
         let replicas = &snapshot.assignment(directory_of(&Name::new(name).unwrap()))?.copies;
         let mut nodes: Vec<_> = replicas.iter().map(|at| snapshot.members[*at as usize].name()).collect();
@@ -48,6 +54,7 @@ pub(super) async fn lose_directory(cluster: &TestCluster, names: &[String]) -> V
             lost.push(id);
         }
     }
+    witness.admin().set_weight(witness.name(), witness.config().weight).await.unwrap();
     lost
 }
 
@@ -72,7 +79,8 @@ async fn after_a_recovery_each_child_runs_once_with_its_state_and_a_higher_fence
     let cluster = TestCluster::new(NODES).seed(1).disks().start(version.setup()).await;
     let names = start_children(&cluster, version).await;
 
-    recover_from(&cluster, 4).await;
+    assert!(!cluster.node(0).runtime().voters().contains(cluster.node(6).name()), "it has no directory");
+    recover_from(&cluster, 6).await;
     cluster.restart(0).await;
     cluster.restart(1).await;
     sleep(5 * SECOND).await;
@@ -80,7 +88,7 @@ async fn after_a_recovery_each_child_runs_once_with_its_state_and_a_higher_fence
     assert_once(&cluster, &names);
     for name in &names {
         assert!(job(name, |job| job.starts) > 1, "{name}");
-        assert_eq!(cluster.node(4).child::<Tickets>(name).draw().await.unwrap(), 2, "{name}");
+        assert_eq!(cluster.node(6).child::<Tickets>(name).draw().await.unwrap(), 2, "{name}");
     }
     let report = request_json(&cluster, "GET /invariants", "").await;
     assert!(report["invariants"]["one_instance"]["observations"].as_u64() > Some(0), "{report}");

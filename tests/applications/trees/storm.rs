@@ -48,6 +48,8 @@ async fn run(seed: u64) {
     WORLD.take();
     let nodes = 3 + seed as usize % 3;
     let cluster = TestCluster::new(nodes).seed(seed);
+    // Most faults outlast this grace, and some don't.
+    let setup = |node| setup(node).silence_grace(SECOND / 2);
     let cluster = if seed % 4 == 3 { cluster.disks() } else { cluster }.start(setup).await;
     let is_over = Cell::new(false);
     let faults = async {

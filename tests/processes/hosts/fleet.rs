@@ -2,16 +2,19 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use serde_json::json;
 use tumen_harness::hosts::{self, NameServer};
 use tumen_harness::node::bare;
 use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
 
-/// Prepares four pods, of which two found a cluster.
-fn prepare(seed: &str) -> (Cluster, NameServer) {
+const CHILDREN: usize = 30;
+
+/// Prepares pods, of which two found a cluster.
+fn prepare(pods: usize, seed: &str) -> (Cluster, NameServer) {
     let flags = ["--join", seed, "--bootstrap-expect", "2", "--http", ":8080", "--partitions", "16"];
-    let mut cluster = Cluster::prepare(4, Options::default().hosts().alone().flags(&flags));
+    let mut cluster = Cluster::prepare(pods, Options::default().hosts().alone().flags(&flags));
     cluster.hosts().delay(Duration::from_millis(20), Duration::from_millis(10));
 
     for number in 0..cluster.len() {
@@ -43,7 +46,7 @@ fn pods_form_one_cluster_through_a_name_whose_addresses_change() {
     if hosts::has_passed() {
         return;
     }
-    let (mut cluster, names) = prepare("pods.test:7100");
+    let (mut cluster, names) = prepare(4, "pods.test:7100");
     names.list([0]);
     cluster.launch(0);
     wait_until_unready(&cluster, 0, "waits for other nodes");
@@ -60,7 +63,7 @@ fn pods_form_one_cluster_through_the_name_of_their_http_ports() {
     if hosts::has_passed() {
         return;
     }
-    let (mut cluster, names) = prepare("http://pods.test:8080");
+    let (mut cluster, names) = prepare(4, "http://pods.test:8080");
     names.list(0..4);
     cluster.start_all();
     cluster.wait_until_settled();
@@ -72,7 +75,7 @@ fn new_pods_that_meet_each_other_first_found_no_second_cluster() {
     if hosts::has_passed() {
         return;
     }
-    let (mut cluster, names) = prepare("pods.test:7100");
+    let (mut cluster, names) = prepare(4, "pods.test:7100");
     let old = [2, 3];
     names.list(old);
     old.iter().for_each(|number| cluster.launch(*number));
@@ -88,4 +91,91 @@ fn new_pods_that_meet_each_other_first_found_no_second_cluster() {
 
     cluster.heal();
     assert_eq!(cluster.wait_until_settled()["id"], before["id"]);
+}
+
+fn start_with_children(pods: usize) -> (Cluster, NameServer) {
+    let (mut cluster, names) = prepare(pods, "pods.test:7100");
+    names.list(0..pods);
+    super::start(&mut cluster);
+    for nth in 0..CHILDREN {
+        let order = json!({ "name": format!("job-{nth}"), "kind": "echo", "args": "" });
+        wait_until("the child is started", PATIENCE, || {
+            let answer = cluster.http.post(&cluster.node(0).http, "/children", &order)?;
+            check(matches!(answer.status, 200 | 201), || answer.text())
+        });
+    }
+    (cluster, names)
+}
+
+/// Calls a child, and returns the pod and the fence of its instance.
+fn instance(cluster: &Cluster, nth: usize) -> (usize, u64) {
+    let http = &cluster.node(cluster.awake()[0]).http;
+    let echoed = wait_until("the child answers", PATIENCE, || {
+        let answer = cluster.http.post_text(http, &format!("/children/job-{nth}/echo"), "")?;
+        check(answer.status == 200, || answer.text()).map(|()| answer.json())
+    });
+    (cluster.number_of(echoed["node"].as_str().unwrap()), echoed["fence"].as_u64().unwrap())
+}
+
+fn instances(cluster: &Cluster) -> Vec<(usize, u64)> {
+    (0..CHILDREN).map(|nth| instance(cluster, nth)).collect()
+}
+
+#[test]
+#[ignore = "needs network namespaces: .ci/full hosts"]
+fn a_silent_pod_keeps_its_children_for_the_grace_and_a_killed_one_does_not() {
+    if hosts::has_passed() {
+        return;
+    }
+    let (mut cluster, _names) = start_with_children(3);
+    let before = instances(&cluster);
+    for (place, pause_ms) in [(1, 900), (0, 900), (1, 2300), (0, 2300)] {
+        let victim = (cluster.leader(0) + place) % 3;
+        cluster.freeze(victim);
+        std::thread::sleep(Duration::from_millis(pause_ms));
+        cluster.thaw(victim);
+        cluster.wait_until_settled();
+        assert_eq!(instances(&cluster), before, "after {pause_ms} ms");
+    }
+
+    cluster.cut(0, &[1, 2]);
+    std::thread::sleep(Duration::from_millis(1700));
+    cluster.heal();
+    cluster.wait_until_settled();
+    assert_eq!(instances(&cluster), before, "after the cut");
+
+    let frozen_at = Instant::now();
+    cluster.freeze(before[0].0);
+    let (successor, fence) = instance(&cluster, 0);
+    let frozen = frozen_at.elapsed();
+    cluster.thaw(before[0].0);
+    cluster.wait_until_settled();
+
+    let killed_at = Instant::now();
+    cluster.kill9(successor);
+    assert!(before[0].1 < fence && fence < instance(&cluster, 0).1);
+    let killed = killed_at.elapsed();
+    eprintln!("\n  a child is back {frozen:.2?} after a freeze, and {killed:.2?} after a kill");
+    assert!((killed..frozen).contains(&Duration::from_secs(3)));
+}
+
+#[test]
+#[ignore = "needs network namespaces: .ci/full hosts"]
+fn children_survive_all_but_three_voters_of_seven_pods() {
+    if hosts::has_passed() {
+        return;
+    }
+    let (mut cluster, names) = start_with_children(7);
+    let survivors = cluster.wait_for_voters(5).split_off(2);
+    cluster.wait_until_settled();
+    let before = instances(&cluster);
+
+    (0..7).filter(|pod| !survivors.contains(pod)).for_each(|pod| cluster.kill9(pod));
+    names.list(survivors.iter().copied());
+    for ((pod, fence), after) in before.into_iter().zip(instances(&cluster)) {
+        assert!(
+            if survivors.contains(&pod) { after.1 == fence } else { after.1 > fence },
+            "{fence} on {pod}: {after:?}"
+        );
+    }
 }

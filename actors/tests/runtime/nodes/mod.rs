@@ -109,6 +109,8 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         coordinator: coordinator::Config {
             min_nodes,
             loopback: Some(loopback),
+            // These tests freeze and cut off nodes to have them replaced.
+            silence_grace: Duration::ZERO,
             ..coordinator::Config::default()
         },
         membership: membership::Config::default(),
