@@ -107,7 +107,10 @@ impl<const LIMITED: bool> Storm<LIMITED> {
         let builder = if seed % 5 < 2 { builder } else { builder.disks() };
         let storm = Self {
             begun: Instant::now(),
-            cluster: builder.start(application::setup::<LIMITED>).await,
+            // Most faults outlast this grace, and some don't.
+            cluster: builder
+                .start(|node| application::setup::<LIMITED>(node).silence_grace(SECOND / 2))
+                .await,
             last_number: Cell::new(0),
             confirmed: RefCell::default(),
             refused: RefCell::default(),

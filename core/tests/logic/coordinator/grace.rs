@@ -1,8 +1,8 @@
 //! Members that are only silent, and the partitions that move after a failover.
 
-use tumen_core::cluster::coordinator::Config;
+use tumen_core::cluster::coordinator::{Config, certify_change};
 use tumen_core::cluster::member::Status;
-use tumen_core::ids::NodeBoot;
+use tumen_core::ids::{GroupId, NodeBoot};
 
 use super::{World, ms, name};
 
@@ -62,5 +62,36 @@ fn only_the_partitions_of_a_failed_member_move_to_it_or_to_its_replacement() {
             let share = world.served().values().filter(|boot| **boot == heir).count();
             assert!((64 / nodes..=64_usize.div_ceil(nodes)).contains(&share), "{share} for one of {nodes}");
         }
+    }
+}
+
+#[test]
+fn the_layout_after_a_failover_is_balanced_and_no_rebalance_changes_it() {
+    for seed in crate::storms::seeds(20) {
+        let create = if seed.is_multiple_of(2) { World::new } else { World::replicated };
+        let replication = if seed.is_multiple_of(2) { 1 + seed % 3 } else { 3 };
+        let config = Config { rebuild_after: ms(4000), ..Config::default() };
+        let mut world = create(seed, 5 + (seed * 7 % 31) as u32, replication as u32, config);
+        world.zones = world.chance(4) as usize;
+        let nodes = 3 + world.chance(4) as usize;
+        let (mut world, victim) = start(world, nodes);
+
+        world.kill(&victim);
+        let absence = ms(u64::from(500 + world.chance(6000)));
+        world.pass(absence);
+        world.weight = [50, 100, 100, 300][world.chance(4) as usize];
+        let heir = [2, 8, 9][world.chance(3) as usize];
+        world.start(heir);
+        world.pass(ms(10_000));
+
+        // Health measures the balance in the same way.
+        let after = world.snapshot().clone();
+        let cost = certify_change(Some(&after), &after, GroupId::Users).unwrap();
+        assert_eq!((cost.lower_bound, cost.primary_bound, cost.zone_violations), (0, 0, 0), "seed {seed}");
+        assert_eq!(after.validate(), Ok(()), "seed {seed}");
+
+        world.rebalance().unwrap();
+        world.pass(ms(1000));
+        assert_eq!(world.snapshot().version, after.version, "seed {seed}");
     }
 }

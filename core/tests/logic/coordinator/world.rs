@@ -16,7 +16,7 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::lease::{self, Holder, Release, Reply, Request};
 use tumen_core::cluster::loopback::Loopback;
 use tumen_core::cluster::mark::Mark;
-use tumen_core::cluster::member::NodeInfo;
+use tumen_core::cluster::member::{NodeInfo, Zone};
 use tumen_core::cluster::snapshot::{GroupSpec, Mode, Snapshot};
 use tumen_core::ids::*;
 use tumen_core::partitioner::Partitioner;
@@ -75,6 +75,8 @@ pub(crate) struct World {
     boots: u64,
     /// Weight of the next node that starts.
     pub(crate) weight: u32,
+    /// Number of zones over which the next nodes are spread.
+    pub(crate) zones: usize,
     /// Nodes for which another process refuses connections, although they are alive.
     pub(crate) refusing: BTreeSet<NodeName>,
     /// Number of proposals per thousand that are committed without a known outcome.
@@ -134,6 +136,7 @@ impl World {
             config,
             boots: 0,
             weight: 100,
+            zones: 0,
             refusing: BTreeSet::new(),
             unknown_outcomes: 0,
             stop_takes: None,
@@ -182,7 +185,7 @@ impl World {
             id: NodeBoot::new(name(n), Boot(self.boots)),
             address: format!("127.0.0.1:{}", 7000 + n),
             http: None,
-            zone: None,
+            zone: n.checked_rem(self.zones).map(|zone| Zone(format!("zone-{zone}").into())),
             weight: self.weight,
             services,
             protocol: 1,
