@@ -252,7 +252,7 @@ impl Target {
         let kind = segment(uri, 1).ok()?;
         let name = segment(uri, 2).ok()?;
         let (kind, index) =
-            indexes::all(node).find(|(own, it)| it.is_http && *own == kind && it.name == name)?;
+            node.indexes().all().find(|(own, it)| it.is_http && *own == kind && it.name == name)?;
         let lookup = Some(LookupTarget { index: index.name, values: indexes::values(uri) });
         Some(Self { role: Role::Entity, kind, key: String::new(), message: None, delay: None, lookup })
     }

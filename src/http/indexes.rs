@@ -15,7 +15,7 @@ use super::error_response::ErrorResponse;
 use super::handlers::get;
 use super::messages::{json_response, segment};
 use crate::error::Error;
-use crate::index::{Cursor, IndexInfo, JsonLookup, Lookup, PAGE_LEN_DEFAULT};
+use crate::index::{Cursor, JsonLookup, Lookup, PAGE_LEN_DEFAULT};
 use crate::node::Node;
 
 /// Marks a lookup that the hook has admitted. Its client may know only the entities that it finds.
@@ -35,18 +35,12 @@ struct Parameters {
 
 /// Returns the routes of lookups. An application without indexes may have their paths for routes of its own.
 pub(super) fn routes(node: &Node) -> Router<AppState> {
-    if all(node).next().is_none() {
+    if node.indexes().all().next().is_none() {
         return Router::new();
     }
     Router::new()
         .route("/indexes/{kind}/{index}", get(page))
         .route("/indexes/{kind}/{index}/count", get(count))
-}
-
-/// Returns the indexes of a node's program, each with its kind.
-pub(super) fn all(node: &Node) -> impl Iterator<Item = (&'static str, IndexInfo)> {
-    let kinds = node.entity_client().entity_kinds().all.iter();
-    kinds.flat_map(|kind| kind.indexes.iter().map(|index| (kind.name, *index)))
 }
 
 pub(super) async fn list(State(app): State<AppState>) -> Json<Value> {
@@ -62,8 +56,7 @@ pub(super) async fn verify(State(app): State<AppState>) -> Result<Json<Value>, E
 async fn page(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
     let lookup = lookup(&app.node, request.uri())?;
     let page = lookup.await.map_err(|why| for_client(why, &request))?;
-    let found: Vec<_> = page.found.iter().map(|it| json!({ "key": it.key, "value": it.value })).collect();
-    Ok(json_response(json!({ "found": found, "next": page.next }).to_string().into()))
+    Ok(json_response(json!(page).to_string().into()))
 }
 
 async fn count(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {

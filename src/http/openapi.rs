@@ -7,14 +7,13 @@ use axum::extract::State;
 use serde_json::{Map, Value, json};
 
 use super::app::AppState;
-use super::indexes;
 use super::operations::{MESSAGE_PARAMETERS, OPERATIONS, Operation, WATCH_PARAMETERS};
 use super::parameters::LAST_EVENT_ID;
 use crate::index::{IndexInfo, PartType};
 use crate::json::{JsonInterface, JsonRoute, Receiver, RouteDocs};
 
 pub(super) async fn show(State(app): State<AppState>) -> Json<Value> {
-    let offered: Vec<_> = indexes::all(&app.node).filter(|(_, index)| index.is_http).collect();
+    let offered: Vec<_> = app.node.indexes().all().filter(|(_, index)| index.is_http).collect();
     Json(describe(app.node.json(), &offered))
 }
 

@@ -21,17 +21,16 @@ pub(super) fn of_cluster(client: &Client) -> Result<Vec<IndexStatus>, CliError> 
     }
 }
 
-/// Returns a line for the index, and one for each entity that blocks its build.
+/// Returns a line for the index, and one for each further entity that blocks its build.
 pub(super) fn status_lines(index: &IndexStatus) -> Vec<String> {
-    let IndexStatus { kind, name, partitions, ready, indexed, entities, .. } = index;
+    let IndexStatus { kind, name, partitions, ready, .. } = index;
     let Some(reason) = &index.reason else { return vec![format!("{kind}.{name} is ready")] };
 
-    let mut line = format!("{kind}.{name} is ready in {ready} of {partitions} partitions");
-    if *entities > 0 {
-        line += &format!(", and has {indexed} of about {entities} entities of the others");
-    }
-    let mut lines = vec![format!("{line}: {}", printable(reason))];
-    for failed in &index.failed {
+    let reason = printable(reason);
+    let mut lines =
+        vec![format!("{kind}.{name} is NOT READY ({ready} of {partitions} partitions have it): {reason}")];
+    // The reason names the first.
+    for failed in index.failed.iter().skip(1) {
         lines.push(format!("{kind}.{name} cannot index {:?}: {}", failed.key, printable(&failed.error)));
     }
     lines
