@@ -60,6 +60,7 @@ use dashmap::DashMap;
 use futures_util::future::BoxFuture;
 use ractor::ActorCell;
 use tokio::sync::broadcast;
+use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
 use tumen_core::names::balance::Balance;
@@ -327,7 +328,10 @@ impl Names {
 
     /// Applies a committed snapshot. A node that is not a member of it no longer answers under any name.
     pub(crate) fn handle_snapshot(&self, snapshot: &Arc<Snapshot>) {
-        self.parts.overseer.set_alone(snapshot.servers().all(|member| *member.id() == self.parts.peers.me));
+        // With an arbiter, a node that is no member can take over too.
+        let is_alone =
+            snapshot.servers().all(|it| *it.id() == self.parts.peers.me && !it.info.shows(Mark::Arbiter));
+        self.parts.overseer.set_alone(is_alone);
         self.parts.table.handle_snapshot(snapshot);
         self.parts.reclaimer.handle_snapshot(snapshot);
         self.parts.messenger.handle_snapshot(snapshot);

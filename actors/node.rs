@@ -15,6 +15,7 @@
 //!  assembly, supervision, stopping
 //!  sessions, snapshot_distribution             react to peers and to new snapshots
 //!  lost_members                                ends the wait for replies of lost members
+//!  arbitration                                 renews the arbiter's record, or takes over
 //!  founding, recovering, side_changes          move the node from one cluster to another
 //!  raft_events                                 does the leader's work
 //!  parts ─▶ lifecycle, cluster_view, cluster_identity, admission, sides, raft_node, cluster_config, …
@@ -22,6 +23,7 @@
 
 mod actor_troubles;
 mod admission;
+mod arbitration;
 mod assembly;
 mod callers;
 mod capacity;
@@ -91,7 +93,7 @@ pub use self::leader_requests::LeaderRequestError;
 pub use self::lifecycle::StartError;
 use self::parts::NodeParts;
 pub use self::recovering::{NotRecovered, Recovered, Survey};
-pub use self::settings::{SeedDiscovery, Settings, StrategyFactory, TransportFactory};
+pub use self::settings::{ArbiterSettings, SeedDiscovery, Settings, StrategyFactory, TransportFactory};
 use crate::calls::Kinds;
 use crate::calls::merging::MergeCounts;
 use crate::cluster::LeaseGuard;
@@ -486,7 +488,9 @@ impl Runtime {
     /// Stops waiting for unreachable members of this node's former cluster. The node then founds a new, empty cluster
     /// without them, unless it meets a living cluster. Returns false, and changes nothing, if the node was not waiting.
     pub fn found_without_missing(&self) -> bool {
-        self.parts.admission.ignore_missing_members()
+        let waited_for_arbiter =
+            self.parts.arbitration.as_ref().is_some_and(|it| it.order_founding(&self.parts));
+        self.parts.admission.ignore_missing_members() || waited_for_arbiter
     }
 
     /// Returns the other cluster of the same name that this node has met, if neither cluster may be dropped automatically.
@@ -554,7 +558,11 @@ impl Runtime {
     /// The reason why it does not.
     pub fn ready(&self) -> Result<(), NotReady> {
         let parts = &self.parts;
+        let arbiter_obstacle = || parts.arbitration.as_ref()?.obstacle();
         let refusal = || {
+            if let Some(why) = arbiter_obstacle() {
+                return why;
+            }
             if let Some(rival) = parts.admission.rival() {
                 return format!(
                     "{} belongs to another cluster of the same name: see `tumen doctor`",
@@ -577,7 +585,9 @@ impl Runtime {
             // A new node first sends its lease request to itself, and that refusal explains nothing.
             let is_new = recovering::lineage(parts).is_none() && parts.transport.sessions().is_empty();
             let why = || if is_new { "this node is not in a cluster yet".to_owned() } else { refusal() };
-            return Err(NotReady::NoPlan(parts.admission.founding_obstacle().unwrap_or_else(why)));
+            return Err(NotReady::NoPlan(
+                parts.admission.founding_obstacle().or_else(arbiter_obstacle).unwrap_or_else(why),
+            ));
         };
         if snapshot.member(parts.id.node.as_str()).is_none_or(|member| *member.id() != parts.id) {
             let unknown = parts.runtime.replication.cluster_kinds().known().numbering_of(&snapshot).err();
@@ -586,6 +596,12 @@ impl Runtime {
 
         if !parts.runtime.lease_guard.is_open() {
             return Err(NotReady::NoLease(refusal()));
+        }
+        if !parts.identity.info.is_caller() && parts.arbitration.as_ref().is_some_and(|it| !it.has_written())
+        {
+            let why = arbiter_obstacle()
+                .unwrap_or_else(|| "it has not written the arbiter's record yet".to_owned());
+            return Err(NotReady::NoLease(why));
         }
         if !parts.configuration.is_up_to_date(snapshot.cluster) {
             return Err(NotReady::NoConfiguration);

@@ -19,10 +19,12 @@
 //! # }
 //! ```
 
+mod arbiter;
 mod cluster;
 mod injection;
 mod recorder;
 
+pub use arbiter::TestArbiter;
 pub use cluster::{Injected, TestCluster, TestClusterBuilder};
 pub use injection::{Hook, Injection};
 pub use recorder::Recorder;

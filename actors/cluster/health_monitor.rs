@@ -81,6 +81,8 @@ struct HealthParts {
     power_cut: Mutex<Option<Reason>>,
     /// Problem of the node's certificate.
     certificate: Mutex<Option<Reason>>,
+    /// What this node knows about its arbiter.
+    arbiter: Mutex<Vec<Reason>>,
     /// The members' stalled disks.
     disks: Mutex<Vec<Reason>>,
     /// The members that are short of disk or memory.
@@ -117,6 +119,7 @@ impl Health {
                 check_requested,
                 power_cut: Mutex::default(),
                 certificate,
+                arbiter: Mutex::default(),
                 disks,
                 shortages: Mutex::default(),
                 actors: Mutex::default(),
@@ -177,6 +180,15 @@ impl Health {
         }
     }
 
+    /// Sets the reasons about the arbiter, and requests a check if they have changed.
+    pub fn report_arbiter(&self, reasons: Vec<Reason>) {
+        let mut present = self.shared.arbiter.lock();
+        if *present != reasons {
+            *present = reasons;
+            self.request_check();
+        }
+    }
+
     /// Sets the members' stalled disks, and requests a check if they have changed.
     pub fn report_disks(&self, problems: Vec<Reason>) {
         let mut present = self.shared.disks.lock();
@@ -208,6 +220,7 @@ impl Health {
         let mut reported = inputs.reported.clone();
         reported.extend(self.shared.power_cut.lock().clone());
         reported.extend(self.shared.certificate.lock().clone());
+        reported.extend_from_slice(&self.shared.arbiter.lock());
         reported.extend_from_slice(&self.shared.disks.lock());
         reported.extend_from_slice(&self.shared.shortages.lock());
         reported.extend(self.actor_reports().iter().flat_map(|(node, report)| report.reasons(node)));

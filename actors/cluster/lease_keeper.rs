@@ -7,14 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::task::AbortHandle;
 use tumen_core::Moment;
+use tumen_core::cluster::arbiter::{Permit, has_outsiders};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::lease::{
     Config, Decision, Effect, Holder, Need, Refusal, Release, Reply, Request, Tuner,
 };
+use tumen_core::cluster::recovery::Lineage;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{NodeBoot, NodeName, Version};
 use tumen_core::wire::LeaseFrame;
@@ -33,12 +35,33 @@ pub type LocalRequestHandler = Arc<dyn Fn(LeaseFrame) + Send + Sync>;
 #[derive(Clone, Debug)]
 pub struct Lease {
     holder: Arc<Mutex<Holder>>,
+    has_arbiter: bool,
+    permit: Arc<Mutex<Permit>>,
+    /// The generation of the applied snapshot, if its members serve only with a permit.
+    arbitrated: Arc<Mutex<Option<Lineage>>>,
 }
 
 impl Lease {
     /// Creates the lease of a boot that has just started.
-    pub fn new(me: NodeBoot, config: Config) -> Self {
-        Self { holder: Arc::new(Mutex::new(Holder::new(me, config))) }
+    pub fn new(me: NodeBoot, config: Config, has_arbiter: bool) -> Self {
+        let holder = Arc::new(Mutex::new(Holder::new(me, config)));
+        Self { holder, has_arbiter, permit: Arc::default(), arbitrated: Arc::default() }
+    }
+
+    /// Locks the arbiter's permit. Send [`LeaseKeeperMsg::Wake`] after a change.
+    pub fn permit(&self) -> MutexGuard<'_, Permit> {
+        self.permit.lock()
+    }
+
+    /// Returns whether the leader has granted a lease, even if the node lacks the permit to use it.
+    pub fn is_granted(&self, now: Moment) -> bool {
+        self.with(|holder| holder.holds(now))
+    }
+
+    /// Returns the time until which the node may serve by a lease with this end.
+    fn permitted_end(&self, lease_end: Moment) -> Moment {
+        let arbitrated = *self.arbitrated.lock();
+        arbitrated.map_or(lease_end, |ours| lease_end.min(self.permit().end(ours)))
     }
 
     /// Records partitions that were stopped permanently. This is a direct call and not a message: a later call of
@@ -147,7 +170,9 @@ impl LeaseKeeper {
         for effect in effects {
             match effect {
                 Effect::SendRequest { to, request } => self.send_request(state, to, request),
-                Effect::PublishLeaseEnd { lease_end: until } => self.lease_guard.set_lease_end(until),
+                Effect::PublishLeaseEnd { lease_end: until } => {
+                    self.lease_guard.set_lease_end(self.lease.permitted_end(until))
+                }
                 Effect::Pause => {
                     let now = self.clock.now();
                     let was_stalled = now.since(state.requested_at) > self.lease.config().length / 2;
@@ -162,6 +187,14 @@ impl LeaseKeeper {
                     state.need.handle_resume(self.clock.now(), self.lease.config().length);
                     tracing::info!(node = %self.me, "lease granted, serving");
                 }
+            }
+        }
+
+        // The permit changes without the holder.
+        if self.lease.has_arbiter && !self.lease_guard.is_leaving() {
+            let until = self.lease.permitted_end(self.lease.with(|holder| holder.lease_end()));
+            if until != self.lease_guard.lease_end() {
+                self.lease_guard.set_lease_end(until);
             }
         }
 
@@ -255,6 +288,8 @@ impl Actor for LeaseKeeper {
         }
         if let LeaseKeeperMsg::SnapshotApplied(snapshot) = &message {
             state.reports_need = snapshot.all_have(Feature::LeaseSetting);
+            let needs_permit = self.lease.has_arbiter && !has_outsiders(snapshot);
+            *self.lease.arbitrated.lock() = needs_permit.then(|| Lineage::from(&**snapshot));
         }
         if let LeaseKeeperMsg::Reply(Reply { decision: answer, number, .. }) = &message {
             let granted_in = match answer {

@@ -21,6 +21,7 @@ use tumen_core::partitions::replication;
 use tumen_core::wire::PROTOCOL;
 
 use super::admission::{Admission, Founder};
+use super::arbitration::{self, Arbitration};
 use super::cluster_config::{self, ClusterConfig};
 use super::cluster_identity::{ClusterIdentity, Greeter};
 use super::cluster_view::{AppliedSnapshot, ClusterView, SnapshotConsumer};
@@ -67,9 +68,10 @@ const TRUNCATE_AFTER_ENTRIES: u64 = 1024;
 pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque<NodeParts>>, StartError> {
     let settings = callers::restrict(settings)?;
     let clock = settings.clock;
+    let arbitration = Arbitration::new(&settings).map(Arc::new);
 
     // A node that starts with others can recover damaged votes from them. A node that founds a cluster alone cannot.
-    let expects_other_nodes = !settings.may_found || settings.bootstrap_expect > 1;
+    let expects_other_nodes = !settings.may_found || settings.bootstrap_expect > 1 || arbitration.is_some();
     let if_damaged =
         if expects_other_nodes { DamagedStorePolicy::StartEmpty } else { DamagedStorePolicy::Refuse };
     if let Some(data_dir) = &settings.data_dir {
@@ -275,7 +277,9 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
         crate::entities::kinds_in(&kinds.users),
     ));
 
+    let lease = Lease::new(id.clone(), settings.coordinator.lease, identity.info.shows(Mark::Arbiter));
     let parts: Arc<Opaque<NodeParts>> = Arc::new(NodeParts {
+        arbitration,
         admission: Admission::new(
             clock,
             Arc::clone(&identity),
@@ -314,13 +318,14 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
                 coordinator: ports.coordinator.clone(),
                 replication: replication.clone(),
                 snapshots,
+                lease: lease.clone(),
                 lease_guard: lease_guard.clone(),
             },
             transport: transport.clone(),
             view: Arc::clone(&view),
         },
         runtime: LocalRuntime {
-            lease: Lease::new(id.clone(), settings.coordinator.lease),
+            lease,
             lease_guard,
             worker_table,
             invariant_monitor,
@@ -374,7 +379,9 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
     parts.transport.start();
     let former = former.into_iter().map(|member| member.address).collect();
     lifecycle.spawn_until_stopping(founding::dial_members(Arc::clone(&parts), former));
-    if parts.admission.founder.is_some() {
+    if let Some(arbitration) = &parts.arbitration {
+        arbitration::start(&parts, arbitration);
+    } else if parts.admission.founder.is_some() {
         lifecycle.spawn_until_stopping(founding::found_cluster(Arc::clone(&parts)));
     }
 
@@ -402,6 +409,7 @@ fn node_flags(settings: &Settings, kinds: &Kinds) -> Vec<String> {
         (settings.storage().is_none(), Mark::InMemory),
         (settings.may_found, Mark::Founds),
         (settings.is_caller, Mark::Caller),
+        (!settings.is_caller && settings.arbiter.is_some(), Mark::Arbiter),
         (settings.coordinator.initial_format < Format::Tables, Mark::FoundsOldFormat),
         (!settings.is_caller && kinds.iter().any(WorkerKind::is_replicated), Mark::Replicates),
         (

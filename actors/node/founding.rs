@@ -29,6 +29,7 @@ use tumen_core::cluster::greeting::{ClusterSummary, Greeting, MeetingOutcome};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Generation, Kind, NodeBoot, PartitionId, Version};
 
+use super::admission::Founder;
 use super::events::Event;
 use super::parts::NodeParts;
 use super::raft_events;
@@ -89,10 +90,15 @@ pub(super) async fn found_cluster(parts: Arc<Opaque<NodeParts>>) {
         }
     }
 
+    found(&parts, founder, ClusterId(clock::random_u64()), parts.clock.unix()).await;
+}
+
+/// Founds a cluster with this node as its only voter.
+pub(super) async fn found(parts: &NodeParts, founder: &Founder, id: ClusterId, founded_at: UnixMillis) {
     let founding = control::Founding {
-        id: ClusterId(clock::random_u64()),
+        id,
         name: founder.cluster.clone(),
-        founded_at: parts.clock.unix(),
+        founded_at,
         generation: Generation::ZERO,
         groups: founder.groups.clone(),
     };

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::cluster::coordinator::AskError;
+use tumen_core::cluster::recovery::Lineage;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest, RequestResult};
 use tumen_core::ids::{ClusterId, NodeName};
 use tumen_core::partitions::replication::LossNotAccepted;
@@ -14,6 +15,7 @@ use super::cluster_view::ClusterView;
 use crate::actor_port::ActorPort;
 use crate::cluster::LeaseGuard;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
+use crate::cluster::lease_keeper::Lease;
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
 use crate::replication::Replication;
@@ -50,6 +52,7 @@ pub(super) struct LocalAnswers {
     pub(super) coordinator: ActorPort<AssignmentCoordinatorMsg>,
     pub(super) replication: Replication,
     pub(super) snapshots: Snapshots,
+    pub(super) lease: Lease,
     pub(super) lease_guard: LeaseGuard,
     pub(super) transport: Transport,
 }
@@ -200,6 +203,10 @@ impl LocalAnswers {
                 has_lease: self.lease_guard.is_open(),
                 replicas: self.replication.replicas().replica_contents(),
             }),
+            ClusterRequest::BorrowPermit { cluster, generation } => {
+                let end = self.lease.permit().own_end(Lineage { cluster, generation });
+                Ok(ClusterReply::PermitLeft(end.since(self.lease_guard.now())))
+            }
             other => Err(other),
         }
     }

@@ -8,6 +8,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 
 use super::admission::Admission;
+use super::arbitration::Arbitration;
 use super::cluster_config::ClusterConfig;
 use super::cluster_identity::ClusterIdentity;
 use super::cluster_view::ClusterView;
@@ -44,6 +45,7 @@ pub(super) struct NodeParts {
     pub(super) view: Arc<ClusterView>,
     pub(super) identity: Arc<ClusterIdentity>,
     pub(super) admission: Admission,
+    pub(super) arbitration: Option<Arc<Arbitration>>,
     pub(super) sides: Sides,
     pub(super) raft: Arc<CurrentRaftNode>,
     pub(super) configuration: Arc<ClusterConfig>,

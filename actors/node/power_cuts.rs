@@ -43,27 +43,38 @@ pub(super) async fn record(
 ) -> Vec<InSyncUpdate> {
     let mut renewing: BTreeSet<PartitionId> = updates.iter().map(|update| update.partition).collect();
     renewing.retain(|partition| parts.runtime.replication.replicas().is_renewing(*partition));
+    if !record_partitions(parts, &renewing, within).await {
+        updates.retain(|update| !renewing.contains(&update.partition));
+    }
+    updates
+}
 
+/// Records that these partitions may have lost writes. Returns false if the caller has to try again.
+pub(super) async fn record_partitions(
+    parts: &NodeParts,
+    partitions: &BTreeSet<PartitionId>,
+    within: Duration,
+) -> bool {
     let key = power_cuts::key(&parts.id.node);
     // The store's own `get` hides reserved keys.
     let entry = parts.configuration.store.view().configuration().get(key.as_str()).cloned();
     let recorded = entry.as_ref().map(|entry| power_cuts::parse(&entry.value)).unwrap_or_default();
-    if renewing.is_subset(&recorded) {
-        return updates;
+    if partitions.is_subset(&recorded) {
+        return true;
     }
 
     let expected = entry.map_or(ExpectedVersion::Nothing, |entry| ExpectedVersion::Version(entry.version));
-    let value = power_cuts::value(&(&recorded | &renewing));
+    let value = power_cuts::value(&(&recorded | partitions));
     match parts.configuration.write(key, expected, Some(value), within).await {
         Ok(_) => {}
         Err(ConfigFailure::Refused(Refused::Full)) => tracing::error!(
-            partitions = ?renewing,
-            "partitions may have lost writes in a power cut; health does not show it, because the configuration is full"
+            ?partitions,
+            "partitions may have lost writes; health does not show it, because the configuration is full"
         ),
         Err(error) => {
-            tracing::debug!(%error, "power cut not recorded, the primaries retry");
-            updates.retain(|update| !renewing.contains(&update.partition));
+            tracing::debug!(%error, "possible loss of writes not recorded, retrying");
+            return false;
         }
     }
-    updates
+    true
 }

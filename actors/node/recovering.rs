@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tumen_core::cluster::arbiter::Record;
 use tumen_core::cluster::greeting::Greeting;
 use tumen_core::cluster::recovery::{self, HeldReplica, LEAP, Lineage, Remains};
 use tumen_core::cluster::release::Release;
@@ -134,18 +135,20 @@ pub(super) fn recovery_hint(parts: &NodeParts) -> Option<&'static str> {
     }
 
     let long = parts.runtime.lease_guard.closed_for().is_some_and(|closed| closed >= HINT_AFTER);
-    (long && !parts.identity.each_side_serves() && lineage(parts).is_some()).then_some(
+    (long && parts.arbitration.is_none() && !parts.identity.each_side_serves() && lineage(parts).is_some()).then_some(
         "if a majority of the voters is lost for good, `tumen cluster recover` continues with the data of this node",
     )
 }
 
 /// Returns what a recovery from this node would keep and lose. Changes nothing.
 pub(super) async fn survey(parts: &NodeParts) -> Result<Survey, NotRecovered> {
-    Ok(survey_remains(parts).await?.0)
+    Ok(survey_remains(parts, LIST_REPLICAS_WITHIN).await?.0)
 }
 
-async fn survey_remains(
+/// Each other node has the time `within` to list its replicas.
+pub(super) async fn survey_remains(
     parts: &NodeParts,
+    within: Duration,
 ) -> Result<(Survey, Vec<HeldReplica>, StoredRaftState), NotRecovered> {
     let not_needed = |why: &str| Err(NotRecovered::NotNeeded(why.to_owned()));
     if parts.lifecycle.is_stopping() || parts.runtime.lease_guard.is_leaving() {
@@ -161,7 +164,7 @@ async fn survey_remains(
     }
     match parts.runtime.lease_guard.closed_for() {
         None => return not_needed("this node has its lease, so a majority of the voters works"),
-        Some(closed) if closed < WITHOUT_LEASE => {
+        Some(closed) if closed < WITHOUT_LEASE && parts.arbitration.is_none() => {
             return not_needed("this node had its lease until a moment ago; retry after 3 s");
         }
         Some(_) => {}
@@ -188,11 +191,7 @@ async fn survey_remains(
             continue;
         }
 
-        match parts
-            .leader_requests
-            .send_to_node(node, ClusterRequest::ListReplicas, LIST_REPLICAS_WITHIN)
-            .await
-        {
+        match parts.leader_requests.send_to_node(node, ClusterRequest::ListReplicas, within).await {
             Some(Ok(ClusterReply::Replicas { has_lease: true, .. })) => {
                 return not_needed(&format!("{node} has its lease, so a majority of the voters works"));
             }
@@ -233,7 +232,7 @@ pub(super) async fn recover(
     gives_up: bool,
 ) -> Result<Recovered, NotRecovered> {
     let _guard = parts.raft.recovery_lock.lock().await;
-    let (survey, held, stored) = survey_remains(parts).await?;
+    let (survey, held, stored) = survey_remains(parts, LIST_REPLICAS_WITHIN).await?;
 
     let unconfirmed: BTreeSet<NodeName> = survey.missing.difference(stopped).cloned().collect();
     if !unconfirmed.is_empty() {
@@ -248,6 +247,25 @@ pub(super) async fn recover(
         return Err(NotRecovered::Better { node, partitions });
     }
 
+    let mut claim = None;
+    if let Some(arbitration) = &parts.arbitration {
+        claim = Some(arbitration.claim_for_operator(parts, survey.lineage).await?);
+    }
+
+    tracing::warn!(stopped = %listed(stopped), gives_up, "operator ordered a recovery from this node");
+    let recovered = begin_generation(parts, &survey, &held, stored, claim.as_ref()).await?;
+    wait_until_serving(parts, recovered.lineage).await?;
+    Ok(recovered)
+}
+
+/// Makes this node the only voter of the next generation. With an arbiter, `claim` is the record that names that generation.
+pub(super) async fn begin_generation(
+    parts: &Arc<Opaque<NodeParts>>,
+    survey: &Survey,
+    held: &[HeldReplica],
+    stored: StoredRaftState,
+    claim: Option<&Record>,
+) -> Result<Recovered, NotRecovered> {
     let StoredRaftState { mut state, term, last } = stored;
     if let Some(known) = parts.configuration.of(survey.plan.cluster)
         && known.version() > state.configuration.version()
@@ -255,13 +273,18 @@ pub(super) async fn recover(
         state.configuration = known;
     }
 
-    let term = Term(term.max(survey.plan.term).max(parts.view.leader_term()).0 + LEAP);
-    let random = clock::random_u64();
-    let now = parts.clock.unix();
+    let former = match claim {
+        Some(claim) => Arc::new(recovery::predecessor_of(claim.holder, &survey.plan)),
+        None => Arc::clone(&survey.plan),
+    };
+    let term = Term(term.max(former.term).max(parts.view.leader_term()).0 + LEAP);
+    let random = claim.map_or_else(clock::random_u64, |claim| claim.holder.generation.0);
+    let now = claim.map_or_else(|| parts.clock.unix(), |claim| claim.time);
+
     let numbering = parts.runtime.replication.cluster_kinds().known().numbering_of(&survey.plan);
     let mut survivor = parts.identity.info.clone();
     numbering.map_err(|why| NotRecovered::Unable(why.to_string()))?.record_in([&mut survivor]);
-    let next = state.recovered(&survey.plan, &survivor, &held, term, random, now);
+    let next = state.recovered(&former, &survivor, held, term, random, now);
     let Some(first_snapshot) = next.snapshot.clone() else {
         return Err(NotRecovered::Unable("it has no snapshot".into()));
     };
@@ -273,10 +296,9 @@ pub(super) async fn recover(
 
     tracing::warn!(
         node = %parts.id, cluster = %survey.plan.cluster, from = %survey.plan.version, to = %first_snapshot.version,
-        stopped = %listed(stopped), joining = %listed(&survey.reachable), gives_up,
-        "operator ordered a recovery from this node, a new generation begins with its data"
+        joining = %listed(&survey.reachable), "a new generation begins with the data of this node"
     );
-    set_outdated_aside(parts, &survey).await;
+    set_outdated_aside(parts, survey).await;
 
     let aside = set_aside_dir(parts, survey.lineage);
     let begun = raft_events::replace_raft_node(parts, |former| {
@@ -295,13 +317,13 @@ pub(super) async fn recover(
         return Err(NotRecovered::Failed(why));
     }
 
-    let recovered = Recovered { lineage: Lineage::from(&*first_snapshot), version: first_snapshot.version };
+    Ok(Recovered { lineage: Lineage::from(&*first_snapshot), version: first_snapshot.version })
+}
+
+/// Waits until this node serves in the generation that it has begun, and then lets the connected nodes join.
+pub(super) async fn wait_until_serving(parts: &NodeParts, next: Lineage) -> Result<(), NotRecovered> {
     let deadline = Instant::now() + SERVES_WITHIN;
-    while parts
-        .view
-        .snapshots
-        .newest()
-        .is_none_or(|snapshot| snapshot.generation != first_snapshot.generation)
+    while parts.view.snapshots.newest().is_none_or(|snapshot| snapshot.generation < next.generation)
         || !parts.runtime.lease_guard.is_open()
     {
         if Instant::now() >= deadline {
@@ -310,12 +332,15 @@ pub(super) async fn recover(
         tokio::time::sleep(CHECK_EVERY).await;
     }
 
-    // The connected nodes received a greeting of the former generation. They reconnect, and thereby learn of the new
-    // one.
+    greet_again(parts);
+    Ok(())
+}
+
+/// Ends all sessions, because their greetings are outdated. The nodes reconnect, and thereby learn where this one belongs.
+pub(super) fn greet_again(parts: &NodeParts) {
     for session in parts.transport.sessions() {
         parts.transport.disconnect(&session.peer);
     }
-    Ok(recovered)
 }
 
 /// Copies the replicas of which another survivor has more. By them, `tumen set-aside restore` tells the keys that lack its writes
@@ -331,7 +356,7 @@ async fn set_outdated_aside(parts: &NodeParts, survey: &Survey) {
 }
 
 /// Returns the directory for the data of a generation that this node leaves. `None`: it has no data directory.
-fn set_aside_dir(parts: &NodeParts, lineage: Lineage) -> Option<PathBuf> {
+pub(super) fn set_aside_dir(parts: &NodeParts, lineage: Lineage) -> Option<PathBuf> {
     let name = format!("generation-{}-{}", lineage.recoveries(), parts.clock.unix().0);
     parts.raft.data_dir.as_ref().map(|dir| dir.join(store::set_aside::DIR_NAME).join(name))
 }
@@ -454,7 +479,7 @@ fn member_addresses(snapshot: Option<&Snapshot>, me: &NodeName) -> Vec<String> {
 }
 
 /// Copies this node's data into `aside`, for an operator.
-async fn set_aside(parts: &NodeParts, aside: &Path) -> Result<(), String> {
+pub(super) async fn set_aside(parts: &NodeParts, aside: &Path) -> Result<(), String> {
     private_files::create_dir_all(aside).map_err(|error| error.to_string())?;
     parts.runtime.replication.disk_writer().copy_to(aside).await.map_err(|error| error.to_string())?;
     parts.raft.copy_votes(aside).await.map_err(|error| error.to_string())?;

@@ -19,6 +19,7 @@ use tumen_core::ids::{GroupId, NodeName};
 use tumen_core::names::placement_registry::PlacementRegistry;
 
 use crate::clock::Clock;
+use crate::cluster::arbiter::Arbiter;
 use crate::cluster::consensus;
 use crate::names::child::ChildKinds;
 use crate::names::conflicts::Resolver;
@@ -34,6 +35,16 @@ pub type TransportFactory =
 
 /// Creates the user's own assignment strategies, in addition to the built-in ones.
 pub type StrategyFactory = Arc<dyn Fn() -> Vec<Box<dyn Strategy>> + Send + Sync>;
+
+/// A node's arbiter, and how the node uses it.
+pub struct ArbiterSettings {
+    /// The store of the record.
+    pub store: Arc<dyn Arbiter>,
+    /// Time for which the cluster serves after a renewal.
+    pub window: Duration,
+    /// True if the node may give up entities and replicated state by itself.
+    pub may_lose_data: bool,
+}
 
 /// All settings of one node.
 pub struct Settings {
@@ -65,6 +76,8 @@ pub struct Settings {
     pub discover: Option<SeedDiscovery>,
     /// True if this node may found a cluster. Never true for a node that has seeds or discovers them.
     pub may_found: bool,
+    /// Decides which node continues after the loss of a majority.
+    pub arbiter: Option<ArbiterSettings>,
     /// Priority during a network partition: consistency or availability.
     pub consistency: SplitPolicy,
     /// Decides which actor keeps a name that two sides have. Only used if availability has priority.

@@ -20,6 +20,7 @@ use tumen_core::cluster::voters;
 use tumen_core::ids::{GroupId, NodeBoot, NodeName};
 use tumen_core::partitions::reconcile::local_assignments;
 
+use super::arbitration;
 use super::parts::NodeParts;
 use super::raft_events::StoreIds;
 use crate::names::Names;
@@ -237,6 +238,8 @@ async fn close(parts: &NodeParts, deadline: Instant) {
 
     tracing::debug!("stopping, closing the Raft node");
     parts.lifecycle.end_tasks();
+    let metrics = parts.raft.consensus().metrics().borrow().clone();
+    let was_only_voter = metrics.voters_committed && metrics.voters.values().eq([&parts.id.node]);
     parts.raft.stop().await;
     parts.runtime.replication.stop();
     parts.hub.close();
@@ -247,6 +250,7 @@ async fn close(parts: &NodeParts, deadline: Instant) {
     // No further request can arrive, so the replicas' data is final and matches all answers.
     parts.runtime.replication.disk_writer().close().await;
     parts.lifecycle.close_tasks(deadline).await;
+    let _ = tokio::time::timeout_at(deadline, arbitration::release(parts, was_only_voter)).await;
 
     tracing::info!(node = %parts.id, "node stopped");
 }

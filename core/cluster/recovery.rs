@@ -277,6 +277,20 @@ impl ControlState {
     }
 }
 
+/// Returns a snapshot from which a recovery begins `next`, if it takes that generation as its random number. The survivor may
+/// have missed generations in between, so the numbers leap once for each.
+pub fn predecessor_of(next: Lineage, known: &Snapshot) -> Snapshot {
+    let missed = next.recoveries().saturating_sub(Lineage::from(known).recoveries() + 1);
+    let mut snapshot = known.clone();
+    snapshot.generation.0 += missed << 32;
+    snapshot.version.0 += missed * LEAP;
+    snapshot.term.0 += missed * LEAP;
+    for assignment in snapshot.groups.iter_mut().flat_map(|group| &mut group.assignments) {
+        assignment.epoch.0 += missed * LEAP;
+    }
+    snapshot
+}
+
 /// Records where the survivor's logs end. Later entries in the data that other nodes set aside are then known as lost.
 fn losses_after_recovery(former: &Snapshot, held: &[HeldReplica]) -> AcceptedLosses {
     let ends = held.iter().map(|held| (held.partition, held.last)).collect_map();

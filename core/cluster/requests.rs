@@ -11,7 +11,7 @@ use crate::cluster::coordinator::{AskError, Departure, Preview};
 use crate::cluster::recovery::HeldReplica;
 use crate::cluster::settings::ClusterSetting;
 use crate::cluster::snapshot::Snapshot;
-use crate::ids::{Epoch, NodeName, PartitionId, Version};
+use crate::ids::{ClusterId, Epoch, Generation, NodeName, PartitionId, Version};
 use crate::partitions::replica_set::{Record, ReplicaId};
 use crate::partitions::replication::{LogPosition, LossNotAccepted, Report, SealProgress};
 
@@ -82,6 +82,14 @@ pub enum ClusterRequest {
     /// Change the lease. `None` lets the cluster choose. Answered by [`ClusterReply::SettingApplied`]. Send it only if the
     /// leader has [`Feature::LeaseSetting`](crate::cluster::feature::Feature::LeaseSetting).
     SetLease(Option<Duration>),
+    /// Report the rest of this node's own [permit](super::arbiter::Permit). Every node with
+    /// [`Mark::Arbiter`](super::mark::Mark::Arbiter) answers, by [`ClusterReply::PermitLeft`].
+    BorrowPermit {
+        /// The sender's cluster.
+        cluster: ClusterId,
+        /// Its generation.
+        generation: Generation,
+    },
 }
 
 /// Reply to a [`ClusterRequest`].
@@ -135,6 +143,8 @@ pub enum ClusterReply {
         /// True if it had another value before.
         changed: bool,
     },
+    /// Time for which nobody can take over from that generation.
+    PermitLeft(Duration),
 }
 
 /// Result of accepting the loss of a partition.

@@ -87,7 +87,8 @@ impl Node {
     }
 
     /// Starts to build one of several nodes that have the same settings and no disks, such as the pods of a Deployment. The
-    /// node takes the name of its host, and listens at the port of its first seed. It needs [`Builder::bootstrap_expect`].
+    /// node takes the name of its host, and listens at the port of its first seed. It needs [`Builder::bootstrap_expect`]
+    /// or [`Builder::arbiter`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -141,6 +142,11 @@ impl Builder {
     /// Sets the HTTP interfaces of nodes to join. The list may contain the node's own. See [`Config::known_nodes`].
     pub fn known_nodes<S: Into<String>>(self, seeds: impl IntoIterator<Item = S>) -> Self {
         self.set_texts("known_nodes", seeds)
+    }
+
+    /// Sets the URL of the [arbiter](crate::arbiter). See [`Config::arbiter`].
+    pub fn arbiter(self, url: impl Into<String>) -> Self {
+        self.set_text("arbiter", url.into())
     }
 
     /// Sets the directory for data that must survive a restart. See [`Config::data_dir`].
@@ -212,6 +218,8 @@ impl Builder {
         conflicts(ConflictPolicy) |rule| rule.show();
         partitioner(Partitioner) |partitioner| partitioner.show();
         bootstrap_expect(u32) |n| n.show();
+        arbiter_window(Duration) |time| time.show();
+        arbiter_may_lose_data(bool) |is_allowed| is_allowed.show();
         min_nodes(u32) |n| n.show();
         initial_format(u32) |n| n.show();
         create(CreatePolicy) |when| when.show();

@@ -11,7 +11,7 @@ use tumen_actors::clock::Clock;
 use tumen_actors::cluster::consensus;
 use tumen_actors::names::child::ChildKinds;
 use tumen_actors::names::conflicts::Resolver;
-use tumen_actors::node::{SeedDiscovery, Settings, TransportFactory};
+use tumen_actors::node::{ArbiterSettings, SeedDiscovery, Settings, TransportFactory};
 use tumen_actors::platform;
 use tumen_actors::transport::tls::Tls;
 use tumen_actors::transport::{self, Cookies};
@@ -125,13 +125,15 @@ pub(super) struct HostedCode {
 pub(super) fn settings(
     config: &Config,
     addresses: Addresses,
-    RuntimeHooks { discover, supervisor, .. }: RuntimeHooks,
+    RuntimeHooks { discover, arbiter, supervisor, .. }: RuntimeHooks,
     connect: TransportFactory,
     strategies: Vec<Arc<dyn Strategy>>,
     HostedCode { replicated, children, placements, resolver }: HostedCode,
 ) -> Settings {
-    let knows_others = !config.join.is_empty() || discover.is_some();
-    let founds = !knows_others || config.bootstrap_expect.is_some();
+    let knows_others = !config.join.is_empty() || discover.is_some() || arbiter.is_some();
+    let founds = !knows_others || config.bootstrap_expect.is_some() || arbiter.is_some();
+    // With an arbiter, one node is enough for an application that stores nothing.
+    let intended_size = config.bootstrap_expect.or((arbiter.is_some() && !replicated).then_some(1));
     let is_for_development = !knows_others && config.cookie.is_none() && !config.is_given("replication");
 
     Settings {
@@ -148,6 +150,11 @@ pub(super) fn settings(
         seeds: config.join.iter().map(Value::show).collect(),
         discover,
         may_found: founds,
+        arbiter: arbiter.map(|store| ArbiterSettings {
+            store,
+            window: config.arbiter_window,
+            may_lose_data: config.arbiter_may_lose_data,
+        }),
         consistency: config.consistency,
         resolver,
         bootstrap_expect: config.bootstrap_expect.map_or(1, |expect| expect as usize),
@@ -185,8 +192,7 @@ pub(super) fn settings(
         placements,
         health: config.health(),
         is_for_development,
-        small_size: config
-            .bootstrap_expect
+        small_size: intended_size
             .filter(|nodes| *nodes < config.replication && !config.is_given("replication")),
         clock: Clock::system(),
         connect,

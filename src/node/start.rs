@@ -84,7 +84,18 @@ async fn start_node(
 ) -> Result<Node> {
     adapt_to_build();
 
-    config.check_seeds(hooks.discover.is_some() || hooks.surroundings.is_some())?;
+    // A simulated node reaches no real server.
+    if hooks.arbiter.is_none() && hooks.surroundings.is_none() {
+        hooks.arbiter = crate::arbiter::from_config(&config)?;
+    }
+    if hooks.arbiter.is_some() && config.consistency.is_available() {
+        return Err(Error::Registration(
+            "an arbiter lets only one side serve, so it needs consistency majority".into(),
+        ));
+    }
+
+    config
+        .check_seeds(hooks.discover.is_some() || hooks.arbiter.is_some() || hooks.surroundings.is_some())?;
     application.check()?;
     application.own_routes.check().await?;
 

@@ -26,6 +26,7 @@ use tumen_lab::network::{ALL_NODES, NetworkConditions, SimulatedNetwork};
 
 pub use self::injection::Injected;
 use self::injection::Injections;
+use super::TestArbiter;
 use crate::node::{Builder, Node, Simulation};
 
 /// Environment variable that replaces the seed of every cluster.
@@ -52,6 +53,7 @@ pub struct TestClusterBuilder {
     has_disks: bool,
     runs_handlers_twice: bool,
     seed: Option<u64>,
+    has_arbiter: bool,
     is_fleet: bool,
     initial_format: Format,
 }
@@ -73,6 +75,7 @@ pub struct TestCluster {
     initial_format: Format,
     standstill_ended: Notify,
     injections: Injections,
+    arbiter: Option<TestArbiter>,
     state: Mutex<State>,
 }
 
@@ -135,6 +138,12 @@ impl TestClusterBuilder {
     /// ```
     pub const fn disks(mut self) -> Self {
         self.has_disks = true;
+        self
+    }
+
+    /// Gives all nodes one [`TestArbiter`], in place of the arbiter in their settings. They find each other through it.
+    pub const fn arbiter(mut self) -> Self {
+        self.has_arbiter = true;
         self
     }
 
@@ -209,6 +218,7 @@ impl TestClusterBuilder {
             initial_format: self.initial_format,
             standstill_ended: Notify::new(),
             injections: Injections::default(),
+            arbiter: self.has_arbiter.then(TestArbiter::default),
             state: Mutex::new(state),
         };
 
@@ -236,6 +246,7 @@ impl TestCluster {
             has_disks: false,
             runs_handlers_twice: false,
             seed: None,
+            has_arbiter: false,
             is_fleet: false,
             initial_format: Format::NEWEST,
         }
@@ -244,6 +255,14 @@ impl TestCluster {
     /// Returns the seed of this run.
     pub const fn seed(&self) -> u64 {
         self.seed
+    }
+
+    /// Returns the arbiter, for its faults.
+    ///
+    /// # Panics
+    /// The cluster has [none](TestClusterBuilder::arbiter).
+    pub const fn arbiter(&self) -> &TestArbiter {
+        self.arbiter.as_ref().expect("the TestCluster has an arbiter: use `arbiter()` before `start`")
     }
 
     /// Returns a hash of the run so far: of the faults, and of all messages between nodes with their times and their order.
@@ -455,8 +474,8 @@ impl TestCluster {
             network,
             clock,
             address: address(number),
-            seeds,
-            founders,
+            seeds: if self.arbiter.is_some() { Vec::new() } else { seeds },
+            founders: if self.arbiter.is_some() { 1 } else { founders },
             disk: disk.clone(),
             always_uses_disk: self.has_disks,
             has_own_host: self.is_fleet,
@@ -472,7 +491,12 @@ impl TestCluster {
             .initial_format(self.initial_format.number())
             .running_handlers_twice(self.runs_handlers_twice);
 
-        let node = setup(builder).simulated(simulation).start().await;
+        let builder = match &self.arbiter {
+            Some(arbiter) => setup(builder.min_nodes(1)).own_arbiter(arbiter.for_node(number)),
+            None => setup(builder),
+        };
+
+        let node = builder.simulated(simulation).start().await;
         let node = node.unwrap_or_else(|why| panic!("node-{number} did not start: {why}"));
         self.install_injector(number, &node);
         Member { node, is_running: true, is_isolated: false, disk }

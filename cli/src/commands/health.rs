@@ -95,8 +95,16 @@ fn node_table(health: &NodesHealth) -> String {
 
 /// Returns the contacted node's health reasons with this code. Nodes of older versions may have none.
 pub(super) fn reasons(client: &Client, code: &str) -> Result<Vec<HealthReason>, CliError> {
+    reasons_where(client, |other| other == code)
+}
+
+/// As [`reasons`], for several codes.
+pub(super) fn reasons_where(
+    client: &Client,
+    fits: impl Fn(&str) -> bool,
+) -> Result<Vec<HealthReason>, CliError> {
     match client.get::<ClusterHealth>("/health/cluster") {
-        Ok(health) => Ok(health.value.reasons.into_iter().filter(|reason| reason.code == code).collect()),
+        Ok(health) => Ok(health.value.reasons.into_iter().filter(|reason| fits(&reason.code)).collect()),
         Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(Vec::new()),
         Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
         Err(why) => Err(why),

@@ -355,6 +355,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         data_format: Option<&'a tumen::http::shapes::ClusterFormat>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         failback_paused: Vec<tumen::http::shapes::HealthReason>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        arbiter: Vec<tumen::http::shapes::HealthReason>,
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         storage: BTreeMap<String, tumen::http::shapes::NodeStorage>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -376,6 +378,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let catching_up = transfers::catching_up(client)?;
     let format = data_format(client)?;
     let lease = settings::lease(client)?;
+    let arbiter = super::doctor::arbiter::reasons(client)?;
     let failback_paused = health::reasons(client, "failback_paused")?;
     let storage = storage::of_cluster(client)?;
     let indexes = indexes::of_cluster(client)?;
@@ -396,6 +399,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             catching_up,
             data_format: format.as_ref(),
             failback_paused,
+            arbiter,
             storage: storage.nodes,
             indexes,
             set_aside,
@@ -441,6 +445,9 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     }
     for difference in settings::differences(client)? {
         print_line(format_args!("{:<12}{difference}", "settings"))?;
+    }
+    for reason in arbiter {
+        print_line(format_args!("{:<12}{}", "arbiter", reason.message))?;
     }
     for reason in failback_paused {
         print_line(format_args!("{:<12}{}", "failback", reason.message))?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Config;
+use crate::cluster::arbiter::ArbiterConcern;
 use crate::cluster::capacity::{ByteSize, Resource};
 use crate::cluster::disk_stalls::Stall;
 use crate::cluster::restore;
@@ -330,6 +331,13 @@ pub enum Reason {
         /// The member.
         node: NodeName,
     },
+    /// The arbiter fails, holds this node back, or has let the cluster continue after a loss.
+    Arbiter {
+        /// Which of these.
+        concern: ArbiterConcern,
+        /// Cause and consequence, for people.
+        details: String,
+    },
 }
 
 impl Reason {
@@ -349,6 +357,7 @@ impl Reason {
             Self::FailbackPaused(_) => "failback_paused",
             Self::VotersSlow { .. } => "voters_slow",
             Self::DiskSlow { .. } => "disk_slow",
+            Self::Arbiter { concern, .. } => concern.code(),
             Self::PartitionsLost(_) => "partitions_lost",
             Self::PartitionsUnserved(_) => "partitions_unserved",
             Self::PartitionsStalled(_) => "partitions_stalled",
@@ -421,6 +430,7 @@ impl Reason {
             | Self::VotersSlow { .. }
             | Self::DiskSlow { .. }
             | Self::NodeSilent { .. }
+            | Self::Arbiter { .. }
             | Self::NodeUnreachable { .. } => About::Nodes,
             Self::PartitionsLost(_)
             | Self::PartitionsUnserved(_)
@@ -541,6 +551,7 @@ impl Reason {
             | Self::RestoreUnfinished { .. }
             | Self::NodeRestarted { .. }
             | Self::NodeSilent { .. }
+            | Self::Arbiter { .. }
             | Self::NodeUnreachable { .. } => Vec::new(),
         }
     }
@@ -616,6 +627,7 @@ impl fmt::Display for Reason {
             Self::NotMember => f.write_str("this node is not a member yet"),
             Self::NoLeader => f.write_str("the cluster has no leader"),
             Self::NoLease => f.write_str("this node has no lease: it reaches no majority of the voters"),
+            Self::Arbiter { details, .. } => f.write_str(details),
             Self::NodeLost { node } => write!(f, "{node} is lost"),
             Self::NodeSilent { node } => write!(f, "{node} is silent, and calls to its actors wait"),
             Self::NodeAway { node } => write!(f, "{node} has stopped and is expected back"),
@@ -654,7 +666,7 @@ impl fmt::Display for Reason {
             }
             Self::WritesMaybeLost { partitions } => write!(
                 f,
-                "the last acknowledged writes before a power cut may be missing in {}",
+                "the last acknowledged writes before a takeover or a power cut may be missing in {}",
                 ranges(partitions)
             ),
             Self::PartitionsOpening(one) => {

@@ -8,6 +8,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 #![allow(unreachable_pub, reason = "a test is its own crate")]
 
+mod arbiter;
 mod lease;
 mod outbox;
 mod replication;

@@ -77,10 +77,16 @@ impl TestCluster {
 
     /// A cluster looks settled until it has noticed a cut link or a stalled disk.
     fn is_at_rest(&self, is_settled: bool) -> bool {
+        // The window has to pass.
+        let has_outage = self.arbiter.as_ref().is_some_and(|arbiter| arbiter.has_outage());
+        if is_settled && has_outage {
+            return false;
+        }
+
         let state = self.lock();
         let is_faulty =
             |member: &Member| !member.is_running || member.is_isolated || member.disk.is_stalled();
-        let has_fault = state.has_cut_links || state.members.iter().any(is_faulty);
+        let has_fault = state.has_cut_links || has_outage || state.members.iter().any(is_faulty);
         let wait = if is_settled { REACT_WITHIN } else { UNSETTLED_FOR };
         if has_fault { state.last_fault_at.elapsed() >= wait } else { is_settled }
     }

@@ -1,0 +1,61 @@
+//! The rules of the arbiter: one record outside the cluster decides which generation may serve.
+//!
+//! ```text
+//!  generation 1   stamp ─ swap ─▶ permit ────────────────────┤ stamp + window: no lease reaches further
+//!  another node             read ─ read ─ read ─ unchanged for window + drift ─ swap ─▶ generation 2
+//! ```
+//!
+//! Raft still decides everything within a generation. A node serves while it has both its lease and a [`Permit`].
+
+mod permit;
+mod record;
+mod watch;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::permit::Permit;
+pub use self::record::{ADDRESSES_MAX, Loss, Record};
+pub use self::watch::{Action, Config, Obstacle, Own, Role, Watch};
+use crate::cluster::mark::Mark;
+use crate::cluster::member::NodeInfo;
+use crate::cluster::snapshot::Snapshot;
+
+/// What health reports about the arbiter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ArbiterConcern {
+    /// This node could not read or write the record.
+    Failing,
+    /// Not all nodes have the arbiter, so none takes over.
+    Off,
+    /// The record was deleted lately, or replaced by an older one.
+    WentBack,
+    /// This node waits until it may serve or take over.
+    Waiting,
+    /// The cluster has lately continued without some of its replicas.
+    TakenOver,
+}
+
+impl ArbiterConcern {
+    /// Its name for programs.
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Failing => "arbiter_failing",
+            Self::Off => "arbiter_off",
+            Self::WentBack => "arbiter_went_back",
+            Self::Waiting => "arbiter_waiting",
+            Self::TakenOver => "arbiter_takeover",
+        }
+    }
+}
+
+/// Returns whether a node is an *outsider*: it would serve without asking the arbiter.
+pub fn is_outsider(node: &NodeInfo) -> bool {
+    !node.is_caller() && !node.shows(Mark::Arbiter)
+}
+
+/// Returns whether a member is an outsider. A lost one counts, because it may still vote.
+pub fn has_outsiders(snapshot: &Snapshot) -> bool {
+    snapshot.members.iter().any(|member| is_outsider(&member.info))
+}

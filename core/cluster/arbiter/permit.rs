@@ -1,0 +1,40 @@
+//! The time until which nobody can take over from a generation.
+
+use crate::cluster::recovery::Lineage;
+use crate::time::Moment;
+
+/// One node's knowledge of its generation's last renewal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Permit {
+    renewed: Option<(Lineage, Moment)>,
+    borrowed: Option<(Lineage, Moment)>,
+}
+
+impl Permit {
+    /// This node has written the record. `end` is one window after a time *before* it sent the swap.
+    pub const fn handle_renewed(&mut self, lineage: Lineage, end: Moment) {
+        self.renewed = Some((lineage, end));
+    }
+
+    /// Another node has reported the rest of its [own permit](Self::own_end). `end` counts it from *before* the request.
+    pub fn handle_borrowed(&mut self, lineage: Lineage, end: Moment) {
+        self.borrowed = Some((lineage, end.max(end_for(lineage, self.borrowed))));
+    }
+
+    /// The node may serve in this generation strictly before that time.
+    pub fn end(&self, lineage: Lineage) -> Moment {
+        self.own_end(lineage).max(end_for(lineage, self.borrowed))
+    }
+
+    /// The end by this node's own renewals. It lends no other, so that no permit travels in a circle.
+    pub fn own_end(&self, lineage: Lineage) -> Moment {
+        end_for(lineage, self.renewed)
+    }
+}
+
+fn end_for(lineage: Lineage, permit: Option<(Lineage, Moment)>) -> Moment {
+    match permit {
+        Some((holder, end)) if holder == lineage => end,
+        _ => Moment::ZERO,
+    }
+}

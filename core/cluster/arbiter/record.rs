@@ -1,0 +1,137 @@
+//! The arbiter's record, and its text: one line of `key=value`. Later versions may add keys.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::cluster::recovery::Lineage;
+use crate::ids::{ClusterId, ClusterName, Generation, Term};
+use crate::time::UnixMillis;
+
+/// Maximum number of addresses in a record. One that answers leads to all members.
+pub const ADDRESSES_MAX: usize = 24;
+
+/// The content of the record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// Name of the cluster.
+    pub name: ClusterName,
+    /// The generation that may serve.
+    pub holder: Lineage,
+    /// The most recoveries that any holder has had.
+    pub recoveries: u64,
+    /// Rises with each write, and is no earlier than the writer's clock and snapshot. It is the floor of fencing tokens.
+    pub time: UnixMillis,
+    /// No permit lasts longer than this after the write. Zero: the last node has stopped in good order.
+    pub window: Duration,
+    /// True if all members obey the arbiter. Only then may a node take over by itself.
+    pub is_binding: bool,
+    /// The newest term in which the holder's leader has written.
+    pub term: Term,
+    /// True if the holder can have entities or replicated state.
+    pub has_data: bool,
+    /// The last loss, with its `time`.
+    pub loss: Option<(Loss, UnixMillis)>,
+    /// Cluster ports of members.
+    pub addresses: Vec<String>,
+    /// Makes the text unique.
+    pub nonce: u64,
+}
+
+/// The way in which a cluster has continued without some of its replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// A survivor began a generation.
+    Majority,
+    /// A new node founded an empty cluster.
+    Cluster,
+    /// The leader accepted the loss of partitions.
+    Partitions,
+}
+
+impl Loss {
+    /// The name in the record. It never changes.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Majority => "majority",
+            Self::Cluster => "cluster",
+            Self::Partitions => "partitions",
+        }
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Majority => {
+                "a survivor took over: all children restarted, and the last changes of names, children, saved state, schedules, \
+                 metadata, configuration and replicated data may have gone back"
+            }
+            Self::Cluster => {
+                "a new node took over with an empty cluster: declared singletons restarted, and names, other children, saved \
+                 state, schedules, metadata, configuration and replicated data are gone"
+            }
+            Self::Partitions => {
+                "the leader accepted the loss of partitions, which its log names: their children restarted, and their last \
+                 changes may have gone back, also those of saved state and schedules"
+            }
+        })
+    }
+}
+
+impl Record {
+    /// Reads the text of a record. `None`: it is none, or has a later format.
+    pub fn parse(text: &str) -> Option<Self> {
+        let field =
+            |key: &str| text.split_whitespace().find_map(|it| it.strip_prefix(key)?.strip_prefix('='));
+        let number = |key: &str| field(key)?.parse::<u64>().ok();
+        if field("tumen")? != "1" {
+            return None;
+        }
+
+        let losses = [Loss::Majority, Loss::Cluster, Loss::Partitions];
+        let loss = losses.into_iter().find(|loss| field("loss") == Some(loss.name()));
+        let cluster = ClusterId(u64::from_str_radix(field("id")?, 16).ok()?);
+        Some(Self {
+            name: field("cluster")?.parse().ok()?,
+            holder: Lineage { cluster, generation: Generation(number("generation")?) },
+            recoveries: field("recoveries")?.parse::<u32>().ok()?.into(),
+            time: UnixMillis(number("time")?),
+            window: Duration::from_millis(field("window_ms")?.parse::<u32>().ok()?.into()),
+            is_binding: field("binding")?.parse().ok()?,
+            term: Term(number("term")?),
+            has_data: field("data")?.parse().ok()?,
+            loss: loss.zip(number("loss_time").map(UnixMillis)),
+            addresses: field("members")?
+                .split_terminator(',')
+                .take(ADDRESSES_MAX)
+                .map(str::to_owned)
+                .collect(),
+            nonce: number("nonce")?,
+        })
+    }
+}
+
+impl fmt::Display for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            name,
+            holder,
+            recoveries,
+            time,
+            window,
+            is_binding,
+            term,
+            has_data,
+            loss,
+            addresses,
+            nonce,
+        } = self;
+        write!(f, "tumen=1 cluster={name} id={} generation={}", holder.cluster, holder.generation.0)?;
+        write!(f, " recoveries={recoveries} time={time} window_ms={}", window.as_millis())?;
+        write!(f, " binding={is_binding} term={} data={has_data}", term.0)?;
+        if let Some((loss, time)) = loss {
+            write!(f, " loss={} loss_time={time}", loss.name())?;
+        }
+        write!(f, " members={} nonce={nonce}", addresses.join(","))
+    }
+}

@@ -1,0 +1,389 @@
+//! Decides from a node's reads of the record whether it renews, waits, takes over or gives way.
+
+use std::time::Duration;
+
+use super::record::{Loss, Record};
+use crate::cluster::recovery::Lineage;
+use crate::cluster::{lease, sides};
+use crate::ids::{ClusterId, ClusterName, Generation, Term};
+use crate::time::{Moment, UnixMillis};
+
+/// One node's settings.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Name of the cluster.
+    pub name: ClusterName,
+    /// Address of the node's cluster port.
+    pub address: String,
+    /// Length of the permit that a write by this node gives.
+    pub window: Duration,
+    /// The settings of leases, for the drift of clocks.
+    pub lease: lease::Config,
+}
+
+/// A node's place in a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It belongs to none.
+    Empty {
+        /// True if it would found one without an arbiter.
+        may_found: bool,
+        /// True if a connected node belongs to one.
+        reaches_member: bool,
+    },
+    /// It belongs to one, but has no snapshot with which it could continue.
+    Joining(Lineage),
+    /// It reaches no leader with a majority.
+    Survivor(Lineage),
+    /// It has a lease from Raft's leader.
+    Follower(Lineage),
+    /// It leads this term with a majority.
+    Leader(Lineage, Term),
+}
+
+impl Role {
+    /// The generation that the node belongs to.
+    pub const fn lineage(self) -> Option<Lineage> {
+        match self {
+            Self::Empty { .. } => None,
+            Self::Joining(ours) | Self::Survivor(ours) | Self::Follower(ours) | Self::Leader(ours, _) => {
+                Some(ours)
+            }
+        }
+    }
+
+    /// Returns whether Raft works for the node.
+    pub const fn has_majority(self) -> bool {
+        matches!(self, Self::Follower(_) | Self::Leader(..))
+    }
+}
+
+/// What a node knows about itself at one time.
+#[derive(Clone, Debug)]
+pub struct Own {
+    /// That time.
+    pub now: Moment,
+    /// The later of its wall clock and its snapshot's time.
+    pub time: UnixMillis,
+    /// A new random number.
+    pub random: u64,
+    /// Its place in a cluster.
+    pub role: Role,
+    /// The rest of its permit.
+    pub permit_left: Duration,
+    /// True if an [outsider](super::is_outsider) is a member, or may become one through this node.
+    pub has_outsiders: bool,
+    /// True if that was not so for a window and a lease.
+    pub may_bind: bool,
+    /// True if its cluster can have entities or replicated state.
+    pub has_data: bool,
+    /// True if the user lets it give these up.
+    pub may_lose_data: bool,
+    /// Cluster ports of members.
+    pub addresses: Vec<String>,
+}
+
+/// The next step of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Nothing is due.
+    Serve,
+    /// Swap this record in.
+    Renew(Record),
+    /// Swap a [claim](Watch::claim) in, and then recover the cluster or found one.
+    TakeOver,
+    /// Leave the own cluster, which cannot continue.
+    Leave,
+    /// Read again soon.
+    Wait(Obstacle),
+}
+
+/// Why a node neither serves nor takes over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    /// Another node may have a permit.
+    #[error(
+        "this node continues by itself once it reaches the cluster, or the arbiter's record has not changed for a window"
+    )]
+    NotExpired,
+    /// Outsiders may serve.
+    #[error(
+        "this node does not take over, because nodes without the arbiter may still serve; if they are gone for good, run \
+         `tumen cluster recover` at a survivor, or `tumen cluster found` if there is none"
+    )]
+    NotBinding,
+    /// The user has not allowed the loss of data.
+    #[error(
+        "this node does not take over, because entities or replicated state could go back; start the missing nodes, or run \
+         `tumen cluster recover` at a survivor, or `tumen cluster found` if there is none; `arbiter_may_lose_data` allows it"
+    )]
+    Data,
+    /// The node has data of a cluster that was replaced.
+    #[error(
+        "another cluster of this name holds the arbiter's record, and this node keeps its data: see `tumen doctor`"
+    )]
+    Replaced,
+}
+
+/// One node's reads of the record.
+#[derive(Clone, Debug)]
+pub struct Watch {
+    config: Config,
+    /// The result of the last read.
+    stored: Option<Record>,
+    /// The same, unless the record has gone back. Then it is the one from before.
+    known: Option<Record>,
+    /// All requests since then have succeeded, and have found `stored`.
+    unchanged_since: Option<Moment>,
+    /// True if the last change was a renewal.
+    was_renewed: bool,
+    has_written: bool,
+    /// True if the next renewal reports a loss of partitions.
+    has_lost_partitions: bool,
+}
+
+impl Watch {
+    /// Creates the watch of a node that has read nothing.
+    pub const fn new(config: Config) -> Self {
+        Self {
+            config,
+            stored: None,
+            known: None,
+            unchanged_since: None,
+            was_renewed: false,
+            has_written: false,
+            has_lost_partitions: false,
+        }
+    }
+
+    /// A read has returned at `now`. Reads and swaps must not overlap.
+    pub fn handle_read(&mut self, now: Moment, record: Option<Record>) {
+        if record == self.stored {
+            self.unchanged_since.get_or_insert(now);
+            return;
+        }
+
+        let is_newer = record.as_ref().map(|it| it.time) >= self.stored.as_ref().map(|it| it.time);
+        self.was_renewed =
+            is_newer && record.as_ref().map(|it| it.holder) == self.stored.as_ref().map(|it| it.holder);
+        if is_newer {
+            self.known.clone_from(&record);
+        }
+        self.stored = record;
+        self.unchanged_since = Some(now);
+    }
+
+    /// This node's swap has surely succeeded.
+    pub fn handle_written(&mut self, now: Moment, record: Record) {
+        self.has_written = true;
+        self.has_lost_partitions &= record.loss != Some((Loss::Partitions, record.time));
+        self.handle_read(now, Some(record));
+    }
+
+    /// A read or a swap has failed. The holder may be unable to renew for the same reason, so the wait begins again.
+    pub const fn handle_failure(&mut self) {
+        self.unchanged_since = None;
+    }
+
+    /// This node has accepted the loss of partitions.
+    pub const fn handle_lost_partitions(&mut self) {
+        self.has_lost_partitions = true;
+    }
+
+    /// The newest record that this node has seen.
+    pub const fn known(&self) -> Option<&Record> {
+        self.known.as_ref()
+    }
+
+    /// Returns whether the store has lost that record.
+    pub fn has_gone_back(&self) -> bool {
+        self.stored != self.known
+    }
+
+    /// Returns whether this node has shown that it can write the record.
+    pub const fn has_written(&self) -> bool {
+        self.has_written
+    }
+
+    /// Returns the next step. A swap must expect the version of the last read.
+    pub fn decide(&self, own: &Own) -> Action {
+        if let Some(ours) = own.role.lineage()
+            && own.role.has_majority()
+            && self.may_renew(own, ours)
+        {
+            let next = self.renewal(own, ours);
+            return if self.is_due(own, &next) { Action::Renew(next) } else { Action::Serve };
+        }
+
+        let known = self.known.as_ref();
+        let is_binding = known.is_some_and(|it| it.is_binding);
+        let keeps_own_data = own.has_data && own.role.lineage().is_some() && !own.may_lose_data;
+        if !self.is_expired(own.now, self.rank(own)) {
+            let is_replaced =
+                known.zip(own.role.lineage()).is_some_and(|(it, ours)| it.holder.cluster != ours.cluster);
+            if is_replaced && is_binding && self.was_renewed {
+                return if keeps_own_data { Action::Wait(Obstacle::Replaced) } else { Action::Leave };
+            }
+            return Action::Wait(Obstacle::NotExpired);
+        }
+
+        if !is_binding && !matches!(own.role, Role::Empty { may_found: true, .. }) {
+            return Action::Wait(Obstacle::NotBinding);
+        }
+        if keeps_own_data || (known.is_some_and(|it| it.has_data) && !own.may_lose_data) {
+            return Action::Wait(Obstacle::Data);
+        }
+        if matches!(own.role, Role::Joining(_)) { Action::Leave } else { Action::TakeOver }
+    }
+
+    /// Returns the record with which this node begins a generation or a cluster. `None`: another node may have a permit.
+    pub fn claim(&self, own: &Own) -> Option<Record> {
+        if !self.is_expired(own.now, 0) {
+            return None;
+        }
+
+        let known = self.known.as_ref();
+        let random = ClusterId(own.random);
+        let (holder, loss) = match own.role.lineage() {
+            Some(ours) => {
+                let newest = ours.generation.max(Generation(known.map_or(0, |it| it.recoveries) << 32));
+                (Lineage { generation: sides::next_generation(newest, random), ..ours }, Some(Loss::Majority))
+            }
+            None => {
+                let was_running = known.is_some_and(|it| !it.window.is_zero());
+                (
+                    Lineage { cluster: random, generation: Generation::ZERO },
+                    was_running.then_some(Loss::Cluster),
+                )
+            }
+        };
+
+        // The former holder may have made snapshots until its permit ended.
+        let served_ms = self.config.lease.with_drift(self.window()).as_millis() as u64;
+        let time = own.time.max(UnixMillis(known.map_or(0, |it| it.time.0.saturating_add(served_ms + 1))));
+        Some(Record {
+            time,
+            window: whole_millis(self.config.window),
+            // A survivor begins alone, and a founder with all nodes that are present.
+            is_binding: own.role.lineage().is_some() || !own.has_outsiders,
+            term: Term::ZERO,
+            loss: loss.map(|loss| (loss, time)),
+            addresses: vec![self.config.address.clone()],
+            ..self.renewal(own, holder)
+        })
+    }
+
+    /// Returns the record with which the last node ends its cluster, so that the next one need not wait.
+    pub fn release(&self, own: &Own) -> Option<Record> {
+        let ours = own.role.lineage().filter(|ours| self.is_held_by(*ours))?;
+        Some(Record {
+            window: Duration::ZERO,
+            has_data: false,
+            addresses: Vec::new(),
+            ..self.renewal(own, ours)
+        })
+    }
+
+    fn is_held_by(&self, ours: Lineage) -> bool {
+        [&self.stored, &self.known].iter().all(|record| record.as_ref().is_some_and(|it| it.holder == ours))
+    }
+
+    fn may_renew(&self, own: &Own, ours: Lineage) -> bool {
+        if self.is_held_by(ours) {
+            return true;
+        }
+
+        // The record is missing or outdated. It may have named a successor, unless this node's permit rules that out.
+        let known = self.known.as_ref();
+        let is_lost = known.is_none_or(|it| it.holder == ours || it.holder.is_succeeded_by(&ours));
+        if is_lost && (!own.permit_left.is_zero() || self.is_expired(own.now, 0)) {
+            return true;
+        }
+
+        // A running cluster gets its arbiter, which an earlier cluster may have left behind.
+        let is_unused =
+            |it: &Record| (!it.is_binding || it.window.is_zero()) && !ours.is_succeeded_by(&it.holder);
+        own.has_outsiders && known.is_none_or(is_unused)
+    }
+
+    fn renewal(&self, own: &Own, holder: Lineage) -> Record {
+        let known = self.known.as_ref();
+        let held = known.filter(|it| it.holder == holder);
+        let time = own.time.max(UnixMillis(known.map_or(0, |it| it.time.0.saturating_add(1))));
+
+        let mut term = held.map_or(Term::ZERO, |it| it.term);
+        let mut is_binding = held.is_some_and(|it| it.is_binding);
+        // A former leader doesn't know which outsiders its successor admits.
+        if let Role::Leader(_, own_term) = own.role
+            && own_term >= term
+        {
+            term = own_term;
+            is_binding |= own.may_bind;
+        }
+
+        // A node with a longer window may still have its permit. Half of the time has passed on any clock.
+        let passed = self.unchanged_since.map_or(Duration::ZERO, |since| own.now.since(since) / 2);
+        Record {
+            name: self.config.name.clone(),
+            holder,
+            recoveries: holder.recoveries().max(known.map_or(0, |it| it.recoveries)),
+            time,
+            window: whole_millis(self.config.window.max(self.window().saturating_sub(passed))),
+            is_binding: is_binding && !own.has_outsiders,
+            term,
+            has_data: own.has_data,
+            loss: if self.has_lost_partitions {
+                Some((Loss::Partitions, time))
+            } else {
+                held.and_then(|it| it.loss)
+            },
+            addresses: own.addresses.clone(),
+            nonce: own.random,
+        }
+    }
+
+    /// The leader renews after a fifth of the window. Followers do so only if it has missed a turn.
+    fn is_due(&self, own: &Own, next: &Record) -> bool {
+        let Some(stored) = &self.stored else { return true };
+        let has_news =
+            stored.holder != next.holder || stored.is_binding != next.is_binding || stored.loss != next.loss;
+        if has_news || self.has_gone_back() || !self.has_written {
+            return true;
+        }
+
+        if matches!(own.role, Role::Follower(_)) {
+            return own.permit_left < self.config.window * 3 / 5;
+        }
+        own.permit_left < self.config.window * 4 / 5
+            || stored.term != next.term
+            || stored.has_data != next.has_data
+            || stored.addresses != next.addresses
+    }
+
+    /// A node that has less to continue with waits longer, by this many tenths of a window.
+    fn rank(&self, own: &Own) -> u32 {
+        let is_listed = self.known.as_ref().is_some_and(|it| it.addresses.contains(&self.config.address));
+        match own.role {
+            Role::Survivor(ours) if is_listed && self.is_held_by(ours) => 0,
+            Role::Empty { reaches_member: true, .. } => 12,
+            Role::Empty { .. } => 2,
+            _ => 1,
+        }
+    }
+
+    fn is_expired(&self, now: Moment, rank: u32) -> bool {
+        let wait = self.config.lease.with_drift(self.window()) + self.window() * rank / 10;
+        self.unchanged_since.is_some_and(|since| now.since(since) >= wait)
+    }
+
+    /// A missing record may have been deleted under its holder, so it expires like any other.
+    fn window(&self) -> Duration {
+        let stored = self.stored.as_ref().map_or(self.config.window, |it| it.window);
+        self.known.as_ref().map_or(stored, |it| it.window.max(stored))
+    }
+}
+
+/// Rounds up to what the text of a record can hold.
+fn whole_millis(time: Duration) -> Duration {
+    Duration::from_millis(time.as_nanos().div_ceil(1_000_000) as u64)
+}

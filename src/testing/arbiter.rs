@@ -1,0 +1,120 @@
+//! An arbiter in memory, with faults.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::arbiter::{Answer, Arbiter, Record};
+
+/// Time that a request takes to the store, and its answer back.
+const LATENCY: Duration = Duration::from_millis(2);
+
+/// The [arbiter](crate::arbiter) of a [`TestCluster`](super::TestCluster). Clones share the record.
+///
+/// Splits and freezes of the cluster's network don't affect it.
+///
+/// ```
+/// # use tumen::testing::TestCluster;
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() {
+/// let cluster = TestCluster::new(2).arbiter().start(|node| node).await;
+/// cluster.kill(0).await;
+/// cluster.settle().await;
+/// # }
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct TestArbiter {
+    store: Arc<Mutex<Store>>,
+    /// Number of the node that uses this clone.
+    node: Option<usize>,
+}
+
+#[derive(Debug, Default)]
+struct Store {
+    text: Option<String>,
+    is_down: bool,
+    loses_answers: bool,
+    cut_off: BTreeSet<usize>,
+}
+
+impl TestArbiter {
+    /// Fails all requests until [`Self::heal`].
+    pub fn stop(&self) {
+        self.store.lock().is_down = true;
+    }
+
+    /// Leaves the requests of one node unanswered until [`Self::heal`].
+    pub fn cut_off(&self, number: usize) {
+        self.store.lock().cut_off.insert(number);
+    }
+
+    /// Carries out each swap, and then reports an error, until [`Self::heal`].
+    pub fn lose_answers(&self) {
+        self.store.lock().loses_answers = true;
+    }
+
+    /// Ends all faults.
+    pub fn heal(&self) {
+        let mut store = self.store.lock();
+        *store = Store { text: store.text.take(), ..Store::default() };
+    }
+
+    /// Returns the text of the record.
+    pub fn record(&self) -> Option<String> {
+        self.store.lock().text.clone()
+    }
+
+    /// Replaces or deletes the record, as a store does that loses writes.
+    pub fn set_record(&self, text: Option<String>) {
+        self.store.lock().text = text;
+    }
+
+    pub(super) fn has_outage(&self) -> bool {
+        let store = self.store.lock();
+        store.is_down || !store.cut_off.is_empty()
+    }
+
+    pub(super) fn for_node(&self, number: usize) -> Self {
+        Self { node: Some(number), ..self.clone() }
+    }
+
+    /// One way between the node and the store.
+    async fn travel(&self) -> Result<(), &'static str> {
+        tokio::time::sleep(LATENCY).await;
+        if self.node.is_some_and(|node| self.store.lock().cut_off.contains(&node)) {
+            std::future::pending::<()>().await;
+        }
+        if self.store.lock().is_down { Err("it is stopped") } else { Ok(()) }
+    }
+
+    fn swap(&self, expected: Option<&str>, text: &str) -> Result<bool, &'static str> {
+        let mut store = self.store.lock();
+        let is_expected = store.text.as_deref() == expected;
+        if is_expected {
+            store.text = Some(text.to_owned());
+        }
+        if store.loses_answers { Err("its answer was lost") } else { Ok(is_expected) }
+    }
+}
+
+impl Arbiter for TestArbiter {
+    fn read(&self) -> Answer<'_, Option<Record>> {
+        Box::pin(async {
+            self.travel().await?;
+            let record = self.record().map(|text| Record::new(&text, &text));
+            self.travel().await?;
+            Ok(record)
+        })
+    }
+
+    fn compare_and_swap<'a>(&'a self, expected: Option<&'a str>, text: &'a str) -> Answer<'a, bool> {
+        Box::pin(async move {
+            self.travel().await?;
+            let is_swapped = self.swap(expected, text)?;
+            self.travel().await?;
+            Ok(is_swapped)
+        })
+    }
+}
