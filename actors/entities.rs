@@ -22,6 +22,7 @@
 //! | `records` | the primary's records at the end of the log |
 //! | `exports` | entities with their collections, page by page |
 //! | `store` | the committed records on every replica, and reads |
+//! | `index` | the rows by which entities are found |
 //! | `unreadable` | which stored entities this program can't read |
 //! | `busy_keys` | which entities get the most messages |
 //! | `deadlock` | cycles between handlers that different callers started |
@@ -34,6 +35,7 @@ mod events;
 mod exports;
 mod handler;
 mod host;
+mod index;
 mod kind;
 mod object;
 mod oversight;
@@ -48,6 +50,7 @@ mod worker;
 pub use backlogs::Backlogs;
 pub use busy_keys::BusyKeys;
 pub use effect_kind::{AttemptInfo, EffectError, EffectKind, EffectType};
+pub use index::changes::{IndexError, IndexValues};
 pub use kind::{
     EncodedState, EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, Hosting, LiveEntity,
     Trigger,
@@ -56,4 +59,5 @@ pub use post::{CancelledEffect, Post};
 pub(crate) use store::kinds_in;
 pub use store::worker_kind;
 pub use timers::EntityTimers;
+pub use tumen_core::entities::index::IndexInfo;
 pub(crate) use worker::EntityWorker;

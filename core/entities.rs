@@ -9,6 +9,7 @@
 pub mod condition;
 pub mod events;
 pub mod export;
+pub mod index;
 pub mod mail;
 mod record;
 mod reminders;

@@ -4,6 +4,7 @@
 //!  create, migrate ──────────▶ impl Entity
 //!  method with #[returned] ──▶ Entity::on_returned
 //!  function with #[effect] ──▶ a method of `cx.effect()`, and a handler for its result
+//!  method with #[index] ─────▶ an index, and its lookup on `Entities`
 //!  type Event ───────────────▶ impl EntityEvents
 //!  anything else ────────────▶ as in each block
 //! ```
@@ -11,6 +12,7 @@
 mod calls;
 mod effect;
 mod events;
+mod index;
 mod returned;
 
 use proc_macro2::TokenStream;
@@ -20,6 +22,7 @@ use syn::{ImplItem, ImplItemConst, ImplItemFn, ItemImpl, Result, Visibility};
 
 use self::effect::Effects;
 use self::events::Events;
+use self::index::Indexes;
 use self::returned::Returns;
 use crate::block::actor::{Actor, ON_RETURNED};
 use crate::block::calls::replica_reads;
@@ -34,6 +37,7 @@ struct Parts {
     returns: Returns,
     events: Events,
     effects: Effects,
+    indexes: Indexes,
 }
 
 pub(crate) fn expand(kind: TokenStream, input: TokenStream) -> TokenStream {
@@ -45,7 +49,8 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
     for item in std::mem::take(&mut block.items) {
         block.items.extend(parts.add(target, item, mistakes));
     }
-    let Parts { items, returns, events, effects } = parts;
+    let Parts { items, returns, events, effects, indexes } = parts;
+    let Indexes { registrations: index_registrations, lookups } = indexes;
     let Effects { registrations: effect_registrations, declarations: effects, .. } = effects;
     let on_returned = returns.expand();
     let (events, events_route) = events.expand(target, mistakes);
@@ -62,6 +67,7 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
             fn register_methods(handlers: ::tumen::EntityHandlers<Self>) -> ::tumen::EntityHandlers<Self> {
                 #registrations
                 #effect_registrations
+                #index_registrations
                 #events_route
                 handlers
             }
@@ -69,6 +75,7 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
 
         #events
         #effects
+        #lookups
     };
     items.expand(target, &block, &traits, &[calls::expand, replica_reads], mistakes)
 }
@@ -82,6 +89,10 @@ impl Parts {
                 None
             }
             ImplItem::Fn(function) if self.effects.has(&function) => Some(ImplItem::Fn(function)),
+            ImplItem::Fn(mut function) if index::is_index(&function) => {
+                mistakes.check(self.indexes.add(target, &mut function));
+                Some(ImplItem::Fn(function))
+            }
             ImplItem::Fn(mut function) => {
                 mistakes.check(self.add_function(target, &mut function));
                 Some(ImplItem::Fn(function))

@@ -22,6 +22,7 @@ use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::Activity;
 use tumen_core::table::collections::ItemChanges;
 
+use super::index::changes::IndexChanges;
 use super::kind::{EncodedState, EntityKind, EntityScope, LiveEntity, Trigger};
 use super::object::Object;
 use super::oversight::{Ending, Failure, Oversight};
@@ -74,6 +75,7 @@ pub(super) struct Update {
     pub(super) items: Vec<ItemChanges>,
     /// The messages that it has sent.
     pub(super) letters: Vec<(Tray, Bytes)>,
+    pub(super) indexes: Option<Box<IndexChanges>>,
 }
 
 impl HandlerRun {
@@ -185,13 +187,17 @@ async fn handle(
     }
 
     // A failed handler is encoded too, because its object may stay only if it still equals the stored entity.
-    let update = match (next_update(kind, &mut *entity, stored.as_ref(), appended), &reply) {
+    let mut update = match (next_update(kind, &mut *entity, stored.as_ref(), appended), &reply) {
         (Ok(update), Ok(_)) | (Ok(update @ None), Err(_)) => update,
         (_, Err(_)) => {
             return Ok(HandlerResult { reply, update: None, entity: None, ending });
         }
         (Err(why), Ok(_)) => return Err(why),
     };
+
+    if let Some(Update { record, indexes, .. }) = &mut update {
+        *indexes = IndexChanges::of_handler(kind, entity.scope(), stored.as_ref(), record)?;
+    }
 
     let stays = !is_last && (reply.is_ok() || !needs_success) && !entity.scope().is_deleted;
     Ok(HandlerResult { reply, update, entity: stays.then_some(entity), ending })
@@ -235,6 +241,7 @@ fn next_update(
             record,
             items: Vec::new(),
             letters,
+            indexes: None,
         }));
     }
 
@@ -270,5 +277,5 @@ fn next_update(
     let has_changed = !items.is_empty()
         || !letters.is_empty()
         || stored.is_none_or(|stored| stored.as_bytes() != record.as_bytes());
-    Ok(has_changed.then_some(Update { record, items, letters }))
+    Ok(has_changed.then_some(Update { record, items, letters, indexes: None }))
 }

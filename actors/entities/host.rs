@@ -17,6 +17,7 @@ mod cuts;
 mod delayed;
 mod effects;
 mod handler_batch;
+mod indexes;
 mod lanes;
 mod letters;
 mod mail;
@@ -53,6 +54,7 @@ use self::cuts::Cuts;
 use self::delayed::DelayedCount;
 use self::effects::Effects;
 use self::handler_batch::HandlerBatch;
+use self::indexes::Indexes;
 use self::lanes::Lanes;
 use self::letters::LETTERS_AT_ONCE;
 use self::mail::Mail;
@@ -86,6 +88,7 @@ pub(super) struct EntityHost {
     cuts: Cuts,
     delayed_count: DelayedCount,
     effects: Effects,
+    indexes: Indexes,
     watches: Watches,
     reads: Reads,
     woken: tasks::Woken,
@@ -116,6 +119,7 @@ impl EntityHost {
             cuts: Cuts::default(),
             delayed_count: DelayedCount::new(records.table()),
             effects: Effects::default(),
+            indexes: Indexes::new(&partition),
             watches: Watches::default(),
             reads: Reads::new(records.table().clone()),
             woken: Arc::default(),
@@ -179,6 +183,7 @@ impl EntityHost {
         }
         // The limit above may leave ended handlers, and no other event is certain to log them.
         self.run_batch();
+        self.indexes.advance(&self.partition, &self.alarm);
 
         self.release_parked();
         self.queues.break_cycles(&self.partition, &mut self.active, &self.alarm);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_core::crashes::fingerprint;
+use tumen_core::entities::index::IndexInfo;
 use tumen_core::entities::mail::Letter;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::entities::{EntityRecord, Reminders};
@@ -21,6 +22,7 @@ use tumen_core::table::collections::ItemChanges;
 use super::backlogs::Backlogs;
 use super::busy_keys::BusyKeys;
 use super::effect_kind::EffectKind;
+use super::index::changes::IndexValues;
 use super::post::Post;
 use super::timers::EntityTimers;
 use crate::calls::state_machine::DurableLog;
@@ -47,6 +49,8 @@ pub struct EntityKind {
     pub code: Box<dyn EntityType>,
     /// The effects that its handlers can start.
     pub effects: Vec<Arc<EffectKind>>,
+    /// Its indexes, in the order of [`EntityType::index_values`].
+    pub indexes: Vec<IndexInfo>,
     /// Figures of this node.
     pub counters: EntityCounters,
 }
@@ -58,6 +62,8 @@ pub struct EntityCounters {
     pub stored: AtomicI64,
     /// Number of stored entities whose states this program can't read.
     pub unreadable: AtomicU64,
+    /// Number of its indexes that refuse lookups, summed over the partitions.
+    pub unready_indexes: AtomicU64,
     /// Number of active entities.
     pub active: AtomicI64,
     /// Number of activations so far.
@@ -96,6 +102,10 @@ pub struct Hosting {
     pub runs_twice: bool,
     /// Estimate of the memory of the active entities, in bytes.
     pub active_len: AtomicU64,
+    /// Locked during each round of an index's build, so that the node's partitions take turns.
+    pub index_builds: Arc<tokio::sync::Mutex<()>>,
+    /// The same for the checks of new primaries.
+    pub index_checks: Arc<tokio::sync::Mutex<()>>,
     /// For queries, which run outside a watched actor. It is set when the node starts.
     pub overseer: OnceLock<Overseer>,
 }
@@ -137,6 +147,9 @@ pub trait EntityType: Send + Sync + 'static {
 
     /// Returns the reason if a stored state can't be read.
     fn check(&self, stored: &EntityRecord) -> Result<(), String>;
+
+    /// Returns the values of a stored state in each index, or the reason why it can't be read.
+    fn index_values(&self, stored: &EntityRecord) -> Result<Vec<IndexValues>, String>;
 }
 
 /// An entity as an object in memory.
@@ -245,6 +258,8 @@ pub struct EntityScope {
     pub stop_signal: StopSignal,
     /// The tasks that begin if the handler succeeds.
     pub spawner: Spawner,
+    /// The values of the stored state in each index, once a handler has derived them.
+    pub index_values: Option<Vec<IndexValues>>,
 }
 
 impl EntityScope {
@@ -259,6 +274,7 @@ impl EntityScope {
             post: self.post.empty_copy(),
             stop_signal: self.stop_signal.clone(),
             spawner: Spawner::default(),
+            index_values: None,
             ..*self
         }
     }

@@ -10,6 +10,7 @@ use tumen_core::Kind;
 use tumen_core::cluster::restore::Clear;
 use tumen_core::crashes::{Work, fingerprint};
 use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
+use tumen_core::entities::index::requests::{CHECK, FIND};
 use tumen_core::entities::mail::requests::{
     BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
     LIST_EFFECTS, ORDER, SEND,
@@ -34,11 +35,13 @@ pub(super) const PAGE_LEN_MAX: usize = 1 << 20;
 
 /// Returns the kind of worker that runs these kinds of entity.
 pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
-    let queries = vec![QUERY, GET, SCAN, COUNT, WAITERS, EXPORT, LIST_DELAYED, LIST_EFFECTS];
+    let queries = vec![QUERY, GET, SCAN, COUNT, WAITERS, EXPORT, LIST_DELAYED, LIST_EFFECTS, FIND];
     // These need no client session either, because they can be repeated.
-    let queries =
-        [queries, vec![DELIVER, BACKLOG, COUNT_RECEIVED, COUNT_SENT, LIST, CUT, WATCH, QUERY_FOR_WATCH]]
-            .concat();
+    let queries = [
+        queries,
+        vec![DELIVER, BACKLOG, COUNT_RECEIVED, COUNT_SENT, LIST, CUT, WATCH, QUERY_FOR_WATCH, CHECK],
+    ]
+    .concat();
     let messages = queries
         .iter()
         .chain(&[CALL, RESTORE, SEND, ORDER, DROP_ALL, DROP_DELAYED, Clear::id(WORKER_KIND)])

@@ -1,7 +1,8 @@
-//! Reports between nodes about the entities that their primaries can't read. A topic retains every node's last report.
+//! Reports between nodes about the entities that their primaries can't read, and the indexes that are not ready. A topic
+//! retains every node's last report.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use tumen_core::cluster::health::Reason;
@@ -10,13 +11,20 @@ use tumen_core::cluster::topics::Topic;
 use tumen_core::sorting::CollectOrdered;
 
 use crate::cluster::pubsub::Hub;
-use crate::entities::EntityKinds;
+use crate::entities::{EntityCounters, EntityKinds};
 use crate::{codec, transport};
 
-/// Numbers of unreadable entities, by kind.
+/// The values of a counter, by kind.
 type Counts = BTreeMap<String, u64>;
 
 pub(super) struct EntityReports {
+    unreadable: CounterReports,
+    unready_indexes: CounterReports,
+}
+
+/// The reports about one counter.
+struct CounterReports {
+    counter: fn(&EntityCounters) -> &AtomicU64,
     kinds: EntityKinds,
     hub: Hub,
     topic: Topic,
@@ -28,12 +36,42 @@ pub(super) struct EntityReports {
 
 impl EntityReports {
     pub(super) fn new(kinds: EntityKinds, hub: Hub) -> Self {
-        let topic = Topic::new("unreadable-entities").expect("a short name");
-        Self { kinds, hub, topic, published: Mutex::default(), total: Mutex::default() }
+        Self {
+            unreadable: CounterReports::new(kinds.clone(), hub.clone(), "unreadable-entities", |it| {
+                &it.unreadable
+            }),
+            unready_indexes: CounterReports::new(kinds, hub, "unready-indexes", |it| &it.unready_indexes),
+        }
     }
 
-    /// Publishes this node's report and collects those of the members. Returns true if their sum has changed.
+    /// Publishes this node's reports and collects those of the members. Returns true if a sum has changed.
     pub(super) fn refresh(&self, snapshot: &Snapshot) -> bool {
+        self.unreadable.refresh(snapshot) | self.unready_indexes.refresh(snapshot)
+    }
+
+    /// The reasons for the health monitor.
+    pub(super) fn reasons(&self) -> Vec<Reason> {
+        let unreadable =
+            self.unreadable.sum().map(|(entities, kinds)| Reason::EntitiesUnreadable { entities, kinds });
+        let unready = self.unready_indexes.sum().map(|(_, kinds)| Reason::IndexesNotReady { kinds });
+        unreadable.into_iter().chain(unready).collect()
+    }
+}
+
+impl CounterReports {
+    fn new(kinds: EntityKinds, hub: Hub, topic: &str, counter: fn(&EntityCounters) -> &AtomicU64) -> Self {
+        let topic = Topic::new(topic).expect("a short name");
+        Self { counter, kinds, hub, topic, published: Mutex::default(), total: Mutex::default() }
+    }
+
+    /// The cluster's count and its kinds, unless it is zero.
+    fn sum(&self) -> Option<(u64, Vec<String>)> {
+        let total = lock(&self.total);
+        let sum = total.values().fold(0, |sum: u64, count| sum.saturating_add(*count));
+        (sum > 0).then(|| (sum, total.keys().cloned().collect()))
+    }
+
+    fn refresh(&self, snapshot: &Snapshot) -> bool {
         self.publish();
         let mut total = Counts::new();
         for message in self.hub.current(&self.topic).iter().filter(|it| snapshot.names(&it.publisher)) {
@@ -51,8 +89,11 @@ impl EntityReports {
     }
 
     fn publish(&self) {
-        let counts =
-            self.kinds.all.iter().map(|kind| (kind.name, kind.counters.unreadable.load(Ordering::Relaxed)));
+        let counts = self
+            .kinds
+            .all
+            .iter()
+            .map(|kind| (kind.name, (self.counter)(&kind.counters).load(Ordering::Relaxed)));
         let own: Counts =
             counts.filter(|(_, count)| *count > 0).map(|(kind, count)| (kind.into(), count)).collect_map();
         let mut published = lock(&self.published);
@@ -62,17 +103,9 @@ impl EntityReports {
         if own.is_empty() {
             self.hub.release(&self.topic);
         } else if let Err(error) = self.hub.retain(&self.topic, codec::pack(&own)) {
-            return tracing::debug!(%error, "report about unreadable entities not published, retrying");
+            return tracing::debug!(%error, "report about entities not published, retrying");
         }
         *published = own;
-    }
-
-    /// The reason for the health monitor, if there are unreadable entities.
-    pub(super) fn reason(&self) -> Option<Reason> {
-        let total = lock(&self.total);
-        let entities = total.values().fold(0, |sum: u64, count| sum.saturating_add(*count));
-        (entities > 0)
-            .then(|| Reason::EntitiesUnreadable { entities, kinds: total.keys().cloned().collect() })
     }
 }
 

@@ -10,8 +10,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::entities::{
-    EffectKind, EncodedState, EntityCounters, EntityKind, EntityScope, EntityTimers, EntityType, LiveEntity,
-    Trigger,
+    EffectKind, EncodedState, EntityCounters, EntityKind, EntityScope, EntityTimers, EntityType, IndexValues,
+    LiveEntity, Trigger,
 };
 use tumen_actors::table::Table;
 use tumen_core::Kind;
@@ -29,6 +29,7 @@ use super::sending::Returned;
 use super::state::{self, Surplus, state_as_json};
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
+use crate::index::{Declared, Index, IndexValue, check_declarations};
 use crate::json::{JsonEvents, JsonRoute, Receiver, describe_route};
 use crate::node::{Application, NodeCell};
 use crate::timers::Timers;
@@ -64,6 +65,7 @@ pub struct EntityHandlers<E> {
     routes: Vec<JsonRoute>,
     events: Option<JsonEvents>,
     effects: Vec<fn(NodeCell) -> EffectKind>,
+    indexes: Vec<Declared<E>>,
 }
 
 impl<E: Entity> EntityHandlers<E> {
@@ -115,6 +117,13 @@ impl<E: Entity> EntityHandlers<E> {
 
     describe_route!(E);
 
+    /// Registers an index.
+    #[must_use]
+    pub fn index<V: IndexValue>(mut self, index: Index<E, V>) -> Self {
+        self.indexes.push(index.declare());
+        self
+    }
+
     /// Registers an effect. Only for the macro.
     #[doc(hidden)]
     #[must_use]
@@ -161,8 +170,9 @@ pub(crate) fn register<E: Entity>(
         routes: Vec::new(),
         events: None,
         effects: Vec::new(),
+        indexes: Vec::new(),
     };
-    let EntityHandlers { handlers, queries, called_queries, routes, events, effects } =
+    let EntityHandlers { handlers, queries, called_queries, routes, events, effects, indexes } =
         messages(E::register_methods(empty));
 
     let same_name = |SameName { name, first, second }| {
@@ -173,10 +183,12 @@ pub(crate) fn register<E: Entity>(
     let handlers = handlers.sorted().map_err(same_name)?;
     let queries = queries.sorted().map_err(same_name)?;
     let called_queries = called_queries.sorted().map_err(same_name)?;
+    let index_infos: Vec<_> = indexes.iter().map(|index| index.info).collect();
+    check_declarations(E::KIND, &index_infos)?;
 
     application.message_names.extend([names_of(&handlers), names_of(&queries)]);
     let effects = effects::register(application, &effects)?;
-    let code = Box::new(TypedKind { handlers, queries, called_queries, node: application.node() });
+    let code = Box::new(TypedKind { handlers, queries, called_queries, indexes, node: application.node() });
     application.json.routes.extend(routes);
     application.json.events.extend(events.map(|events| (E::KIND, events)));
     application.entities.push(Arc::new(EntityKind {
@@ -188,6 +200,7 @@ pub(crate) fn register<E: Entity>(
         supervision: E::SUPERVISION,
         code,
         effects,
+        indexes: index_infos,
         counters: EntityCounters::default(),
     }));
     Ok(())
@@ -203,6 +216,7 @@ struct TypedKind<E> {
     handlers: SortedMessages<RunHandler<E>>,
     called_queries: SortedMessages<RunHandler<E>>,
     queries: SortedMessages<AnswerQuery<E>>,
+    indexes: Vec<Declared<E>>,
     node: NodeCell,
 }
 
@@ -240,6 +254,11 @@ impl<E: Entity> EntityType for TypedKind<E> {
 
     fn check(&self, stored: &EntityRecord) -> Result<(), String> {
         state::check::<E>(stored)
+    }
+
+    fn index_values(&self, stored: &EntityRecord) -> Result<Vec<IndexValues>, String> {
+        let state = state::read_without_items::<E>(stored)?;
+        Ok(self.indexes.iter().map(|index| (index.values_of)(&state)).collect())
     }
 }
 

@@ -2,18 +2,20 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::ops::Deref;
 
 use futures_util::{Stream, StreamExt};
 
 use super::state;
 use super::traits::Entity;
 use crate::error::Result;
+use crate::methods::ActorMethods;
 use crate::node::Node;
 
 /// All stored entities of the kind `E`. An entity is stored from its first successful handler until it deletes itself.
 ///
 /// Each method reads at the primaries. Partitions are read at different moments, so an entity that is created or deleted
-/// meanwhile may or may not appear.
+/// meanwhile may or may not appear. Each [`#[index]`](crate::index) adds a lookup `by_…`.
 ///
 /// ```no_run
 /// # use tumen::prelude::*;
@@ -106,6 +108,20 @@ impl<E: Entity> Entities<E> {
             let copy = copy?;
             Ok((copy.record.kind_and_key().1.to_owned(), state::read_copy(copy)?))
         })
+    }
+
+    /// Only for the macro.
+    #[doc(hidden)]
+    pub const fn __node(&self) -> &Node {
+        &self.node
+    }
+}
+
+impl<E: Entity + ActorMethods> Deref for Entities<E> {
+    type Target = E::CallsOf<Self>;
+
+    fn deref(&self) -> &Self::Target {
+        E::calls_of(self)
     }
 }
 

@@ -74,7 +74,12 @@ pub(super) fn state_as_json<E: Entity>(copy: EntityCopy) -> Result<Vec<u8>, Erro
 
 /// Returns the reason if a state can't be read.
 pub(super) fn check<E: Entity>(record: &EntityRecord) -> Result<(), String> {
-    binding::unread(|| decode::<E>(record)).map(drop)
+    read_without_items::<E>(record).map(drop)
+}
+
+/// Decodes a state whose collections are never read.
+pub(super) fn read_without_items<E: Entity>(record: &EntityRecord) -> Result<E, String> {
+    binding::unread(|| decode(record)).map(|(state, _)| state)
 }
 
 /// Decodes a state for handlers.

@@ -1,4 +1,4 @@
-//! Answers the questions that other nodes ask for an operator.
+//! Answers the questions that other nodes ask for an operator, and their lookups in indexes.
 //!
 //! All of them use the service for loads, because a node of 0.1.1 answers each of its requests with its load.
 
@@ -9,6 +9,7 @@ use tumen_actors::node::Runtime;
 use tumen_actors::task;
 use tumen_actors::transport::{IncomingRequest, Service};
 
+use super::index_client::{ASK_FIND, IndexClient};
 use super::load::Loads;
 use super::purge::{ASK_PURGE, Purges};
 use super::round_trips::ASK_NOTHING;
@@ -26,6 +27,7 @@ pub(crate) struct Inquiries {
     pub(crate) purges: Purges,
     pub(crate) trees: Trees,
     pub(crate) restarts: Restarts,
+    pub(crate) indexes: IndexClient,
 }
 
 impl Inquiries {
@@ -59,6 +61,12 @@ impl Inquiries {
                 task::spawn(async move {
                     reply.send(json!(self.purges.answer(&asked)).to_string().as_bytes());
                 });
+            }
+            asked if asked.starts_with(ASK_FIND) => {
+                let asked = asked.to_vec();
+                task::spawn(
+                    async move { reply.send(&self.indexes.answer(&asked).await.unwrap_or_default()) },
+                );
             }
             asked if asked.starts_with(ASK_TREE) => {
                 let asked = asked.to_vec();

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
+use tumen_core::entities::index::is_index;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::{CollectionId, Row, Write};
 
@@ -106,8 +107,10 @@ impl Comparison<'_> {
     fn add(&mut self, layers: &mut Layers, present: Cell) -> io::Result<()> {
         let versions = layers.take(&present.key).map_err(io::Error::other)?;
         let collection = cell::collection_of(&present.key);
-        // A message that came back could be handled twice.
-        if present.cleared().is_some() || collection.is_some_and(|id| is_tray(id) || is_resident(id)) {
+        // A message that came back could be handled twice. An index follows from the entities.
+        if present.cleared().is_some()
+            || collection.is_some_and(|id| is_tray(id) || is_resident(id) || is_index(id))
+        {
             return Ok(());
         }
         // No earlier restore has written the items of an entity that it left out.

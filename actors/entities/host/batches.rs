@@ -145,6 +145,7 @@ impl EntityHost {
                 post: Post::new(self.mail.shared.clone()),
                 stop_signal: self.stop_signal.clone(),
                 spawner: activation.spawner(),
+                index_values: None,
             })),
         }
     }
@@ -214,7 +215,9 @@ impl EntityHost {
         let mut record = None;
         let mut refusal = None;
         let mut moves = None;
-        if let Some(Update { record: next, items, letters }) = update {
+        if let Some(Update { record: next, items, letters, mut indexes }) = update {
+            self.indexes.complete(&self.partition, activation, &mut indexes);
+            indexes.iter().for_each(|changes| self.indexes.handle_changes(changes, &self.alarm));
             let mut entry = self.batch.begin_entry(&self.partition.records);
             let planned = moves_with(letters);
             // The check for room comes last, so that it counts the record, the items and the letters together.
@@ -226,6 +229,7 @@ impl EntityHost {
                         entry.write_items(items.into(), growth)
                     })
                 })
+                .and_then(|()| indexes.map_or(Ok(()), |changes| changes.write(&mut entry)))
                 .and_then(|()| planned.as_deref().map_or(Ok(()), |moves| entry.reserve(moves)))
                 .and_then(|()| self.partition.check_room(&entry));
             match added {

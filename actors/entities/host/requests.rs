@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tumen_core::cluster::restore::Clear;
 use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
 use tumen_core::entities::export::Export;
+use tumen_core::entities::index::requests::{CHECK, FIND};
 use tumen_core::entities::mail::requests::{
     BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
     LIST_EFFECTS, NEEDS_CUT, ORDER, SEND,
@@ -45,8 +46,8 @@ impl EntityHost {
             }
 
             let Some(mut delivery) = rest.next() else { break };
-            // These requests look at running handlers, so the calls before them must have begun.
-            if nth % BATCH_LEN == 0 || [RESTORE, WAITERS, ORDER, DROP_ALL].contains(&delivery.message) {
+            // These requests look at running handlers or may log, so the calls before them must have begun.
+            if nth % BATCH_LEN == 0 || [RESTORE, WAITERS, ORDER, DROP_ALL, FIND].contains(&delivery.message) {
                 self.run_batch();
             }
 
@@ -65,6 +66,10 @@ impl EntityHost {
                     self.reads.prefetch(delivery, job);
                 }
                 (Ok(()), WATCH | QUERY_FOR_WATCH) => self.handle_cached(delivery),
+                (Ok(()), FIND) => {
+                    reads.extend(self.indexes.handle_find(&self.partition, &self.reads, delivery))
+                }
+                (Ok(()), CHECK) => self.indexes.prefetch_check(&self.reads, delivery),
                 (Ok(()), CUT) => self.cuts.handle(&self.partition, &mut self.mail, &self.reads, delivery),
                 (Ok(()), ORDER) => self.prefetch(delivery, orders::prefetch),
                 (Ok(()), LIST) => orders::handle_list(&self.partition, &self.mail, &self.reads, delivery),
@@ -173,6 +178,10 @@ impl EntityHost {
                 orders::carry_out(&self.partition, &mut self.mail, &self.active, &self.suspects, delivery);
             }
             DROP_DELAYED => delayed::handle_drop(&self.partition, &mut self.mail, delivery),
+            CHECK => {
+                let reply = self.indexes.handle_check(&self.partition, &delivery.body);
+                self.partition.log.finish_reads(vec![Answer { delivery, reply }]);
+            }
             RESTORE => self.write_parts(delivery),
             message if Clear::is_id(message) => self.clear_entities(delivery),
             _ => delivery.reply(Err(malformed())),

@@ -21,6 +21,7 @@ use super::partition::Partition;
 use crate::calls::delivery::{Answer, Delivery};
 use crate::calls::state_machine::DurableLog;
 use crate::codec;
+use crate::entities::index::changes::IndexChanges;
 use crate::entities::store::malformed;
 use crate::table::Table;
 
@@ -60,7 +61,9 @@ impl EntityHost {
     }
 
     fn log_parts(&mut self, mut delivery: Delivery, parts: &[Bytes], reply: Bytes) {
-        let (changes, replaced) = match restoring(&self.partition, &self.mail, &self.active, parts) {
+        let announce = |changes: &IndexChanges| self.indexes.handle_changes(changes, &self.alarm);
+        let (changes, replaced) = match restoring(&self.partition, &self.mail, &self.active, parts, announce)
+        {
             Ok(restoring) => restoring,
             Err(why) => return delivery.reply(Err(why)),
         };
@@ -149,12 +152,13 @@ fn has_dropped_letters(partition: &Partition, mail: &Mail) -> bool {
     restore_stamp(partition) == Some(mail.marks().restored)
 }
 
-/// Returns the changes for a list of parts. After `Overloaded` the sender retries.
+/// Returns the changes for a list of parts, and passes those of indexes to `announce`. After `Overloaded` the sender retries.
 fn restoring(
     partition: &Partition,
     mail: &Mail,
     active: &Activations,
     parts: &[Bytes],
+    announce: impl FnOnce(&IndexChanges),
 ) -> Result<(Changes, Replaced), CallError> {
     partition.check_first_entity()?;
 
@@ -205,8 +209,24 @@ fn restoring(
         }
     }
 
+    let indexes = index_changes(partition, &replaced);
+    announce(&indexes);
+    indexes.write(&mut changes)?;
+
     partition.check_room(&changes)?;
     Ok((changes.finish(), replaced))
+}
+
+fn index_changes(partition: &Partition, replaced: &Replaced) -> IndexChanges {
+    let mut changes = IndexChanges::default();
+    for Replacement { former, record } in replaced.values() {
+        if partition.log.has_tables()
+            && let Ok(kind) = partition.records.kinds().get(record.kind_and_key().0)
+        {
+            changes.add_restored(kind, former.as_ref(), record);
+        }
+    }
+    changes
 }
 
 /// The entities that an encoded [`Clear`] deletes.

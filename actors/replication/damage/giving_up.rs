@@ -12,11 +12,13 @@ use std::time::Duration;
 
 use tumen_core::cluster::release::Release;
 use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::entities::index::STAMP;
+use tumen_core::entities::mail::MARKS;
 use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::damage::{LostRows, RowsNotGivenUp};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
-use tumen_core::table::KeyRange;
+use tumen_core::table::{KeyRange, Row, Write};
 
 use super::fetching::{Fetched, Laggards};
 use super::{Attempts, Repairs, on_thread};
@@ -223,6 +225,7 @@ impl Repairs {
         let replica =
             self.replicas.get(partition).filter(|replica| replica.contents().last > LogPosition::ZERO);
         let Some(replica) = replica else { return Ok(()) };
+        distrust_indexes(&replica.table());
         self.storage.set_aside(&replica, "it may have rows that another replica gave up").await.map(drop)
     }
 
@@ -233,6 +236,7 @@ impl Repairs {
         table: &Table,
         ranges: Vec<KeyRange>,
     ) -> Result<(), TableError> {
+        distrust_indexes(table);
         for mut left in ranges {
             while left.start < left.end {
                 let range = left.clone();
@@ -242,4 +246,9 @@ impl Repairs {
         }
         self.rewrite(disk, replica).await
     }
+}
+
+/// Makes the primary rebuild its indexes, because entities or their rows in an index are about to vanish without a log entry.
+fn distrust_indexes(table: &Table) {
+    table.write(Write::Item(MARKS, Row::deletion(STAMP)));
 }

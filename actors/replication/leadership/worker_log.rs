@@ -9,7 +9,7 @@ use parking_lot::{MappedMutexGuard, Mutex};
 use tokio::sync::oneshot;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::mail::Tray;
-use tumen_core::ids::ConfigVersion;
+use tumen_core::ids::{ConfigVersion, Epoch};
 use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
@@ -415,6 +415,11 @@ impl LockedLog<'_> {
     pub(crate) fn next_position(&mut self) -> LogPosition {
         let end = self.serving().map_or(0, |primary| primary.log_end());
         LogPosition::new(self.log.fence.epoch, end + 1)
+    }
+
+    /// No primary between this epoch and the present one has logged data.
+    pub(crate) fn former_epoch(&mut self) -> Result<Epoch, CallError> {
+        self.serving()?.former_epoch().ok_or(CallError::NotReady)
     }
 
     /// Number of entries that no write quorum has.

@@ -49,6 +49,8 @@ pub(crate) struct PrimaryState {
     sessions: Option<Sessions>,
     /// The table at the end of the log. Set once the partition is open.
     rows: Option<LoggedRows>,
+    /// No primary between this epoch and the present one has logged data. Set once the partition is open.
+    former_epoch: Option<Epoch>,
     kinds: ReplicatedKinds,
     open_requests: OpenRequests,
     held_replies: HeldReplies,
@@ -138,6 +140,7 @@ impl PrimaryState {
             now: Moment::ZERO,
             sessions: None,
             rows: None,
+            former_epoch: None,
             kinds,
             open_requests: OpenRequests::new(limits),
             held_replies: HeldReplies::default(),
@@ -178,6 +181,7 @@ impl PrimaryState {
         let unapplied = unapplied.collect::<Vec<_>>();
         unapplied.iter().for_each(|(position, entry)| sessions.apply(*position, entry));
         self.sessions = Some(sessions);
+        self.former_epoch = Some(last_epoch_with_data(replica_log));
         self.rows = Some(LoggedRows::begin(state, &unapplied));
         self.phase_progress = Some(PhaseProgress::at(self.logic.quorum_index()));
     }
@@ -322,6 +326,10 @@ impl PrimaryState {
         if self.logic.fence() == fence {
             self.open_requests.handle_abandoned(identity);
         }
+    }
+
+    pub(crate) const fn former_epoch(&self) -> Option<Epoch> {
+        self.former_epoch
     }
 
     /// Sequence of the last entry.
@@ -720,6 +728,15 @@ impl PrimaryState {
         self.pending.push(position, entry, len);
         Ok(position)
     }
+}
+
+/// The epoch of the last entry with data, or a later one if the log no longer has that entry.
+fn last_epoch_with_data(replica_log: &ReplicaLog<Bytes>) -> Epoch {
+    let mut entries =
+        (1..=replica_log.last().sequence).rev().map_while(|sequence| replica_log.entry(sequence));
+    entries
+        .find(|entry| matches!(entry.body, Body::Data(_)))
+        .map_or(replica_log.start().epoch, |entry| entry.epoch)
 }
 
 /// Position of the entry with this sequence.

@@ -1,0 +1,165 @@
+//! The rows of indexes. They are items of collections that no entity owns, so every release since 0.1.2 replicates them.
+//!
+//! | Collection | Key | Value |
+//! |---|---|---|
+//! | one for each index | a value, then its entity's key | length of the value (u16) |
+//! | [`MARKS`] | `index:`, then that collection | [`Progress`] |
+//! | [`MARKS`] | [`STAMP`] | the last epoch whose primary maintained the indexes |
+
+pub mod requests;
+
+use std::fmt;
+
+use bytes::Buf;
+
+#[cfg(doc)]
+use super::mail::MARKS;
+use crate::ids::Epoch;
+use crate::table::{CollectionId, Row};
+use crate::wire::StableHasher;
+
+/// Maximum length of a value in an index, in bytes. An integer or a `bool` takes 9, and a text 3 more than its length.
+pub const VALUE_LEN_MAX: usize = 512;
+/// Maximum number of values that one entity has in one index.
+pub const VALUES_MAX: usize = 64;
+/// Maximum number of indexes of one kind. With the other limits, it keeps the rows of a write within one log entry.
+pub const INDEXES_MAX: usize = 16;
+/// Key of the stamp.
+pub const STAMP: &[u8] = b"index.stamp";
+
+const PROGRESS: &[u8] = b"index:";
+const COLLECTION_PREFIX: &[u8; 8] = b"tumen.ix";
+
+/// An index as a program declares it.
+#[derive(Clone, Copy, Debug)]
+pub struct IndexInfo {
+    /// Its name, which is unique in its kind.
+    pub name: &'static str,
+    /// Its doc comment.
+    pub description: &'static str,
+    /// The types of a value's parts. Only a tuple has several.
+    pub parts: &'static [PartType],
+    /// True if HTTP offers it.
+    pub is_http: bool,
+    /// Hash of its kind, name, types, version and function. A lookup needs the same one on every primary.
+    pub fingerprint: u64,
+}
+
+/// The type of a value in an index, or of a part of a tuple.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PartType {
+    /// An integer of up to 64 bits.
+    Integer,
+    /// A text.
+    Text,
+    /// `false` or `true`.
+    Bool,
+}
+
+/// How far one partition has built an index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// Entities may lack their rows.
+    Building {
+        /// The id up to which all entities have them.
+        after: String,
+        /// Number of the entities that the build has passed.
+        indexed: u64,
+    },
+    /// All entities have their rows.
+    Ready {
+        /// The log entry that ended the build. It distinguishes two builds.
+        sequence: u64,
+    },
+}
+
+impl IndexInfo {
+    /// The collection of its rows. A migration can change any value, so each version of the states has its own.
+    pub const fn collection(&self, state_version: u32) -> CollectionId {
+        let number = self.fingerprint.wrapping_add(state_version as u64);
+        CollectionId(((u64::from_be_bytes(*COLLECTION_PREFIX) as u128) << 64 | number as u128).to_be_bytes())
+    }
+}
+
+impl fmt::Display for PartType {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Integer => "integer",
+            Self::Text => "text",
+            Self::Bool => "boolean",
+        })
+    }
+}
+
+impl Progress {
+    /// The progress of an index without rows.
+    pub const NONE: Self = Self::Building { after: String::new(), indexed: 0 };
+
+    /// The key of an index's progress.
+    pub fn key_of(index: CollectionId) -> Vec<u8> {
+        [PROGRESS, &index.0].concat()
+    }
+
+    /// The index whose progress has this key.
+    pub fn index_of(key: &[u8]) -> Option<CollectionId> {
+        key.strip_prefix(PROGRESS)?.try_into().ok().map(CollectionId)
+    }
+
+    /// Reads what [`Self::to_row`] wrote.
+    pub fn decode(row: &Row) -> Option<Self> {
+        let (tag, mut rest) = row.value().split_first()?;
+        let number = rest.try_get_u64().ok()?;
+        match tag {
+            b'b' => Some(Self::Building { after: std::str::from_utf8(rest).ok()?.into(), indexed: number }),
+            b'r' => Some(Self::Ready { sequence: number }),
+            _ => None,
+        }
+    }
+
+    /// The row that stores it for an index.
+    pub fn to_row(&self, index: CollectionId) -> Row {
+        let key = Self::key_of(index);
+        match self {
+            Self::Building { after, indexed } => {
+                Row::put(&key, &[b"b", &indexed.to_be_bytes(), after.as_bytes()])
+            }
+            Self::Ready { sequence } => Row::put(&key, &[b"r", &sequence.to_be_bytes()]),
+        }
+    }
+}
+
+/// Computes [`IndexInfo::fingerprint`]. Nodes compare and store it, so it must never change.
+pub fn fingerprint(kind: &str, name: &str, parts: &[PartType], version: u32, source: &str) -> u64 {
+    let mut hasher = StableHasher::new();
+    [kind, name, source].into_iter().for_each(|text| hasher.write_str(text));
+    hasher.write_u64(version.into());
+    parts.iter().for_each(|part| hasher.write_u64(*part as u64));
+    hasher.finish()
+}
+
+/// Returns whether a collection has the rows of an index.
+pub fn is_index(collection: CollectionId) -> bool {
+    collection.0.starts_with(COLLECTION_PREFIX)
+}
+
+/// The stamp of an epoch.
+pub fn stamp_of(epoch: Epoch) -> Row {
+    Row::put(STAMP, &[&epoch.0.to_be_bytes()])
+}
+
+/// The epoch of a stamp.
+pub fn epoch_of(stamp: &Row) -> Option<Epoch> {
+    stamp.value().try_get_u64().ok().map(Epoch)
+}
+
+/// The row for one value of an entity.
+pub fn row_of(value: &[u8], key: &str) -> Row {
+    Row::put(&[value, key.as_bytes()].concat(), &[&(value.len() as u16).to_be_bytes()])
+}
+
+/// The value and the entity's key in a row.
+pub fn split_row(row: &Row) -> Option<(&[u8], &str)> {
+    let len = row.value().try_get_u16().ok()?;
+    let (value, key) = row.key().split_at_checked(len.into())?;
+    Some((value, std::str::from_utf8(key).ok()?))
+}

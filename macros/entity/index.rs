@@ -1,0 +1,150 @@
+//! `#[index]`: declares an index with a method as its function, and adds the lookup `by_…` to `Entities`.
+
+use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
+use quote::{ToTokens, format_ident, quote, quote_spanned};
+use syn::ext::IdentExt;
+use syn::{Attribute, Error, ImplItemFn, LitInt, Meta, ReceiverKind, Result, ReturnType, Signature, Type};
+
+use crate::block::Target;
+use crate::block::function::{Options, output_span};
+use crate::tokens::{at_most_one, copy, doc_text, take};
+
+#[derive(Default)]
+pub(super) struct Indexes {
+    /// The statements that add them to `handlers`.
+    pub(super) registrations: TokenStream,
+    pub(super) lookups: TokenStream,
+}
+
+pub(super) fn is_index(function: &ImplItemFn) -> bool {
+    function.attrs.iter().any(|attribute| attribute.path().is_ident("index"))
+}
+
+impl Indexes {
+    pub(super) fn add(&mut self, target: &Target, function: &mut ImplItemFn) -> Result<()> {
+        let marks = take(&mut function.attrs, "index");
+        let http = take(&mut function.attrs, "http");
+        let options = Options::take(function);
+        options.check_no_message("an index is no message")?;
+        if let Some(returned) = options.returned.first() {
+            return Err(Error::new_spanned(returned, "an index is no message; remove this attribute"));
+        }
+        let version = at_most_one(&marks)?.map(parse_version).transpose()?;
+        let http =
+            at_most_one(&http)?.map(|it| it.meta.require_path_only().map(|_| quote!(.http()))).transpose()?;
+        let output = target.resolve(output_of(&function.sig)?);
+
+        let mut source = String::new();
+        write_source(function.sig.output.to_token_stream(), &mut source);
+        write_source(function.block.to_token_stream(), &mut source);
+
+        let ty = &target.ty;
+        let method = &function.sig.ident;
+        let name = method.unraw().to_string();
+        let description = doc_text(&function.attrs);
+        let span = output_span(&function.sig);
+        let output = with_static_lifetimes(output);
+        let value = quote_spanned!(span=> <#output as ::tumen::index::IndexValues>::Value);
+        let index = quote_spanned! {span=>
+            ::tumen::index::Index::<#ty, #value>::new(#name, |entity, values| values.add(<#ty>::#method(entity)))
+                .source(#source).describe(#description) #version #http
+        };
+
+        let cfg = copy(&function.attrs, "cfg");
+        self.registrations.extend(quote!(#(#cfg)* let handlers = handlers.index(#index);));
+
+        let calls = target.item("Calls");
+        let entities = quote!(::tumen::entity::Entities<#ty>);
+        let visibility = &function.vis;
+        let lookup = format_ident!("by_{name}", span = method.span());
+        let doc = format!("Finds entities by their index `{name}`.\n\n{description}");
+        self.lookups.extend(quote! {
+            #(#cfg)*
+            impl dyn #calls<#entities> {
+                #[doc = #doc]
+                #visibility fn #lookup(&self, values: impl ::tumen::index::Match<#value>) -> ::tumen::index::Lookup<#value> {
+                    #index.find(#calls::<#entities>::__reference(self).__node(), values)
+                }
+            }
+        });
+        Ok(())
+    }
+}
+
+/// Returns the call that sets the version, if the attribute has one.
+fn parse_version(attribute: &Attribute) -> Result<TokenStream> {
+    let mut call = TokenStream::new();
+    if !matches!(attribute.meta, Meta::Path(_)) {
+        attribute.parse_nested_meta(|option| {
+            if !option.path.is_ident("version") {
+                return Err(option.error("write #[index] or #[index(version = 2)]"));
+            }
+            let version: LitInt = option.value()?.parse()?;
+            call = quote!(.version(#version));
+            Ok(())
+        })?;
+    }
+    Ok(call)
+}
+
+fn output_of(signature: &Signature) -> Result<&Type> {
+    let only_reads =
+        signature.receiver().is_some_and(|it| matches!(it.kind, ReceiverKind::Reference(_, _, None)));
+    let is_plain =
+        signature.inputs.len() == 1 && signature.asyncness.is_none() && signature.generics.params.is_empty();
+    match &signature.output {
+        ReturnType::Type(_, ty) if matches!(**ty, Type::ImplTrait(_)) => {
+            Err(Error::new_spanned(ty, "an index names its type; collect the values into a `Vec`"))
+        }
+        ReturnType::Type(_, ty) if only_reads && is_plain => Ok(ty),
+        _ => Err(Error::new_spanned(
+            signature,
+            "an index takes only `&self` and returns its values, as in `fn due(&self) -> Option<u64>`",
+        )),
+    }
+}
+
+/// Appends tokens in a form that depends on neither the compiler nor the layout. A change of this form rebuilds all indexes.
+fn write_source(tokens: TokenStream, into: &mut String) {
+    for token in tokens {
+        let TokenTree::Group(group) = token else {
+            into.push(' ');
+            into.push_str(&token.to_string());
+            continue;
+        };
+        let [open, close] = match group.delimiter() {
+            Delimiter::Parenthesis => ["(", ")"],
+            Delimiter::Brace => ["{", "}"],
+            Delimiter::Bracket => ["[", "]"],
+            Delimiter::None => ["", ""],
+        };
+        into.push_str(open);
+        write_source(group.stream(), into);
+        // rustfmt adds and removes trailing commas.
+        into.truncate(into.trim_end_matches(" ,").len());
+        into.push_str(close);
+    }
+}
+
+/// Replaces the lifetimes that a return type borrows from `self`, so that it can be named elsewhere.
+fn with_static_lifetimes(ty: TokenStream) -> TokenStream {
+    let is_quote = |token: &TokenTree| matches!(token, TokenTree::Punct(it) if it.as_char() == '\'');
+    let mut tokens = ty.into_iter().peekable();
+    let mut replaced = TokenStream::new();
+    while let Some(token) = tokens.next() {
+        replaced.extend(match token {
+            TokenTree::Punct(it) if it.as_char() == '&' && !tokens.peek().is_some_and(is_quote) => {
+                quote!(&'static)
+            }
+            TokenTree::Group(it) => {
+                Group::new(it.delimiter(), with_static_lifetimes(it.stream())).into_token_stream()
+            }
+            _ if is_quote(&token) => {
+                tokens.next();
+                quote!('static)
+            }
+            _ => token.into(),
+        });
+    }
+    replaced
+}

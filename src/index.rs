@@ -1,0 +1,62 @@
+//! Indexes: find entities by the values of their states.
+//!
+//! ```no_run
+//! use tumen::prelude::*;
+//!
+//! #[derive(Default, Serialize, Deserialize)]
+//! struct Invoice { customer: String, due_at: u64, is_open: bool }
+//!
+//! #[tumen::entity("invoice")]
+//! impl Invoice {
+//!     #[index]
+//!     fn due(&self) -> Option<u64> { self.is_open.then_some(self.due_at) }
+//!
+//!     #[index]
+//!     fn customer(&self) -> (&str, u64) { (&self.customer, self.due_at) }
+//! }
+//!
+//! # async fn report(node: &Node, now: u64) -> Result<()> {
+//! let invoices = node.entities::<Invoice>();
+//! for overdue in invoices.by_due(..now).limit(50).await? {
+//!     println!("{} was due at {}", overdue.key, overdue.value);
+//! }
+//! let newest = invoices.by_customer(("ann", ..)).descending().limit(10).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! An index is written in the same transaction as its entity, so a [`Lookup`] that begins after a reply sees that change. [`IndexValues`]
+//! lists what a function may return, and [`Match`] what a lookup may ask for. Entities without the macro declare an [`Index`].
+//!
+//! # The function
+//!
+//! It must depend on the stored state alone: not on the clock, and not on fields with `#[serde(skip)]`, which have their defaults. A write
+//! fails and changes nothing if the function panics, or exceeds [`VALUES_MAX`] or [`VALUE_LEN_MAX`].
+//!
+//! # Deploys
+//!
+//! The cluster builds an index in the background if it is new, or if its body, its return type or its entity's `STATE_VERSION` has changed.
+//! Until all nodes have it and the build has ended, lookups fail with [`Error::IndexNotReady`](crate::Error::IndexNotReady).
+//!
+//! tumen can't see changes outside the body, such as those of a helper or of a field's default. Announce them with `#[index(version = 2)]`.
+//! Otherwise lookups return the former values until a check in the background finds the difference and rebuilds the index.
+
+mod admin;
+mod cursor;
+mod declaration;
+mod json;
+mod lookup;
+mod matching;
+mod values;
+
+pub use admin::{FailedEntity, IndexCheck, IndexStatus};
+pub use cursor::Cursor;
+pub(crate) use declaration::{Declared, check_declarations};
+pub use declaration::{Index, Values};
+pub(crate) use json::JsonLookup;
+pub use lookup::{Found, Lookup, PAGE_LEN_DEFAULT, Page};
+pub use matching::{Equals, Match, Prefix};
+pub use tumen_core::entities::index::requests::PAGE_LEN_MAX;
+pub use tumen_core::entities::index::{INDEXES_MAX, VALUE_LEN_MAX, VALUES_MAX};
+pub(crate) use tumen_core::entities::index::{IndexInfo, PartType};
+pub use values::{IndexPart, IndexValue, IndexValues};

@@ -1,0 +1,150 @@
+//! The progress of builds, and the comparison of indexes with the states.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tumen_actors::task;
+use tumen_core::PartitionId;
+use tumen_core::entities::index::requests::{
+    Check, CheckCursor, Checked, Find, Findings, NAMED_MAX, RowRange, Wanted,
+};
+
+use super::IndexInfo;
+use crate::error::Result;
+use crate::node::Admin;
+
+/// Maximum wait for the status of an index.
+const STATUS_WITHIN: Duration = Duration::from_secs(2);
+/// Number of partitions that are compared concurrently.
+const CHECKED_TOGETHER: usize = 8;
+
+/// The state of an index in the cluster. See [`Admin::indexes`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct IndexStatus {
+    /// Its kind of entity.
+    pub kind: String,
+    /// Its name.
+    pub name: String,
+    /// Number of the cluster's partitions.
+    pub partitions: u32,
+    /// Number of those that answer lookups.
+    pub ready: u32,
+    /// Number of entities that the builds of the other partitions have passed.
+    pub indexed: u64,
+    /// Estimate of the number of all entities in these builds.
+    pub entities: u64,
+    /// Up to 10 entities at which builds have stopped.
+    pub failed: Vec<FailedEntity>,
+    /// The reason why lookups are refused, for people.
+    pub reason: Option<String>,
+}
+
+/// An entity that can't be indexed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FailedEntity {
+    /// Its key.
+    pub key: String,
+    /// The reason, for people.
+    pub error: String,
+}
+
+/// The result of [`Admin::verify_indexes`] for one index.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct IndexCheck {
+    /// Its kind of entity.
+    pub kind: String,
+    /// Its name.
+    pub name: String,
+    /// Number of entities that were compared.
+    pub entities: u64,
+    /// Number of partitions in which it was wrong. They rebuild it.
+    pub wrong: u32,
+    /// The first entity with a missing or wrong value in up to 10 of them.
+    pub wrong_keys: Vec<String>,
+    /// Number of partitions in which it is not ready.
+    pub unchecked: u32,
+}
+
+impl IndexStatus {
+    /// Returns whether the index answers lookups.
+    pub const fn is_ready(&self) -> bool {
+        self.reason.is_none()
+    }
+}
+
+impl Admin<'_> {
+    /// Returns the state of each [index](crate::index) that this node registers. A partition that is silent for 2 s is not ready.
+    pub async fn indexes(&self) -> Vec<IndexStatus> {
+        let all: Vec<_> =
+            self.node.indexes().all().map(|(kind, index)| self.index_status(kind, index)).collect();
+        task::join_all(all).await
+    }
+
+    /// Compares each [index](crate::index) that this node registers with all states, while writes continue. A partition in which it
+    /// is wrong rebuilds it, and lookups are refused meanwhile.
+    ///
+    /// # Errors
+    /// A partition did not answer: see [`Node::call`](crate::Node::call).
+    pub async fn verify_indexes(&self) -> Result<Vec<IndexCheck>> {
+        let indexes: Vec<_> = self.node.indexes().all().collect();
+        let mut checks = Vec::new();
+        for (kind, index) in indexes {
+            checks.push(self.verify_index(kind, index).await?);
+        }
+        Ok(checks)
+    }
+
+    async fn index_status(&self, kind: &str, index: IndexInfo) -> IndexStatus {
+        let client = &self.node.inquiries().indexes;
+        let partitions = client.partition_count().unwrap_or(0);
+        let find = Find { index: index.fingerprint, range: RowRange::default(), wanted: Wanted::Status };
+        let findings =
+            client.find(&find, STATUS_WITHIN).await.unwrap_or_else(|why| Findings::hindered(why.to_string()));
+        IndexStatus {
+            kind: kind.into(),
+            name: index.name.into(),
+            partitions,
+            ready: partitions.saturating_sub(findings.unready),
+            indexed: findings.indexed,
+            entities: findings.entities,
+            reason: findings.refusal(),
+            failed: findings.failed.into_iter().map(|(key, error)| FailedEntity { key, error }).collect(),
+        }
+    }
+
+    async fn verify_index(&self, kind: &str, index: IndexInfo) -> Result<IndexCheck> {
+        let partitions: Vec<_> =
+            (0..self.node.inquiries().indexes.partition_count()?).map(PartitionId::user).collect();
+        let mut check = IndexCheck { kind: kind.into(), name: index.name.into(), ..IndexCheck::default() };
+        for chunk in partitions.chunks(CHECKED_TOGETHER) {
+            let checks: Vec<_> =
+                chunk.iter().map(|it| self.verify_index_in(*it, index.fingerprint)).collect();
+            for checked in task::join_all(checks).await {
+                match checked? {
+                    Some(Checked { entities, wrong, .. }) => {
+                        check.entities += entities;
+                        check.wrong += u32::from(wrong.is_some());
+                        check.wrong_keys.extend(wrong);
+                    }
+                    None => check.unchecked += 1,
+                }
+            }
+            check.wrong_keys.truncate(NAMED_MAX);
+        }
+        Ok(check)
+    }
+
+    /// `None`: the index is not ready.
+    async fn verify_index_in(&self, partition: PartitionId, index: u64) -> Result<Option<Checked>> {
+        let mut total = Checked { next: Some(CheckCursor::START), ..Checked::default() };
+        while let Some(after) = total.next.take() {
+            let checked = self.node.inquiries().indexes.check(partition, &Check { index, after }).await?;
+            let Some(checked) = checked else { return Ok(None) };
+            total = Checked { entities: total.entities + checked.entities, ..checked };
+        }
+        Ok(Some(total))
+    }
+}

@@ -1,0 +1,148 @@
+//! An index as its entity declares it.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use tumen_actors::entities::{self, IndexError};
+use tumen_actors::supervision::catch_panic;
+use tumen_core::Kind;
+use tumen_core::entities::index::fingerprint;
+
+use super::{INDEXES_MAX, IndexInfo, IndexValue, IndexValues, Lookup, Match};
+use crate::entity::Entity;
+use crate::node::Node;
+
+/// An index of the entity `E` with values of the type `V`. `#[index]` writes one for you.
+///
+/// ```no_run
+/// use tumen::index::Index;
+/// use tumen::prelude::*;
+///
+/// #[derive(Default, Serialize, Deserialize)]
+/// struct Invoice { due_at: Option<u64> }
+///
+/// impl Entity for Invoice { const KIND: &'static str = "invoice"; }
+///
+/// const DUE: Index<Invoice, u64> = Index::new("due", |invoice, values| values.add(invoice.due_at));
+///
+/// # async fn report(now: u64) -> Result<()> {
+/// let node = Node::builder("shop", "node-1").entity::<Invoice>(|e| e.index(DUE)).start().await?;
+/// let overdue = DUE.find(&node, ..now).count().await?;
+/// # Ok(())
+/// # }
+/// ```
+pub struct Index<E, V> {
+    name: &'static str,
+    function: fn(&E, &mut Values<V>),
+    version: u32,
+    source: &'static str,
+    description: &'static str,
+    is_http: bool,
+}
+
+/// Collects the values of one entity for an [`Index`].
+pub struct Values<V> {
+    encoded: Vec<Vec<u8>>,
+    value: PhantomData<fn(V)>,
+}
+
+/// An index without the type of its values.
+pub(crate) struct Declared<E> {
+    pub(crate) info: IndexInfo,
+    pub(crate) values_of: Box<dyn Fn(&E) -> entities::IndexValues + Send + Sync>,
+}
+
+impl<E: Entity, V: IndexValue> Index<E, V> {
+    /// Declares an index with a [pure function](super#the-function). Its name has 1 to 128 letters, digits and `._-@:`.
+    pub const fn new(name: &'static str, function: fn(&E, &mut Values<V>)) -> Self {
+        Self { name, function, version: 1, source: "", description: "", is_http: false }
+    }
+
+    /// Sets the version of the function. Default: 1. Change it whenever the function changes, so that the index is rebuilt.
+    #[must_use]
+    pub const fn version(self, version: u32) -> Self {
+        Self { version, ..self }
+    }
+
+    /// Offers lookups over HTTP.
+    #[must_use]
+    pub const fn http(self) -> Self {
+        Self { is_http: true, ..self }
+    }
+
+    /// Describes the index in `/openapi.json`.
+    #[must_use]
+    pub const fn describe(self, description: &'static str) -> Self {
+        Self { description, ..self }
+    }
+
+    /// Sets the tokens of the function. Only for the macro.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn source(self, source: &'static str) -> Self {
+        Self { source, ..self }
+    }
+
+    /// Returns the lookup of the entities with matching values.
+    #[allow(clippy::needless_pass_by_value, reason = "callers pass literals and ranges")]
+    pub fn find(&self, node: &Node, values: impl Match<V>) -> Lookup<V> {
+        Lookup::new(node, E::KIND, self.info(), values.rows(&[]), |_, from| V::read_value(from))
+    }
+
+    pub(crate) fn declare(self) -> Declared<E> {
+        let function = self.function;
+        let values_of = move |entity: &E| {
+            let mut values = Values { encoded: Vec::new(), value: PhantomData };
+            catch_panic(|| function(entity, &mut values)).map_err(IndexError::Panicked)?;
+            Ok(values.encoded)
+        };
+        Declared { info: self.info(), values_of: Box::new(values_of) }
+    }
+
+    fn info(&self) -> IndexInfo {
+        let Self { name, version, source, description, is_http, .. } = *self;
+        let fingerprint = fingerprint(E::KIND, name, V::PARTS, version, source);
+        IndexInfo { name, description, parts: V::PARTS, is_http, fingerprint }
+    }
+}
+
+impl<V> Values<V> {
+    /// Adds one value or [several](IndexValues).
+    pub fn add(&mut self, values: impl IndexValues<Value = V>) {
+        values.write_values(&mut self.encoded);
+    }
+}
+
+/// Returns the mistake in the indexes of a kind.
+pub(crate) fn check_declarations(kind: &str, indexes: &[IndexInfo]) -> Result<(), String> {
+    if indexes.len() > INDEXES_MAX {
+        return Err(format!("{kind} has {} indexes, and at most {INDEXES_MAX} are allowed", indexes.len()));
+    }
+    for (at, &IndexInfo { name, .. }) in indexes.iter().enumerate() {
+        Kind::new(name).map_err(|why| format!("the index {name:?} of {kind} has an invalid name: {why}"))?;
+        if indexes[..at].iter().any(|other| other.name == name) {
+            return Err(format!("{kind} has two indexes with the name {name:?}: rename one of them"));
+        }
+    }
+    Ok(())
+}
+
+impl<E, V> Clone for Index<E, V> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<E, V> Copy for Index<E, V> {}
+
+impl<E, V> fmt::Debug for Index<E, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Index({})", self.name)
+    }
+}
+
+impl<V> fmt::Debug for Values<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Values({})", self.encoded.len())
+    }
+}

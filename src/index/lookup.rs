@@ -1,0 +1,226 @@
+//! A lookup and its results.
+
+use std::fmt;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use serde::{Deserialize, Serialize};
+use tumen_core::entities::KEY_LEN_MAX;
+use tumen_core::entities::index::requests::{Find, Findings, RowRange, Wanted};
+
+use super::{Cursor, IndexInfo, PAGE_LEN_MAX, PartType, VALUE_LEN_MAX};
+use crate::error::{Error, Result};
+use crate::node::Node;
+
+/// Number of results in a page without a [limit](Lookup::limit).
+pub const PAGE_LEN_DEFAULT: usize = 100;
+/// Length of the part of a bound that can decide about a row, in bytes.
+const BOUND_LEN_MAX: usize = VALUE_LEN_MAX + KEY_LEN_MAX + 1;
+
+/// Takes a value with these parts from the beginning of a row.
+type ReadValue<V> = fn(&[PartType], &mut &[u8]) -> Option<V>;
+
+/// A search in an index. Await it for a [`Page`], or call [`count`](Self::count) or [`stream`](Self::stream).
+///
+/// Results are sorted by value, and then by key. An entity appears once for each of its matching values. If its value changes
+/// during a lookup or between two pages, it may appear with the former value, the new one, both or neither.
+///
+/// ```no_run
+/// # async fn print(lookup: tumen::index::Lookup<u64>) -> tumen::Result<()> {
+/// let first = lookup.clone().limit(50).await?;
+/// if let Some(cursor) = first.next {
+///     let second = lookup.limit(50).after(cursor).await?;
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+/// A result is never incomplete. If a partition doesn't answer, the lookup fails as [`Node::call`] does.
+/// [`Error::IndexNotReady`]: the index is being built, or the nodes have different versions of it. [`Error::BadLookup`]: the limit or
+/// the cursor is invalid.
+#[derive(Clone)]
+#[must_use = "a lookup does nothing until it is awaited"]
+pub struct Lookup<V> {
+    request: Request,
+    read_value: ReadValue<V>,
+}
+
+/// The part of a lookup that doesn't depend on its type.
+#[derive(Clone)]
+struct Request {
+    node: Node,
+    kind: &'static str,
+    index: IndexInfo,
+    range: RowRange,
+    limit: Option<usize>,
+    is_descending: bool,
+    after: Option<Cursor>,
+}
+
+/// The first results of a [`Lookup`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Page<V> {
+    /// The results, in order.
+    pub found: Vec<Found<V>>,
+    /// The argument of [`Lookup::after`] for the next page. `None`: this page is the last.
+    pub next: Option<Cursor>,
+}
+
+/// An entity that a [`Lookup`] has found.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Found<V> {
+    /// The entity's key.
+    pub key: String,
+    /// Its matching value.
+    pub value: V,
+}
+
+impl<V: Send + 'static> Lookup<V> {
+    pub(super) fn new(
+        node: &Node,
+        kind: &'static str,
+        index: IndexInfo,
+        range: RowRange,
+        read_value: ReadValue<V>,
+    ) -> Self {
+        let request = Request {
+            node: node.clone(),
+            kind,
+            index,
+            range,
+            limit: None,
+            is_descending: false,
+            after: None,
+        };
+        Self { request, read_value }
+    }
+
+    /// Sets the maximum number of results. A page has 1 to [`PAGE_LEN_MAX`], and by default [`PAGE_LEN_DEFAULT`].
+    pub const fn limit(mut self, limit: usize) -> Self {
+        self.request.limit = Some(limit);
+        self
+    }
+
+    /// Begins with the greatest value.
+    pub const fn descending(mut self) -> Self {
+        self.request.is_descending = true;
+        self
+    }
+
+    /// Continues after a page. With `None` it begins at the first result.
+    pub fn after(mut self, cursor: impl Into<Option<Cursor>>) -> Self {
+        self.request.after = cursor.into();
+        self
+    }
+
+    /// Counts the results, whatever the limit is. The primaries read each matching row, within the deadline of one call.
+    ///
+    /// # Errors
+    /// See [`Lookup`].
+    pub async fn count(self) -> Result<u64> {
+        Ok(self.request.send(Wanted::Count).await?.count)
+    }
+
+    /// Returns all results, or as many as the limit allows. The stream reads a page at a time, and ends after an error.
+    pub fn stream(self) -> BoxStream<'static, Result<Found<V>>> {
+        let limit = self.request.limit.unwrap_or(usize::MAX);
+        let pages = stream::try_unfold(Some(self.limit(limit.min(PAGE_LEN_MAX))), |lookup| async move {
+            let Some(lookup) = lookup else { return Ok::<_, Error>(None) };
+            let Page { found, next } = lookup.page().await?;
+            Ok(Some((stream::iter(found).map(Ok), next.map(|cursor| lookup.after(cursor)))))
+        });
+        pages.try_flatten().take(limit).boxed()
+    }
+
+    async fn page(&self) -> Result<Page<V>> {
+        let (rows, next) = self.request.rows().await?;
+        let found: Option<_> = rows.iter().map(|row| self.read(row)).collect();
+        let other_type = || self.request.not_ready("it has values of another type; give it a new version");
+        Ok(Page { found: found.ok_or_else(other_type)?, next })
+    }
+
+    fn read(&self, mut row: &[u8]) -> Option<Found<V>> {
+        let value = (self.read_value)(self.request.index.parts, &mut row)?;
+        Some(Found { key: std::str::from_utf8(row).ok()?.to_owned(), value })
+    }
+}
+
+impl<V: Send + 'static> IntoFuture for Lookup<V> {
+    type Output = Result<Page<V>>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move { self.page().await })
+    }
+}
+
+impl Request {
+    async fn rows(&self) -> Result<(Vec<Bytes>, Option<Cursor>)> {
+        let limit = self.limit.unwrap_or(PAGE_LEN_DEFAULT);
+        if !(1..=PAGE_LEN_MAX).contains(&limit) {
+            return Err(Error::BadLookup(format!(
+                "the limit is {limit}, but a page has 1 to {PAGE_LEN_MAX} results"
+            )));
+        }
+
+        // One more row shows whether another page follows.
+        let wanted = Wanted::Rows { limit: limit as u32 + 1, is_descending: self.is_descending };
+        let mut rows = self.send(wanted).await?.rows;
+        let next = (rows.len() > limit)
+            .then(|| Cursor { index: self.index.fingerprint, row: rows[limit - 1].to_vec() });
+        rows.truncate(limit);
+        Ok((rows, next))
+    }
+
+    async fn send(&self, wanted: Wanted) -> Result<Findings> {
+        let index = self.index.fingerprint;
+        let mut range = self.range.clone();
+        if let Some(cursor) = &self.after {
+            if cursor.index != index {
+                let why = "the cursor belongs to another index, or to another version of it; begin at the first page";
+                return Err(Error::BadLookup(why.into()));
+            }
+            range.continue_after(&cursor.row, self.is_descending);
+        }
+        range.start.truncate(BOUND_LEN_MAX);
+        range.end.truncate(BOUND_LEN_MAX);
+
+        let client = &self.node.inquiries().indexes;
+        let findings = client.find(&Find { index, range, wanted }, client.call_deadline()).await?;
+        match findings.refusal() {
+            Some(why) => Err(self.not_ready(&why)),
+            None => Ok(findings),
+        }
+    }
+
+    fn not_ready(&self, why: &str) -> Error {
+        Error::IndexNotReady(format!("the index {:?} of {} is not ready: {why}", self.index.name, self.kind))
+    }
+}
+
+impl<V> Page<V> {
+    /// The keys of the entities, in order.
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        self.found.iter().map(|found| found.key.as_str())
+    }
+}
+
+impl<V> IntoIterator for Page<V> {
+    type Item = Found<V>;
+    type IntoIter = std::vec::IntoIter<Found<V>>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.found.into_iter()
+    }
+}
+
+impl<V> fmt::Debug for Lookup<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Lookup({} by {})", self.request.kind, self.request.index.name)
+    }
+}
