@@ -3,6 +3,7 @@
 //! ```text
 //! greeting           the first messages of two nodes, and the reasons to refuse a peer
 //! recovery           continues a cluster without the majority of its voters, on an operator's request
+//! arbiter            lets one record outside decide which generation may serve
 //! sides              continues and merges the sides of a split cluster, if availability has priority
 //! seed_refusals      when a node stops trying to join
 //! member             a node's description of itself, and its committed status
@@ -41,6 +42,7 @@
 //! ```
 
 pub mod accepted_losses;
+pub mod arbiter;
 pub mod capacity;
 pub mod configuration;
 pub mod control;

@@ -492,7 +492,7 @@ impl AssignmentCoordinator {
                 return Vec::new();
             }
             // The node answers this request before it reaches the coordinator.
-            ClusterRequest::ListReplicas => return Vec::new(),
+            ClusterRequest::ListReplicas | ClusterRequest::BorrowPermit { .. } => return Vec::new(),
             ClusterRequest::Preview { add, remove } => {
                 drop(
                     reply_to

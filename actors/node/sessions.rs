@@ -10,7 +10,8 @@ use tumen_core::wire::{CoordinatorFrame, LeaseFrame};
 use super::events::Event;
 use super::parts::NodeParts;
 use super::{
-    callers, cluster_config, founding, lease_setting, legacy, raft_events, recovering, side_changes,
+    arbitration, callers, cluster_config, founding, lease_setting, legacy, raft_events, recovering,
+    side_changes,
 };
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::lease_keeper::{self, LeaseKeeperMsg};
@@ -48,8 +49,10 @@ pub(super) fn register_handlers(parts: &Arc<Opaque<NodeParts>>) {
                 // A node may request a lease only for itself.
                 Some(LeaseFrame::Request(request)) if request.from == session.peer => {
                     // A node of another side must leave that side before it requests a lease here.
-                    let is_foreign =
-                        |parts: Arc<Opaque<NodeParts>>| parts.identity.is_of_other_side(&session.peer);
+                    let is_foreign = |parts: Arc<Opaque<NodeParts>>| {
+                        parts.identity.is_of_other_side(&session.peer)
+                            || !arbitration::admits(&parts, &session.peer)
+                    };
                     if !weak_parts.upgrade().is_some_and(is_foreign) {
                         ports.coordinator.cast(AssignmentCoordinatorMsg::LeaseRequest(request));
                     }
@@ -72,6 +75,9 @@ pub(super) fn register_handlers(parts: &Arc<Opaque<NodeParts>>) {
         Channel::Coordinator,
         Arc::new(move |session, body| {
             let Some(parts) = weak_parts.upgrade() else { return };
+            if arbitration::ignores(&parts, &session.peer) {
+                return;
+            }
             let frame = codec::decode(&body, transport::CONTROL_LEN_MAX);
             if let Ok(CoordinatorFrame::AnnounceLeader { cluster: Some(cluster), .. }) = &frame
                 && !callers::accept_leader(&parts, &session.peer, *cluster)
@@ -120,6 +126,7 @@ pub(super) fn register_handlers(parts: &Arc<Opaque<NodeParts>>) {
         Arc::new(move |session, body| {
             if let Some(parts) = weak_parts.upgrade()
                 && !parts.rollback_detector.has_rolled_back()
+                && !arbitration::ignores(&parts, &session.peer)
             {
                 parts.raft.deliver(&session.peer.node, body);
             }

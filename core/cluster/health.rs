@@ -29,6 +29,7 @@ pub use self::change::Change;
 pub use self::partitions::{PartitionHealth, Standing, Told};
 use self::reason::ReasonKey;
 pub use self::reason::{About, CutLink, Lag, PausedFailback, Reason, Status, Troubled};
+pub use crate::cluster::arbiter::ArbiterConcern;
 use crate::cluster::local_view::LocalView;
 use crate::cluster::member::{Member, Status as Membership};
 use crate::cluster::snapshot::Snapshot;

@@ -25,6 +25,8 @@ pub enum Mark {
     LeaseRecorded,
     /// When the node greeted, its newest snapshot was of an older version, and recorded no lease.
     LeaseUnrecorded,
+    /// The node has an arbiter, and serves only with its permit.
+    Arbiter,
 }
 
 impl Mark {
@@ -36,6 +38,7 @@ impl Mark {
             Self::Replicates => "replicates",
             Self::FoundsOldFormat => "founds-old-format",
             Self::StrongKind => "strong-kind",
+            Self::Arbiter => "arbiter",
             Self::Caller => "caller",
             Self::LeaseRecorded => "lease-recorded",
             Self::LeaseUnrecorded => "lease-unrecorded",

@@ -124,7 +124,8 @@ impl Coordinator {
             members,
             groups: Vec::new(),
             steps: 0,
-            computed_at: unix,
+            // An arbiter's floor for fencing tokens can be ahead of this node's clock.
+            computed_at: unix.max(founding.founded_at),
             hash: 0,
         };
 

@@ -120,6 +120,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         is_findable: false,
         is_for_development: false,
         small_size: None,
+        arbiter: None,
         own_lease: None,
         state_dir: None,
         rejoin_grace: Duration::from_secs(60),
