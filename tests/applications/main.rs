@@ -15,6 +15,7 @@ macro_rules! messages {
 }
 
 mod admin;
+mod arbiter;
 mod arbiter_settings;
 mod browsers;
 mod busy_keys;

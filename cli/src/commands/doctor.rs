@@ -1,6 +1,7 @@
 //! `tumen doctor`: detects common problems and suggests a remedy for each. `tumen status` uses the same queries.
 
 mod actors;
+pub(super) mod arbiter;
 mod comparison;
 mod damage;
 mod messages;
@@ -78,7 +79,8 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     if !found.iter().any(|finding| matches!(finding.code, "too_few_copies" | "drain_lacks_nodes")) {
         found.extend(missing_replicas(client)?);
     }
-    let is_small = config.bootstrap_expect.is_some_and(|nodes| nodes < config.replication);
+    let has_arbiter = cluster.nodes.iter().flat_map(|node| &node.services).any(|it| it == "+arbiter");
+    let is_small = has_arbiter || config.bootstrap_expect.is_some_and(|nodes| nodes < config.replication);
     if is_small && unready.is_none() && missing_replicas(client)?.is_none() {
         // The cluster is as large as it is meant to be.
         found.retain(|finding| finding.code != "too_few_copies");
@@ -90,6 +92,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     found.splice(..0, differences);
     found.splice(..0, stalled_disks(&survey));
     found.splice(..0, shortages(&survey));
+    found.splice(..0, arbiter::findings(client)?);
     found.splice(..0, damage::findings(&survey));
     found.extend(actors::findings(&survey));
     if let Some(what) = super::child_balance::unevenness(client)? {
