@@ -190,6 +190,13 @@ pub enum Error {
         /// Error from the operating system.
         why: io::Error,
     },
+    /// An [index](crate::index) refuses lookups: it is being built, the nodes have different versions of it, or an entity can't be
+    /// indexed. The text says which.
+    #[error("{0}")]
+    IndexNotReady(String),
+    /// A lookup has an invalid value, limit or cursor. Nothing was sent.
+    #[error("{0}")]
+    BadLookup(String),
 }
 
 impl From<LeaderRequestError> for Error {
@@ -335,6 +342,7 @@ impl Error {
             | Self::BacklogFull(_)
             | Self::NodeFull(_)
             | Self::NotRunning(_)
+            | Self::IndexNotReady(_)
             | Self::Restoring => true,
             Self::Refused(why) => matches!(
                 why,
@@ -400,6 +408,8 @@ impl Error {
             Self::NotRunning(_) => "not_running",
             Self::Storage(_) => "storage",
             Self::Restoring => "restoring",
+            Self::IndexNotReady(_) => "index_not_ready",
+            Self::BadLookup(_) => "bad_request",
             Self::Refused(AskError::NotLost { .. }) => "not_lost",
             Self::Refused(AskError::Unserved(_) | AskError::Unanswered { .. }) => "no_primary",
             Self::Refused(AskError::Overtaken(_)) => "overtaken",
@@ -466,6 +476,7 @@ impl Error {
             | Self::EntityKey { .. }
             | Self::NoSuchEntity
             | Self::BadName(_)
+            | Self::BadLookup(_)
             | Self::ClusterConfig(ConfigFailure::Invalid(
                 Invalid::KeyLen(_) | Invalid::KeyCharacter(_) | Invalid::Reserved(_) | Invalid::ValueLen(_),
             )) => refusal::invalid(self.to_string()),

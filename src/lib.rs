@@ -85,6 +85,7 @@ pub mod http;
 /// Only for the package `tumen-cli`; it may change in every version.
 #[doc(hidden)]
 pub mod https;
+pub mod index;
 mod json;
 pub mod kv;
 pub mod logs;

@@ -34,6 +34,7 @@ pub(crate) mod group;
 mod handle;
 mod health;
 mod http_discovery;
+mod index_client;
 mod inquiries;
 mod keyed_calls;
 mod leader_requests;

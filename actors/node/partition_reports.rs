@@ -157,7 +157,7 @@ impl PartitionReports {
             lost,
             reports,
             lag_limit: self.replication.lag_max(),
-            reported: self.conditions().into_iter().chain(others).chain(self.entities.reason()).collect(),
+            reported: self.conditions().into_iter().chain(others).chain(self.entities.reasons()).collect(),
         }
     }
 

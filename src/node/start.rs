@@ -34,6 +34,7 @@ use super::entity_records::EntityClient;
 use super::events::{EventLog, delivery};
 use super::handle::{Inner, Node};
 use super::http_discovery::{self, HttpDiscovery};
+use super::index_client::IndexClient;
 use super::inquiries::Inquiries;
 use super::letters::Letters;
 use super::load::Loads;
@@ -190,6 +191,7 @@ async fn start_node(
     let inquiries = Arc::new(Inquiries {
         loads: Loads::new(cluster.clone(), entities.clone()),
         views: Views::new(cluster.clone(), Arc::clone(&readiness)),
+        indexes: IndexClient::new(cluster.clone(), partitions.clone()),
         purges: Purges::new(cluster.clone(), partitions.clone()),
         declarations: singletons::Declarations::new(cluster.clone(), &singletons),
         set_aside: SetAsideData::new(cluster.clone()),

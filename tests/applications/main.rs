@@ -51,6 +51,7 @@ mod http_lookups;
 mod http_schemas;
 mod idempotency_keys;
 mod identities;
+mod indexes;
 mod kinds;
 mod kinds_on_disk;
 mod large_tables;

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tumen_base::cache_hint::will_use;
 use tumen_core::cluster::restore;
 use tumen_core::entities::events::WATCH;
+use tumen_core::entities::index::requests::FIND;
 use tumen_core::entities::mail::requests::DELIVER;
 use tumen_core::ids::{GroupId, PartitionId, Version};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
@@ -58,7 +59,7 @@ impl Call<'_> {
             Target::Key(_) | Target::SentKey(_) | Target::Cast(_) => self.message != DESCRIBE,
             Target::Partition(partition) => {
                 partition.group == GroupId::Users
-                    && ![SessionControl::message(), restore::CONFIRM, DELIVER, WATCH, DESCRIBE, ERASE]
+                    && ![SessionControl::message(), restore::CONFIRM, DELIVER, WATCH, DESCRIBE, ERASE, FIND]
                         .contains(&self.message)
             }
         }

@@ -338,6 +338,11 @@ pub enum Reason {
         /// Cause and consequence, for people.
         details: String,
     },
+    /// Indexes are being built or can't be built, so they refuse lookups.
+    IndexesNotReady {
+        /// Their kinds of entity, sorted.
+        kinds: Vec<String>,
+    },
 }
 
 impl Reason {
@@ -383,6 +388,7 @@ impl Reason {
             | Self::FullAndLeftOut { resource: Resource::Memory, .. } => "memory_full",
             Self::RestoreUnfinished { .. } => "restore_unfinished",
             Self::EntitiesUnreadable { .. } => "entities_unreadable",
+            Self::IndexesNotReady { .. } => "indexes_not_ready",
             Self::MessagesStuck { .. } => "messages_stuck",
             Self::DeadLetters { .. } => "dead_letters",
             Self::TablesDamaged { stage, .. } => stage.code(),
@@ -446,6 +452,7 @@ impl Reason {
             | Self::MessagesStuck { .. }
             | Self::TablesDamaged { .. }
             | Self::DeadLetters { .. }
+            | Self::IndexesNotReady { .. }
             | Self::EntitiesUnreadable { .. } => About::Partitions,
             Self::CopiesBehind(_) | Self::WritesRefused(_) => About::Lag,
             Self::PrimariesUneven { .. } | Self::CopiesUneven { .. } | Self::ZonesShared { .. } => {
@@ -531,6 +538,7 @@ impl Reason {
             Self::LinkCut { links } => vec![("links", links.len() as u64)],
             Self::ZonesShared { partitions } => vec![("partitions", *partitions)],
             Self::EntitiesUnreadable { entities, .. } => vec![("entities", *entities)],
+            Self::IndexesNotReady { kinds } => vec![("kinds", kinds.len() as u64)],
             Self::MessagesStuck { messages, seconds, full } => {
                 vec![("full", *full), ("messages", *messages), ("seconds", *seconds)]
             }
@@ -769,6 +777,9 @@ impl fmt::Display for Reason {
             Self::DeadLetters { letters } => {
                 let noun = if *letters == 1 { "message" } else { "messages" };
                 write!(f, "nobody took {letters} {noun}; `tumen messages dead` lists the dead letters")
+            }
+            Self::IndexesNotReady { kinds } => {
+                write!(f, "indexes of {} refuse lookups; `tumen status` shows their builds", kinds.join(", "))
             }
             Self::EntitiesUnreadable { entities, kinds } => {
                 let noun = if *entities == 1 { "entity" } else { "entities" };

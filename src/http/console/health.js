@@ -42,6 +42,7 @@ const ADVICE = {
   copies_uneven: "Run `tumen rebalance`.",
   messages_stuck: "`tumen messages failing` shows the errors. Deploy a fix, or skip the message.",
   dead_letters: "Read them with `tumen messages dead`, then retry or drop them.",
+  indexes_not_ready: "Wait for the build. `tumen status` shows its progress, and names an entity that stops it.",
   entities_unreadable: "Deploy a version that reads them, or use `tumen entity show` and `tumen entity delete`.",
   actor_blocking: "Move blocking work to `spawn_blocking`. If the handler never returns, restart its node.",
   actor_stuck: "Find what it waits for, or run `tumen actors restart`. Its kind can set `restart_after`, or a longer `stuck_after`.",
