@@ -123,7 +123,7 @@ async fn a_migration_and_a_changed_body_rebuild_the_index() {
                 const STATE_VERSION: u32 = 1;
 
                 fn migrate(_: u32, state: StoredState<'_>) -> Result<Self> {
-                    Ok(Self(1000 * state.decode::<Parcel>()?.weight))
+                    Ok(Self(1000 * state.read::<Parcel>()?.weight))
                 }
 
                 #[index]
