@@ -21,6 +21,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use ractor::message::{BoxedDowncastErr, SerializedMessage};
 use ractor::pg::ALL_SCOPES_NOTIFICATION;
@@ -34,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 use tumen_core::ids::{NodeBoot, NodeName};
 
 use super::control_threads::ControlThreads;
-use super::handshake::{Lane, Secret, random_secret};
+use super::handshake::{Lane, random_secret};
 use super::link::{Link, SystemMessage};
 use super::network::{Network, OpenError};
 use super::outbox::{Batch, FRAME_LEN_MAX, SYSTEM};
@@ -493,7 +494,7 @@ impl ControlServer {
         // `host:port` identical.
         let name = local.node.to_string();
         let host = format!("{:x}.{}", local.boot.0, local.node);
-        Self { network, name, host, fallback_cookie: hex(&random_secret()) }
+        Self { network, name, host, fallback_cookie: HEXLOWER.encode(&random_secret()) }
     }
 
     fn with_cookie(&self, cookie: String) -> NodeServer {
@@ -509,7 +510,10 @@ impl ControlServer {
             return self.fallback_cookie.clone();
         };
         let link = stream.peer_label().and_then(|label| self.network.upgrade()?.link_by_label(&label));
-        link.map_or_else(|| self.fallback_cookie.clone(), |link| hex(&link.admission.control_cookie))
+        link.map_or_else(
+            || self.fallback_cookie.clone(),
+            |link| HEXLOWER.encode(&link.admission.control_cookie),
+        )
     }
 }
 
@@ -544,8 +548,4 @@ impl Actor for ControlServer {
     ) -> Result<(), ActorProcessingErr> {
         self.with_cookie(self.fallback_cookie.clone()).handle_supervisor_evt(myself, event, state).await
     }
-}
-
-fn hex(bytes: &Secret) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

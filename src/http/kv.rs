@@ -18,6 +18,7 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use percent_encoding::percent_decode;
 use tokio::sync::OwnedSemaphorePermit;
 use tumen_actors::partitions::router::key_of_client;
 use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
@@ -254,20 +255,19 @@ fn key_in_path(app: &AppState, uri: &Uri) -> Result<Bytes, ErrorResponse> {
 
 /// Decodes `%XX`, and in queries also `+`. Returns `None` if a `%` has no two digits after it.
 pub(super) fn percent_decoded(encoded: &[u8], query: bool) -> Option<Bytes> {
+    // The library would keep such a `%`, so two spellings would name one key.
+    let has_digits =
+        |rest: &[u8]| rest.get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+    if !encoded.split(|byte| *byte == b'%').skip(1).all(has_digits) {
+        return None;
+    }
+
     let mut decoded = Vec::with_capacity(encoded.len());
-    let mut rest = encoded;
-    while let Some((&first, after)) = rest.split_first() {
-        rest = after;
-        decoded.push(match first {
-            b'%' => {
-                let (digits, after) = rest.split_at_checked(2)?;
-                rest = after;
-                let digit = |byte: u8| char::from(byte).to_digit(16);
-                u8::try_from(digit(digits[0])? * 16 + digit(digits[1])?).ok()?
-            }
-            b'+' if query => b' ',
-            other => other,
-        });
+    for (nth, word) in encoded.split(|byte| query && *byte == b'+').enumerate() {
+        if nth > 0 {
+            decoded.push(b' ');
+        }
+        decoded.extend(percent_decode(word));
     }
     Some(decoded.into())
 }

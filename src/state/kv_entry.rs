@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use data_encoding::{DecodeKind, HEXLOWER_PERMISSIVE};
 use serde::{Deserialize, Serialize};
 
 /// A key of `kv` and its value.
@@ -32,10 +33,7 @@ impl From<Octets> for OctetsText {
     fn from(Octets(bytes): Octets) -> Self {
         match std::str::from_utf8(&bytes) {
             Ok(text) => Self::Text(text.to_owned()),
-            Err(_) => {
-                let digit = |four: u8| char::from_digit(four.into(), 16).unwrap_or('0');
-                Self::Hex { hex: bytes.iter().flat_map(|b| [digit(b >> 4), digit(b & 15)]).collect() }
-            }
+            Err(_) => Self::Hex { hex: HEXLOWER_PERMISSIVE.encode(&bytes) },
         }
     }
 }
@@ -48,13 +46,11 @@ impl TryFrom<OctetsText> for Octets {
             OctetsText::Text(text) => return Ok(Self(text.into())),
             OctetsText::Hex { hex } => hex,
         };
-        let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-        let (pairs, []) = hex.as_bytes().as_chunks::<2>() else {
-            return Err("hex must have two digits for each byte");
-        };
-        let bytes: Option<Vec<u8>> =
-            pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();
-        bytes.map(|bytes| Self(bytes.into())).ok_or("hex must consist of the digits 0 to 9 and a to f")
+        match HEXLOWER_PERMISSIVE.decode(hex.as_bytes()) {
+            Ok(bytes) => Ok(Self(bytes.into())),
+            Err(error) if error.kind == DecodeKind::Length => Err("hex must have two digits for each byte"),
+            Err(_) => Err("hex must consist of the digits 0 to 9 and a to f"),
+        }
     }
 }
 

@@ -229,12 +229,8 @@ impl NewFile {
         let NewFileState { file, hash, records, bytes } = self.state.into_inner();
         file.sync_all().map_err(file_error(&self.path))?;
         let name = self.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        Ok(FileInfo { name, records, bytes, sha256: hexadecimal(&hash.finalize()), ..FileInfo::default() })
+        Ok(FileInfo { name, records, bytes, sha256: format!("{:x}", hash.finalize()), ..FileInfo::default() })
     }
-}
-
-fn hexadecimal(hash: &[u8]) -> String {
-    hash.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// A backup that was written to its end.
@@ -296,7 +292,7 @@ impl Archive {
                 }
             }
         }
-        if hexadecimal(&hash.finalize()) == info.sha256 {
+        if format!("{:x}", hash.finalize()) == info.sha256 {
             return Ok(());
         }
         let why =
