@@ -16,6 +16,7 @@
 //! partitioner   key → partition, by hash or by range
 //! encoding      users' values as bytes, with the names of their fields
 //! backoff       waits that double
+//! random        numbers from a seed
 //! sorting       sorts and ordered collections with little generic code
 //! time · ids    newtypes
 //! ```
@@ -38,6 +39,7 @@ pub mod ids;
 pub mod names;
 pub mod partitioner;
 pub mod partitions;
+pub mod random;
 pub mod sorting;
 pub mod storage;
 pub mod supervision;

@@ -111,12 +111,3 @@ impl<'a> LiveNodes<'a> {
 
 /// Number for a node that is not live.
 pub(in crate::assignment) const NOT_LIVE: u32 = u32::MAX;
-
-/// Mixes two numbers into a pseudo-random one (the finaliser of SplitMix64), the same on every platform and in every
-/// version.
-pub(in crate::assignment) const fn mix(a: u64, b: u64) -> u64 {
-    let mut x = a ^ b.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
-}

@@ -6,8 +6,9 @@
 //! form by Schindelhauer and Schomaker). The logarithm uses a table of whole numbers, because floats could be rounded
 //! differently on different machines.
 
-use crate::assignment::live_nodes::{LiveNodes, UNCAPPED_ZONE, mix};
+use crate::assignment::live_nodes::{LiveNodes, UNCAPPED_ZONE};
 use crate::assignment::{AssignError, Layout, Problem, Strategy};
+use crate::random::mix;
 
 /// Highest random weight, with weights and zones.
 #[derive(Clone, Copy, Debug, Default)]

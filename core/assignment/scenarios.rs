@@ -4,10 +4,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::assignment::live_nodes::mix;
 use crate::assignment::{AssignError, Candidate, Certificate, Layout, Problem, Strategy, certify};
 use crate::cluster::member::{WEIGHT_DEFAULT, Zone};
 use crate::ids::NodeName;
+use crate::random::mix;
 
 /// Size of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

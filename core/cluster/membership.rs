@@ -38,9 +38,10 @@ use foca::Member;
 
 use self::identity::Identity;
 use self::packet::Packet;
-use self::swim::{SeededRng, Swim};
+use self::swim::Swim;
 use crate::cluster::member::NodeInfo;
 use crate::ids::{Boot, NodeBoot, NodeName};
+use crate::random::SeededRng;
 use crate::time::Moment;
 
 pub use self::config::{Config, ConfigError, PACKET_LEN_MAX};

@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::{Call, Operation, Reply};
+use tumen_core::random;
 use tumen_core::time::Moment;
 
 /// Reason why operations count as not explained.
@@ -519,12 +520,7 @@ fn is_subset(part: &[usize], whole: &[usize]) -> bool {
 
 /// Pseudo-random 128 bits (SplitMix64, twice), the same on every platform and in every version.
 fn mix(number: u64) -> u128 {
-    let half = |number: u64| {
-        let mut z = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(0x9e37_79b9_7f4a_7c15);
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    };
+    let half = |number: u64| random::mix(0, number.wrapping_add(1));
     let low = half(number);
     u128::from(half(low ^ 0x5851_f42d_4c95_7f2d)) << 64 | u128::from(low)
 }

@@ -11,6 +11,7 @@ mod scenarios;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use tumen_core::random::SeededRng;
 use tumen_harness::{Cluster, Options, PATIENCE, check, quick_or_long, wait_until};
 
 use self::operator::Operator;
@@ -23,18 +24,6 @@ const VALUE_LEN: usize = 10_000;
 /// Time without a write after which the manifest names all records, and the states all table files.
 const QUIET_FOR: Duration = Duration::from_millis(1500);
 
-/// SplitMix64.
-struct Chance(u64);
-
-impl Chance {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) as usize % bound
-    }
-}
-
 /// The model of one key.
 struct Row {
     key: usize,
@@ -44,7 +33,7 @@ struct Row {
 }
 
 struct Storm {
-    chance: Chance,
+    chance: SeededRng,
     cluster: Cluster,
     disks: Vec<FailingDisk>,
     rows: Vec<Row>,
@@ -88,14 +77,14 @@ impl Storm {
             Row { key, partition, values: Vec::new() }
         };
         let rows = (0..ROWS).map(row).collect();
-        let mut storm = Self { chance: Chance(seed), cluster, disks, rows };
+        let mut storm = Self { chance: SeededRng(seed), cluster, disks, rows };
         (0..ROWS).for_each(|key| storm.write(key));
         storm
     }
 
     fn run_round(&mut self, round: usize) {
         for _ in 0..ROWS / 4 {
-            let key = self.chance.below(ROWS);
+            let key = self.chance.index(ROWS);
             self.write(key);
         }
         let mut destroyed = self.strike(round);
@@ -103,7 +92,7 @@ impl Storm {
         let mut operator = Operator::default();
         wait_until("doctor finds no problem", PATIENCE, || {
             // Until a loss is named, a key has its newest value or fails.
-            let row = &self.rows[self.chance.below(ROWS)];
+            let row = &self.rows[self.chance.index(ROWS)];
             if let Ok(found) = self.read(0, row, "") {
                 assert!(
                     found.as_ref() == row.values.last() || operator.was_told_of(&row.partition),
@@ -139,11 +128,11 @@ impl Storm {
         let nodes = self.cluster.len();
         (0..nodes).for_each(|node| self.cluster.kill9(node));
         // One intact node ends most doubts, so only the first round spares any.
-        let spared = if round == 0 { self.chance.below(2) * self.chance.below(nodes) } else { 0 };
-        let first = self.chance.below(nodes);
+        let spared = if round == 0 { self.chance.index(2) * self.chance.index(nodes) } else { 0 };
+        let first = self.chance.index(nodes);
         let mut destroyed = if spared > 0 { BTreeSet::new() } else { BTreeSet::from_iter(0..ROWS) };
         for node in (spared..nodes).map(|nth| (first + nth) % nodes) {
-            let kind = faults::KINDS[self.chance.below(faults::KINDS.len())];
+            let kind = faults::KINDS[self.chance.index(faults::KINDS.len())];
             let dir = self.cluster.node(node).data_dir();
             destroyed = &destroyed & &faults::strike(&dir, kind, &self.rows, &mut self.chance);
         }
@@ -152,8 +141,8 @@ impl Storm {
 
     /// Starts all nodes. One cannot read a kind of file until it has ended or answers.
     fn start_with_read_errors(&mut self) {
-        let node = self.chance.below(self.cluster.len());
-        let kind = faults::KINDS[self.chance.below(faults::KINDS.len())];
+        let node = self.chance.index(self.cluster.len());
+        let kind = faults::KINDS[self.chance.index(faults::KINDS.len())];
         eprintln!("  reads of {} fail on node-{}", kind.text(), node + 1);
         let _failure = self.disks[node].fail("reads", kind.text());
         self.cluster.start_all();

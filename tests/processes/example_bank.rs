@@ -5,12 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
+use tumen_core::random::SeededRng;
 use tumen_harness::node::bare;
 use tumen_harness::{Cluster, Http, Options, PATIENCE, check, quick_or_long, wait_until};
 
 use crate::example_applications::{FEW_PARTITIONS, eventually, start, start_with};
+use crate::history::Stops;
 use crate::history::nemesis::strike;
-use crate::history::{Chance, Stops};
 
 const ACCOUNTS: u64 = 10;
 const OPENING: u64 = 100_000;
@@ -40,7 +41,7 @@ fn transfer_during(cluster: &mut Cluster, work: impl FnOnce(&mut Cluster)) -> (u
     let is_done = AtomicBool::new(false);
     let client = |number: usize| {
         let http = Http::new();
-        let mut chance = Chance::new(number as u64);
+        let mut chance = SeededRng(number as u64);
         let mut counts = (0, 0);
         while !is_done.load(Ordering::Relaxed) {
             let path = format!("/entities/account/{}/transfer", chance.below(ACCOUNTS));
@@ -101,7 +102,7 @@ fn assert_refused(cluster: &Cluster, args: &[&str], text: &str) {
 fn the_total_is_exact_after_kills_freezes_cuts_and_restarts() {
     let mut cluster = open_bank(3, Options::default().disks().proxies());
     let (paid, failed) = transfer_during(&mut cluster, |cluster| {
-        let mut chance = Chance::new(37);
+        let mut chance = SeededRng(37);
         for nth in 0..quick_or_long(6, 100) {
             if nth % 6 == 3 {
                 let victim = chance.below(3) as usize;

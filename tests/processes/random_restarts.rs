@@ -17,8 +17,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::history::{Chance, Load, Recorded, Stops, wire};
+use crate::history::{Load, Recorded, Stops, wire};
 use serde_json::Value as Json;
+use tumen_core::random::SeededRng;
 use tumen_harness::{Cluster, PATIENCE, check, quick_start, wait_until};
 use tumen_lab::history::{Call, Reply};
 
@@ -57,7 +58,7 @@ fn restart_at_random(seed: u64, seconds: u64) {
     eprintln!("seed {seed}: {mode}, {} disks, {seconds} s", if disks { "with" } else { "without" });
     let mut cluster = quick_start::prepare(&["--mode", mode, "--failback-pause", FAILBACK_PAUSE], disks);
     run(&mut cluster, seed, mode != "async", |cluster, kept| {
-        let mut chance = Chance::new(seed);
+        let mut chance = SeededRng(seed);
         let begun = Instant::now();
         while begun.elapsed() < Duration::from_secs(seconds) {
             thread::sleep(Duration::from_millis(chance.below(500)));

@@ -2,7 +2,7 @@
 
 use crate::assignment::balanced::draft::LayoutDraft;
 use crate::assignment::balanced::underfilled::UnderfilledNodes;
-use crate::assignment::live_nodes::mix;
+use crate::random::mix;
 
 /// Fills the holes in the order of the partitions. Replicas without a legal node are left to the next phases.
 pub(super) fn fill(draft: &mut LayoutDraft<'_>) {

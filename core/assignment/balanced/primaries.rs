@@ -12,8 +12,9 @@
 use crate::assignment::Problem;
 use crate::assignment::balanced::draft::LayoutDraft;
 use crate::assignment::balanced::primary_flow::{Obstacle, PrimaryFlow};
-use crate::assignment::live_nodes::{UNCAPPED_ZONE, mix};
+use crate::assignment::live_nodes::UNCAPPED_ZONE;
 use crate::assignment::quota::{Claim, Quota};
+use crate::random::mix;
 
 /// Cost of a primary without the partition's state. It exceeds the cost of all other changes together, of which there
 /// are at most 65,536.

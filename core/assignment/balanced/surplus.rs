@@ -6,8 +6,9 @@
 
 use crate::assignment::balanced::draft::LayoutDraft;
 use crate::assignment::balanced::underfilled::UnderfilledNodes;
-use crate::assignment::live_nodes::{NOT_LIVE, UNCAPPED_ZONE, mix};
+use crate::assignment::live_nodes::{NOT_LIVE, UNCAPPED_ZONE};
 use crate::assignment::quota::{Claim, Quota};
+use crate::random::mix;
 
 /// Number of nodes that are checked for one that needs primaries, before the replica is left to a later pass.
 const PRIMARY_CHECKS_MAX: usize = 64;

@@ -1,7 +1,6 @@
 //! Wrapper around foca. It collects the packets that foca wants to send and the timers that it wants to set.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use super::config::Config;
 use super::identity::Identity;
 use super::packet::{self, PacketError};
 use crate::ids::NodeName;
+use crate::random::SeededRng;
 
 /// foca with its random numbers and its collected requests.
 pub(super) struct Swim {
@@ -127,45 +127,5 @@ impl foca::Runtime<Identity> for SwimActions {
             self.changed_nodes.insert(member_id.name().clone());
         }
         self.timers.push((after, event));
-    }
-}
-
-/// Random numbers from a seed (splitmix64, Steele, Lea and Flood 2014). The same seed gives the same sequence of events.
-#[derive(Clone, Debug)]
-pub(super) struct SeededRng(pub(super) u64);
-
-impl SeededRng {
-    pub(super) fn draw(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// A number below `bound`, or 0 if `bound` is 0.
-    pub(super) fn below(&mut self, bound: u64) -> u64 {
-        self.draw() % bound.max(1)
-    }
-}
-
-impl rand_core::TryRng for SeededRng {
-    type Error = Infallible;
-
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
-        let bytes = self.draw().to_le_bytes();
-        Ok(u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]))
-    }
-
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
-        Ok(self.draw())
-    }
-
-    fn try_fill_bytes(&mut self, dst: &mut [u8]) -> Result<(), Infallible> {
-        for chunk in dst.chunks_mut(8) {
-            let bytes = self.draw().to_le_bytes();
-            chunk.copy_from_slice(&bytes[..chunk.len()]);
-        }
-        Ok(())
     }
 }

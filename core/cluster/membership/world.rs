@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::swim::SeededRng;
 use super::{Config, Effect, Membership, State, View};
 use crate::cluster::member::{NodeInfo, WEIGHT_DEFAULT};
 use crate::ids::{Boot, NodeBoot, NodeName};
+use crate::random::SeededRng;
 use crate::time::Moment;
 use crate::wire::PROTOCOL;
 

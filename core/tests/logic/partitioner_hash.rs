@@ -11,6 +11,7 @@ use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snap
 use tumen_core::ids::*;
 use tumen_core::partitioner::Partitioner;
 use tumen_core::partitions::routing::{KEY_LEN_MAX, RoutingTable};
+use tumen_core::random::SeededRng;
 
 /// Test vectors from the reference implementation (xxHash 0.8, C): key, XXH3-64, and the partition out of 1, 16, 64,
 /// 1,000 and 65,536.
@@ -62,7 +63,7 @@ const KINDS: [(&str, u64); 4] = [
 #[test]
 fn a_million_keys_of_any_kind_keep_their_partitions_and_spread_evenly() {
     const KEYS: u64 = 1_000_000;
-    let mut state = 0x5eed;
+    let mut rng = SeededRng(0x5eed);
     let mut key = Vec::new();
     for (kind, golden) in KINDS {
         let mut counts = vec![0_u64; 1_024];
@@ -71,7 +72,7 @@ fn a_million_keys_of_any_kind_keep_their_partitions_and_spread_evenly() {
             key.clear();
             match kind {
                 "user ids" => push(&mut key, format_args!("user:{number}")),
-                "uuids" => push_uuid(&mut key, &mut state),
+                "uuids" => push_uuid(&mut key, &mut rng),
                 "utf-8" => push(&mut key, format_args!("ключ/{number}/鍵🔑")),
                 _ => key.extend_from_slice(&number.to_le_bytes()),
             }
@@ -104,16 +105,10 @@ fn push(key: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
     key.write_fmt(text).expect("writing to memory succeeds");
 }
 
-/// Appends a random version 4 UUID as text, generated with SplitMix64.
-fn push_uuid(key: &mut Vec<u8>, state: &mut u64) {
-    let mut next = || {
-        *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let x = (*state ^ (*state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ (x >> 31)
-    };
-    let a = next();
-    let b = next();
+/// Appends a random version 4 UUID as text.
+fn push_uuid(key: &mut Vec<u8>, rng: &mut SeededRng) {
+    let a = rng.draw();
+    let b = rng.draw();
     let time = (a >> 16) & 0xffff;
     let version = 0x4000 | (a & 0x0fff);
     let variant = 0x8000 | ((b >> 48) & 0x3fff);

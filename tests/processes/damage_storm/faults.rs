@@ -5,7 +5,9 @@ use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
-use super::{Chance, Row, VALUE_LEN};
+use tumen_core::random::SeededRng;
+
+use super::{Row, VALUE_LEN};
 use crate::damaged_start::files;
 
 /// Each value has a block of its own, whose header and trailer are shorter than this.
@@ -51,15 +53,15 @@ impl Kind {
 }
 
 /// Damages one file. Returns the keys whose newest values are cut off, or share a checksum with the flipped bit.
-pub(super) fn strike(dir: &Path, kind: Kind, rows: &[Row], chance: &mut Chance) -> BTreeSet<usize> {
-    let fault = FAULTS[chance.below(FAULTS.len())];
+pub(super) fn strike(dir: &Path, kind: Kind, rows: &[Row], chance: &mut SeededRng) -> BTreeSet<usize> {
+    let fault = FAULTS[chance.index(FAULTS.len())];
     let all = files(dir, kind.text());
-    let file = &all[chance.below(all.len())];
+    let file = &all[chance.index(all.len())];
     let mut bytes = fs::read(file).unwrap();
     // Most of a segment or a database can be unused zeros.
     let used = Vec::from_iter((0..bytes.len()).step_by(7).filter(|at| bytes[*at] != 0));
     let at =
-        if fault == Fault::FlipInHeader { chance.below(HEADER_LEN) } else { used[chance.below(used.len())] };
+        if fault == Fault::FlipInHeader { chance.index(HEADER_LEN) } else { used[chance.index(used.len())] };
     eprintln!("  {fault:?} at {at} of {} in {}", bytes.len(), file.display());
     let unit = match kind {
         Kind::Segment => record_around(&bytes, at),
@@ -80,7 +82,7 @@ pub(super) fn strike(dir: &Path, kind: Kind, rows: &[Row], chance: &mut Chance) 
         spared.extend(places(&fs::read(other).unwrap(), rows));
     }
     match fault {
-        Fault::Flip | Fault::FlipInHeader => bytes[at] ^= 1 << chance.below(8),
+        Fault::Flip | Fault::FlipInHeader => bytes[at] ^= 1 << chance.index(8),
         Fault::Cut | Fault::Remove => bytes.truncate(at),
     }
     let struck = if fault == Fault::Remove { fs::remove_file(file) } else { fs::write(file, bytes) };

@@ -5,10 +5,11 @@ use std::thread;
 use std::time::Duration;
 
 use serde_json::Value as Json;
+use tumen_core::random::SeededRng;
 use tumen_lab::history::{Call, Reply};
 
 use super::wire::{self, Lost, Wire};
-use super::{Chance, Recorded, RequestSummary, now};
+use super::{Recorded, RequestSummary, now};
 use tumen_harness::{PATIENCE, wait_until};
 
 /// Timeouts of the client, some shorter and some longer than that of the node.
@@ -31,7 +32,7 @@ pub struct Client<'a> {
     at: usize,
     /// `true` if the client always uses the same node.
     pub stays: bool,
-    chance: Chance,
+    chance: SeededRng,
     values: &'a AtomicU64,
     /// Value and tag of the last read, by key.
     read: std::collections::BTreeMap<String, (Option<u64>, Option<String>)>,
@@ -45,7 +46,7 @@ impl<'a> Client<'a> {
             at: at % nodes.len(),
             stays: false,
             nodes: nodes.iter().map(|node| Wire::new(node)).collect(),
-            chance: Chance::new(seed),
+            chance: SeededRng(seed),
             values,
             read: std::collections::BTreeMap::new(),
             history: Recorded::new(),

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::Chance;
+use tumen_core::random::SeededRng;
 use tumen_harness::Cluster;
 
 /// The possible faults.
@@ -23,7 +23,7 @@ enum Trouble {
 
 /// Injects faults for the given time, then waits until all nodes run and serve everything. Returns a list of the faults.
 pub fn rage(cluster: &mut Cluster, seed: u64, lasting: Duration) -> Vec<String> {
-    let mut chance = Chance::new(seed);
+    let mut chance = SeededRng(seed);
     let begun = Instant::now();
     let mut done = Vec::new();
     while begun.elapsed() < lasting {
@@ -34,7 +34,7 @@ pub fn rage(cluster: &mut Cluster, seed: u64, lasting: Duration) -> Vec<String> 
 }
 
 /// Injects one fault, heals it, and returns its description.
-pub fn strike(cluster: &mut Cluster, chance: &mut Chance) -> String {
+pub fn strike(cluster: &mut Cluster, chance: &mut SeededRng) -> String {
     thread::sleep(Duration::from_millis(chance.below(400)));
     let victim = chance.below(cluster.len() as u64) as usize;
     let trouble = *chance.pick(&[

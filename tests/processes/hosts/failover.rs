@@ -13,7 +13,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{env_number, lease, with_checked_history, writer};
-use crate::history::{Chance, Stops};
+use crate::history::Stops;
+use tumen_core::random::SeededRng;
 use tumen_harness::{Cluster, Options, hosts};
 
 fn start() -> Cluster {
@@ -49,7 +50,7 @@ fn the_pause_after_a_kill_or_a_freeze_ends_soon_after_the_lease() {
         ("kill of a follower", 1, Failure::Kill),
         ("freeze of a follower", 1, Failure::Freeze),
     ];
-    let mut chance = Chance::new(1);
+    let mut chance = SeededRng(1);
     let pauses = with_checked_history(&mut cluster, |cluster| {
         failures.map(|(name, offset, failure)| {
             let mut pauses = Vec::new();

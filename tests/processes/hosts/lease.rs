@@ -11,10 +11,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value as Json, json};
+use tumen_core::random::SeededRng;
 use tumen_harness::{Cluster, Http, PATIENCE, check, hosts, serving_log, wait_until};
 
 use super::{env_number, with_checked_history, writer};
-use crate::history::{self, Chance, Load, Stops, nemesis};
+use crate::history::{self, Load, Stops, nemesis};
 
 /// The lease in force at the first running node.
 pub(super) fn in_force(cluster: &Cluster) -> Duration {
@@ -158,7 +159,7 @@ fn histories_are_linearizable_while_the_lease_changes_under_faults() {
 /// Sets long and short leases in turn, through any node. Returns the number of confirmed changes.
 fn keep_changing(addresses: &[String], seed: u64, stop: &AtomicBool) -> usize {
     let http = Http::new();
-    let mut chance = Chance::new(!seed);
+    let mut chance = SeededRng(!seed);
     let mut changes = 0;
     for values in [["1.5s", "2s", "3s"], ["600ms", "800ms", "auto"]].iter().cycle() {
         if stop.load(Ordering::SeqCst) {

@@ -5,7 +5,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{is_whole, show, time_until, with_checked_history, writer};
-use crate::history::{Chance, Stops};
+use crate::history::Stops;
+use tumen_core::random::SeededRng;
 use tumen_harness::{Cluster, Http, PATIENCE, check, hosts, wait_until};
 
 const BITS_PER_SECOND: u64 = 100_000_000;
@@ -59,8 +60,8 @@ fn start() -> Cluster {
 
 /// Bytes that do not compress.
 fn value(number: u64) -> Vec<u8> {
-    let mut chance = Chance::new(number);
-    (0..VALUE_BYTES / 8).flat_map(|_| chance.next().to_le_bytes()).collect()
+    let mut chance = SeededRng(number);
+    (0..VALUE_BYTES / 8).flat_map(|_| chance.draw().to_le_bytes()).collect()
 }
 
 fn fill(cluster: &Cluster) {

@@ -4,6 +4,7 @@ use std::mem::discriminant;
 use std::ops::Range;
 
 use stateright::Model;
+use tumen_core::random::SeededRng;
 
 use super::mutant::Mutant;
 use super::world::{Action, Budget, State, World};
@@ -81,15 +82,8 @@ fn weight(action: &Action, mood: &[usize; 8]) -> usize {
 }
 
 fn walk(world: &World, seed: u64, steps_max: u32) -> (Vec<Action>, Option<&'static str>) {
-    let mut chance = seed;
-    let mut draw = move |of: usize| {
-        // SplitMix64, as published by Vigna.
-        chance = chance.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = chance;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((z ^ (z >> 31)) % of as u64).unwrap()
-    };
+    let mut chance = SeededRng(seed);
+    let mut draw = move |of: usize| chance.index(of);
     let mood = std::array::from_fn(|_| [1, 4, 16][draw(3)]);
     let mut state: State = world.init_states().remove(0);
     let mut steps = Vec::new();

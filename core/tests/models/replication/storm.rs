@@ -9,6 +9,7 @@ use std::mem::discriminant;
 
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::partitions::replication::AckPolicy;
+use tumen_core::random::SeededRng;
 
 use super::mutant::Mutant;
 use super::world::{Action, Budget, Message, State, World};
@@ -18,20 +19,7 @@ use stateright::Model;
 const NET_LEN_MAX: usize = 24;
 const STEPS: u32 = 250;
 
-/// Seeded random numbers: SplitMix64, as published by Vigna.
-struct Chance(u64);
-
-impl Chance {
-    fn draw(&mut self, of: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((z ^ (z >> 31)) % of as u64).unwrap()
-    }
-}
-
-fn world(chance: &mut Chance, mutant: Mutant) -> World {
+fn world(chance: &mut SeededRng, mutant: Mutant) -> World {
     let (mode, acks) = [
         (Mode::Sync, AckPolicy::WithoutDisk),
         (Mode::Sync, AckPolicy::WithoutDisk),
@@ -42,18 +30,18 @@ fn world(chance: &mut Chance, mutant: Mutant) -> World {
         (Mode::Sync, AckPolicy::BeforeDisk),
         (Mode::Async, AckPolicy::WithoutDisk),
         (Mode::Async, AckPolicy::BeforeDisk),
-    ][chance.draw(9)];
-    let nodes = 3 + u8::try_from(chance.draw(3)).unwrap();
-    let members = u8::try_from(chance.draw(4)).unwrap();
+    ][chance.index(9)];
+    let nodes = 3 + u8::try_from(chance.index(3)).unwrap();
+    let members = u8::try_from(chance.index(4)).unwrap();
     let mut wanted_sets = vec![(0..members.max(1)).collect::<Vec<u8>>()];
     for _ in 0..8 {
         let mut all: Vec<u8> = (0..nodes).collect();
-        let wanted = (0..1 + chance.draw(3)).map(|_| all.swap_remove(chance.draw(all.len()))).collect();
+        let wanted = (0..1 + chance.index(3)).map(|_| all.swap_remove(chance.index(all.len()))).collect();
         wanted_sets.push(wanted);
     }
     let plenty = 120;
-    let losses = if chance.draw(3) == 0 { 3 } else { 0 };
-    let leases = chance.draw(4) > 0;
+    let losses = if chance.index(3) == 0 { 3 } else { 0 };
+    let leases = chance.index(4) > 0;
     let floor = if mode == Mode::Strong && chance.0.is_multiple_of(2) { 2 } else { 1 };
     // The floor never exceeds the number of wanted replicas.
     for wanted in wanted_sets.iter_mut().filter(|wanted| wanted.len() < floor as usize) {
@@ -86,9 +74,9 @@ fn world(chance: &mut Chance, mutant: Mutant) -> World {
         crashing_nodes: (0..nodes).collect(),
         leases,
         slow_disks: (0..nodes).collect(),
-        is_open: chance.draw(4) > 0,
+        is_open: chance.index(4) > 0,
         prelude: Vec::new(),
-        sends_commit_updates: chance.draw(2) > 0,
+        sends_commit_updates: chance.index(2) > 0,
         survivors: mutant == Mutant::None,
         mutant,
     }
@@ -139,15 +127,15 @@ struct Walk {
 }
 
 fn walk(seed: u64, mutant: Mutant) -> Walk {
-    let mut chance = Chance(seed);
+    let mut chance = SeededRng(seed);
     let world = world(&mut chance, mutant);
     let is_traced = std::env::var("TUMEN_STORMS").is_ok_and(|count| count == "1");
     if is_traced {
         eprintln!("{world:?}");
     }
-    let mood = std::array::from_fn(|_| [1, 4, 16][chance.draw(3)]);
+    let mood = std::array::from_fn(|_| [1, 4, 16][chance.index(3)]);
     // Some walks lose everything. There is no guarantee then, except that replicas do not contradict each other.
-    let ruins = chance.draw(8) == 0;
+    let ruins = chance.index(8) == 0;
     let mut state: State = world.init_states().remove(0);
     let mut steps = 0;
     let mut actions = Vec::new();
@@ -161,12 +149,12 @@ fn walk(seed: u64, mutant: Mutant) -> Walk {
         if total == 0 {
             break;
         }
-        let mut drawn = chance.draw(total);
+        let mut drawn = chance.index(total);
         let kind =
             kinds.iter().find(|(_, weight)| drawn.checked_sub(*weight).map(|rest| drawn = rest).is_none());
         let kind = kind.unwrap().0;
         actions.retain(|action| discriminant(action) == kind);
-        let action = actions.swap_remove(chance.draw(actions.len()));
+        let action = actions.swap_remove(chance.index(actions.len()));
         if let Action::Crash(at) = action
             && world.acks != AckPolicy::AfterDisk
             && !is_survivable(&state, at)
@@ -186,12 +174,12 @@ fn walk(seed: u64, mutant: Mutant) -> Walk {
             eprintln!("{action:?}\n  {:?}", state.register.record);
         }
         if let Action::Deliver(message) | Action::DeliverLate(message) = &action
-            && chance.draw(8) > 0
+            && chance.index(8) > 0
         {
             state.net.remove(message);
         }
         while state.net.len() > NET_LEN_MAX {
-            let lost = state.net.iter().nth(chance.draw(state.net.len())).cloned();
+            let lost = state.net.iter().nth(chance.index(state.net.len())).cloned();
             state.net.remove(&lost.unwrap());
         }
         if let Some(broken) = state.broken {
