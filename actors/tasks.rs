@@ -14,6 +14,7 @@ mod group;
 mod inbox;
 mod linked_actor;
 mod members;
+mod spawn_error;
 mod spawner;
 
 use std::collections::BTreeMap;
@@ -34,6 +35,7 @@ pub(crate) use self::inbox::TaskMessage;
 pub use self::linked_actor::LinkedActor;
 pub(crate) use self::linked_actor::send_marker;
 use self::members::Member;
+pub use self::spawn_error::SpawnError;
 pub use self::spawner::Spawner;
 use crate::supervision::{Interrupted, StopSignal, Watched};
 

@@ -206,5 +206,5 @@ fn convert<T: Serialize + DeserializeOwned>(
             "its type contains itself through options and newtypes alone, so it has no JSON form".into()
         );
     }
-    encode(&text::read::<T>(json)?, encoding)
+    encode(&text::read::<T>(json).map_err(|why| why.to_string())?, encoding)
 }

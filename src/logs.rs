@@ -86,7 +86,7 @@ pub fn init(format: LogFormat, filter: &str) -> Result<(), LogError> {
 
     let spans = if exporter.is_some() { "tumen::trace=trace," } else { "" };
     let directives = Directives::read(&format!("{spans}{filter}"));
-    let parsed = directives.parse().map_err(LogError::Filter)?;
+    let parsed = directives.parse()?;
     let (levels, handle) = reload::Layer::new(parsed);
     let repeats = RepeatFilter::default();
     let tracked = repeats.tracked();
@@ -146,11 +146,11 @@ pub fn reset_filter() -> Result<Filter, LogError> {
     change(|_| Ok(LEVELS.get().map(|levels| levels.started_with.clone()).unwrap_or_default()))
 }
 
-fn change(edit: impl FnOnce(&Directives) -> Result<Directives, String>) -> Result<Filter, LogError> {
+fn change(edit: impl FnOnce(&Directives) -> Result<Directives, LogError>) -> Result<Filter, LogError> {
     let levels = LEVELS.get().ok_or(LogError::NotOurs)?;
     let mut current = levels.current.lock();
-    let edited = edit(&current).map_err(LogError::Filter)?;
-    let parsed = edited.parse().map_err(LogError::Filter)?;
+    let edited = edit(&current)?;
+    let parsed = edited.parse()?;
     levels.handle.reload(parsed).map_err(|why| LogError::Filter(why.to_string()))?;
     *current = edited;
     drop(current);

@@ -7,62 +7,76 @@ use std::path::Path;
 /// Character at the beginning of a file that indicates its encoding. It is not a part of the text.
 pub(crate) const BYTE_ORDER_MARK: char = '\u{feff}';
 
+/// Why there is no text. The message continues a sentence about the source.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TextError {
+    #[error("cannot be read: {0}")]
+    Unreadable(#[from] io::Error),
+    #[error("is UTF-32 text; save it as UTF-8")]
+    Utf32,
+    #[error("is not UTF-8 text, because it contains null bytes; if it is UTF-16, save it as UTF-8")]
+    NullBytes,
+    #[error("is not UTF-8 text from line {line} on; save it as UTF-8")]
+    DamagedUtf8 { line: usize },
+    #[error("begins like UTF-16 text, but is damaged; save it as UTF-8")]
+    DamagedUtf16,
+}
+
 /// Reads a text file without its byte-order mark.
 ///
 /// # Errors
 /// The reason, which continues a sentence that begins with the file's name: `cannot be read: …`, or the encoding of the
 /// file.
 pub fn read_file(path: &Path) -> Result<String, String> {
-    read(File::open(path).map_err(|why| read_error(&why))?)
+    read(File::open(path).map_err(|why| TextError::from(why).to_string())?)
 }
 
 /// Reads text from any source.
-pub fn read(mut from: impl Read) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    from.read_to_end(&mut bytes).map_err(|why| read_error(&why))?;
-    decode(bytes)
+pub fn read(from: impl Read) -> Result<String, String> {
+    decode_from(from).map_err(|why| why.to_string())
 }
 
-fn read_error(why: &io::Error) -> String {
-    format!("cannot be read: {why}")
+/// Decodes all that a source has.
+pub(crate) fn decode_from(mut source: impl Read) -> Result<String, TextError> {
+    let mut bytes = Vec::new();
+    source.read_to_end(&mut bytes)?;
+    decode(bytes)
 }
 
 /// Decodes text.
 ///
 /// # Errors
 /// The bytes are not text, or their encoding is not indicated.
-pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, String> {
+pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, TextError> {
     match bytes[..] {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err("is UTF-32 text; save it as UTF-8".into()),
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(TextError::Utf32),
         [0xff, 0xfe, ref rest @ ..] => utf_16(rest, u16::from_le_bytes),
         [0xfe, 0xff, ref rest @ ..] => utf_16(rest, u16::from_be_bytes),
         _ => utf_8(bytes),
     }
 }
 
-fn utf_8(bytes: Vec<u8>) -> Result<String, String> {
+fn utf_8(bytes: Vec<u8>) -> Result<String, TextError> {
     // Text contains no null characters. In UTF-16, every second byte of an ASCII letter is null.
     if bytes.contains(&0) {
-        return Err(
-            "is not UTF-8 text, because it contains null bytes; if it is UTF-16, save it as UTF-8".into()
-        );
+        return Err(TextError::NullBytes);
     }
     match String::from_utf8(bytes) {
         Ok(text) => Ok(text.strip_prefix(BYTE_ORDER_MARK).map(str::to_owned).unwrap_or(text)),
         Err(why) => {
             let valid = why.utf8_error().valid_up_to();
             let line = 1 + why.as_bytes()[..valid].iter().filter(|byte| **byte == b'\n').count();
-            Err(format!("is not UTF-8 text from line {line} on; save it as UTF-8"))
+            Err(TextError::DamagedUtf8 { line })
         }
     }
 }
 
-fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let text = char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect::<Result<String, _>>();
     match text {
         Ok(text) if rest.is_empty() => Ok(text),
-        _ => Err("begins like UTF-16 text, but is damaged; save it as UTF-8".into()),
+        _ => Err(TextError::DamagedUtf16),
     }
 }
 
@@ -94,7 +108,7 @@ mod tests {
 
     #[test]
     fn other_encodings_are_named_and_never_guessed() {
-        let refusal = |bytes: &[u8]| decode(bytes.to_vec()).unwrap_err();
+        let refusal = |bytes: &[u8]| decode(bytes.to_vec()).unwrap_err().to_string();
         assert!(refusal(b"a = 1\n# zo\xeb\n").contains("not UTF-8 text from line 2 on"));
         assert!(refusal(b"a\0 \0=\0").contains("UTF-16, save it as UTF-8"));
         assert!(refusal(b"\xff\xfe\0\0a\0\0\0").contains("UTF-32"));

@@ -18,6 +18,7 @@ use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::Activity;
 
 use self::registry::{NamedActors, wait_until_free};
+use super::SpawnError;
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::supervision::{Interrupted, NamedCell, Part, StopSignal, Watched};
 use crate::{task, upkeep};
@@ -71,7 +72,7 @@ impl<M: ractor::Message> LinkedActor<M> {
         registry_name: Option<String>,
         actor: A,
         arguments: A::Arguments,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, SpawnError> {
         if let Some(registry_name) = &registry_name {
             wait_until_free(registry_name).await?;
         }
@@ -95,7 +96,7 @@ impl<M: ractor::Message> LinkedActor<M> {
             Err(why) => why.to_string(),
         };
         shared.named_below.wait_until_ended().await;
-        Err(why)
+        Err(SpawnError::Failed(why))
     }
 
     /// Waits until the actor has handled the messages that are in its mailbox now, or has ended.

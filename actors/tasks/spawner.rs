@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use ractor::Actor;
 
 use super::members::Job;
-use super::{LinkedActor, Tasks};
+use super::{LinkedActor, SpawnError, Tasks};
 use crate::supervision::catch_panic;
 
 /// Number of tasks and linked actors of one owner.
@@ -40,7 +40,11 @@ impl Spawner {
     ///
     /// # Errors
     /// The name is invalid, or the owner has too many tasks.
-    pub fn spawn(&mut self, name: &str, task: BoxFuture<'static, Result<(), String>>) -> Result<(), String> {
+    pub fn spawn(
+        &mut self,
+        name: &str,
+        task: BoxFuture<'static, Result<(), String>>,
+    ) -> Result<(), SpawnError> {
         self.check_room(name)?;
         self.staged.get_mut().insert(name.into(), Some(Job::Task(task)));
         Ok(())
@@ -58,9 +62,9 @@ impl Spawner {
         actor: A,
         arguments: A::Arguments,
         is_owner: bool,
-    ) -> Result<LinkedActor<A::Msg>, String> {
+    ) -> Result<LinkedActor<A::Msg>, SpawnError> {
         self.check_room(name)?;
-        let owner = self.tasks().0.state.lock().owner.clone().ok_or("its owner has ended")?;
+        let owner = self.tasks().0.state.lock().owner.clone().ok_or(SpawnError::OwnerEnded)?;
         let linked = LinkedActor::start(owner.watched, name, registry_name, actor, arguments).await?;
         self.staged.get_mut().insert(name.into(), Some(Job::Actor(linked.keeper(is_owner))));
         Ok(linked)
@@ -129,9 +133,9 @@ impl Spawner {
         self.tasks.get()
     }
 
-    fn check_room(&self, name: &str) -> Result<(), String> {
+    fn check_room(&self, name: &str) -> Result<(), SpawnError> {
         if !(1..=NAME_LEN_MAX).contains(&name.len()) {
-            return Err(format!("its name must have 1 to {NAME_LEN_MAX} bytes"));
+            return Err(SpawnError::NameLength(NAME_LEN_MAX));
         }
         if self.has(name) {
             return Ok(());
@@ -140,9 +144,7 @@ impl Spawner {
         let members = &self.tasks().0.state.lock().members;
         let ending = staged.keys().filter(|name| members.contains_key(*name)).count();
         if members.len() - ending + staged.values().flatten().count() >= MEMBERS_MAX {
-            return Err(format!(
-                "an actor has at most {MEMBERS_MAX} tasks; cancel one, or retry when one has ended"
-            ));
+            return Err(SpawnError::TooMany(MEMBERS_MAX));
         }
         Ok(())
     }

@@ -104,7 +104,7 @@ impl Socket {
     pub(super) fn check_peer(&self, node: &NodeName) -> io::Result<()> {
         let Some(stream) = self.encrypted() else { return Ok(()) };
         let leaf = TlsStream::get_ref(&stream).1.peer_certificates().and_then(<[_]>::first);
-        let checked = leaf.map_or_else(|| Err("is missing".to_owned()), |leaf| tls::check_name(leaf, node));
+        let checked = leaf.map_or(Err(tls::NameError::Missing), |leaf| tls::check_name(leaf, node));
         checked.map_err(|why| tls::refusal(format!("its certificate {why}")))
     }
 

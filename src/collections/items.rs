@@ -73,10 +73,11 @@ pub(super) enum Encoded {
 }
 
 impl Items {
-    pub(super) fn from_handle(shape: Shape, handle: &str) -> Result<Self, String> {
-        let Handle { id, head, len, .. } = Handle::parse(handle)
-            .filter(|handle| handle.shape == shape)
-            .ok_or_else(|| format!("expected a {}, found a text or another collection", shape.name()))?;
+    pub(super) fn from_handle<E: serde::de::Error>(shape: Shape, handle: &str) -> Result<Self, E> {
+        let Handle { id, head, len, .. } =
+            Handle::parse(handle).filter(|handle| handle.shape == shape).ok_or_else(|| {
+                E::custom(format!("expected a {}, found a text or another collection", shape.name()))
+            })?;
         let inner = binding::current(|binding| match binding {
             Binding::Unread => Ok(Inner { id: Some(id), ..Inner::default() }),
             Binding::Table { table, record, seen } if record.owns(id) => {
@@ -86,7 +87,7 @@ impl Items {
                 // serde reads a handle again for each variant of an untagged enum.
                 Ok(Inner { changes: copied.get(&id).cloned().unwrap_or_default(), ..Inner::default() })
             }
-            Binding::None | Binding::Table { .. } | Binding::Saving(_) => Err(NOT_MOVABLE),
+            Binding::None | Binding::Table { .. } | Binding::Saving(_) => Err(E::custom(NOT_MOVABLE)),
         })?;
         Ok(Self { head, len, inner: Mutex::new(inner), _held: Some(Held::new()) })
     }

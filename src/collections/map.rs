@@ -223,7 +223,7 @@ impl<'de, K: Key + DeserializeOwned, V: Serialize + DeserializeOwned> Visitor<'d
     }
 
     fn visit_str<E: de::Error>(self, handle: &str) -> Result<Self::Value, E> {
-        Ok(Map { items: Items::from_handle(SHAPE, handle).map_err(E::custom)?, item: PhantomData })
+        Ok(Map { items: Items::from_handle::<E>(SHAPE, handle)?, item: PhantomData })
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Self::Value, A::Error> {

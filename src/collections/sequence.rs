@@ -145,7 +145,7 @@ impl<'de, T: Serialize + DeserializeOwned> Visitor<'de> for Sequence<T> {
     }
 
     fn visit_str<E: de::Error>(self, handle: &str) -> Result<Self, E> {
-        Ok(Self { items: Items::from_handle(SHAPE, handle).map_err(E::custom)?, item: PhantomData })
+        Ok(Self { items: Items::from_handle::<E>(SHAPE, handle)?, item: PhantomData })
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Self, A::Error> {

@@ -7,15 +7,14 @@ use serde_json::value::RawValue;
 use crate::text::text_of;
 
 /// Reads a value of the application. One without fields may be empty text, `null` or an empty object, with any whitespace.
-pub(super) fn read<T: DeserializeOwned>(json: &[u8]) -> Result<T, String> {
-    let value = match json.trim_ascii() {
+pub(super) fn read<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
+    match json.trim_ascii() {
         [] => read_empty(),
         [b'{', inside @ .., b'}'] if inside.trim_ascii().is_empty() => read_empty(),
         // Clients of a unit struct send this, also after it has become a method without parameters.
         b"null" => serde_json::from_slice(json).or_else(|why| serde_json::from_str("{}").map_err(|_| why)),
         _ => serde_json::from_slice(json),
-    };
-    value.map_err(|why| why.to_string())
+    }
 }
 
 fn read_empty<T: DeserializeOwned>() -> serde_json::Result<T> {

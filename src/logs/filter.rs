@@ -6,6 +6,8 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use tumen_core::sorting::SharedSort;
 
+use super::LogError;
+
 /// Former and present paths of modules. A directive for a former path, or for a prefix of it, applies to the present one too.
 const MOVED: &[(&str, &str)] = &[
     ("tumen_actors::partitions", "tumen_actors::calls"),
@@ -41,20 +43,20 @@ impl Directives {
 
     /// Returns a copy with the given changes. Each change must name a level, unlike in `RUST_LOG`, because a misspelt level
     /// would otherwise be taken for a module.
-    pub(super) fn with(&self, changes: &str) -> Result<Self, String> {
+    pub(super) fn with(&self, changes: &str) -> Result<Self, LogError> {
         let mut changed = self.clone();
         let mut any = false;
         for text in changes.split(',').map(str::trim).filter(|text| !text.is_empty()) {
             let (target, level) = split(text);
             if level.is_none() {
-                return Err(format!(
+                return Err(LogError::Filter(format!(
                     "{text:?} contains no level; write error, warn, info, debug, trace or off, or MODULE=LEVEL for one module"
-                ));
+                )));
             }
             changed.put(Directive { target: target.to_owned(), text: text.to_owned() });
             any = true;
         }
-        if any { Ok(changed) } else { Err("no level was given".to_owned()) }
+        if any { Ok(changed) } else { Err(LogError::Filter("no level was given".to_owned())) }
     }
 
     fn put(&mut self, directive: Directive) {
@@ -64,11 +66,11 @@ impl Directives {
         }
     }
 
-    pub(super) fn parse(&self) -> Result<EnvFilter, String> {
+    pub(super) fn parse(&self) -> Result<EnvFilter, LogError> {
         let text = self.to_string();
         EnvFilter::builder()
             .parse(self.with_moved_modules().to_string())
-            .map_err(|why| format!("{text:?} is not a valid log filter: {why}"))
+            .map_err(|why| LogError::Filter(format!("{text:?} is not a valid log filter: {why}")))
     }
 
     fn with_moved_modules(&self) -> Self {

@@ -109,7 +109,7 @@ impl<C> ChildContext<C> {
         message: ScheduledMessage<C>,
     ) -> Result<(), String> {
         Kind::new(name).map_err(|why| format!("its name is invalid: {why}"))?;
-        let times = times.check()?;
+        let times = times.check().map_err(|why| why.to_string())?;
         let node = self.node_handle();
         let now = node.runtime().lease_guard().clock().unix().0;
         if times.after(now, now) == u64::MAX {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use croner::Cron;
+use croner::errors::CronError;
 use croner::parser::{CronParser, FixedTimeRule};
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
@@ -34,6 +35,17 @@ impl CronSchedule {
     }
 }
 
+/// Why an expression was not read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InvalidCron {
+    #[error(
+        "{expression:?} is no cron expression: {why}; \"30 4 * * MON\" and \"CRON_TZ=Asia/Tokyo 0 8 * * *\" are examples"
+    )]
+    Fields { expression: String, why: CronError },
+    #[error("{0:?} is no time zone; use a name of the IANA database, such as \"Europe/Berlin\"")]
+    Zone(String),
+}
+
 /// The times that an expression matches.
 #[derive(Clone)]
 pub(crate) struct CronTimes {
@@ -43,15 +55,14 @@ pub(crate) struct CronTimes {
 
 impl CronTimes {
     /// Reads an expression, which may begin with `CRON_TZ=Europe/Berlin`. It accepts `0/15` for `0-59/15`.
-    pub(crate) fn parse(expression: &str) -> Result<Self, String> {
+    pub(crate) fn parse(expression: &str) -> Result<Self, InvalidCron> {
         let (zone, fields) = split_zone(expression)?;
         // Under croner's default rule, `30 2,14 * * *` would run twice in the doubled hour.
         let parser = CronParser::builder().sloppy_ranges(true).fixed_time_rule(FixedTimeRule::NoWildcard);
-        let cron = parser.build().parse(fields).map_err(|why| {
-            format!(
-                "{expression:?} is no cron expression: {why}; \"30 4 * * MON\" and \"CRON_TZ=Asia/Tokyo 0 8 * * *\" are examples"
-            )
-        })?;
+        let cron = parser
+            .build()
+            .parse(fields)
+            .map_err(|why| InvalidCron::Fields { expression: expression.to_owned(), why })?;
         Ok(Self { cron, zone })
     }
 
@@ -62,7 +73,7 @@ impl CronTimes {
     }
 }
 
-fn split_zone(expression: &str) -> Result<(TimeZone, &str), String> {
+fn split_zone(expression: &str) -> Result<(TimeZone, &str), InvalidCron> {
     let Some(rest) = expression.trim_start().strip_prefix("CRON_TZ=") else {
         return Ok((TimeZone::UTC, expression));
     };
@@ -71,8 +82,6 @@ fn split_zone(expression: &str) -> Result<(TimeZone, &str), String> {
     // The system's database may be missing, or differ between the nodes.
     match TimeZoneDatabase::bundled().get(name) {
         Ok(zone) if !zone.is_unknown() => Ok((zone, fields)),
-        _ => Err(format!(
-            "{name:?} is no time zone; use a name of the IANA database, such as \"Europe/Berlin\""
-        )),
+        _ => Err(InvalidCron::Zone(name.to_owned())),
     }
 }

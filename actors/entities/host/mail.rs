@@ -235,7 +235,7 @@ impl Mail {
             moves.added.extend(Letter::decode(&bytes).map(|letter| match partition.outbox_for(&letter) {
                 Ok(outbox) => (outbox, bytes.clone()),
                 // A backup was restored into a cluster whose partitioner doesn't accept the key.
-                Err(cause) => (Tray::Dead, Letter { cause: &cause, ..letter }.encode()),
+                Err(cause) => (Tray::Dead, Letter { cause: &cause.to_string(), ..letter }.encode()),
             }));
             released.push(bytes);
         }

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use tumen_core::entities::mail::{Letter, Tray};
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::transaction::Transaction;
 use tumen_core::table::Part;
 use tumen_core::{GroupId, Moment, UnixMillis};
@@ -103,9 +104,9 @@ impl Partition {
     }
 
     /// The lane to the partition of a letter's receiver.
-    pub(super) fn outbox_for(&self, letter: &Letter<'_>) -> Result<Tray, String> {
+    pub(super) fn outbox_for(&self, letter: &Letter<'_>) -> Result<Tray, RouteError> {
         let partition =
             self.router.routing_table().partition_of(GroupId::Users, letter.receiver().1.as_bytes());
-        partition.map(|partition| Tray::Outbox(partition.index)).map_err(|why| why.to_string())
+        partition.map(|partition| Tray::Outbox(partition.index))
     }
 }

@@ -8,6 +8,8 @@ use ractor::ActorCell;
 use tokio::time::{Instant, timeout_at};
 use tumen_core::sorting::SharedSort;
 
+use crate::tasks::SpawnError;
+
 const FREE_WITHIN: Duration = Duration::from_secs(5);
 
 /// The actors below a linked actor that have a name. ractor forgets the links when that actor ends.
@@ -41,9 +43,7 @@ impl NamedActors {
 }
 
 /// Waits for the end of the actor that has this name, if there is one.
-pub(super) async fn wait_until_free(name: &str) -> Result<(), String> {
+pub(super) async fn wait_until_free(name: &str) -> Result<(), SpawnError> {
     let Some(holder) = ractor::registry::where_is(name) else { return Ok(()) };
-    holder.wait(Some(FREE_WITHIN)).await.map_err(|_| {
-        format!("another actor has the name {name:?} in ractor's registry; stop it, or choose another name")
-    })
+    holder.wait(Some(FREE_WITHIN)).await.map_err(|_| SpawnError::NameTaken(name.to_owned()))
 }

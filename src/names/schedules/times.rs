@@ -7,7 +7,7 @@ use tumen_core::names::schedules::Times;
 use tumen_core::wire::stable_hash;
 
 #[cfg(feature = "cron")]
-use crate::timers::cron::CronTimes;
+use crate::timers::cron::{CronTimes, InvalidCron};
 
 /// Shortest period and lateness. Each run costs two replicated writes.
 const PERIOD_MIN: Duration = Duration::from_millis(100);
@@ -68,16 +68,14 @@ impl Schedule {
         Self { lateness_max: lateness, ..self }
     }
 
-    pub(super) fn check(self) -> Result<CheckedTimes, String> {
+    pub(super) fn check(self) -> Result<CheckedTimes, InvalidTimes> {
         let lateness_max = self.lateness_max;
         if lateness_max < PERIOD_MIN {
-            return Err(format!("it would skip punctual runs; allow a lateness of at least {PERIOD_MIN:?}"));
+            return Err(InvalidTimes::Lateness);
         }
 
         match self.source {
-            Source::Every(period) if period < PERIOD_MIN => {
-                Err(format!("its period is below {PERIOD_MIN:?}; use a timer"))
-            }
+            Source::Every(period) if period < PERIOD_MIN => Err(InvalidTimes::Period),
             Source::Every(period) => {
                 let millis = period.as_millis().try_into().unwrap_or(u64::MAX);
                 Ok(CheckedTimes {
@@ -86,18 +84,14 @@ impl Schedule {
                     lateness_max,
                 })
             }
-            Source::Cron(text) if text.len() > EXPRESSION_LEN_MAX => {
-                Err(format!("a cron expression has at most {EXPRESSION_LEN_MAX} bytes"))
-            }
+            Source::Cron(text) if text.len() > EXPRESSION_LEN_MAX => Err(InvalidTimes::TooLong),
             #[cfg(feature = "cron")]
             Source::Cron(text) => {
                 let rule = Rule::Cron(Box::new(CronTimes::parse(&text)?));
                 Ok(CheckedTimes { text, rule, lateness_max })
             }
             #[cfg(not(feature = "cron"))]
-            Source::Cron(_) => {
-                Err("cron expressions need tumen's feature `cron`; enable it in Cargo.toml".into())
-            }
+            Source::Cron(_) => Err(InvalidTimes::NoCron),
         }
     }
 }
@@ -118,6 +112,23 @@ impl From<String> for Schedule {
     fn from(expression: String) -> Self {
         Self::cron(expression)
     }
+}
+
+/// Why a schedule is refused. The text continues a sentence about it.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidTimes {
+    #[error("it would skip punctual runs; allow a lateness of at least {PERIOD_MIN:?}")]
+    Lateness,
+    #[error("its period is below {PERIOD_MIN:?}; use a timer")]
+    Period,
+    #[error("a cron expression has at most {EXPRESSION_LEN_MAX} bytes")]
+    TooLong,
+    #[cfg(feature = "cron")]
+    #[error(transparent)]
+    Cron(#[from] InvalidCron),
+    #[cfg(not(feature = "cron"))]
+    #[error("cron expressions need tumen's feature `cron`; enable it in Cargo.toml")]
+    NoCron,
 }
 
 /// A valid schedule.
