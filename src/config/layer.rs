@@ -303,21 +303,9 @@ fn suggestion(name: &str) -> String {
 /// Returns the candidate with the smallest edit distance, if it is similar to `name`.
 fn nearest(name: &str, candidates: impl Iterator<Item = String>) -> Option<String> {
     let name: String = name.chars().take(64).collect();
-    let distances = candidates.map(|candidate| (distance(&name, &candidate), candidate));
-    distances.min().filter(|(distance, _)| *distance <= name.len() / 2).map(|(_, candidate)| candidate)
-}
-
-/// Levenshtein distance.
-fn distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let replaced = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(row[j + 1] + 1);
-        }
-    }
-    row[b.len()]
+    let distances = candidates.map(|candidate| (strsim::levenshtein(&name, &candidate), candidate));
+    distances
+        .min()
+        .filter(|(distance, _)| *distance <= name.chars().count() / 2)
+        .map(|(_, candidate)| candidate)
 }
