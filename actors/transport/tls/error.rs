@@ -1,28 +1,8 @@
-//! Why a file or a certificate cannot be used.
-
-use std::io;
-use std::path::PathBuf;
+//! Why the certificate of a node is refused.
 
 use tumen_core::ids::NodeName;
 
-use super::{FILE_LEN_MAX, node_uri};
-
-/// Why the PEM file at this path was not read.
-#[derive(Debug, thiserror::Error)]
-pub enum PemError {
-    /// The system refused it.
-    #[error("{} cannot be read: {}", .0.display(), .1)]
-    Unreadable(PathBuf, io::Error),
-    /// It is too long to be such a file.
-    #[error("{} has more than {FILE_LEN_MAX} bytes", .0.display())]
-    TooLong(PathBuf),
-    /// It should have certificates.
-    #[error("{} contains no certificates in PEM format, or a damaged one", .0.display())]
-    NoCertificates(PathBuf),
-    /// It should have a key.
-    #[error("{} contains no unencrypted private key in PEM format", .0.display())]
-    NoKey(PathBuf),
-}
+use super::node_uri;
 
 /// Why a certificate doesn't name a node. The text continues a sentence about the certificate.
 #[derive(Debug, thiserror::Error)]

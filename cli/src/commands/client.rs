@@ -174,7 +174,7 @@ impl Client {
     pub(super) fn new(args: &CommonArgs) -> Result<Self, CliError> {
         let authorities = match &args.tls_ca_file {
             _ if args.http.starts_with("http://") => Ok(Vec::new()),
-            Some(path) => tls::read_certificates(path).map_err(|why| why.to_string()),
+            Some(path) => tls::read_certificates(path),
             None => {
                 Err("https needs the authority's certificate; set --tls-ca-file or TUMEN_TLS_CA_FILE"
                     .to_owned())
