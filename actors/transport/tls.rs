@@ -7,6 +7,7 @@
 //! A certificate names its node by the URI `urn:tumen:node:NAME`. Host names play no part between nodes, because a node's
 //! address may change and a seed's name is unknown before the handshake.
 
+mod error;
 mod expiry;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -27,6 +28,7 @@ use rustls::{
 };
 use tumen_core::ids::NodeName;
 
+pub(super) use self::error::NameError;
 pub use self::expiry::Expiry;
 
 /// First byte that a TLS client sends. Neither tumen's handshake nor an HTTP request begins with it.
@@ -238,17 +240,15 @@ fn read_file(path: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Checks that a certificate names this node. The error continues a sentence about the certificate.
-pub(super) fn check_name(certificate: &CertificateDer<'_>, node: &NodeName) -> Result<(), String> {
-    let parsed = webpki::EndEntityCert::try_from(certificate).map_err(|why| format!("is invalid ({why})"))?;
+/// Checks that a certificate names this node.
+pub(super) fn check_name(certificate: &CertificateDer<'_>, node: &NodeName) -> Result<(), NameError> {
+    let parsed = webpki::EndEntityCert::try_from(certificate).map_err(NameError::Invalid)?;
     let wanted = node_uri(node);
     let names = parsed.valid_uri_names().collect::<Vec<_>>();
     if names.contains(&&*wanted) {
         return Ok(());
     }
-    Err(format!(
-        "is not for the node {node}: it has the URIs {names:?} and needs {wanted}; run `tumen certs issue {node}`"
-    ))
+    Err(NameError::OtherNode { node: node.clone(), uris: names.into_iter().map(str::to_owned).collect() })
 }
 
 /// A reason of this crate to end a connection. It travels in an [`io::Error`], as those of the library do.
