@@ -171,7 +171,7 @@ impl LeaseKeeper {
             match effect {
                 Effect::SendRequest { to, request } => self.send_request(state, to, request),
                 Effect::PublishLeaseEnd { lease_end: until } => {
-                    self.lease_guard.set_lease_end(self.lease.permitted_end(until))
+                    self.lease_guard.set_lease_end(self.lease.permitted_end(until));
                 }
                 Effect::Pause => {
                     let now = self.clock.now();

@@ -115,7 +115,7 @@ impl Arbitration {
             let outcome = self.run_round(&parts).await;
             match outcome {
                 Ok(Action::TakeOver) => {
-                    parts.lifecycle.spawn_until_stopping(Arc::clone(&self).take_over(Arc::clone(&parts)))
+                    parts.lifecycle.spawn_until_stopping(Arc::clone(&self).take_over(Arc::clone(&parts)));
                 }
                 Ok(Action::Leave) => takeover::leave(&parts).await,
                 Ok(Action::Serve | Action::Renew(_) | Action::Wait(_)) | Err(_) => {}

@@ -38,7 +38,7 @@ pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbit
                     since.remove(&partition);
                 }
                 Err(error) => {
-                    tracing::debug!(%partition, %error, "loss of a partition not accepted, retrying")
+                    tracing::debug!(%partition, %error, "loss of a partition not accepted, retrying");
                 }
             }
         }

@@ -378,7 +378,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let catching_up = transfers::catching_up(client)?;
     let format = data_format(client)?;
     let lease = settings::lease(client)?;
-    let arbiter = super::doctor::arbiter::reasons(client)?;
+    let arbiter = doctor::arbiter::reasons(client)?;
     let failback_paused = health::reasons(client, "failback_paused")?;
     let storage = storage::of_cluster(client)?;
     let indexes = indexes::of_cluster(client)?;

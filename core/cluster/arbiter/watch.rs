@@ -227,7 +227,10 @@ impl Watch {
             return Action::Wait(Obstacle::NotExpired);
         }
 
-        if !is_binding && !matches!(own.role, Role::Empty { may_found: true, .. }) {
+        // Another holder's record says nothing about the outsiders of this node's cluster.
+        let has_unknown_outsiders =
+            own.has_outsiders && own.role.lineage().is_some_and(|ours| !self.is_held_by(ours));
+        if has_unknown_outsiders || !(is_binding || matches!(own.role, Role::Empty { may_found: true, .. })) {
             return Action::Wait(Obstacle::NotBinding);
         }
         if keeps_own_data || (known.is_some_and(|it| it.has_data) && !own.may_lose_data) {
@@ -301,8 +304,9 @@ impl Watch {
         }
 
         // A running cluster gets its arbiter, which an earlier cluster may have left behind.
-        let is_unused =
-            |it: &Record| (!it.is_binding || it.window.is_zero()) && !ours.is_succeeded_by(&it.holder);
+        let is_unused = |it: &Record| {
+            (!it.is_binding || self.is_expired(own.now, 0)) && !ours.is_succeeded_by(&it.holder)
+        };
         own.has_outsiders && known.is_none_or(is_unused)
     }
 
