@@ -225,6 +225,27 @@ async fn faults_of_the_arbiter_pause_the_cluster_at_most_and_restart_nothing() {
 }
 
 #[tokio::test]
+async fn a_replaced_pod_does_not_serve_by_a_record_from_a_backup() {
+    let cluster = start(2, setup).await;
+    let arbiter = cluster.arbiter();
+    let backup = arbiter.record();
+    let nodes = leader_first(&cluster, 2);
+    cluster.split(&nodes[..1]);
+    arbiter.cut_off(nodes[0]);
+    sleep(2 * WINDOW).await;
+    arbiter.heal();
+    sleep(SECOND).await;
+
+    arbiter.cut_off(nodes[1]);
+    for text in [None, backup] {
+        arbiter.set_record(text);
+        sleep(SECOND / 2).await;
+        assert!(!cluster.node(nodes[0]).runtime().lease_guard().is_open());
+        assert!(is_running());
+    }
+}
+
+#[tokio::test]
 async fn an_ordinary_failover_needs_no_arbiter() {
     let cluster = start(3, |node| setup(node).arbiter_window(10 * SECOND)).await;
     cluster.arbiter().stop();

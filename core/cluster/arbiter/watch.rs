@@ -163,7 +163,9 @@ impl Watch {
             return;
         }
 
-        let is_newer = record.as_ref().map(|it| it.time) >= self.stored.as_ref().map(|it| it.time);
+        // An older record counts only once somebody writes on top of it.
+        let former = self.stored.as_ref().or(self.known.as_ref());
+        let is_newer = record.as_ref().map(|it| it.time) >= former.map(|it| it.time);
         self.was_renewed =
             is_newer && record.as_ref().map(|it| it.holder) == self.stored.as_ref().map(|it| it.holder);
         if is_newer {
