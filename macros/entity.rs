@@ -4,7 +4,7 @@
 //!  create, migrate ──────────▶ impl Entity
 //!  method with #[returned] ──▶ Entity::on_returned
 //!  function with #[effect] ──▶ a method of `cx.effect()`, and a handler for its result
-//!  method with #[index] ─────▶ an index, and its lookup on `Entities`
+//!  method with #[index] ─────▶ an index, and a method of `node.find()`
 //!  type Event ───────────────▶ impl EntityEvents
 //!  anything else ────────────▶ as in each block
 //! ```

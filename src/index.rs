@@ -16,7 +16,7 @@
 //! }
 //!
 //! # async fn report(node: &Node, now: u64) -> Result<()> {
-//! let invoices = node.entities::<Invoice>();
+//! let invoices = node.find::<Invoice>();
 //! for overdue in invoices.by_due(..now).limit(50).await? {
 //!     println!("{} was due at {}", overdue.key, overdue.value);
 //! }

@@ -1,4 +1,4 @@
-//! `#[index]`: declares an index with a method as its function, and adds the lookup `by_…` to `Entities`.
+//! `#[index]`: declares an index with a method as its function, and adds the lookup `by_…` to the result of `Node::find`.
 
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 use quote::{ToTokens, format_ident, quote, quote_spanned};
@@ -53,17 +53,16 @@ impl Indexes {
         let cfg = copy(&function.attrs, "cfg");
         self.registrations.extend(quote!(#(#cfg)* let handlers = handlers.index(#index);));
 
-        let calls = target.item("Calls");
-        let entities = quote!(::tumen::entity::Entities<#ty>);
+        let via = target.item("Methods");
         let visibility = &function.vis;
         let lookup = format_ident!("by_{name}", span = method.span());
         let doc = format!("Finds entities by their index `{name}`.\n\n{description}");
         self.lookups.extend(quote! {
             #(#cfg)*
-            impl dyn #calls<#entities> {
+            impl #via<::tumen::Node> {
                 #[doc = #doc]
                 #visibility fn #lookup(&self, values: impl ::tumen::index::Match<#value>) -> ::tumen::index::Lookup<#value> {
-                    #index.find(#calls::<#entities>::__reference(self).__node(), values)
+                    #index.find(&self.0, values)
                 }
             }
         });

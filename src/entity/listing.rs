@@ -2,20 +2,18 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::ops::Deref;
 
 use futures_util::{Stream, StreamExt};
 
 use super::state;
 use super::traits::Entity;
 use crate::error::Result;
-use crate::methods::ActorMethods;
 use crate::node::Node;
 
 /// All stored entities of the kind `E`. An entity is stored from its first successful handler until it deletes itself.
 ///
 /// Each method reads at the primaries. Partitions are read at different moments, so an entity that is created or deleted
-/// meanwhile may or may not appear. Each [`#[index]`](crate::index) adds a lookup `by_…`.
+/// meanwhile may or may not appear. [`Node::find`] searches by the values of their states.
 ///
 /// ```no_run
 /// # use tumen::prelude::*;
@@ -108,20 +106,6 @@ impl<E: Entity> Entities<E> {
             let copy = copy?;
             Ok((copy.record.kind_and_key().1.to_owned(), state::read_copy(copy)?))
         })
-    }
-
-    /// Only for the macro.
-    #[doc(hidden)]
-    pub const fn __node(&self) -> &Node {
-        &self.node
-    }
-}
-
-impl<E: Entity + ActorMethods> Deref for Entities<E> {
-    type Target = E::CallsOf<Self>;
-
-    fn deref(&self) -> &Self::Target {
-        E::calls_of(self)
     }
 }
 

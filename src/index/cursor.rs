@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::error::{Error, Result};
@@ -19,9 +20,7 @@ pub struct Cursor {
 
 impl Cursor {
     fn decode(text: &str) -> Option<Self> {
-        let byte = |digits: &[u8; 2]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
-        let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-        let bytes: Vec<u8> = pairs.iter().map(byte).collect::<Option<_>>()?;
+        let bytes = HEXLOWER.decode(text.as_bytes()).ok()?;
         let (index, row) = bytes.split_first_chunk()?;
         Some(Self { index: u64::from_be_bytes(*index), row: row.to_vec() })
     }
@@ -29,8 +28,7 @@ impl Cursor {
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.index)?;
-        self.row.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&HEXLOWER.encode(&[&self.index.to_be_bytes()[..], &self.row].concat()))
     }
 }
 

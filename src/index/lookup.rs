@@ -11,6 +11,7 @@ use tumen_core::entities::KEY_LEN_MAX;
 use tumen_core::entities::index::requests::{Find, Findings, RowRange, Wanted};
 
 use super::{Cursor, IndexInfo, PAGE_LEN_MAX, PartType, VALUE_LEN_MAX};
+use crate::entity::EntityMethods;
 use crate::error::{Error, Result};
 use crate::node::Node;
 
@@ -78,6 +79,25 @@ pub struct Found<V> {
     pub key: String,
     /// Its matching value.
     pub value: V,
+}
+
+impl Node {
+    /// Returns the lookups of a kind of entity: one method `by_…` for each [`#[index]`](crate::index).
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default, Serialize, Deserialize)]
+    /// # struct Invoice(u64);
+    /// # #[tumen::entity("invoice")]
+    /// # impl Invoice { #[index] fn due(&self) -> u64 { self.0 } }
+    /// # async fn report(node: &Node, now: u64) -> Result<()> {
+    /// let overdue = node.find::<Invoice>().by_due(..now).limit(50).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn find<E: EntityMethods>(&self) -> E::Methods<Self> {
+        E::methods(self.clone())
+    }
 }
 
 impl<V: Send + 'static> Lookup<V> {

@@ -75,7 +75,7 @@ async fn a_caller_finds_values_ranges_and_prefixes_directly_after_each_reply() {
         node.entity::<Invoice>(key).open(customer.into(), due_at).await.unwrap();
     }
 
-    let all = node.entities::<Invoice>();
+    let all = node.find::<Invoice>();
     assert_eq!(keys(all.by_due(..)).await, "badec");
     assert_eq!(keys(all.by_due(5)).await, "ad");
     assert_eq!(keys(all.by_due(-3..7)).await, "bad");
@@ -88,7 +88,7 @@ async fn a_caller_finds_values_ranges_and_prefixes_directly_after_each_reply() {
 
     node.entity::<Invoice>("a").pay().await.unwrap();
     node.entity::<Invoice>("b").cancel().await.unwrap();
-    all.delete("c").await.unwrap();
+    node.entities::<Invoice>().delete("c").await.unwrap();
     assert_eq!(keys(all.by_due(..)).await, "de");
     assert_eq!(all.by_customer(("ann", true)).await.unwrap().found[0].value, ("ann".into(), true, 5));
 
@@ -112,7 +112,7 @@ async fn pages_are_complete_if_one_partition_has_all_their_rows() {
         node.entity::<Invoice>(chunk[0].clone()).label(chunk.to_vec()).await.unwrap();
     }
 
-    let all = node.entities::<Invoice>();
+    let all = node.find::<Invoice>();
     let reversed = tags.iter().rev().cloned().collect();
     for (lookup, expected) in [(all.by_tag(..), tags), (all.by_tag(..).descending(), reversed)] {
         let mut found = Vec::new();
@@ -152,8 +152,8 @@ async fn a_write_that_cannot_be_indexed_fails_and_changes_nothing() {
     );
 
     invoice.pay().await.unwrap();
-    let all = cluster.node(0).entities::<Invoice>();
-    assert_eq!(all.get("a").await.unwrap().unwrap().tags, ["new"]);
+    let all = cluster.node(0).find::<Invoice>();
+    assert_eq!(cluster.node(0).entities::<Invoice>().get("a").await.unwrap().unwrap().tags, ["new"]);
     assert_eq!(keys(all.by_tag("new")).await, "a");
     cluster.assert_indexes().await;
 }

@@ -67,7 +67,7 @@ impl EntityHost {
                 }
                 (Ok(()), WATCH | QUERY_FOR_WATCH) => self.handle_cached(delivery),
                 (Ok(()), FIND) => {
-                    reads.extend(self.indexes.handle_find(&self.partition, &self.reads, delivery))
+                    reads.extend(self.indexes.handle_find(&self.partition, &self.reads, delivery));
                 }
                 (Ok(()), CHECK) => self.indexes.prefetch_check(&self.reads, delivery),
                 (Ok(()), CUT) => self.cuts.handle(&self.partition, &mut self.mail, &self.reads, delivery),

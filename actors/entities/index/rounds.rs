@@ -43,7 +43,7 @@ impl Index {
                     built.entities += 1;
                 }
                 Err(error) if built.failed.len() < NAMED_MAX => {
-                    built.failed.push((key.into(), error.to_string()))
+                    built.failed.push((key.into(), error.to_string()));
                 }
                 Err(_) => {}
             }

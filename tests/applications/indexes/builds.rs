@@ -143,8 +143,8 @@ async fn a_migration_and_a_changed_body_rebuild_the_index() {
     cluster.assert_indexes().await;
     let node = cluster.node(0);
     assert_eq!(keys(GRAMS.find(&node, 1000)).await, "0");
-    assert_eq!(keys(node.entities::<Cheap>().by_price(2000)).await, "0");
-    assert_fails(node.entities::<Dear>().by_price(..).await, "another version");
+    assert_eq!(keys(node.find::<Cheap>().by_price(2000)).await, "0");
+    assert_fails(node.find::<Dear>().by_price(..).await, "another version");
 }
 
 #[tokio::test]
