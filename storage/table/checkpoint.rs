@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Buf;
 use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
+use tumen_core::entities::index::is_index;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::{CollectionId, History, Row, Write};
 
@@ -20,6 +21,7 @@ use super::buffer::{Buffer, VALUE_OVERHEAD, cell_of};
 use super::cell::{self, Cell, Key};
 use super::error::{Result, TableError};
 use super::files::TableFiles;
+use super::kind_lens::INDEXES;
 use super::rows::Frozen;
 use super::run::Run;
 use super::space::AnyRow;
@@ -256,7 +258,10 @@ impl<'a> Checkpoint<'a> {
     }
 
     fn add_sizes(&mut self, buffer: &Buffer) {
-        for (id, (former, size)) in std::mem::take(&mut self.sizes) {
+        for (id, (former, mut size)) in std::mem::take(&mut self.sizes) {
+            if is_index(id) {
+                INDEXES.clone_into(&mut size.kind);
+            }
             self.totals.entities_len = (self.totals.entities_len + size.len).saturating_sub(former.len);
             change(&mut self.totals.kind_lens, &former.kind, 0, former.len);
             change(&mut self.totals.kind_lens, &size.kind, size.len, 0);

@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tumen_core::entities::EntityRecord;
+use tumen_core::entities::index::is_index;
 use tumen_core::table::CollectionId;
 
 use super::space::AnyRow;
+
+/// The kind under which all indexes count.
+pub(super) const INDEXES: &str = "tumen.indexes";
 
 #[derive(Clone, Default)]
 pub(super) struct KindLens {
@@ -53,6 +57,8 @@ impl KindLens {
     pub(super) fn handle_items(&mut self, id: CollectionId, growth: i64) {
         if let Some(kind) = self.owners.get(&id) {
             add(&mut self.lens, kind, growth);
+        } else if is_index(id) {
+            add(&mut self.lens, INDEXES, growth);
         }
     }
 }

@@ -38,8 +38,8 @@ pub struct NodeStorage {
     /// Memory for caches, write buffers, logs and active entities.
     #[serde(default)]
     pub memory_budget_bytes: u64,
-    /// Size of each kind of entity with its collections, of `kv`, of sent messages (`tumen.messages`) and of idempotency keys
-    /// (`tumen.keys`).
+    /// Size of each kind of entity with its collections, of `kv`, of sent messages (`tumen.messages`), of idempotency keys
+    /// (`tumen.keys`) and of indexes (`tumen.indexes`).
     pub kinds: BTreeMap<String, u64>,
     /// Size of the 16 largest partitions, by name.
     pub largest_partitions: BTreeMap<String, u64>,

@@ -1,5 +1,7 @@
 //! Deploys that add, change and remove an index.
 
+use std::cell::Cell;
+
 use futures_util::future::try_join_all;
 use tokio::time::sleep;
 use tumen::index::Index;
@@ -8,6 +10,7 @@ use tumen::testing::TestCluster;
 use tumen::{Builder, StoredState};
 
 use super::keys;
+use crate::http_client::http;
 use crate::{SECOND, assert_fails};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -86,6 +89,31 @@ async fn a_build_names_the_entities_that_stop_it_until_they_are_mended() {
 }
 
 #[tokio::test]
+async fn a_build_continues_after_a_restart_and_a_removed_index_frees_its_space() {
+    thread_local!(static HAS_SEEN_FIRST: Cell<bool> = const { Cell::new(false) });
+    let index = ByWeight::new("up-to", |parcel, values| {
+        HAS_SEEN_FIRST.set(HAS_SEEN_FIRST.get() || parcel.weight == 1);
+        values.add(Vec::from_iter(0..parcel.weight));
+    });
+    let mut weights = [64; 50];
+    weights[0] = 1;
+    weights[9] = 65;
+    let cluster = one_node(None, &weights).await;
+
+    let before = deploy(&cluster, Some(index)).await.admin().indexes().await;
+    assert!(HAS_SEEN_FIRST.take());
+    assert_eq!(deploy(&cluster, Some(index)).await.admin().indexes().await, before);
+    assert!(!HAS_SEEN_FIRST.get());
+
+    let storage = async || http(&cluster, 0, "GET /cluster/storage", &[], "").await.1;
+    assert!(storage().await.contains("tumen.indexes"));
+    deploy(&cluster, None).await;
+    sleep(30 * SECOND).await;
+    let storage = storage().await;
+    assert!(storage.contains("parcel") && !storage.contains("tumen."), "{storage}");
+}
+
+#[tokio::test]
 async fn a_function_that_changes_unannounced_is_found_out() {
     let cluster = one_node(Some(WEIGHT), &[1, 2, 3]).await;
     let node = deploy(&cluster, Some(DOUBLED)).await;
@@ -99,7 +127,7 @@ async fn a_function_that_changes_unannounced_is_found_out() {
 
 #[tokio::test]
 async fn verification_names_a_wrong_entity_and_rebuilds_the_index() {
-    thread_local!(static TARE: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
+    thread_local!(static TARE: Cell<u64> = const { Cell::new(0) });
     let impure = ByWeight::new("weight", |parcel, values| values.add(parcel.weight + TARE.get()));
     let cluster = one_node(Some(impure), &[1]).await;
     cluster.assert_indexes().await;

@@ -1,8 +1,11 @@
 //! Damage that leaves no replica wholly intact, and errors of the disk.
 
+use serde_json::json;
+
 use super::*;
 use crate::damaged_start::run;
 use crate::doctor::findings;
+use crate::example_applications::start;
 use crate::failing_disk::FailingDisk;
 
 const KEYS: usize = 40;
@@ -34,7 +37,10 @@ fn stopped_cluster(nodes: usize) -> Cluster {
 
 /// The files that have a value, each with its offset.
 fn places_of(cluster: &Cluster, node: usize, key: usize) -> Vec<(PathBuf, usize)> {
-    let start = value(key, 32);
+    places_with(cluster, node, &value(key, 32))
+}
+
+fn places_with(cluster: &Cluster, node: usize, start: &[u8]) -> Vec<(PathBuf, usize)> {
     let place = |(_, file): (u64, PathBuf)| {
         fs::read(&file).ok()?.windows(start.len()).position(|bytes| bytes == start).map(|at| (file, at))
     };
@@ -42,7 +48,10 @@ fn places_of(cluster: &Cluster, node: usize, key: usize) -> Vec<(PathBuf, usize)
 }
 
 fn damage_value(cluster: &Cluster, node: usize, key: usize) {
-    let places = places_of(cluster, node, key);
+    damage(places_of(cluster, node, key));
+}
+
+fn damage(places: Vec<(PathBuf, usize)>) {
     assert!(!places.is_empty());
     for (file, at) in places {
         let mut bytes = fs::read(&file).unwrap();
@@ -133,6 +142,45 @@ fn only_a_row_that_no_replica_has_is_given_up_and_only_once_all_nodes_answer() {
     wait_for_repairs(&cluster);
     assert_served(&cluster, &[3]);
     assert_eq!(status_of(&cluster, 3), 404);
+}
+
+#[test]
+fn an_index_never_returns_the_entities_that_were_given_up() {
+    const ORDERS: usize = 200;
+    // It never answers, so all orders stay open.
+    let provider = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", provider.local_addr().unwrap());
+    let envs = [
+        ("TUMEN_PARTITIONS", "1"),
+        ("TUMEN_MEMORY_BUDGET", "1MB"),
+        ("PROVIDER_URL", &url),
+        ("NO_PROXY", "127.0.0.1"),
+    ];
+    let (mut cluster, client) = start("checkout", 3, true, &envs);
+    let key_of =
+        |order| String::from_iter(value(order, 1000).iter().map(|byte| char::from(b'a' + byte % 26)));
+    client.send("/entities/stock/tea/supply", &json!({ "count": ORDERS }));
+    for order in 0..ORDERS {
+        client
+            .send(&format!("/entities/order/{}/place", key_of(order)), &json!({ "item": "tea", "cents": 1 }));
+    }
+
+    let places = |cluster: &Cluster, node| places_with(cluster, node, &key_of(0).as_bytes()[100..116]);
+    wait_until("the first order is in files", PATIENCE, || {
+        check((0..3).all(|node| !places(&cluster, node).is_empty()), || "not yet".into())
+    });
+    wait_for_quiet_files(&cluster);
+    (0..3).for_each(|node| cluster.kill9(node));
+    (0..3).for_each(|node| damage(places(&cluster, node)));
+    cluster.start_all();
+    wait_for_reason(&cluster, "rows_lost", "order/");
+    wait_for_success(&cluster, "partition accept-loss partition-0 --yes");
+
+    let read = |path| wait_until(path, PATIENCE, || cluster.try_get(0, path));
+    let found = read("/indexes/order/open?limit=1000")["found"].as_array().unwrap().len();
+    let stored = read("/entities/order?limit=1000")["keys"].as_array().unwrap().len();
+    assert!(found == stored && stored < ORDERS, "{found} orders are found, and {stored} are stored");
+    wait_for_success(&cluster, "partitions --verify");
 }
 
 #[test]
