@@ -61,7 +61,7 @@ impl CastOrder {
         self.batches.get(&batch).is_some_and(|progress| progress.succeeded == index && has_time(progress))
     }
 
-    /// The handler has succeeded, and the log has its reply.
+    /// The handler has succeeded, and its reply is logged or sent.
     pub(crate) fn handle_succeeded(&mut self, place: BatchPlace) {
         if let Some(progress) = self.batches.get_mut(&place.batch) {
             progress.succeeded += 1;

@@ -239,3 +239,33 @@ async fn another_node_waits_for_one_slow_cast_and_not_for_its_batch() {
     cluster.node((sender + 1) % 3).call("k", Lines).await.unwrap();
     assert!(begun.elapsed() < SECOND / 5, "{:?}", begun.elapsed());
 }
+
+static HEARD: std::sync::Mutex<Vec<u32>> = std::sync::Mutex::new(Vec::new());
+
+#[derive(Default)]
+struct Listener;
+
+#[tumen::worker("listener")]
+impl Listener {
+    async fn hear(&mut self, number: u32) -> Result<()> {
+        sleep(SECOND / 1000).await;
+        HEARD.lock().unwrap().push(number);
+        if number % 50 == 7 { Err(Error::rejected("unwanted")) } else { Ok(()) }
+    }
+}
+
+#[tokio::test]
+async fn a_plain_worker_that_moves_away_from_its_sender_handles_each_cast_once_and_in_order() {
+    let cluster = TestCluster::new(3).start(|node| node.partitions(1).register::<Listener>()).await;
+    let sender = cluster.primary_of("k");
+    let listener = cluster.node(sender).worker::<Listener>("k");
+    (0..2000).for_each(|number| listener.cast().hear(number).unwrap());
+
+    cluster.split(&[sender]);
+    sleep(4 * SECOND).await;
+    assert!((1..2000).contains(&HEARD.lock().unwrap().len()));
+    cluster.heal();
+    let patient = CallOptions { within: 60 * SECOND, ..CallOptions::default() };
+    listener.with_options(patient).hear(2000).await.unwrap();
+    assert_eq!(*HEARD.lock().unwrap(), Vec::from_iter(0..=2000));
+}

@@ -54,7 +54,14 @@ impl PartitionWorker {
 
         let Some(log) = &state.log else {
             return self
-                .handle_batch(&mut state.worker, slot, &mut batch, &mut state.ready, &mut context)
+                .handle_batch(
+                    &mut state.worker,
+                    slot,
+                    &mut batch,
+                    &mut state.ready,
+                    &mut state.cast_order,
+                    &mut context,
+                )
                 .await;
         };
 
@@ -77,13 +84,14 @@ impl PartitionWorker {
         slot: &WorkerSlot,
         batch: &mut [Delivery],
         ready: &mut Vec<ReadyReply>,
+        cast_order: &mut CastOrder,
         context: &mut BatchContext,
     ) -> Result<(), Interrupted> {
         // The places of an abandoned batch would name other callers.
         ready.clear();
         for group in batch.chunks_mut(REPLIES_TOGETHER_MAX) {
             self.waiting.fetch_sub(group.len(), Ordering::Relaxed);
-            self.handle_group(worker, slot, group, ready, context).await;
+            self.handle_group(worker, slot, group, ready, cast_order, context).await;
             self.send_ready_replies(slot, group, ready, context);
         }
         context.failure.take().map_or(Ok(()), Err)
@@ -100,6 +108,7 @@ impl PartitionWorker {
         slot: &WorkerSlot,
         group: &mut [Delivery],
         ready: &mut Vec<ReadyReply>,
+        cast_order: &mut CastOrder,
         context: &mut BatchContext,
     ) {
         for at in 0..group.len() {
@@ -108,8 +117,11 @@ impl PartitionWorker {
                 continue;
             }
 
-            // The sender's program takes this kind for a replicated one. It sends the cast again, alone.
-            if group[at].batch_place.is_some() {
+            // With an identity, the sender takes this kind for a replicated one. It then sends the cast again, alone.
+            let batch_place = group[at].batch_place.as_deref().copied();
+            if batch_place
+                .is_some_and(|place| group[at].identity.is_some() || !cast_order.admit(context.now, place))
+            {
                 context.reply(&mut group[at], Err(CallError::NotReady));
                 continue;
             }
@@ -160,7 +172,16 @@ impl PartitionWorker {
             }
 
             let reply = handled.unwrap_or_else(|why| Err(context.handle_interrupted(why)));
+            let is_ok = reply.is_ok();
             ready.push(ReadyReply { at, reply });
+
+            // A cast whose reply is withheld may be repeated, so the next one must not have run.
+            if let Some(place) = batch_place
+                && self.send_ready_replies(slot, group, ready, context)
+                && is_ok
+            {
+                cast_order.handle_succeeded(place);
+            }
         }
     }
 
@@ -195,16 +216,16 @@ impl PartitionWorker {
         }
     }
 
-    /// Sends the replies that are ready, if slot and lease still allow it.
+    /// Sends the replies that are ready, if slot and lease still allow it. `false`: the callers have received errors instead.
     fn send_ready_replies(
         &self,
         slot: &WorkerSlot,
         deliveries: &mut [Delivery],
         ready: &mut Vec<ReadyReply>,
         context: &mut BatchContext,
-    ) {
+    ) -> bool {
         if ready.is_empty() {
-            return;
+            return true;
         }
 
         context.now = self.lease_guard.now();
@@ -221,6 +242,7 @@ impl PartitionWorker {
             };
             context.reply(&mut deliveries[at], reply);
         }
+        may_reply && has_lease
     }
 
     /// Handles the messages of one read for a replicated worker. An error ends the worker, which then restarts from the

@@ -1,7 +1,10 @@
-//! Sends several casts to a replicated worker without waiting for each answer.
+//! Sends several casts to a worker without waiting for each answer.
 //!
 //! Only the first tries travel together. The worker runs a cast only if the one before it has succeeded, so after a refusal
 //! the rest has not run. Casts whose outcome is unknown keep their numbers, and are repeated one at a time.
+//!
+//! Casts to a plain worker can't be repeated, so a lost node would take a whole batch with it. They form batches only on the
+//! worker's own node.
 
 use tokio::sync::SemaphorePermit;
 use tumen_core::ids::Version;
@@ -13,6 +16,7 @@ use crate::calls::call_details::CallDetails;
 use crate::calls::cast_order::{BatchPlace, IN_BATCH};
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::drop_reason::DropReason;
+use crate::calls::worker::DuplicateHandling;
 use crate::partitions::router::attempt::PendingReply;
 use crate::partitions::router::client_session::{NumberedAttempt, NumberedSlot};
 use crate::partitions::router::receiving::is_refused_unseen;
@@ -33,7 +37,8 @@ pub(super) struct Batch<'a> {
 }
 
 struct FirstTry<'a> {
-    numbered: NumberedSlot<'a>,
+    /// `None` for a plain worker.
+    numbered: Option<NumberedSlot<'a>>,
     version: Version,
     pending: PendingReply,
 }
@@ -48,8 +53,7 @@ impl Router {
 
         let mut batch = Batch { casts: Vec::new(), room: Vec::new() };
         for cast in casts.lines.lock().get(&id)?.casts.iter().take(len_max) {
-            // Others could not be repeated, so a lost node would take the whole batch with it.
-            if !self.changes_replicated_worker(cast.message) {
+            if !self.changes_replicated_worker(cast.message) && !self.is_for_plain_worker_here(cast) {
                 break;
             }
             let Ok(room) = casts.batch_room.try_acquire_many(cast.size().div_ceil(1024) as u32) else {
@@ -84,9 +88,25 @@ impl Router {
 
             let cast = &casts[ended];
             let call = self.call_of(cast);
-            let first_try = NumberedAttempt { numbered, ended: (version, outcome) };
-            let reply =
-                self.execute_exactly_once(&call, Deadline::after(ANSWER_WITHIN), Some(first_try)).await;
+            let remaining = Deadline::after(ANSWER_WITHIN);
+            let reply = if let Some(numbered) = numbered {
+                let first_try = NumberedAttempt { numbered, ended: (version, outcome) };
+                self.execute_exactly_once(&call, remaining, Some(first_try)).await
+            } else {
+                match outcome.into_reply() {
+                    Err(failure) => {
+                        self.retry(
+                            &call,
+                            DuplicateHandling::AppliedTwice,
+                            remaining.instant(),
+                            version,
+                            failure,
+                        )
+                        .await
+                    }
+                    reply => reply,
+                }
+            };
             self.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
 
             let sent = match reply {
@@ -110,12 +130,26 @@ impl Router {
             let body = BatchPlace { batch, index }.wrap(&with_details);
             let call = self.new_call(Target::Partition(cast.partition), IN_BATCH, body, cast.options(), None);
 
-            let Some(numbered) = self.try_acquire_slot(&call) else { break };
-            let identity = RequestIdentity::Numbered(numbered.1);
-            let (version, Ok(pending)) = self.send_attempt(&call, Some(identity), deadline) else { break };
+            let numbered = if self.changes_replicated_worker(cast.message) {
+                self.try_acquire_slot(&call)
+            } else {
+                None
+            };
+            if numbered.is_none() && !self.is_for_plain_worker_here(cast) {
+                break;
+            }
+
+            let identity = numbered.as_ref().map(|(_, request)| RequestIdentity::Numbered(*request));
+            let (version, Ok(pending)) = self.send_attempt(&call, identity, deadline) else { break };
             tries.push(FirstTry { numbered, version, pending });
         }
         tries
+    }
+
+    fn is_for_plain_worker_here(&self, cast: &Cast) -> bool {
+        let table = self.shared.routing_table.load();
+        self.shared.kinds.users.known_handling(cast.message) == Some(DuplicateHandling::AppliedTwice)
+            && table.primary_of(cast.partition).is_ok_and(|route| *route.primary == self.shared.me)
     }
 }
 
