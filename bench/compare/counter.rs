@@ -1,4 +1,7 @@
 //! A node with one counter for each key: `POST /entities/counter/{key}/add`. The environment has its settings.
+//! With arguments it is a [`caller`].
+
+mod caller;
 
 use tumen::config::LogFormat;
 use tumen::prelude::*;
@@ -24,5 +27,12 @@ impl Counter {
 async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "warn").map_err(Error::rejected)?;
     let node = Node::builder("bench", "node").env().register::<Counter>().start().await?;
-    node.run_until_signal().await
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    if arguments.is_empty() {
+        return node.run_until_signal().await;
+    }
+
+    caller::run(&node, &arguments).await?;
+    node.stop().await;
+    Ok(())
 }

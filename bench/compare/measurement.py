@@ -78,7 +78,7 @@ class Measurement:
         if system.has_rates:
             self._measure_rates(ports, result)
         self._verify(ports, keys_min=fill.acknowledged)
-        if not self._method.failover:
+        if not (self._method.failover and system.has_failover):
             return
 
         survivors = self._leader_first()
@@ -119,7 +119,7 @@ class Measurement:
         return outcome
 
     def _send(self, load: Load) -> Outcome:
-        outcome = self._generator.run(self._cluster.request, load, self._method.keys)
+        outcome = self._cluster.send(self._generator, load, self._method.keys)
         if outcome.acknowledged == 0:
             raise CompareError(f"all {outcome.failed} writes of the pattern `{load.pattern}` failed")
         self._acknowledged += outcome.acknowledged

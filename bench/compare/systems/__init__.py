@@ -8,7 +8,7 @@ from programs import Programs
 from systems.cluster import Cluster
 from systems.etcd import Etcd
 from systems.restate import Restate
-from systems.tumen import Entities, KeyValue
+from systems.tumen import Entities, EntitiesFromCaller, KeyValue
 from systems.valkey import Valkey
 
 
@@ -17,11 +17,17 @@ class System:
     description: str
     create: Callable[[Programs], Cluster]
     has_rates: bool = True
+    has_failover: bool = True
     kills_follower: bool = False
 
 
 SYSTEMS = {
     "entity-sync": System("tumen's entities in the mode sync", partial(Entities, mode="sync")),
+    "entity-sync-caller": System(
+        "the same writes from a caller node, without HTTP",
+        partial(EntitiesFromCaller, mode="sync"),
+        has_failover=False,
+    ),
     "entity-strong": System("tumen's entities in the mode strong", partial(Entities, mode="strong")),
     "kv-sync": System("tumen's key-value store in the mode sync", partial(KeyValue, mode="sync")),
     "kv-strong": System("tumen's key-value store in the mode strong", partial(KeyValue, mode="strong")),

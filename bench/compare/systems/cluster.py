@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 
-from load import PATIENT_TIMEOUT_MS, Request
+from load import PATIENT_TIMEOUT_MS, Generator, Load, Outcome, Request
 from programs import Programs
 from servers import Servers
 
@@ -43,6 +43,9 @@ class Cluster(ABC):
     @abstractmethod
     def stored(self, ports: list[int]) -> Stored:
         """Counts the cluster's data by way of these nodes."""
+
+    def send(self, generator: Generator, load: Load, keys: int) -> Outcome:
+        return generator.run(self.request, load, keys)
 
     def writable(self, leader_first: list[int]) -> list[int]:
         """The nodes that take writes."""

@@ -1,11 +1,15 @@
 """tumen with disks and three replicas."""
 
+import json
+import os
+import tempfile
 from abc import abstractmethod
 
+import tools
 from clients import HOST, http
 from errors import CompareError
-from load import Request
-from programs import Programs
+from load import Generator, Load, Outcome, Request
+from programs import ENVIRONMENT, Programs
 from servers import Servers
 from systems.cluster import Cluster, Stored, peer_port
 
@@ -69,6 +73,38 @@ class Entities(Tumen):
     def stored(self, ports: list[int]) -> Stored:
         *rows, last = http("GET", ports[0], "/state/entities/counter").json_lines()
         return Stored(keys=last["end"], writes=sum(row["state"] for row in rows))
+
+
+class EntitiesFromCaller(Entities):
+    """A caller node sends each write straight to its primary, as Valkey's client does."""
+
+    def send(self, generator: Generator, load: Load, keys: int) -> Outcome:
+        if load.pattern != "random":
+            return super().send(generator, load, keys)
+
+        before = os.times()
+        with tempfile.TemporaryDirectory() as home:
+            settings = {
+                "HOME": home,
+                "TOKIO_WORKER_THREADS": "1",
+                "TUMEN_CALLER": "true",
+                "TUMEN_HTTP_ADDR": "off",
+                "TUMEN_LISTEN": f"{HOST}:0",
+                "TUMEN_JOIN": f"{HOST}:{peer_port(load.ports[0])}",
+            }
+            command = [*self.command(), load.connections, load.seconds, keys]
+            printed = tools.output(*command, env=ENVIRONMENT | settings, seconds=load.seconds + 60)
+        after = os.times()
+
+        spent = after.children_user + after.children_system - before.children_user - before.children_system
+        return Outcome(
+            **json.loads(printed),
+            failed=0,
+            pause_ms=0,
+            pause_before_kill_ms=0,
+            recovered=True,
+            client_cores=spent / load.seconds,
+        )
 
 
 class KeyValue(Tumen):
