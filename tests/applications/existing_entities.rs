@@ -61,7 +61,8 @@ async fn customers(node: &Node) -> Vec<String> {
 
 #[track_caller]
 fn assert_missing<T: std::fmt::Debug>(result: Result<T>) {
-    assert!(matches!(result, Err(Error::NoSuchEntity)), "{result:?}");
+    let why = result.unwrap_err();
+    assert!(matches!(why, Error::NoSuchEntity), "{why:?}");
 }
 
 #[tokio::test]
