@@ -102,3 +102,33 @@ async fn a_refused_schedule_leaves_the_former_one() -> Result<()> {
     assert_eq!(alarm.rung().await?, [long]);
     Ok(())
 }
+
+/// A version of the alarm without its hook and its methods.
+#[derive(Default, Serialize, Deserialize)]
+struct Mute {
+    rung: Vec<String>,
+}
+
+#[tumen::entity("alarm")]
+impl Mute {}
+
+#[tokio::test]
+async fn reminders_and_schedules_wait_for_a_version_that_has_their_code() -> Result<()> {
+    let cluster = TestCluster::new(1).seed(1).disks().start(|node| node.register::<Alarm>()).await;
+    let alarm = || cluster.node(0).entity::<Alarm>("ann");
+    alarm().set_plain("a".into()).await?;
+    alarm().set_once("b".into(), "method".into()).await?;
+
+    cluster.deploy(|node| node.register::<Mute>());
+    cluster.restart_all().await;
+    cluster.advance(2 * MINUTE).await;
+    assert!(cluster.node(0).entities::<Mute>().get("ann").await?.unwrap().rung.is_empty());
+
+    cluster.deploy(|node| node.register::<Alarm>());
+    cluster.restart_all().await;
+    cluster.advance(5 * MINUTE).await;
+    let mut rung = alarm().rung().await?;
+    rung.sort();
+    assert_eq!(rung, ["hook a", "method"]);
+    Ok(())
+}
