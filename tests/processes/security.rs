@@ -1,4 +1,4 @@
-//! TLS and tokens, set up by the commands of docs/operations/run.md.
+//! TLS and tokens, set up by the commands of docs/operations/security.md.
 
 use std::fs;
 use std::io::{Read, Write};
