@@ -38,7 +38,7 @@ use crate::time::UnixMillis;
 pub const LEAP: u64 = 1_000_000;
 
 /// The cluster and generation that a node belongs to, or has data of.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lineage {
     /// The cluster.
     pub cluster: ClusterId,

@@ -176,6 +176,7 @@ async fn a_new_pod_replaces_pods_behind_a_cut_and_they_join_it_later() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn faults_of_the_arbiter_pause_the_cluster_at_most_and_restart_nothing() {
     let cluster = start(2, setup).await;
     let arbiter = cluster.arbiter();
@@ -248,6 +249,8 @@ async fn a_replaced_pod_does_not_serve_by_a_record_from_a_backup() {
 #[tokio::test]
 async fn an_ordinary_failover_needs_no_arbiter() {
     let cluster = start(3, |node| setup(node).arbiter_window(10 * SECOND)).await;
+    // Voters that have just started wait longer for their former leader's leases.
+    sleep(2 * SECOND).await;
     cluster.arbiter().stop();
     cluster.kill(leader_first(&cluster, 3)[0]).await;
 
@@ -295,6 +298,7 @@ async fn entities_are_given_up_only_by_an_operator() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn with_permission_one_of_three_continues_and_names_the_partitions() {
     let cluster =
         start(3, |node| setup(node).register::<Account>().arbiter_may_lose_data(true).data_dir("data")).await;

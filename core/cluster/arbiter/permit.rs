@@ -4,7 +4,7 @@ use crate::cluster::recovery::Lineage;
 use crate::time::Moment;
 
 /// One node's knowledge of its generation's last renewal.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Permit {
     renewed: Option<(Lineage, Moment)>,
     borrowed: Option<(Lineage, Moment)>,

@@ -11,7 +11,7 @@ use crate::time::UnixMillis;
 pub const ADDRESSES_MAX: usize = 24;
 
 /// The content of the record.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Record {
     /// Name of the cluster.
     pub name: ClusterName,
@@ -38,7 +38,7 @@ pub struct Record {
 }
 
 /// The way in which a cluster has continued without some of its replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Loss {
     /// A survivor began a generation.
     Majority,

@@ -9,7 +9,7 @@ use crate::ids::{ClusterId, ClusterName, Generation, Term};
 use crate::time::{Moment, UnixMillis};
 
 /// One node's settings.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Config {
     /// Name of the cluster.
     pub name: ClusterName,
@@ -22,7 +22,7 @@ pub struct Config {
 }
 
 /// A node's place in a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
     /// It belongs to none.
     Empty {
@@ -126,7 +126,7 @@ pub enum Obstacle {
 }
 
 /// One node's reads of the record.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Watch {
     config: Config,
     /// The result of the last read.

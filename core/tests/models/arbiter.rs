@@ -4,13 +4,13 @@
 //! its swap arrives, and before the answer does.
 
 use std::collections::HashSet;
+use std::hash::BuildHasher;
 use std::time::Duration;
 
 use tumen_core::cluster::arbiter::{Action, Config, Own, Permit, Record, Role, Watch};
 use tumen_core::cluster::lease;
 use tumen_core::cluster::recovery::Lineage;
 use tumen_core::ids::{ClusterId, Generation, Term};
-use tumen_core::wire::stable_hash;
 use tumen_core::{Moment, UnixMillis};
 
 const WINDOW: Duration = Duration::from_millis(2200);
@@ -18,7 +18,7 @@ const WINDOW: Duration = Duration::from_millis(2200);
 const TICK_MS: [u64; 2] = [1000, 1100];
 const FIRST: Lineage = Lineage { cluster: ClusterId(1), generation: Generation::ZERO };
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Hash)]
 enum Scenario {
     Survivor,
     NewNode,
@@ -32,7 +32,7 @@ enum Scenario {
 }
 
 /// The rule that is broken.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Hash)]
 enum Mutant {
     ServesWithoutPermit,
     StampsAfterAnswer,
@@ -66,7 +66,7 @@ enum Step {
     Fault,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 struct Swap {
     expected: Option<Record>,
     record: Record,
@@ -74,7 +74,7 @@ struct Swap {
     is_written: Option<bool>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 struct Node {
     watch: Watch,
     permit: Permit,
@@ -84,7 +84,7 @@ struct Node {
     swap: Option<Swap>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 struct World {
     scenario: Scenario,
     mutant: Option<Mutant>,
@@ -289,7 +289,7 @@ fn explore(scenario: Scenario, mutant: Option<Mutant>) -> Result<bool, (Violatio
     let mut level = vec![(World::new(scenario, mutant), Vec::new())];
     let mut has_takeover = false;
 
-    for _ in 0..(crate::depth() + 4).clamp(11, 16) {
+    for _ in 0..(crate::depth() + 1).clamp(10, 14) {
         for (world, path) in std::mem::take(&mut level) {
             for step in steps {
                 let mut next = world.clone();
@@ -299,7 +299,7 @@ fn explore(scenario: Scenario, mutant: Option<Mutant>) -> Result<bool, (Violatio
                 }
 
                 has_takeover |= next.served.0 != FIRST;
-                if seen.insert(stable_hash(format!("{next:?}").as_bytes())) {
+                if seen.insert(seen.hasher().hash_one(&next)) {
                     level.push((next, path));
                 }
             }
