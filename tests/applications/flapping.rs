@@ -110,7 +110,7 @@ async fn orderly_restarts_cause_no_pause() {
 
 #[tokio::test]
 async fn a_paused_node_gets_no_partition_that_has_a_single_node() {
-    let cluster = TestCluster::new(3).start(|node| node.replication(1)).await;
+    let cluster = TestCluster::new(3).start(|node| node.replication(1).silence_grace(SECOND)).await;
     let flapping = leader_first(&cluster, 3)[1];
     flap(&cluster, flapping).await;
     flap(&cluster, flapping).await;

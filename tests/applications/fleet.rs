@@ -238,7 +238,8 @@ async fn lost_directories_are_listed_and_noted_in_answers_about_names() {
     sleep(4 * SECOND).await;
 
     let (_, lost) = http(&cluster, witness, "GET /partitions?lost=true&group=names", &[], "").await;
-    assert_eq!(lost.matches(r#""lost":true"#).count(), 16, "{lost}");
+    // The others have kept their primary, and are stalled.
+    assert!((10..=11).contains(&lost.matches(r#""lost":true"#).count()), "{lost}");
     assert_eq!(caveat(&cluster, witness, "GET /children").await, "200 names_lost");
     assert_eq!(caveat(&cluster, witness, "GET /registry/nobody").await, "404 names_lost");
     assert_eq!(caveat(&cluster, witness, "GET /partitions").await, "200 none");

@@ -4,6 +4,7 @@ use tokio::time::sleep;
 use tumen::PartitionId;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
+use tumen_core::cluster::coordinator::RebalancePolicy;
 use tumen_core::names::request::Request;
 use tumen_core::names::{Name, directories, directory_of, era};
 
@@ -25,26 +26,13 @@ pub(super) async fn recover_from(cluster: &TestCluster, survivor: usize) {
     node.admin().recover_cluster(&survey.missing, false).await.unwrap();
 }
 
-/// Ends three replicas of a name's directory for good, but no majority of the voters. Returns the losses that it has accepted.
-pub(super) async fn lose_directory(cluster: &TestCluster, names: &[String]) -> Vec<PartitionId> {
-    let voters =
-        (0..NODES).map(|number| cluster.node(number).runtime().voters()).max_by_key(|it| it.len()).unwrap();
-
-    // The voters outlast a directory only if one of them holds no data.
-    let witness = cluster.node(cluster.number_of(voters.first().unwrap()));
-    witness.admin().set_weight(witness.name(), 0).await.unwrap();
-    sleep(3 * SECOND).await;
-
-    let snapshot = witness.snapshot().unwrap();
-    let victims = names.iter().find_map(|name| {
-        let replicas = &snapshot.assignment(directory_of(&Name::new(name).unwrap()))?.copies;
-        let mut nodes: Vec<_> = replicas.iter().map(|at| snapshot.members[*at as usize].name()).collect();
-        nodes[1..].sort_by_key(|node| voters.contains(*node));
-        nodes.truncate(3);
-        (2 * nodes.iter().filter(|node| voters.contains(**node)).count() < voters.len()).then_some(nodes)
-    });
-    for node in victims.expect("the voters can outlast some directory") {
-        cluster.lose_disk(cluster.number_of(node)).await;
+/// Ends two of the three replicas of a name's directory for good. Returns the losses that it has accepted.
+pub(super) async fn lose_directory(cluster: &TestCluster, name: &str) -> Vec<PartitionId> {
+    let snapshot = cluster.any_node().snapshot().unwrap();
+    let replicas = &snapshot.assignment(directory_of(&Name::new(name).unwrap())).unwrap().copies;
+    assert_eq!(replicas.len(), 3, "otherwise it lasts as long as the voters");
+    for at in &replicas[..2] {
+        cluster.lose_disk(cluster.number_of(snapshot.members[*at as usize].name())).await;
     }
     sleep(8 * SECOND).await;
 
@@ -54,7 +42,6 @@ pub(super) async fn lose_directory(cluster: &TestCluster, names: &[String]) -> V
             lost.push(id);
         }
     }
-    witness.admin().set_weight(witness.name(), witness.config().weight).await.unwrap();
     lost
 }
 
@@ -98,10 +85,12 @@ async fn after_a_recovery_each_child_runs_once_with_its_state_and_a_higher_fence
 #[ignore = "slow: .ci/system-tests runs it"]
 async fn after_an_accepted_loss_without_disks_each_child_runs_once() {
     let version = Version { singletons: 20, ..Version::FIRST };
-    let cluster = TestCluster::new(NODES).seed(2).start(version.setup()).await;
+    // Until the first rebalance each directory has three replicas, on any nodes.
+    let setup = move |node| version.setup()(node).rebalance(RebalancePolicy::Manual);
+    let cluster = TestCluster::new(NODES).seed(2).start(setup).await;
     let names = start_children(&cluster, version).await;
 
-    let lost = lose_directory(&cluster, &names).await;
+    let lost = lose_directory(&cluster, &names[0]).await;
     assert!(directories().any(|id| lost.contains(&id)), "{lost:?}");
     sleep(5 * SECOND).await;
 

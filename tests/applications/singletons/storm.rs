@@ -39,6 +39,22 @@ async fn keep_drawing(cluster: &TestCluster, drawn: &[Drawn]) {
     }
 }
 
+/// Drained nodes vote and hold no data, so the voters can outlast the directories.
+async fn lose_directories(cluster: &TestCluster, name: &str) -> Vec<PartitionId> {
+    let drained: Vec<_> = (3..NODES).map(|number| cluster.node(number)).collect();
+    for node in &drained {
+        node.admin().begin_drain(node.name(), false).await.unwrap();
+    }
+    sleep(5 * SECOND).await;
+
+    let lost = lose_directory(cluster, name).await;
+    assert!(directories().any(|id| lost.contains(&id)), "{lost:?}");
+    for node in &drained {
+        node.admin().undrain_node(node.name()).await.unwrap();
+    }
+    lost
+}
+
 /// Returns the directories whose loss an operator has accepted.
 async fn take(step: Step, cluster: &TestCluster, version: &mut Version, backup: &Backup) -> Vec<PartitionId> {
     let mut lost = Vec::new();
@@ -52,7 +68,7 @@ async fn take(step: Step, cluster: &TestCluster, version: &mut Version, backup: 
             cluster.kill(cluster.random(NODES)).await;
             sleep(SECOND * cluster.random(4) as u32).await;
         }
-        Step::AcceptLoss => lost = lose_directory(cluster, &version.names()).await,
+        Step::AcceptLoss => lost = lose_directories(cluster, &version.names()[0]).await,
         Step::Recover => {
             recover_from(cluster, cluster.random(NODES)).await;
             lost.extend(directories());
