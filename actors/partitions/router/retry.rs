@@ -62,7 +62,10 @@ impl RetryPolicy {
             CallError::Fenced { changed: true } | CallError::Timeout { maybe_applied: true } => {
                 self.is_idempotent || self.duplicates != DuplicateHandling::AppliedTwice
             }
-            CallError::Timeout { maybe_applied: false } => is_recognised,
+            // A primary whose lease has ended before the reply also returns this, long before the deadline.
+            CallError::Timeout { maybe_applied: false } => {
+                is_recognised || self.duplicates == DuplicateHandling::ReadOnly
+            }
             // The other node is cut off and this one is not, so another node is about to become primary.
             CallError::NoQuorum => lease_guard.is_open(),
             // The worker didn't read this try. If an earlier one may have been applied, its reply is worth waiting for.
