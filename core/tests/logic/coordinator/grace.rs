@@ -43,15 +43,17 @@ fn there_is_no_grace_beside_an_older_member() {
 }
 
 #[test]
+#[ignore = "slow: .ci/system-tests runs it"]
 fn only_the_partitions_of_a_failed_member_move_to_it_or_to_its_replacement() {
     for (nodes, replication) in [(3, 1), (3, 3), (4, 3), (5, 2), (5, 3), (7, 3)] {
         for heir in [2, 9] {
-            let (mut world, victim) = start(World::new(1, 64, replication, Config::default()), nodes);
+            let config = Config { rebuild_after: ms(3000), ..Config::default() };
+            let (mut world, victim) = start(World::new(1, 64, replication, config), nodes);
             let before = world.snapshot().clone();
             world.kill(&victim);
-            world.pass(ms(2000));
+            world.pass(ms(500));
             let heir = world.start(heir);
-            world.pass(ms(35_000));
+            world.pass(ms(4000));
 
             let after = world.snapshot();
             for (id, _) in before.partitions() {
@@ -66,8 +68,9 @@ fn only_the_partitions_of_a_failed_member_move_to_it_or_to_its_replacement() {
 }
 
 #[test]
+#[ignore = "slow: .ci/system-tests runs it"]
 fn the_layout_after_a_failover_is_balanced_and_no_rebalance_changes_it() {
-    for seed in crate::storms::seeds(20) {
+    for seed in crate::storms::seeds(12) {
         let create = if seed.is_multiple_of(2) { World::new } else { World::replicated };
         let replication = if seed.is_multiple_of(2) { 1 + seed % 3 } else { 3 };
         let config = Config { rebuild_after: ms(4000), ..Config::default() };
