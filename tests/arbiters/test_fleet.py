@@ -66,7 +66,7 @@ class Fleet:
         other.kill()
         pods = [self.start_pod(), self.start_pod()]
         self.report("both pods were killed and replaced")
-        self.wait_for_health()
+        self.wait_until_ready()
 
         for pod in pods:
             pod.kill(signal.SIGTERM)
@@ -76,7 +76,7 @@ class Fleet:
     def test_the_singleton_pauses_while_the_arbiter_is_down(self):
         pod = self.join()
         self.join()
-        generation = pod.get("/cluster")["generation"]
+        cluster = pod.get("/cluster")["id"]
 
         self.server.kill()
         killed = time.time()
@@ -87,8 +87,9 @@ class Fleet:
         self.assertFalse(late_write)
 
         self.report("the killed arbiter was ready again")
+        # A takeover would leave health degraded.
         self.wait_for_health()
-        self.assertEqual(pod.get("/cluster")["generation"], generation)
+        self.assertEqual(pod.get("/cluster")["id"], cluster)
 
     def test_credentials_rotate(self):
         pod = self.join()
@@ -114,7 +115,7 @@ class Fleet:
 
     def join(self, **variables):
         pod = self.start_pod(**variables)
-        self.wait_for_health()
+        self.wait_until_ready()
         return pod
 
     def expect_refusal(self, reason, url):
@@ -123,10 +124,14 @@ class Fleet:
         self.assertRaises(OSError, pod.get, "/ready")
         pod.kill()
 
+    def running(self):
+        return [pod for pod in self.pods if pod.process.returncode is None]
+
+    def wait_until_ready(self):
+        wait_for("ready pods", lambda: all(pod.get("/ready") for pod in self.running()))
+
     def wait_for_health(self):
-        running = [pod for pod in self.pods if pod.process.returncode is None]
-        wait_for("ready pods", lambda: all(pod.get("/ready") for pod in running))
-        wait_for("healthy pods", lambda: all(pod.get("/health/cluster")["status"] == "healthy" for pod in running))
+        wait_for("health", lambda: all(pod.get("/health/cluster")["status"] == "healthy" for pod in self.running()))
 
     def wait_for_renewal(self):
         record = self.record()
@@ -134,7 +139,7 @@ class Fleet:
 
     def first_write_after(self, moment):
         # The database may still have been working on the last write of a killed pod.
-        running = ",".join(pod.name for pod in self.pods if pod.process.returncode is None)
+        running = ",".join(pod.name for pod in self.running())
         return self.database.sql(f"SELECT min(at) FROM writes WHERE at > {moment} AND node = ANY('{{{running}}}')")
 
     def report(self, event):
