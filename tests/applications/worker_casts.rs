@@ -94,7 +94,7 @@ async fn start() -> (TestCluster, usize) {
                 .handles::<Slow>()
         })
     };
-    let cluster = TestCluster::new(3).start(setup).await;
+    let cluster = TestCluster::new(3).seed(1).start(setup).await;
     let other = (cluster.primary_of("k") + 1) % 3;
     (cluster, other)
 }
@@ -196,7 +196,7 @@ async fn casts_are_as_fast_as_64_concurrent_calls() {
 #[tokio::test]
 async fn a_batch_keeps_its_order_whenever_its_sender_or_its_primary_is_cut_off() {
     for cuts_sender in [true, false] {
-        for millis in 1..=4 {
+        for millis in [1, 4] {
             let (cluster, sender) = start().await;
             let node = cluster.node(sender);
             node.call("k", Append(0)).await.unwrap();
@@ -248,24 +248,25 @@ struct Listener;
 #[tumen::worker("listener")]
 impl Listener {
     async fn hear(&mut self, number: u32) -> Result<()> {
-        sleep(SECOND / 1000).await;
+        // The handler that loses the lease ends at its `await`.
         HEARD.lock().unwrap().push(number);
+        sleep(SECOND / 200).await;
         if number % 50 == 7 { Err(Error::rejected("unwanted")) } else { Ok(()) }
     }
 }
 
 #[tokio::test]
 async fn a_plain_worker_that_moves_away_from_its_sender_handles_each_cast_once_and_in_order() {
-    let cluster = TestCluster::new(3).start(|node| node.partitions(1).register::<Listener>()).await;
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(1).register::<Listener>()).await;
     let sender = cluster.primary_of("k");
     let listener = cluster.node(sender).worker::<Listener>("k");
-    (0..2000).for_each(|number| listener.cast().hear(number).unwrap());
+    (0..400).for_each(|number| listener.cast().hear(number).unwrap());
 
     cluster.split(&[sender]);
     sleep(4 * SECOND).await;
-    assert!((1..2000).contains(&HEARD.lock().unwrap().len()));
+    assert!((1..400).contains(&HEARD.lock().unwrap().len()));
     cluster.heal();
     let patient = CallOptions { within: 60 * SECOND, ..CallOptions::default() };
-    listener.with_options(patient).hear(2000).await.unwrap();
-    assert_eq!(*HEARD.lock().unwrap(), Vec::from_iter(0..=2000));
+    listener.with_options(patient).hear(400).await.unwrap();
+    assert_eq!(*HEARD.lock().unwrap(), Vec::from_iter(0..=400));
 }

@@ -40,6 +40,7 @@ const CHECK_AGAIN_EVERY: Duration = Duration::from_secs(1);
 
 /// Messages of a child's actor.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "nearly all messages are deliveries")]
 pub(in crate::names) enum ChildMsg {
     /// A message. It receives exactly one answer.
     Deliver(Delivery),
