@@ -77,6 +77,7 @@ fn restart_and_write(cluster: &mut Cluster, entities: u64, rounds: usize) -> Res
     let begun = Instant::now();
     cluster.restart()?;
     execute::<()>(cluster, Order::AwaitBuild)?;
+    cluster.settle()?;
     let start_s = round_to_hundredths(begun.elapsed().as_secs_f64());
     let peak_mb = cluster.nodes.iter().filter_map(|node| peak_resident_mb(node.id())).fold(0.0, f64::max);
 

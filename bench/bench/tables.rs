@@ -147,6 +147,7 @@ impl Cluster {
         let caller = setup.start(Role::Caller, None, "caller")?;
         let mut cluster = Self { caller, nodes: Vec::new(), setup };
         cluster.start_nodes()?;
+        cluster.settle()?;
         Ok(cluster)
     }
 
@@ -164,6 +165,11 @@ impl Cluster {
             node.read_result::<String>()?;
             self.nodes.push(node);
         }
+        Ok(())
+    }
+
+    /// Waits for up to a minute until the cluster is healthy.
+    pub(super) fn settle(&mut self) -> Result<(), ProcessError> {
         self.execute(Order::Settle).map(drop)
     }
 
