@@ -120,12 +120,12 @@ async fn reminders_and_schedules_wait_for_a_version_that_has_their_code() -> Res
     alarm().set_once("b".into(), "method".into()).await?;
 
     cluster.deploy(|node| node.register::<Mute>());
-    cluster.restart_all().await;
+    cluster.rolling_restart().await;
     cluster.advance(2 * MINUTE).await;
     assert!(cluster.node(0).entities::<Mute>().get("ann").await?.unwrap().rung.is_empty());
 
     cluster.deploy(|node| node.register::<Alarm>());
-    cluster.restart_all().await;
+    cluster.rolling_restart().await;
     cluster.advance(5 * MINUTE).await;
     let mut rung = alarm().rung().await?;
     rung.sort();
