@@ -42,6 +42,7 @@
 //! | to | see |
 //! |---|---|
 //! | keep long lists, queues and maps in an entity | [`collections`] |
+//! | find entities by a field | [`index`] |
 //! | set schedules and call other entities | [`EntityContext`] |
 //! | return errors of your own | [`typed_error`], [`Error`] |
 //! | use `?` on any error in tasks and helpers | [`fallible`] |

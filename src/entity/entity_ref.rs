@@ -58,6 +58,18 @@ impl Node {
 
     /// Returns a reference that never creates its entity. If none is stored when a message has its turn, a call or query
     /// returns [`Error::NoSuchEntity`], and a sent message is dropped.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default, Serialize, Deserialize)] struct Cart;
+    /// # #[tumen::entity("cart")] impl Cart { fn add(&mut self, item: String) {} }
+    /// # async fn f(node: Node) -> Result<()> {
+    /// match node.existing_entity::<Cart>("ann").add("gift".into()).await {
+    ///     Err(Error::NoSuchEntity) => println!("ann has no cart"),
+    ///     other => other?,
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn existing_entity<E: Entity>(&self, key: impl Into<String>) -> EntityRef<E> {
         EntityRef { condition: Condition::IfExists, ..self.entity::<E>(key) }
     }

@@ -85,12 +85,26 @@ impl Access {
     }
 
     /// The name of the index, if the request is a [lookup](crate::Builder::allow_lookups).
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(access: tumen::http::Access) -> Result<()> {
+    /// let is_by_customer = access.kind() == "invoice" && access.index() == Some("customer");
+    /// # Ok(()) }
+    /// ```
     pub fn index(&self) -> Option<&str> {
         Some(self.target.lookup.as_ref()?.index)
     }
 
     /// The value that a lookup asks for, as the client wrote it. `part` counts the parts of a tuple from 0. `None`: the lookup
     /// can find several values of this part, or the request is no lookup.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(access: tumen::http::Access, user: &str) -> Result<()> {
+    /// let lists_own = access.index() == Some("customer") && access.value(0) == Some(user);
+    /// # Ok(()) }
+    /// ```
     pub fn value(&self, part: usize) -> Option<&str> {
         self.target.lookup.as_ref()?.values.get(part).map(String::as_str)
     }

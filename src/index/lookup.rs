@@ -121,12 +121,26 @@ impl<V: Send + 'static> Lookup<V> {
     }
 
     /// Sets the maximum number of results. A page has 1 to [`PAGE_LEN_MAX`], and by default [`PAGE_LEN_DEFAULT`].
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(overdue: tumen::index::Lookup<u64>) -> Result<()> {
+    /// let oldest = overdue.limit(50).await?;
+    /// # Ok(()) }
+    /// ```
     pub const fn limit(mut self, limit: usize) -> Self {
         self.request.limit = Some(limit);
         self
     }
 
     /// Begins with the greatest value.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(overdue: tumen::index::Lookup<u64>) -> Result<()> {
+    /// let newest = overdue.descending().limit(50).await?;
+    /// # Ok(()) }
+    /// ```
     pub const fn descending(mut self) -> Self {
         self.request.is_descending = true;
         self
@@ -140,6 +154,13 @@ impl<V: Send + 'static> Lookup<V> {
 
     /// Counts the results, whatever the limit is. The primaries read each matching row, within the deadline of one call.
     ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(overdue: tumen::index::Lookup<u64>) -> Result<()> {
+    /// println!("{} invoices are overdue", overdue.count().await?);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// See [`Lookup`].
     pub async fn count(self) -> Result<u64> {
@@ -147,6 +168,18 @@ impl<V: Send + 'static> Lookup<V> {
     }
 
     /// Returns all results, or as many as the limit allows. The stream reads a page at a time, and ends after an error.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(overdue: tumen::index::Lookup<u64>) -> Result<()> {
+    /// use futures_util::TryStreamExt;
+    ///
+    /// let mut all = overdue.stream();
+    /// while let Some(found) = all.try_next().await? {
+    ///     println!("{} was due at {}", found.key, found.value);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn stream(self) -> BoxStream<'static, Result<Found<V>>> {
         let limit = self.request.limit.unwrap_or(usize::MAX);
         let pages = stream::try_unfold(Some(self.limit(limit.min(PAGE_LEN_MAX))), |lookup| async move {

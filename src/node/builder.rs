@@ -644,6 +644,13 @@ impl<C> Builder<C> {
     /// Lets the hook of [`Self::authorize`] admit lookups in the indexes that have `#[http]`. By default they need a token.
     ///
     /// A lookup reveals keys and values. The hook recognises one by [`Access::index`], and limits it by [`Access::value`].
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(builder: tumen::Builder) -> Result<()> {
+    /// let builder = builder.allow_lookups().authorize(|access| async move { Ok(access.kind() == "product") });
+    /// # Ok(()) }
+    /// ```
     pub fn allow_lookups(mut self) -> Self {
         self.application.json.access.allows_lookups = true;
         self

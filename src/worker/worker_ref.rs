@@ -115,7 +115,8 @@ impl<W: Replicated> WorkerRef<W> {
     /// ```no_run
     /// # use tumen::prelude::*;
     /// # #[derive(Default, Serialize, Deserialize)] struct Hits;
-    /// # #[tumen::worker("hits", replicated)] impl Hits { fn apply(&mut self, n: u64) {} fn add(&mut self, n: u64) {} }
+    /// # #[tumen::worker("hits", replicated)] impl Hits { fn apply(&mut self, n: u64) {}
+    /// # fn add(&mut self, cx: &mut Context<Self>, n: u64) -> Result<()> { cx.commit(self, n) } }
     /// # async fn f(node: Node) -> Result<()> {
     /// node.worker::<Hits>("ann").once_for("request-7")?.add(1).await?;
     /// # Ok(()) }

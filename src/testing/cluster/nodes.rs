@@ -92,6 +92,7 @@ impl TestCluster {
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
     /// # async fn f(application: fn(tumen::Builder) -> tumen::Builder) -> Result<()> {
     /// let cluster = TestCluster::new(3).disks().start(application).await;
+    /// cluster.kill_all().await;
     /// cluster.restart_all().await;
     /// # Ok(()) }
     /// ```
