@@ -23,6 +23,7 @@ const ENTITIES: &str = "/backup/kinds/tumen.entities";
 const RELEASES: [Option<ByWeight>; 3] = [None, Some(WEIGHT), Some(DOUBLED.version(2))];
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn lookups_equal_a_full_scan_or_are_refused() {
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
     let first: u64 = number("TUMEN_INDEX_FIRST_SEED", 1);

@@ -145,6 +145,7 @@ fn only_a_row_that_no_replica_has_is_given_up_and_only_once_all_nodes_answer() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full runs it"]
 fn an_index_never_returns_the_entities_that_were_given_up() {
     const ORDERS: usize = 200;
     // It never answers, so all orders stay open.
