@@ -57,7 +57,7 @@ impl JsonLookup {
 
         let next = self.equal.len();
         let mut range = match &self.prefix {
-            Some(prefix) if type_at(next)? == PartType::Text => Prefix(prefix).rows(&leading),
+            Some(prefix) if type_at(next)? == PartType::Text => Prefix::new(prefix).rows(&leading),
             Some(_) => return Err(Error::BadLookup("only a text has a prefix; use a range".into())),
             None => beginning_with(leading.clone()),
         };

@@ -15,8 +15,8 @@ const BEHIND: u8 = u8::MAX;
 /// |---|---|
 /// | `7`, `"ann"`, `true` | this value |
 /// | `..now`, `3..=9`, `"a".."n"`, `..` | a range |
-/// | [`Prefix("an")`](Prefix) | the texts that begin so |
-/// | `("ann", 7)`, `("ann", ..now)`, `("ann", ..)`, `(Prefix("an"),)` | tuples by their first parts. The last given part is any of the above |
+/// | [`Prefix::new("an")`](Prefix) | the texts that begin so |
+/// | `("ann", 7)`, `("ann", ..now)`, `("ann", ..)`, `(Prefix::new("an"),)` | tuples by their first parts. The last given part is any of the above |
 #[diagnostic::on_unimplemented(
     message = "`{Self}` matches no values of the type `{V}`",
     note = "pass a value, a range or a `Prefix`; for a tuple pass its first parts, as in `(\"ann\", ..)`"
@@ -32,7 +32,14 @@ pub trait Equals<V>: IndexPart {}
 
 /// Matches the texts that begin with this one.
 #[derive(Clone, Copy, Debug)]
-pub struct Prefix<T>(pub T);
+pub struct Prefix<T>(T);
+
+impl<T: AsRef<str>> Prefix<T> {
+    /// Creates the argument of a lookup.
+    pub const fn new(beginning: T) -> Self {
+        Self(beginning)
+    }
+}
 
 macro_rules! equal_matches {
     ($($type:ty),*) => {$(

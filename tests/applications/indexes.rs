@@ -83,7 +83,7 @@ async fn a_caller_finds_values_ranges_and_prefixes_directly_after_each_reply() {
     assert_eq!(keys(all.by_due(7..7)).await, "");
     assert_eq!(keys(all.by_customer(("ann", ..))).await, "ac");
     assert_eq!(keys(all.by_customer(("ann", false, 6..))).await, "c");
-    assert_eq!(keys(all.by_customer((Prefix("ann"),))).await, "acdb");
+    assert_eq!(keys(all.by_customer((Prefix::new("ann"),))).await, "acdb");
     assert_eq!(keys(all.by_tag("x".repeat(100_000))).await, "");
 
     node.entity::<Invoice>("a").pay().await.unwrap();
