@@ -248,6 +248,8 @@ async fn lost_directories_are_listed_and_noted_in_answers_about_names() {
         cluster.node(0).admin().accept_loss(id).await.unwrap();
     }
     instances(&cluster.node(0)).await;
+    // A partition counts as found after 2 s.
+    sleep(3 * SECOND).await;
     assert_eq!(caveat(&cluster, 0, "GET /children").await, "200 none");
 }
 

@@ -169,7 +169,9 @@ impl World {
                 continue;
             }
             let better = assignment.members.iter().find(|replica| {
-                snapshot.member(replica.node.as_str()).is_some_and(|member| member.status.may_lead())
+                snapshot
+                    .member(replica.node.as_str())
+                    .is_some_and(|it| it.status.may_lead() && !snapshot.is_silent(it))
             });
             assert_eq!(better, None, "at {}: {partition} goes to {}", self.now, primary.name());
         }
