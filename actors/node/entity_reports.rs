@@ -1,102 +1,127 @@
 //! Reports between nodes about the entities that their primaries can't read, and the indexes that are not ready. A topic
 //! retains every node's last report.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
+use tumen_core::NodeName;
 use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::Topic;
 use tumen_core::sorting::CollectOrdered;
 
 use crate::cluster::pubsub::Hub;
-use crate::entities::{EntityCounters, EntityKinds};
+use crate::entities::{EntityKind, EntityKinds};
 use crate::{codec, transport};
 
-/// The values of a counter, by kind.
+/// A figure for each kind, unless it is zero.
 type Counts = BTreeMap<String, u64>;
 
 pub(super) struct EntityReports {
-    unreadable: CounterReports,
-    unready_indexes: CounterReports,
+    unreadable: FigureReports,
+    unready_indexes: FigureReports,
+    fingerprints: FigureReports,
+    reasons: Mutex<Vec<Reason>>,
 }
 
-/// The reports about one counter.
-struct CounterReports {
-    counter: fn(&EntityCounters) -> &AtomicU64,
+/// The reports about one figure of each kind.
+struct FigureReports {
+    figure: fn(&EntityKind) -> u64,
     kinds: EntityKinds,
     hub: Hub,
     topic: Topic,
     /// This node's last report.
     published: Mutex<Counts>,
-    /// The sum of the reports of all members.
-    total: Mutex<Counts>,
 }
 
 impl EntityReports {
     pub(super) fn new(kinds: EntityKinds, hub: Hub) -> Self {
+        let reports = move |topic: &str, figure: fn(&EntityKind) -> u64| FigureReports {
+            figure,
+            kinds: kinds.clone(),
+            hub: hub.clone(),
+            topic: Topic::new(topic).expect("a short name"),
+            published: Mutex::default(),
+        };
+
         Self {
-            unreadable: CounterReports::new(kinds.clone(), hub.clone(), "unreadable-entities", |it| {
-                &it.unreadable
+            unreadable: reports("unreadable-entities", |it| it.counters.unreadable.load(Ordering::Relaxed)),
+            unready_indexes: reports("unready-indexes", |it| {
+                it.counters.unready_indexes.load(Ordering::Relaxed)
             }),
-            unready_indexes: CounterReports::new(kinds, hub, "unready-indexes", |it| &it.unready_indexes),
+            fingerprints: reports("indexes", |it| {
+                it.indexes.iter().fold(0, |all, index| all ^ index.fingerprint)
+            }),
+            reasons: Mutex::default(),
         }
     }
 
-    /// Publishes this node's reports and collects those of the members. Returns true if a sum has changed.
+    /// Publishes this node's reports and collects those of the members. Returns true if the reasons have changed.
     pub(super) fn refresh(&self, snapshot: &Snapshot) -> bool {
-        self.unreadable.refresh(snapshot) | self.unready_indexes.refresh(snapshot)
+        let mut reasons = Vec::new();
+
+        let unreadable = self.unreadable.exchange(snapshot);
+        let entities = unreadable.values().flat_map(Counts::values).copied().fold(0, u64::saturating_add);
+        if entities > 0 {
+            reasons
+                .push(Reason::EntitiesUnreadable { entities, kinds: Vec::from_iter(kinds_in(&unreadable)) });
+        }
+
+        let mut unready = kinds_in(&self.unready_indexes.exchange(snapshot));
+        unready.extend(self.kinds_with_other_indexes(snapshot));
+        if !unready.is_empty() {
+            reasons.push(Reason::IndexesNotReady { kinds: Vec::from_iter(unready) });
+        }
+
+        let mut last = self.reasons.lock();
+        let has_changed = *last != reasons;
+        *last = reasons;
+        has_changed
     }
 
     /// The reasons for the health monitor.
     pub(super) fn reasons(&self) -> Vec<Reason> {
-        let unreadable =
-            self.unreadable.sum().map(|(entities, kinds)| Reason::EntitiesUnreadable { entities, kinds });
-        let unready = self.unready_indexes.sum().map(|(_, kinds)| Reason::IndexesNotReady { kinds });
-        unreadable.into_iter().chain(unready).collect()
+        self.reasons.lock().clone()
+    }
+
+    /// Returns the kinds for which a primary has other indexes than some member, as during a deploy.
+    fn kinds_with_other_indexes(&self, snapshot: &Snapshot) -> BTreeSet<String> {
+        let reports = self.fingerprints.exchange(snapshot);
+        let declared: BTreeSet<(&String, &u64)> = reports.values().flatten().collect();
+
+        let mut kinds = BTreeSet::new();
+        for (kind, fingerprint) in declared {
+            let mut primaries = snapshot.users().assignments.iter().filter_map(|it| snapshot.primary(it));
+            if primaries
+                .any(|primary| reports.get(primary.name()).and_then(|it| it.get(kind)) != Some(fingerprint))
+            {
+                kinds.insert(kind.clone());
+            }
+        }
+        kinds
     }
 }
 
-impl CounterReports {
-    fn new(kinds: EntityKinds, hub: Hub, topic: &str, counter: fn(&EntityCounters) -> &AtomicU64) -> Self {
-        let topic = Topic::new(topic).expect("a short name");
-        Self { counter, kinds, hub, topic, published: Mutex::default(), total: Mutex::default() }
-    }
-
-    /// The cluster's count and its kinds, unless it is zero.
-    fn sum(&self) -> Option<(u64, Vec<String>)> {
-        let total = lock(&self.total);
-        let sum = total.values().fold(0, |sum: u64, count| sum.saturating_add(*count));
-        (sum > 0).then(|| (sum, total.keys().cloned().collect()))
-    }
-
-    fn refresh(&self, snapshot: &Snapshot) -> bool {
+impl FigureReports {
+    /// Publishes this node's report, and returns those of all members.
+    fn exchange(&self, snapshot: &Snapshot) -> BTreeMap<NodeName, Counts> {
         self.publish();
-        let mut total = Counts::new();
+
+        let mut reports = BTreeMap::new();
         for message in self.hub.current(&self.topic).iter().filter(|it| snapshot.names(&it.publisher)) {
-            for (kind, count) in
-                codec::decode::<Counts>(&message.body, transport::CONTROL_LEN_MAX).unwrap_or_default()
-            {
-                let sum = total.entry(kind).or_default();
-                *sum = sum.saturating_add(count);
-            }
+            let counts =
+                codec::decode::<Counts>(&message.body, transport::CONTROL_LEN_MAX).unwrap_or_default();
+            reports.insert(message.publisher.node.clone(), counts);
         }
-        let mut last = lock(&self.total);
-        let has_changed = *last != total;
-        *last = total;
-        has_changed
+        reports
     }
 
     fn publish(&self) {
-        let counts = self
-            .kinds
-            .all
-            .iter()
-            .map(|kind| (kind.name, (self.counter)(&kind.counters).load(Ordering::Relaxed)));
+        let counts = self.kinds.all.iter().map(|kind| (kind.name, (self.figure)(kind)));
         let own: Counts =
             counts.filter(|(_, count)| *count > 0).map(|(kind, count)| (kind.into(), count)).collect_map();
-        let mut published = lock(&self.published);
+        let mut published = self.published.lock();
         if *published == own {
             return;
         }
@@ -109,6 +134,6 @@ impl CounterReports {
     }
 }
 
-fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
-    counts.lock()
+fn kinds_in(reports: &BTreeMap<NodeName, Counts>) -> BTreeSet<String> {
+    reports.values().flat_map(Counts::keys).cloned().collect()
 }

@@ -32,7 +32,7 @@
 //!     }
 //! }
 //!
-//! let builder = tumen::Node::fleet("shop").own_arbiter(Store::default());
+//! let builder = tumen::Node::builder("shop", "node-1").env().own_arbiter(Store::default());
 //! ```
 
 use std::io;

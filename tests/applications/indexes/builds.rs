@@ -114,6 +114,23 @@ async fn a_build_continues_after_a_restart_and_a_removed_index_frees_its_space()
 }
 
 #[tokio::test]
+async fn health_is_degraded_while_only_some_nodes_have_an_index() {
+    let cluster = TestCluster::new(2).seed(1).start(|node| with_index(node, None)).await;
+    let is_reported =
+        |number| cluster.node(number).health().reasons.iter().any(|it| it.code() == "indexes_not_ready");
+    cluster.deploy(|node| with_index(node, Some(WEIGHT)));
+
+    for (number, is_refused) in [(0, true), (1, false)] {
+        cluster.restart(number).await;
+        cluster.settle().await;
+        sleep(3 * SECOND).await;
+
+        assert_eq!(WEIGHT.find(&cluster.node(0), ..).await.is_err(), is_refused);
+        assert_eq!([is_reported(0), is_reported(1)], [is_refused; 2]);
+    }
+}
+
+#[tokio::test]
 async fn a_function_that_changes_unannounced_is_found_out() {
     let cluster = one_node(Some(WEIGHT), &[1, 2, 3]).await;
     let node = deploy(&cluster, Some(DOUBLED)).await;
