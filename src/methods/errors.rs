@@ -51,7 +51,7 @@ pub fn typed_value<E: DeserializeOwned>(error: &Error, name: &str) -> Option<E> 
 }
 
 /// Gives a call the error of its method.
-#[inline(always)]
+#[inline]
 pub fn typed<T, E: MethodError, F: Future<Output = Result<T>>>(
     call: F,
 ) -> impl Future<Output = Result<T, E>> {

@@ -46,7 +46,6 @@ impl Node {
     /// let is_admitted = node.worker::<Limiter>("ann").admit().await?;
     /// # Ok(()) }
     /// ```
-    #[inline(always)]
     pub fn worker<W: Worker>(&self, key: impl AsRef<[u8]>) -> WorkerRef<W> {
         WorkerRef::new(self, Address::Key(SmallVec::from_slice(key.as_ref())))
     }
@@ -58,7 +57,6 @@ impl Node {
 }
 
 impl<W: Worker> WorkerRef<W> {
-    #[inline(always)]
     fn new(node: &Node, address: Address) -> Self {
         Self { node: node.clone(), address, options: node.call_options(), worker: PhantomData }
     }
@@ -67,8 +65,7 @@ impl<W: Worker> WorkerRef<W> {
     ///
     /// # Errors
     /// As [`Node::call`] and [`Node::call_partition`].
-    // Inlined, the large future is built in its place and not copied there.
-    #[inline(always)]
+    #[inline]
     pub fn call<M: Message>(&self, message: M) -> impl Future<Output = Result<M::Reply>> + Send
     where
         W: Handle<M>,
