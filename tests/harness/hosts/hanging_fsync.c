@@ -1,4 +1,5 @@
-// For LD_PRELOAD: fsync and fdatasync wait for as long as the file exists that FSYNC_HANGS_WHILE names.
+// For LD_PRELOAD: fsync and fdatasync wait for as long as the file exists that FSYNC_HANGS_WHILE names, and then for
+// FSYNC_TAKES_MS.
 
 #include <stdlib.h>
 #include <sys/syscall.h>
@@ -7,6 +8,8 @@
 static int after_hang(long call, int file) {
     const char *flag = getenv("FSYNC_HANGS_WHILE");
     while (flag && access(flag, F_OK) == 0) usleep(5000);
+    const char *millis = getenv("FSYNC_TAKES_MS");
+    if (millis) usleep(1000 * atoi(millis));
     return syscall(call, file);
 }
 

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use tumen_harness::hosts::{self, NameServer};
+use tumen_harness::hosts::{self, Disk, NameServer};
 use tumen_harness::node::bare;
 use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
 
@@ -97,6 +98,11 @@ fn start_with_children(pods: usize) -> (Cluster, NameServer) {
     let (mut cluster, names) = prepare(pods, "pods.test:7100");
     names.list(0..pods);
     super::start(&mut cluster);
+    start_children(&cluster);
+    (cluster, names)
+}
+
+fn start_children(cluster: &Cluster) {
     for nth in 0..CHILDREN {
         let order = json!({ "name": format!("job-{nth}"), "kind": "echo", "args": "" });
         wait_until("the child is started", PATIENCE, || {
@@ -104,7 +110,6 @@ fn start_with_children(pods: usize) -> (Cluster, NameServer) {
             check(matches!(answer.status, 200 | 201), || answer.text())
         });
     }
-    (cluster, names)
 }
 
 /// Calls a child, and returns the pod and the fence of its instance.
@@ -178,4 +183,120 @@ fn children_survive_all_but_three_voters_of_seven_pods() {
             "{fence} on {pod}: {after:?}"
         );
     }
+}
+
+fn wait_for_health(cluster: &Cluster, fits: impl Fn(&serde_json::Value) -> bool) {
+    wait_until("health is as expected", PATIENCE, || {
+        let health = cluster.http.get(&cluster.node(cluster.awake()[0]).http, "/health/cluster")?.json();
+        check(fits(&health), || health.to_string())
+    });
+}
+
+/// Starts the first two pods, and returns the voter.
+fn start_two(cluster: &mut Cluster, names: &NameServer) -> usize {
+    names.list(0..2);
+    (0..2).for_each(|pod| cluster.launch(pod));
+    cluster.wait_until_settled();
+    start_children(cluster);
+    wait_for_health(cluster, |health| health["status"] == "healthy");
+    cluster.leader(0)
+}
+
+#[test]
+#[ignore = "needs network namespaces: .ci/full hosts"]
+fn two_pods_are_healthy_and_the_replacement_of_the_one_without_a_vote_is_soon_ready() {
+    if hosts::has_passed() {
+        return;
+    }
+    let (mut cluster, names) = prepare(3, "pods.test:7100");
+    let voter = start_two(&mut cluster, &names);
+
+    let begun = Instant::now();
+    cluster.kill9(1 - voter);
+    names.list([voter, 2]);
+    cluster.launch(2);
+    wait_until("the replacement is ready", PATIENCE, || cluster.try_get(2, "/ready"));
+
+    eprintln!("\n  the replacement is ready after {:.2?}", begun.elapsed());
+    assert!(begun.elapsed() < Duration::from_secs(10));
+    assert!(instances(&cluster).iter().all(|(pod, _)| *pod != 1 - voter));
+}
+
+#[test]
+#[ignore = "needs network namespaces: .ci/full hosts"]
+fn with_slow_disks_an_election_settles_and_health_names_them() {
+    if hosts::has_passed() {
+        return;
+    }
+    let (mut cluster, names) = prepare(3, "pods.test:7100");
+    for number in 0..3 {
+        let node = cluster.node_mut(number);
+        let name = node.name.clone();
+        let data = node.data_dir();
+        node.flag(&["--name", &name, "--listen", ":7100", "--data-dir", data.to_str().unwrap()]);
+        node.envs.push(("FSYNC_TAKES_MS".into(), "200".into()));
+        Disk::attach(node);
+    }
+    names.list(0..3);
+    super::start(&mut cluster);
+    cluster.wait_for_voters(3);
+    start_children(&cluster);
+    wait_for_health(&cluster, |health| health["reasons"].to_string().contains("disk_slow"));
+
+    cluster.kill9(cluster.leader(0));
+    let leader = cluster.wait_until_settled()["leader"].clone();
+    let before = instances(&cluster);
+
+    for _ in 0..20 {
+        std::thread::sleep(Duration::from_secs(1));
+        cluster.try_get(cluster.awake()[0], "/ready").unwrap();
+    }
+    assert_eq!(cluster.wait_until_settled()["leader"], leader);
+    assert_eq!(instances(&cluster), before);
+}
+
+/// Starts a server that all hosts reach, and returns its URL. It ends with the test's namespaces.
+fn start_postgres(cluster: &Cluster) -> &'static str {
+    let script = "initdb --no-sync --username postgres arbiter
+        echo 'host all all 10.77.0.0/16 trust' > arbiter/pg_hba.conf
+        pg_ctl start -D arbiter -l arbiter/log -o '-h 10.77.0.1 --unix_socket_directories= --dynamic_shared_memory_type=mmap'";
+
+    // Postgres refuses to run as root.
+    let mut command = Command::new("unshare");
+    command.args(["--map-user=1000", "sh", "-ec", script]).current_dir(cluster.dir());
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    "postgres://postgres@10.77.0.1/postgres"
+}
+
+#[test]
+#[ignore = "needs network namespaces and Postgres: .ci/full arbiters"]
+fn with_postgres_the_survivor_replaces_a_frozen_voter_which_joins_it_later() {
+    if hosts::has_passed() {
+        return;
+    }
+    let (mut cluster, names) = prepare(2, "pods.test:7100");
+    let url = start_postgres(&cluster);
+    for pod in 0..2 {
+        let settings = [("TUMEN_ARBITER", url), ("TUMEN_ARBITER_MAY_LOSE_DATA", "true")];
+        cluster.node_mut(pod).envs.extend(settings.map(|(name, value)| (name.into(), value.into())));
+    }
+    let voter = start_two(&mut cluster, &names);
+    let before = instances(&cluster);
+
+    let begun = Instant::now();
+    cluster.freeze(voter);
+    wait_until("the first child has restarted", PATIENCE, || {
+        check(instance(&cluster, 0).1 > before[0].1, || "its fence is the same".into())
+    });
+    eprintln!("\n  a child is back after {:.2?}", begun.elapsed());
+
+    let after = instances(&cluster);
+    for ((_, former), (pod, fence)) in before.iter().zip(&after) {
+        assert!(*pod != voter && fence > former, "{before:?} {after:?}");
+    }
+
+    cluster.thaw(voter);
+    cluster.wait_until_settled();
+    assert_eq!(instances(&cluster), after);
 }
