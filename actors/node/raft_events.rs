@@ -16,6 +16,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::broadcast::error::TryRecvError;
 use tumen_core::cluster::control::ControlState;
 use tumen_core::cluster::departures::Departures;
+use tumen_core::cluster::recovery::Lineage;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::Topic;
 use tumen_core::cluster::voters::{self, MemberState};
@@ -342,6 +343,18 @@ pub(super) fn announce_leadership_to(parts: &NodeParts, node: &NodeName) {
         if let Err(error) = parts.transport.cast(node, Channel::Coordinator, &codec::pack(&frame)) {
             tracing::debug!(to = %node, %error, "leader announcement not sent");
         }
+    }
+}
+
+/// Repeats that announcement for the new members of a recovered cluster. A node may have received it just before it left the
+/// former generation, and forgotten it then. Without a vote of its own it would never learn the voters, and stay unready.
+pub(super) fn announce_to_rejoined(parts: &NodeParts, previous: &Snapshot, snapshot: &Snapshot) {
+    if Lineage::from(snapshot).recoveries() == 0 || parts.identity.each_side_serves() {
+        return;
+    }
+
+    for member in snapshot.members.iter().filter(|member| !previous.names(member.id())) {
+        announce_leadership_to(parts, member.name());
     }
 }
 

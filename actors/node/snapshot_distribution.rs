@@ -146,6 +146,7 @@ pub(super) async fn follow_snapshots(parts: Arc<Opaque<NodeParts>>, mut snapshot
         }
         if let Some(previous) = &previous {
             lost_members::handle_snapshot(&parts, previous, &snapshot);
+            super::raft_events::announce_to_rejoined(&parts, previous, &snapshot);
         }
 
         parts.view.events.publish(Event::SnapshotApplied {
