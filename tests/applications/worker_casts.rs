@@ -216,6 +216,34 @@ async fn a_batch_keeps_its_order_whenever_its_sender_or_its_primary_is_cut_off()
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/full runs it"]
+async fn a_sender_that_outlasts_its_session_drops_one_batch_and_counts_it() {
+    let (cluster, sender) = start().await;
+    let node = cluster.node(sender);
+    node.call("k", Append(0)).await.unwrap();
+    cluster.split(&[sender]);
+    (1..600).for_each(|number| node.cast("k", Append(number)).unwrap());
+
+    sleep(11 * 60 * SECOND).await;
+    cluster.heal();
+    cluster.settle().await;
+    let patient = CallOptions { within: 60 * SECOND, ..CallOptions::default() };
+    let journal = node.call_with("k", Lines, patient).await.unwrap();
+
+    let metrics = http(&cluster, sender, "GET /metrics", &[], "").await.1;
+    let dropped: usize = metrics
+        .lines()
+        .filter(|line| line.starts_with("tumen_actor_dropped_casts_total{"))
+        .map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap())
+        .sum();
+    assert!((1..=256).contains(&dropped), "{dropped}");
+
+    let mut expected = lines(600);
+    expected.drain(1..=dropped);
+    assert_eq!(journal, expected);
+}
+
+#[tokio::test]
 async fn a_failure_in_a_batch_drops_only_its_own_cast() {
     let (cluster, sender) = start().await;
     let node = cluster.node(sender);
