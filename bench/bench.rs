@@ -31,6 +31,7 @@ pub(crate) mod indexes;
 mod load;
 pub(crate) mod measuring;
 pub(crate) mod names;
+mod order_error;
 mod processes;
 pub(crate) mod protocol;
 pub(crate) mod pubsub;

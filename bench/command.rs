@@ -308,7 +308,7 @@ pub fn run_child(args: ChildArgs) -> ExitCode {
         .build();
     let ended = match runtime {
         Ok(runtime) => runtime.block_on(child::run(contestant, part, to)),
-        Err(why) => Err(why.to_string()),
+        Err(why) => Err(why.into()),
     };
     match ended {
         Ok(()) => ExitCode::SUCCESS,

@@ -12,6 +12,7 @@ mod actors;
 mod auditor;
 mod bank;
 pub(crate) mod change;
+pub(crate) mod cluster_error;
 mod dashboard;
 pub(crate) mod fleet;
 pub(crate) mod http_client;
@@ -37,6 +38,7 @@ use tumen_core::partitioner::Partitioner;
 use self::auditor::Auditor;
 pub use self::bank::with_bank;
 use self::change::{Change, ObservedCluster};
+use self::cluster_error::ClusterError;
 use self::fleet::Fleet;
 use self::http_client::HttpClient;
 use self::load::{LoadGenerator, Workload};
@@ -94,6 +96,9 @@ pub(crate) enum DemoError {
     /// A step timed out.
     #[error("timeout after {within:?} while waiting until {what}; last result: {missing}")]
     Timeout { what: &'static str, within: Duration, missing: String },
+    /// A request to a node failed, or its response is invalid.
+    #[error("unexpected result: {0}")]
+    Cluster(#[from] ClusterError),
     /// A node returned inconsistent data.
     #[error("unexpected result: {0}")]
     Unexpected(String),
@@ -202,9 +207,7 @@ impl Demo {
         for name in ["billing", "mailer", "scheduler", "reporter"] {
             let kind = if name == "reporter" { name } else { "echo" };
             let singleton = format!(r#"{{"name": "{name}", "kind": "{kind}"}}"#);
-            HttpClient::new()
-                .order("POST", &node, "/singletons", &singleton)
-                .map_err(DemoError::Unexpected)?;
+            HttpClient::new().order("POST", &node, "/singletons", &singleton)?;
         }
         let playground = Arc::new(Mutex::new(Some(Playground::new(fleet, auditor))));
         let page = dashboard::serve(&self.runtime, Arc::clone(&playground)).map_err(DemoError::Ports)?;
@@ -285,7 +288,7 @@ impl Demo {
         summary.bank = fleet.wait_until("the bank is audited", || {
             Some(auditor.results())
                 .filter(|bank| bank.audits >= audits)
-                .ok_or_else(|| "the audit is unfinished".into())
+                .ok_or_else(|| ClusterError::State("the audit is unfinished".into()))
         })?;
         Ok(summary)
     }
@@ -345,9 +348,9 @@ impl Demo {
 
         let after = fleet.wait_until("the primaries are balanced", || {
             let observed = self.query_cluster(fleet)?;
-            let change = self.compute_change("", Some(before), &observed)?;
+            let change = self.change("", Some(before), &observed)?;
             let balanced = change.certificate.imbalance_primaries <= 1;
-            if balanced { Ok(observed) } else { Err(format!("{}", change.certificate)) }
+            if balanced { Ok(observed) } else { Err(ClusterError::State(change.certificate.to_string())) }
         })?;
 
         let took = millis(begun.elapsed());
@@ -363,16 +366,7 @@ impl Demo {
         what: &str,
         before: Option<&ObservedCluster>,
         after: &ObservedCluster,
-    ) -> Result<Change, DemoError> {
-        self.compute_change(what, before, after).map_err(DemoError::Unexpected)
-    }
-
-    fn compute_change(
-        &self,
-        what: &str,
-        before: Option<&ObservedCluster>,
-        after: &ObservedCluster,
-    ) -> Result<Change, String> {
+    ) -> Result<Change, ClusterError> {
         Change::between(what.to_owned(), before, after, self.replication())
     }
 
@@ -381,9 +375,9 @@ impl Demo {
         fleet.wait_until("a node returns its snapshot", || self.query_cluster(fleet))
     }
 
-    fn query_cluster(&self, fleet: &Fleet) -> Result<ObservedCluster, String> {
+    fn query_cluster(&self, fleet: &Fleet) -> Result<ObservedCluster, ClusterError> {
         let running = fleet.nodes().iter().enumerate().find(|(node, _)| fleet.is_running(*node));
-        let (_, node) = running.ok_or("no node is running")?;
+        let (_, node) = running.ok_or_else(|| ClusterError::State("no node is running".into()))?;
         ObservedCluster::query(&HttpClient::new(), &node.http)
     }
 }

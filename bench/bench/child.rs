@@ -5,6 +5,7 @@ use std::io::{self, BufRead};
 use tokio::sync::mpsc;
 
 use super::calls::{ractor_nodes, raw_rpc, tumen_nodes};
+use super::order_error::OrderError;
 use super::protocol::{BenchCommand, Contestant, Role};
 use super::{config, entities, handover, load, names, pubsub, tables, write};
 
@@ -12,8 +13,8 @@ use super::{config, entities, handover, load, names, pubsub, tables, write};
 ///
 /// # Errors
 /// The process cannot start. Later errors are returned as results of the orders.
-pub(crate) async fn run(contestant: Contestant, role: Role, to: Option<String>) -> Result<(), String> {
-    let commands = read_commands().map_err(|why| why.to_string())?;
+pub(crate) async fn run(contestant: Contestant, role: Role, to: Option<String>) -> Result<(), OrderError> {
+    let commands = read_commands()?;
     match (contestant, role, to) {
         (Contestant::Tumen, Role::Caller, None) => tumen_nodes::run_calling_node(commands).await,
         (Contestant::Tumen, Role::Echo, Some(to)) => tumen_nodes::run_echo_node(&to, commands).await,
@@ -47,7 +48,9 @@ pub(crate) async fn run(contestant: Contestant, role: Role, to: Option<String>) 
         (Contestant::RactorCluster, Role::Caller, Some(to)) => {
             load::run_commands(&ractor_nodes::Client::connect(&to).await?, commands).await
         }
-        (contestant, part, to) => Err(format!("the {part} of {contestant} does not accept --to {to:?}")),
+        (contestant, part, to) => {
+            Err(OrderError::Failed(format!("the {part} of {contestant} does not accept --to {to:?}")))
+        }
     }
 }
 

@@ -18,6 +18,7 @@ use tumen_core::cluster::snapshot::Mode;
 
 use super::measuring::print_step;
 use crate::demo::change::ObservedCluster;
+use crate::demo::cluster_error::ClusterError;
 use crate::demo::fleet::Fleet;
 use crate::demo::http_client::HttpClient;
 use crate::demo::load::{LoadGenerator, Workload};
@@ -170,7 +171,7 @@ fn outages(
             if most - fewest <= 1 {
                 Ok(())
             } else {
-                Err(format!("one node has {most} primaries, another {fewest}"))
+                Err(ClusterError::State(format!("one node has {most} primaries, another {fewest}")))
             }
         })?;
     }
@@ -218,7 +219,7 @@ fn wait_for_cluster(fleet: &Fleet) -> Result<ObservedCluster, DemoError> {
     fleet.wait_until("a node returns its snapshot", || query_cluster(fleet))
 }
 
-fn query_cluster(fleet: &Fleet) -> Result<ObservedCluster, String> {
+fn query_cluster(fleet: &Fleet) -> Result<ObservedCluster, ClusterError> {
     ObservedCluster::query(&HttpClient::new(), &fleet.nodes()[0].http)
 }
 

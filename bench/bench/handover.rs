@@ -30,6 +30,7 @@ use self::writers::{WriteGaps, Writers, fill};
 use super::measuring::print_step;
 use super::processes::ProcessError;
 use crate::demo::change::ObservedCluster;
+use crate::demo::cluster_error::ClusterError;
 use crate::demo::fleet::Fleet;
 use crate::demo::http_client::HttpClient;
 use crate::demo::{DemoError, millis};
@@ -137,7 +138,7 @@ fn measure_on(fleet: &Fleet, size: Size) -> Result<Figures, DemoError> {
         size.partitions,
         megabytes(size.partition_bytes)
     ));
-    fill(&others, size).map_err(DemoError::Unexpected)?;
+    fill(&others, size)?;
 
     let writers = Writers::start(&others, size.partitions)?;
     let mut write_gaps = Vec::new();
@@ -166,7 +167,7 @@ fn measure_on(fleet: &Fleet, size: Size) -> Result<Figures, DemoError> {
         let before = query_cluster(fleet, &others[0])?;
         writers.begin_window();
         let drain = format!("/nodes/{}/drain", fleet.nodes()[victim].name);
-        HttpClient::new().post(&others[0], &drain).map_err(DemoError::Unexpected)?;
+        HttpClient::new().post(&others[0], &drain)?;
         fleet.wait(PAUSE)?;
         write_gaps.extend(writers.end_window(&moved_partitions(&before, &query_cluster(fleet, &others[0])?)));
     }
@@ -250,7 +251,11 @@ fn wait_for_primaries(fleet: &Fleet, victim: usize, wanted: u32) -> Result<(), D
     fleet.wait_until("the node has its share of the primaries", || {
         let led =
             ObservedCluster::query(&HttpClient::new(), &fleet.nodes()[victim].http)?.replicas_on(name).0;
-        if led >= wanted as usize { Ok(()) } else { Err(format!("the node has {led} of {wanted} primaries")) }
+        if led >= wanted as usize {
+            Ok(())
+        } else {
+            Err(ClusterError::State(format!("the node has {led} of {wanted} primaries")))
+        }
     })
 }
 

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use super::protocol::{BenchCommand, write_result};
+use super::order_error::OrderError;
+use super::protocol::{BenchCommand, reject, write_result};
 
 /// Maximum time until the first reply.
 const CONNECT_WITHIN: Duration = Duration::from_secs(20);
@@ -16,7 +17,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(20);
 /// A client that can make calls.
 pub(super) trait Caller: Clone + Send + Sync + 'static {
     /// Sends 64 bytes that contain `number`, and checks the reply.
-    fn call(&self, number: u64) -> impl Future<Output = Result<(), String>> + Send;
+    fn call(&self, number: u64) -> impl Future<Output = Result<(), OrderError>> + Send;
 }
 
 /// Result of one turn.
@@ -43,7 +44,7 @@ impl LoadResult {
 pub(super) async fn run_commands<C: Caller>(
     caller: &C,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
+) -> Result<(), OrderError> {
     write_result(&Ok("ready"))?;
     while let Some(command) = commands.recv().await {
         match command {
@@ -51,19 +52,21 @@ pub(super) async fn run_commands<C: Caller>(
             BenchCommand::Load { outstanding, millis, timed } => {
                 write_result(&load(caller, outstanding, Duration::from_millis(millis), timed).await)?;
             }
-            other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+            other => reject(other)?,
         }
     }
     Ok(())
 }
 
 /// Repeats a call until one succeeds.
-pub(super) async fn connect(caller: &impl Caller) -> Result<(), String> {
+pub(super) async fn connect(caller: &impl Caller) -> Result<(), OrderError> {
     let begun = Instant::now();
     loop {
         match caller.call(0).await {
             Ok(()) => return Ok(()),
-            Err(why) if begun.elapsed() > CONNECT_WITHIN => return Err(format!("no process answers: {why}")),
+            Err(why) if begun.elapsed() > CONNECT_WITHIN => {
+                return Err(OrderError::Failed(format!("no process answers: {why}")));
+            }
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
     }
@@ -75,10 +78,10 @@ pub(super) async fn for_each_number<C, F>(
     numbers: Range<u64>,
     outstanding: usize,
     operation: impl Fn(C, u64) -> F + Clone + Send + 'static,
-) -> Result<f64, String>
+) -> Result<f64, OrderError>
 where
     C: Clone + Send + Sync + 'static,
-    F: Future<Output = Result<(), String>> + Send,
+    F: Future<Output = Result<(), OrderError>> + Send,
 {
     let begun = Instant::now();
     let next = Arc::new(AtomicU64::new(numbers.start));
@@ -91,7 +94,7 @@ where
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     if number >= numbers.end {
-                        return Ok::<_, String>(());
+                        return Ok::<_, OrderError>(());
                     }
                     operation(client.clone(), number).await?;
                 }
@@ -100,7 +103,7 @@ where
         .collect();
 
     for task in tasks {
-        task.await.map_err(|why| why.to_string())??;
+        task.await??;
     }
     Ok(begun.elapsed().as_secs_f64())
 }
@@ -111,7 +114,7 @@ pub(super) async fn load<C: Caller>(
     outstanding: usize,
     time: Duration,
     timed: bool,
-) -> Result<LoadResult, String> {
+) -> Result<LoadResult, OrderError> {
     let stopping = Arc::new(AtomicBool::new(false));
     let begun = Instant::now();
     let tasks: Vec<_> = (0..outstanding as u64)
@@ -133,7 +136,7 @@ pub(super) async fn load<C: Caller>(
                     }
                     calls += 1;
                 }
-                Ok::<_, String>((calls, times))
+                Ok::<_, OrderError>((calls, times))
             })
         })
         .collect();
@@ -143,7 +146,7 @@ pub(super) async fn load<C: Caller>(
     let mut calls = 0;
     let mut times = Vec::new();
     for task in tasks {
-        let (more, longer) = task.await.map_err(|why| why.to_string())??;
+        let (more, longer) = task.await??;
         calls += more;
         times.extend(longer);
     }

@@ -7,6 +7,8 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+use super::order_error::OrderError;
+
 /// The system to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Contestant {
@@ -167,21 +169,28 @@ pub(super) enum BenchCommand {
     Indexes(super::indexes::nodes::Order),
 }
 
-/// Writes the result of an order as one line.
-pub(super) fn write_result<T: Serialize>(outcome: &Result<T, String>) -> Result<(), String> {
-    let line = serde_json::to_string(outcome).map_err(|why| why.to_string())?;
+/// Writes the result of an order as one line, and an error as its text.
+pub(super) fn write_result<T: Serialize>(outcome: &Result<T, OrderError>) -> Result<(), OrderError> {
+    let outcome = outcome.as_ref().map_err(ToString::to_string);
+    let line = serde_json::to_string(&outcome).map_err(io::Error::from)?;
     let mut out = io::stdout().lock();
-    writeln!(out, "{line}").and_then(|()| out.flush()).map_err(|why| why.to_string())
+    writeln!(out, "{line}")?;
+    Ok(out.flush()?)
+}
+
+/// Answers an order that this process does not support.
+pub(super) fn reject(command: BenchCommand) -> Result<(), OrderError> {
+    write_result::<()>(&Err(OrderError::Failed(format!("this process does not support {command:?}"))))
 }
 
 /// Reports this process's address and then rejects all orders until its input ends.
 pub(super) async fn reject_commands(
     address: &str,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
+) -> Result<(), OrderError> {
     write_result(&Ok(address))?;
     while let Some(command) = commands.recv().await {
-        write_result::<()>(&Err(format!("this process does not support {command:?}")))?;
+        reject(command)?;
     }
     Ok(())
 }

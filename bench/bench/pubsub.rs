@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use super::measuring::{Percentiles, load_average, median, print_step, round_to_hundredths};
+use super::order_error::OrderError;
 use super::processes::{BenchProcess, ProcessError};
 use super::protocol::{BenchCommand, Contestant, Role};
 
@@ -209,14 +210,16 @@ impl MessageCounters {
     }
 
     /// Waits until each subscriber has received or lost `count` messages since the start. Returns the number of lost ones.
-    pub(in crate::bench) async fn wait_until_received(&self, count: u64) -> Result<u64, String> {
+    pub(in crate::bench) async fn wait_until_received(&self, count: u64) -> Result<u64, OrderError> {
         let begun = Instant::now();
         let lost = |counter: &Arc<MessageCounter>| counter.lost.load(Ordering::Relaxed);
         let so_far = |counter: &Arc<MessageCounter>| counter.received.load(Ordering::Relaxed) + lost(counter);
         while self.each().any(|counter| so_far(counter) < count) {
             if begun.elapsed() > RECEIVED_WITHIN {
                 let all: Vec<u64> = self.each().map(so_far).collect();
-                return Err(format!("of {count} messages the subscribers received or lost {all:?}"));
+                return Err(OrderError::Failed(format!(
+                    "of {count} messages the subscribers received or lost {all:?}"
+                )));
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -227,8 +230,8 @@ impl MessageCounters {
 /// Runs `one` `count` times, sequentially, and returns the percentiles of the durations.
 pub(in crate::bench) async fn timed(
     count: u64,
-    mut operation: impl AsyncFnMut(u64) -> Result<(), String>,
-) -> Result<Percentiles, String> {
+    mut operation: impl AsyncFnMut(u64) -> Result<(), OrderError>,
+) -> Result<Percentiles, OrderError> {
     let mut times = Vec::new();
     for number in 0..count {
         let begun = Instant::now();

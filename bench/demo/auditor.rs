@@ -87,7 +87,7 @@ fn run(shared: &Weak<Mutex<State>>) {
         let nodes = lock(&state).nodes.clone();
         let node = nodes.get(failures % nodes.len().max(1));
         let mut pause = POLL_EVERY;
-        match node.and_then(|node| read_shares(&client, node, &mut number).ok()) {
+        match node.and_then(|node| read_shares(&client, node, &mut number)) {
             None => failures += 1,
             Some(shares) if shares.len() < ACCOUNTS => {}
             Some(shares) => {
@@ -104,19 +104,19 @@ fn run(shared: &Weak<Mutex<State>>) {
 }
 
 /// Begins or continues an audit, and returns the shares up to the first unfinished one. If somebody else has begun a newer
-/// audit, `number` changes to that.
-fn read_shares(client: &HttpClient, node: &str, number: &mut u64) -> Result<Vec<Share>, String> {
+/// audit, `number` changes to that. Returns `None` if a request fails.
+fn read_shares(client: &HttpClient, node: &str, number: &mut u64) -> Option<Vec<Share>> {
     let mut shares = Vec::new();
     let body = format!(r#"{{"number": {number}}}"#);
     for account in (0..ACCOUNTS).map(bank::name) {
-        let reply = client.ask("POST", node, &format!("/entities/account/{account}/audit"), &body)?;
-        let share: Share = serde_json::from_str(&reply).map_err(|why| why.to_string())?;
+        let reply = client.ask("POST", node, &format!("/entities/account/{account}/audit"), &body).ok()?;
+        let share: Share = serde_json::from_str(&reply).ok()?;
         if std::mem::replace(number, share.number) != share.number || !share.awaited.is_empty() {
             break;
         }
         shares.push(share);
     }
-    Ok(shares)
+    Some(shares)
 }
 
 impl Audits {

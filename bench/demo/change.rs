@@ -8,6 +8,7 @@ use tumen_core::NodeName;
 use tumen_core::assignment::{Candidate, Certificate, Layout, Problem, certify};
 use tumen_core::cluster::member::Zone;
 
+use super::cluster_error::ClusterError;
 use super::http_client::HttpClient;
 
 /// The cluster as seen by one node, at a single version.
@@ -22,15 +23,15 @@ impl ObservedCluster {
     ///
     /// # Errors
     /// The node did not respond, or its snapshot changed between the requests.
-    pub(crate) fn query(client: &HttpClient, node: &str) -> Result<Self, String> {
+    pub(crate) fn query(client: &HttpClient, node: &str) -> Result<Self, ClusterError> {
         let before: Cluster = client.get_json(node, "/cluster")?;
         let Partitions { partitions, .. } = client.get_json(node, "/partitions")?;
         let cluster: Cluster = client.get_json(node, "/cluster")?;
         if before.version != cluster.version {
-            return Err(format!(
+            return Err(ClusterError::State(format!(
                 "the snapshot changed from version {1} to {0}",
                 cluster.version, before.version
-            ));
+            )));
         }
         Ok(Self { cluster, partitions })
     }
@@ -42,10 +43,9 @@ impl ObservedCluster {
         (led, held)
     }
 
-    fn layout(&self) -> Result<Layout, String> {
-        let name = |name: &String| NodeName::new(name).map_err(|why| format!("{name:?}: {why}"));
+    fn layout(&self) -> Result<Layout, ClusterError> {
         let rows: Vec<Vec<NodeName>> = (self.partitions.iter())
-            .map(|p| p.primary_node.iter().chain(&p.replica_nodes).map(name).collect())
+            .map(|p| p.primary_node.iter().chain(&p.replica_nodes).map(|name| node_name(name)).collect())
             .collect::<Result<_, _>>()?;
         Ok(Layout::from_names(&rows))
     }
@@ -75,18 +75,19 @@ impl Change {
         before: Option<&ObservedCluster>,
         after: &ObservedCluster,
         replication: u32,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ClusterError> {
         let candidates = after.cluster.nodes.iter().filter(|node| node.state != "joining").map(|node| {
-            let name = NodeName::new(&node.name).map_err(|why| format!("{:?}: {why}", node.name))?;
+            let name = node_name(&node.name)?;
             let zone = node.zone.as_deref().map(|zone| Zone(zone.into()));
             let not_up = (node.state != "up").then(|| name.clone());
             Ok((Candidate { name, zone, weight: node.weight }, not_up))
         });
-        let candidates: Vec<_> = candidates.collect::<Result<_, String>>()?;
+        let candidates: Vec<_> = candidates.collect::<Result<_, ClusterError>>()?;
         let not_up: Vec<NodeName> = candidates.iter().filter_map(|(_, away)| away.clone()).collect();
         let nodes: Vec<Candidate> = candidates.into_iter().map(|(candidate, _)| candidate).collect();
 
-        let count = u32::try_from(after.partitions.len()).map_err(|why| why.to_string())?;
+        let count =
+            u32::try_from(after.partitions.len()).map_err(|why| ClusterError::State(why.to_string()))?;
         let previous = before.map(ObservedCluster::layout).transpose()?;
         let mut problem = Problem::new(&nodes, count, replication);
         problem.previous = previous.as_ref();
@@ -115,6 +116,10 @@ impl fmt::Display for Change {
             "{what}: version {from_version} → {to_version}, {moved} replicas moved (minimum {lower_bound}), {primary_changes} primaries changed"
         )
     }
+}
+
+fn node_name(name: &str) -> Result<NodeName, ClusterError> {
+    NodeName::new(name).map_err(|why| ClusterError::NodeName { name: name.to_owned(), why })
 }
 
 #[cfg(test)]

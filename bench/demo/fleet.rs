@@ -17,6 +17,7 @@ use tumen::config::SETTINGS;
 use tumen::http::shapes::{Cluster, Ready};
 
 use super::DemoError;
+use super::cluster_error::ClusterError;
 use super::http_client::HttpClient;
 use crate::child_process::{CUT_OFF, ChildProcess, RECONNECT};
 
@@ -266,7 +267,7 @@ impl Fleet {
         self.wait_until("all nodes serve with the same snapshot", || self.check_ready(&client))
     }
 
-    fn check_ready(&self, client: &HttpClient) -> Result<(), String> {
+    fn check_ready(&self, client: &HttpClient) -> Result<(), ClusterError> {
         let running: Vec<_> = (0..self.nodes.len()).filter(|node| self.is_running(*node)).collect();
         let names: BTreeSet<&str> = running.iter().map(|node| self.nodes[*node].name.as_str()).collect();
         let mut seen: Option<(u64, String)> = None;
@@ -280,16 +281,17 @@ impl Fleet {
                 .map(|node| node.name.as_str())
                 .collect();
             if up != names {
-                return Err(format!("{http} reports {up:?} as up"));
+                return Err(ClusterError::State(format!("{http} reports {up:?} as up")));
             }
 
-            let leader = cluster.leader.ok_or_else(|| format!("{http} knows no leader"))?;
+            let leader =
+                cluster.leader.ok_or_else(|| ClusterError::State(format!("{http} knows no leader")))?;
             let current = (cluster.version, leader);
             match &seen {
                 Some(seen) if *seen != current => {
-                    return Err(format!(
+                    return Err(ClusterError::State(format!(
                         "the nodes report different snapshots and leaders: {seen:?} and {current:?}"
-                    ));
+                    )));
                 }
                 _ => seen = Some(current),
             }
@@ -297,14 +299,14 @@ impl Fleet {
         Ok(())
     }
 
-    /// Polls `look` until it succeeds, as long as no node ends.
+    /// Polls `check` until it succeeds, as long as no node ends.
     ///
     /// # Errors
-    /// A node ends, or the wait times out. The error contains the last reason from `look`.
+    /// A node ends, or the wait times out. The error contains the last reason from `check`.
     pub(crate) fn wait_until<T>(
         &self,
         what: &'static str,
-        mut check: impl FnMut() -> Result<T, String>,
+        mut check: impl FnMut() -> Result<T, ClusterError>,
     ) -> Result<T, DemoError> {
         let begun = Instant::now();
         loop {
@@ -314,7 +316,7 @@ impl Fleet {
             };
             self.check_running()?;
             if begun.elapsed() > READY_WITHIN {
-                return Err(DemoError::Timeout { what, within: READY_WITHIN, missing });
+                return Err(DemoError::Timeout { what, within: READY_WITHIN, missing: missing.to_string() });
             }
             std::thread::sleep(POLL_EVERY);
         }

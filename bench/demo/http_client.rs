@@ -8,6 +8,7 @@ use tumen::http::shapes::ErrorBody;
 use ureq::Agent;
 
 use super::bank::TOO_LITTLE;
+use super::cluster_error::ClusterError;
 
 /// Header of a response from `kv` with the epoch of the partition.
 const EPOCH: &str = "x-tumen-epoch";
@@ -61,25 +62,26 @@ impl HttpClient {
     /// Sends `GET path` and parses the JSON.
     ///
     /// # Errors
-    /// The reason for the failure, as text for people.
-    pub(crate) fn get_json<T: DeserializeOwned>(&self, node: &str, path: &str) -> Result<T, String> {
+    /// The request fails, or the response is an error or not the expected JSON.
+    pub(crate) fn get_json<T: DeserializeOwned>(&self, node: &str, path: &str) -> Result<T, ClusterError> {
         let url = format!("http://{node}{path}");
-        let mut response = self.agent.get(&url).call().map_err(|error| format!("{url}: {error}"))?;
+        let failed = |why| ClusterError::Request { url: url.clone(), why };
+        let mut response = self.agent.get(&url).call().map_err(failed)?;
         let status = response.status();
-        let body = response.body_mut().read_to_string();
-        let body = body.map_err(|error| format!("{url}: {error}"))?;
+        let body = response.body_mut().read_to_string().map_err(failed)?;
         if !status.is_success() {
             let error_body = serde_json::from_str::<ErrorBody>(&body);
-            return Err(format!("{url}: {}", error_body.map_or(body, |told| told.error.to_string())));
+            let message = error_body.map_or(body, |parsed| parsed.error.to_string());
+            return Err(ClusterError::Response { url, message });
         }
-        serde_json::from_str(&body).map_err(|error| format!("{url}: {error}"))
+        serde_json::from_str(&body).map_err(|why| ClusterError::Json { url, why })
     }
 
     /// Sends `POST path` without a body.
     ///
     /// # Errors
-    /// The reason for the failure, as text for people.
-    pub(crate) fn post(&self, node: &str, path: &str) -> Result<(), String> {
+    /// The request fails, or the response is an error.
+    pub(crate) fn post(&self, node: &str, path: &str) -> Result<(), ClusterError> {
         self.order("POST", node, path, "")
     }
 
@@ -87,7 +89,7 @@ impl HttpClient {
     ///
     /// # Errors
     /// As [`Self::post`].
-    pub(crate) fn order(&self, method: &str, node: &str, path: &str, body: &str) -> Result<(), String> {
+    pub(crate) fn order(&self, method: &str, node: &str, path: &str, body: &str) -> Result<(), ClusterError> {
         self.ask(method, node, path, body).map(drop)
     }
 
@@ -95,16 +97,25 @@ impl HttpClient {
     ///
     /// # Errors
     /// As [`Self::post`].
-    pub(crate) fn ask(&self, method: &str, node: &str, path: &str, body: &str) -> Result<String, String> {
+    pub(crate) fn ask(
+        &self,
+        method: &str,
+        node: &str,
+        path: &str,
+        body: &str,
+    ) -> Result<String, ClusterError> {
         let url = format!("http://{node}{path}");
+        let failed = |why| ClusterError::Request { url: url.clone(), why };
         let request =
             ureq::http::Request::builder().method(method).uri(&url).body(body).map_err(ureq::Error::from);
-        let mut response =
-            request.and_then(|request| self.agent.run(request)).map_err(|error| format!("{url}: {error}"))?;
+        let mut response = request.and_then(|request| self.agent.run(request)).map_err(failed)?;
         let status = response.status();
-        let body = response.body_mut().read_to_string();
-        let body = body.map_err(|error| format!("{url}: {error}"))?;
-        if status.is_success() { Ok(body) } else { Err(format!("{url}: {status} {body}")) }
+        let body = response.body_mut().read_to_string().map_err(failed)?;
+        if status.is_success() {
+            Ok(body)
+        } else {
+            Err(ClusterError::Response { url, message: format!("{status} {body}") })
+        }
     }
 
     /// Transfers money in the demonstration's bank. An account that has too little answers correctly, which counts as success.

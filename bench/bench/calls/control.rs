@@ -13,6 +13,7 @@ use tumen_core::NodeName;
 
 use super::tumen_nodes::ECHO;
 use crate::bench::measuring::round_to_hundredths;
+use crate::bench::order_error::OrderError;
 
 /// Duration of the measurement on an idle connection.
 const IDLE_TIME: Duration = Duration::from_secs(1);
@@ -39,9 +40,9 @@ pub(crate) struct ControlLatency {
 }
 
 /// Measures the control lane to the other node, idle and while `copied` bytes are sent there.
-pub(super) async fn measure(node: &Node, copied: u64) -> Result<ControlLatency, String> {
+pub(super) async fn measure(node: &Node, copied: u64) -> Result<ControlLatency, OrderError> {
     let transport = node.runtime().transport();
-    let echo = NodeName::new(ECHO).map_err(|why| why.to_string())?;
+    let echo = NodeName::new(ECHO).map_err(OrderError::failed)?;
     let (pong, mut pongs) = mpsc::unbounded_channel();
     let on_pong = move |_: &Session, _: Bytes| {
         // The receiver is gone after the measurement.
@@ -56,10 +57,7 @@ pub(super) async fn measure(node: &Node, copied: u64) -> Result<ControlLatency, 
     .await?;
 
     let copying = tokio::spawn(send_bytes(transport.clone(), echo.clone(), copied));
-    let (during, took) = measure_until(transport, &echo, &mut pongs, async {
-        copying.await.map_err(|why| why.to_string()).flatten()
-    })
-    .await?;
+    let (during, took) = measure_until(transport, &echo, &mut pongs, async { copying.await? }).await?;
 
     Ok(ControlLatency {
         control_ms_alone: median_ms(&idle),
@@ -76,17 +74,17 @@ async fn measure_until(
     transport: &Transport,
     echo: &NodeName,
     pongs: &mut mpsc::UnboundedReceiver<()>,
-    done: impl Future<Output = Result<(), String>>,
-) -> Result<(Vec<Duration>, Duration), String> {
+    done: impl Future<Output = Result<(), OrderError>>,
+) -> Result<(Vec<Duration>, Duration), OrderError> {
     let begun = Instant::now();
     let mut times = Vec::new();
     tokio::pin!(done);
     loop {
         let sent = Instant::now();
-        transport.cast(echo, Channel::Application, b"ping").map_err(|why| why.to_string())?;
+        transport.cast(echo, Channel::Application, b"ping").map_err(OrderError::failed)?;
         match tokio::time::timeout(PONG_WITHIN, pongs.recv()).await {
             Ok(Some(())) => times.push(sent.elapsed()),
-            _ => return Err("no pong arrived".into()),
+            _ => return Err(OrderError::failed("no pong arrived")),
         }
 
         tokio::select! {
@@ -101,15 +99,18 @@ async fn measure_until(
     }
 }
 
-async fn send_bytes(transport: Transport, echo: NodeName, len: u64) -> Result<(), String> {
-    let sink = transport.open_bulk(&echo, Service::Application, Bytes::new()).await;
-    let mut sink = sink.map_err(|why| why.to_string())?;
+async fn send_bytes(transport: Transport, echo: NodeName, len: u64) -> Result<(), OrderError> {
+    let mut sink = transport.open_bulk(&echo, Service::Application, Bytes::new()).await?;
     let chunk = Bytes::from(vec![1; CHUNK_LEN_MAX]);
     for _ in 0..len / CHUNK_LEN_MAX as u64 {
-        sink.send(chunk.clone()).await.map_err(|why| why.to_string())?;
+        sink.send(chunk.clone()).await?;
     }
-    let reply = sink.finish().await.map_err(|why| why.to_string())?;
-    if *reply == *len.to_string().as_bytes() { Ok(()) } else { Err(format!("{reply:?} bytes arrived")) }
+    let reply = sink.finish().await?;
+    if *reply == *len.to_string().as_bytes() {
+        Ok(())
+    } else {
+        Err(OrderError::Failed(format!("{reply:?} bytes arrived")))
+    }
 }
 
 fn median_ms(times: &[Duration]) -> f64 {

@@ -13,6 +13,7 @@ use tumen::error::Error;
 use tumen_core::partitions::request::CallError;
 
 use super::tumen_nodes::{CallingNode, Discard, Echo};
+use crate::bench::order_error::OrderError;
 
 /// Number of concurrent callers: twice the capacity of a lane.
 const CALLERS: u64 = 32_768;
@@ -62,7 +63,7 @@ struct CallOutcomes {
 }
 
 /// Runs all callers for `time`, whatever the results are.
-pub(super) async fn flood(nodes: &CallingNode, time: Duration) -> Result<FloodFigures, String> {
+pub(super) async fn flood(nodes: &CallingNode, time: Duration) -> Result<FloodFigures, OrderError> {
     let stopping = Arc::new(AtomicBool::new(false));
     let total = Arc::new(Mutex::new(CallOutcomes::default()));
     let (start, started) = watch::channel(false);
@@ -107,7 +108,7 @@ pub(super) async fn flood(nodes: &CallingNode, time: Duration) -> Result<FloodFi
 
     stopping.store(true, Ordering::Relaxed);
     for caller in callers {
-        caller.await.map_err(|why| why.to_string())?;
+        caller.await?;
     }
 
     let total = total.lock().await;

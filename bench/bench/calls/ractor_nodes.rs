@@ -14,6 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use crate::bench::load::Caller;
+use crate::bench::order_error::OrderError;
 use crate::bench::protocol::{BenchCommand, reject_commands};
 
 /// Timeout of a call.
@@ -57,8 +58,8 @@ impl Actor for EchoActor {
 /// Runs the actor and accepts all connections.
 pub(in crate::bench) async fn run_echo_node(
     commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
-    let (_actor, _) = Actor::spawn(None, EchoActor, ()).await.map_err(|why| why.to_string())?;
+) -> Result<(), OrderError> {
+    let (_actor, _) = Actor::spawn(None, EchoActor, ()).await?;
     let (_server, address) = start_listening("echo").await?;
     reject_commands(&address, commands).await
 }
@@ -66,11 +67,11 @@ pub(in crate::bench) async fn run_echo_node(
 /// Starts a node that accepts all connections. Returns the node and its address.
 pub(in crate::bench) async fn start_listening(
     name: &str,
-) -> Result<(ActorRef<NodeServerMessage>, String), String> {
+) -> Result<(ActorRef<NodeServerMessage>, String), OrderError> {
     let server = start_node(name).await?;
     let acceptor = server.clone();
-    let listener = TcpListener::bind("127.0.0.1:0").await.map_err(|why| why.to_string())?;
-    let address = listener.local_addr().map_err(|why| why.to_string())?.to_string();
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?.to_string();
     tokio::spawn(async move {
         while let Ok((stream, peer)) = listener.accept().await {
             if let Ok(stream) = open_stream(stream, peer) {
@@ -91,13 +92,13 @@ fn open_stream(stream: TcpStream, peer_addr: SocketAddr) -> std::io::Result<Netw
 
 /// Starts the `ractor_cluster` node of this process. Its own listener is unused, because this module accepts and opens the
 /// connections.
-pub(in crate::bench) async fn start_node(name: &str) -> Result<ActorRef<NodeServerMessage>, String> {
+pub(in crate::bench) async fn start_node(name: &str) -> Result<ActorRef<NodeServerMessage>, OrderError> {
     let name = name.to_owned();
     let cookie = "bench".to_owned();
     let mode = (Some(IncomingEncryptionMode::Raw), Some(NodeConnectionMode::Isolated));
     let server = NodeServer::new(0, cookie, name, "localhost".to_owned(), mode.0, mode.1)
         .with_listen_addr(std::net::Ipv4Addr::LOCALHOST.into());
-    let (server, _) = Actor::spawn(None, server, ()).await.map_err(|why| why.to_string())?;
+    let (server, _) = Actor::spawn(None, server, ()).await?;
     Ok(server)
 }
 
@@ -109,16 +110,16 @@ pub(in crate::bench) struct Client {
 }
 
 impl Client {
-    pub(in crate::bench) async fn connect(to: &str) -> Result<Self, String> {
+    pub(in crate::bench) async fn connect(to: &str) -> Result<Self, OrderError> {
         let server = start_node("caller").await?;
-        client_connect(&server, to).await.map_err(|why| why.to_string())?;
+        client_connect(&server, to).await.map_err(OrderError::failed)?;
         let begun = Instant::now();
         loop {
             if let Some(cell) = ractor::pg::get_members(&GROUP.to_owned()).into_iter().next() {
                 return Ok(Self { echo: cell.into(), _server: server });
             }
             if begun.elapsed() > FOUND_WITHIN {
-                return Err("the other node's actor was not announced".into());
+                return Err(OrderError::failed("the other node's actor was not announced"));
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -126,16 +127,16 @@ impl Client {
 }
 
 impl Caller for Client {
-    async fn call(&self, number: u64) -> Result<(), String> {
+    async fn call(&self, number: u64) -> Result<(), OrderError> {
         let mut body = vec![7; 64];
         body[..8].copy_from_slice(&number.to_le_bytes());
         let sent = body.clone();
         match self.echo.call(|reply| EchoMsg::Echo(sent, reply), Some(CALL_WITHIN)).await {
             Ok(CallResult::Success(echo)) if echo == body => Ok(()),
-            Ok(CallResult::Success(_)) => Err("unexpected reply".into()),
-            Ok(CallResult::Timeout) => Err("no reply in time".into()),
-            Ok(CallResult::SenderError) => Err("the reply was dropped".into()),
-            Err(why) => Err(why.to_string()),
+            Ok(CallResult::Success(_)) => Err(OrderError::UnexpectedReply),
+            Ok(CallResult::Timeout) => Err(OrderError::failed("no reply in time")),
+            Ok(CallResult::SenderError) => Err(OrderError::failed("the reply was dropped")),
+            Err(why) => Err(OrderError::failed(why)),
         }
     }
 }

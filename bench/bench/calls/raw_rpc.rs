@@ -15,6 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::bench::load::Caller;
+use crate::bench::order_error::OrderError;
 use crate::bench::protocol::{BenchCommand, reject_commands};
 
 const READ_LEN: usize = 64 << 10;
@@ -24,9 +25,9 @@ type PendingCalls = Arc<Mutex<HashMap<u64, oneshot::Sender<Bytes>>>>;
 /// Echoes every frame on every connection.
 pub(in crate::bench) async fn run_echo(
     commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
-    let listener = TcpListener::bind("127.0.0.1:0").await.map_err(|why| why.to_string())?;
-    let address = listener.local_addr().map_err(|why| why.to_string())?.to_string();
+) -> Result<(), OrderError> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?.to_string();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             if stream.set_nodelay(true).is_err() {
@@ -45,9 +46,9 @@ pub(in crate::bench) async fn run_echo(
 pub(in crate::bench) async fn run_relay(
     to: &str,
     commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
-    let listener = TcpListener::bind("127.0.0.1:0").await.map_err(|why| why.to_string())?;
-    let address = listener.local_addr().map_err(|why| why.to_string())?.to_string();
+) -> Result<(), OrderError> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?.to_string();
     let to: Vec<String> = to.split(',').map(str::to_owned).collect();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -99,9 +100,9 @@ pub(in crate::bench) struct Client {
 }
 
 impl Client {
-    pub(in crate::bench) async fn connect(to: &str) -> Result<Self, String> {
-        let stream = TcpStream::connect(to).await.map_err(|why| why.to_string())?;
-        stream.set_nodelay(true).map_err(|why| why.to_string())?;
+    pub(in crate::bench) async fn connect(to: &str) -> Result<Self, OrderError> {
+        let stream = TcpStream::connect(to).await?;
+        stream.set_nodelay(true)?;
         let (reading, writing) = stream.into_split();
         let pending = PendingCalls::default();
         let pending_calls = Arc::clone(&pending);
@@ -121,7 +122,7 @@ impl Client {
 }
 
 impl Caller for Client {
-    async fn call(&self, number: u64) -> Result<(), String> {
+    async fn call(&self, number: u64) -> Result<(), OrderError> {
         let mut body = [7; 64];
         body[..8].copy_from_slice(&number.to_le_bytes());
         let id = self.next.fetch_add(1, Ordering::Relaxed);
@@ -130,8 +131,8 @@ impl Caller for Client {
         drop(self.writer.send((id, Bytes::copy_from_slice(&body))));
         match reply.await {
             Ok(echo) if *echo == body => Ok(()),
-            Ok(_) => Err("unexpected reply".into()),
-            Err(_) => Err("the connection ended".into()),
+            Ok(_) => Err(OrderError::UnexpectedReply),
+            Err(_) => Err(OrderError::failed("the connection ended")),
         }
     }
 }

@@ -14,7 +14,8 @@ use tumen_actors::transport::{BulkStream, Channel, Service, Session};
 
 use super::{control, flood};
 use crate::bench::load::{self, Caller};
-use crate::bench::protocol::{BenchCommand, reject_commands, write_result};
+use crate::bench::order_error::OrderError;
+use crate::bench::protocol::{BenchCommand, reject, reject_commands, write_result};
 
 /// Number of keys, large enough to cover all partitions.
 const KEYS: usize = 4096;
@@ -60,7 +61,7 @@ impl Handle<Discard> for EchoWorker {
 pub(in crate::bench) async fn run_echo_node(
     to: &str,
     commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
+) -> Result<(), OrderError> {
     let node = Node::builder("bench", ECHO).join([to]);
     let node = start_node(node).await?;
     let transport = node.runtime().transport().clone();
@@ -85,7 +86,7 @@ pub(in crate::bench) async fn run_echo_node(
 /// Runs the node that calls.
 pub(in crate::bench) async fn run_calling_node(
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
+) -> Result<(), OrderError> {
     let node = start_node(Node::builder("bench", "caller").weight(0)).await?;
     let keys = (0..KEYS).map(|number| format!("user:{number:04}")).collect();
     let caller = CallingNode { node, keys };
@@ -100,16 +101,16 @@ pub(in crate::bench) async fn run_calling_node(
             BenchCommand::Flood { millis } => {
                 write_result(&flood::flood(&caller, Duration::from_millis(millis)).await)?;
             }
-            other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+            other => reject(other)?,
         }
     }
     Ok(())
 }
 
-async fn start_node(builder: tumen::node::Builder) -> Result<Node, String> {
+async fn start_node(builder: tumen::node::Builder) -> Result<Node, OrderError> {
     let builder = builder.listen("127.0.0.1:0").partitions(64).replication(1).min_nodes(2).env();
     let builder = builder.worker::<EchoWorker>(|w| w.handles::<Echo>().handles::<Discard>());
-    builder.start().await.map_err(|why| why.to_string())
+    Ok(builder.start().await?)
 }
 
 /// The calling node and the keys that it calls.
@@ -138,12 +139,12 @@ impl CallingNode {
 }
 
 impl Caller for CallingNode {
-    async fn call(&self, number: u64) -> Result<(), String> {
+    async fn call(&self, number: u64) -> Result<(), OrderError> {
         let sent = Echo([number; 8]);
         match self.node.call(self.key(number), sent).await {
             Ok(echo) if echo == sent => Ok(()),
-            Ok(_) => Err("unexpected reply".into()),
-            Err(why) => Err(why.to_string()),
+            Ok(_) => Err(OrderError::UnexpectedReply),
+            Err(why) => Err(why.into()),
         }
     }
 }

@@ -9,7 +9,8 @@ use tumen::node::Node;
 
 use crate::bench::load::for_each_number;
 use crate::bench::measuring::Percentiles;
-use crate::bench::protocol::{BenchCommand, write_result};
+use crate::bench::order_error::OrderError;
+use crate::bench::protocol::{BenchCommand, reject, write_result};
 
 /// Number of rounds of reads.
 const READ_ROUNDS: usize = 7;
@@ -23,7 +24,7 @@ pub(in crate::bench) fn data_dir_of(process: u32) -> PathBuf {
 pub(in crate::bench) async fn run_commands(
     to: Option<String>,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
+) -> Result<(), OrderError> {
     let name = to.as_ref().map_or_else(|| "node-1".to_owned(), |_| format!("node-{}", std::process::id()));
     let builder =
         Node::builder("bench", name).listen("127.0.0.1:0").data_dir(data_dir_of(std::process::id()));
@@ -31,12 +32,12 @@ pub(in crate::bench) async fn run_commands(
         Some(to) => builder.join([to]),
         None => builder,
     };
-    let node = builder.start().await.map_err(|why| why.to_string())?;
+    let node = builder.start().await?;
 
     write_result(&Ok(node.address()))?;
     while let Some(command) = commands.recv().await {
         match command {
-            BenchCommand::Connect => write_result(&node.ready().await.map_err(|why| why.to_string()))?,
+            BenchCommand::Connect => write_result(&node.ready().await.map_err(OrderError::from))?,
             BenchCommand::Set { count } => write_result(&time_sets(&node, count).await)?,
             BenchCommand::SetMany { count, outstanding } => {
                 let set = |node: Node, number| async move { set_one(&node, number).await };
@@ -45,18 +46,19 @@ pub(in crate::bench) async fn run_commands(
             BenchCommand::ReadConfig { keys, times, parsed } => {
                 write_result(&time_reads(&node, keys, times, parsed).await)?;
             }
-            other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+            other => reject(other)?,
         }
     }
     Ok(())
 }
 
-async fn set_one(node: &Node, number: u64) -> Result<(), String> {
-    node.set_cluster_wide("bench/set", number).await.map(drop).map_err(|why| why.to_string())
+async fn set_one(node: &Node, number: u64) -> Result<(), OrderError> {
+    node.set_cluster_wide("bench/set", number).await?;
+    Ok(())
 }
 
 /// Writes a value `count` times, sequentially.
-async fn time_sets(node: &Node, count: u64) -> Result<Percentiles, String> {
+async fn time_sets(node: &Node, count: u64) -> Result<Percentiles, OrderError> {
     let mut times = Vec::new();
     for number in 0..count {
         let begun = Instant::now();
@@ -67,11 +69,11 @@ async fn time_sets(node: &Node, count: u64) -> Result<Percentiles, String> {
 }
 
 /// Median time to read one of `keys` keys, in nanoseconds.
-async fn time_reads(node: &Node, keys: u64, times: u64, parsed: bool) -> Result<f64, String> {
+async fn time_reads(node: &Node, keys: u64, times: u64, parsed: bool) -> Result<f64, OrderError> {
     let all: Vec<String> = (0..keys).map(|number| format!("bench/switch/{number:04}")).collect();
     for (number, key) in all.iter().enumerate() {
         if node.config_value(key).is_none() {
-            node.set_cluster_wide(key, number % 2 == 0).await.map_err(|why| why.to_string())?;
+            node.set_cluster_wide(key, number % 2 == 0).await?;
         }
     }
     let mut rounds = Vec::new();
@@ -82,7 +84,7 @@ async fn time_reads(node: &Node, keys: u64, times: u64, parsed: bool) -> Result<
     Ok(rounds[READ_ROUNDS / 2])
 }
 
-fn read_round(node: &Node, all: &[String], times: u64, parsed: bool) -> Result<f64, String> {
+fn read_round(node: &Node, all: &[String], times: u64, parsed: bool) -> Result<f64, OrderError> {
     let begun = Instant::now();
     let mut at = 0;
     let mut found = 0_u64;
@@ -97,5 +99,9 @@ fn read_round(node: &Node, all: &[String], times: u64, parsed: bool) -> Result<f
         };
     }
     let took = begun.elapsed().as_nanos() as f64 / times as f64;
-    if found == times { Ok(took) } else { Err(format!("{} of {times} reads found nothing", times - found)) }
+    if found == times {
+        Ok(took)
+    } else {
+        Err(OrderError::Failed(format!("{} of {times} reads found nothing", times - found)))
+    }
 }

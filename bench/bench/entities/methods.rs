@@ -10,8 +10,9 @@ use tumen::{ChildClient, ChildContext, ChildRef, Context, Handle, Message, Node,
 use super::TURN_MS;
 use crate::bench::load::{self, Caller, LoadResult};
 use crate::bench::measuring::ratio;
+use crate::bench::order_error::OrderError;
 use crate::bench::processes::{ProcessError, ProcessPair};
-use crate::bench::protocol::{Actor, BenchCommand, Contestant, reject_commands, write_result};
+use crate::bench::protocol::{Actor, BenchCommand, Contestant, reject, reject_commands, write_result};
 
 const CHILDREN: u64 = 64;
 
@@ -34,7 +35,7 @@ pub(super) fn measure(actor: Actor, rounds: usize, threads: usize) -> Result<f64
 pub(in crate::bench) async fn run_commands(
     to: Option<String>,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
+) -> Result<(), OrderError> {
     let builder = match &to {
         Some(to) => (0..CHILDREN).fold(
             Node::builder("bench", "actors").join([to]).child::<EchoChild>(|c| c.receives::<Echo>()),
@@ -43,16 +44,14 @@ pub(in crate::bench) async fn run_commands(
         None => Node::builder("bench", "caller").weight(0),
     };
     let builder = builder.listen("127.0.0.1:0").partitions(64).replication(1).min_nodes(2);
-    let node =
-        builder.worker::<EchoWorker>(|w| w.handles::<Echo>()).start().await.map_err(|why| why.to_string())?;
+    let node = builder.worker::<EchoWorker>(|w| w.handles::<Echo>()).start().await?;
 
     if to.is_some() {
         return reject_commands(node.address(), commands).await;
     }
 
-    let names: Result<Arc<[ChildRef<EchoChild>]>> =
-        (0..CHILDREN).map(|number| ChildRef::named(number.to_string())).collect();
-    let names = names.map_err(|why| why.to_string())?;
+    let names: Arc<[ChildRef<EchoChild>]> =
+        (0..CHILDREN).map(|number| ChildRef::named(number.to_string())).collect::<Result<_>>()?;
     let children = names.iter().map(|child| child.via(&node)).collect();
     write_result(&Ok(node.address()))?;
     let client = Client { node, names, children, actor: Actor::Worker, is_method: false };
@@ -63,7 +62,7 @@ pub(in crate::bench) async fn run_commands(
                 let client = Client { actor, is_method, ..client.clone() };
                 write_result(&load::load(&client, 1024, Duration::from_millis(TURN_MS), false).await)?;
             }
-            other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+            other => reject(other)?,
         }
     }
     Ok(())
@@ -79,7 +78,7 @@ struct Client {
 }
 
 impl Caller for Client {
-    async fn call(&self, number: u64) -> Result<(), String> {
+    async fn call(&self, number: u64) -> Result<(), OrderError> {
         let key = number.to_le_bytes();
         let child = (number % CHILDREN) as usize;
         let numbers = [number; 8];
@@ -89,7 +88,7 @@ impl Caller for Client {
             Actor::Child if self.is_method => self.children[child].echo(numbers).await,
             Actor::Child => self.names[child].call(&self.node, Echo { numbers }).await,
         };
-        if reply.map_err(|why| why.to_string())? == numbers { Ok(()) } else { Err("unexpected reply".into()) }
+        if reply? == numbers { Ok(()) } else { Err(OrderError::UnexpectedReply) }
     }
 }
 
@@ -98,9 +97,9 @@ impl Caller for Client {
 struct AllActors(Client);
 
 impl Caller for AllActors {
-    async fn call(&self, number: u64) -> Result<(), String> {
+    async fn call(&self, number: u64) -> Result<(), OrderError> {
         for child in self.0.children.iter() {
-            child.echo([number; 8]).await.map_err(|why| why.to_string())?;
+            child.echo([number; 8]).await?;
         }
         self.0.call(number).await
     }

@@ -8,7 +8,8 @@ use tokio::sync::mpsc;
 use tumen::prelude::*;
 
 use crate::bench::load::{self, Caller};
-use crate::bench::protocol::{BenchCommand, Operation, reject_commands, write_result};
+use crate::bench::order_error::OrderError;
+use crate::bench::protocol::{BenchCommand, Operation, reject, reject_commands, write_result};
 
 /// Number of entities that stay active.
 pub(super) const KEYS: u64 = 100_000;
@@ -109,7 +110,7 @@ struct Client {
 }
 
 impl Caller for Client {
-    async fn call(&self, number: u64) -> Result<(), String> {
+    async fn call(&self, number: u64) -> Result<(), OrderError> {
         let at = (number % KEYS) as usize;
         let message = Numbers([number; 8]);
         let reply = match self.operation {
@@ -119,26 +120,26 @@ impl Caller for Client {
             Operation::MethodWrite => self.twins[at].write(message).await,
             Operation::Wake => self.node.entity::<Idle>(key(number)).call(message).await,
         };
-        match reply.map_err(|why| why.to_string())? {
+        match reply? {
             Numbers([total, .., last]) if total > 0 && last == number => Ok(()),
-            _ => Err("unexpected reply".into()),
+            _ => Err(OrderError::UnexpectedReply),
         }
     }
 }
 
 /// Returns the seconds until entities have sent and handled `count` messages.
-async fn send(client: &Client, count: u64, hops: u64) -> Result<f64, String> {
-    let relayed = async || client.twins[0].relayed().await.map_err(|why| why.to_string());
+async fn send(client: &Client, count: u64, hops: u64) -> Result<f64, OrderError> {
+    let relayed = async || client.twins[0].relayed().await;
     let end = relayed().await? + count;
     let begun = Instant::now();
     let begin = move |client: Client, number: u64| async move {
         let twin = &client.twins[(number % KEYS) as usize];
-        twin.begin(Numbers([number; 8]), hops).await.map_err(|why| why.to_string())
+        Ok(twin.begin(Numbers([number; 8]), hops).await?)
     };
     load::for_each_number(client, 0..count / hops, 1024, begin).await?;
     while relayed().await? < end {
         if begun.elapsed() > Duration::from_secs(120) {
-            return Err("sent messages are missing".into());
+            return Err(OrderError::failed("sent messages are missing"));
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
@@ -153,7 +154,7 @@ fn key(number: u64) -> String {
 pub(in crate::bench) async fn run_commands(
     to: Option<String>,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
+) -> Result<(), OrderError> {
     let builder = match &to {
         Some(to) => Node::builder("bench", "entities").join([to]),
         None => Node::builder("bench", "caller").weight(0),
@@ -162,8 +163,7 @@ pub(in crate::bench) async fn run_commands(
     // Both kinds stay active. With the default budget the one that comes second would be activated for each call.
     let builder = builder.memory_budget(1 << 30);
     let builder = builder.entity::<Busy>(|e| e.handles::<Numbers>().queries::<Numbers>()).register::<Twin>();
-    let node =
-        builder.entity::<Idle>(|e| e.handles::<Numbers>()).start().await.map_err(|why| why.to_string())?;
+    let node = builder.entity::<Idle>(|e| e.handles::<Numbers>()).start().await?;
 
     if to.is_some() {
         return reject_commands(node.address(), commands).await;
@@ -194,7 +194,7 @@ pub(in crate::bench) async fn run_commands(
             BenchCommand::Send { count, hops } => {
                 write_result(&send(&client(Operation::Write), count, hops).await)?;
             }
-            other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+            other => reject(other)?,
         }
     }
     Ok(())

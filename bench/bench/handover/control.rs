@@ -22,8 +22,9 @@ use super::Size;
 use super::writers::{VALUE_LEN, keys, value};
 use crate::bench::load::for_each_number;
 use crate::bench::measuring::{round_to_hundredths, stolen_time};
+use crate::bench::order_error::OrderError;
 use crate::bench::processes::{BenchProcess, ProcessError};
-use crate::bench::protocol::{BenchCommand, Contestant, Role, write_result};
+use crate::bench::protocol::{BenchCommand, Contestant, Role, reject, write_result};
 
 /// Worker threads per process.
 const THREADS: usize = 2;
@@ -144,19 +145,19 @@ fn control() -> Topic {
 /// The founder: fills its partitions and measures.
 pub(in crate::bench) async fn run_founder(
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
+) -> Result<(), OrderError> {
     write_result(&Ok("ready"))?;
     let mut founded = None;
     while let Some(command) = commands.recv().await {
         match (command, &founded) {
             (BenchCommand::Fill { partitions, partition_bytes }, None) => {
                 let node = found_cluster(Size { partitions, partition_bytes }).await;
-                write_result(&node.as_ref().map(Node::address).map_err(Clone::clone))?;
+                write_result(&node.as_ref().map(Node::address).map_err(OrderError::failed))?;
                 founded = node.ok();
             }
             (BenchCommand::WatchHandover, Some(node)) => write_result(&measure_handover(node).await)?,
             (BenchCommand::WatchAlone, Some(node)) => write_result(&measure_idle(node).await)?,
-            (other, _) => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+            (other, _) => reject(other)?,
         }
     }
     Ok(())
@@ -166,21 +167,20 @@ pub(in crate::bench) async fn run_founder(
 pub(in crate::bench) async fn run_newcomer(
     to: &str,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
+) -> Result<(), OrderError> {
     write_result(&Ok("ready"))?;
     let mut joined = None;
     while let Some(command) = commands.recv().await {
         match (command, &joined) {
             (BenchCommand::Join { partitions }, None) => {
                 let node = builder("newcomer", partitions).join([to]).start().await;
-                let node = node.map_err(|why| why.to_string());
-                write_result(&node.as_ref().map(Node::address).map_err(Clone::clone))?;
+                write_result(&node.as_ref().map(Node::address).map_err(OrderError::failed))?;
                 joined = node.ok();
                 if let Some(node) = &joined {
                     tokio::spawn(reply_to_pings(node.clone()));
                 }
             }
-            (other, _) => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+            (other, _) => reject(other)?,
         }
     }
     Ok(())
@@ -206,9 +206,9 @@ async fn reply_to_pings(node: Node) {
 }
 
 /// Starts a single node and fills its partitions.
-async fn found_cluster(size: Size) -> Result<Node, String> {
-    let node = builder("founder", size.partitions).start().await.map_err(|why| why.to_string())?;
-    node.ready().await.map_err(|why| why.to_string())?;
+async fn found_cluster(size: Size) -> Result<Node, OrderError> {
+    let node = builder("founder", size.partitions).start().await?;
+    node.ready().await?;
     let values_each = usize::try_from(size.partition_bytes / VALUE_LEN as u64).unwrap_or(usize::MAX).max(1);
     let keys: Arc<[String]> = keys("fill", size.partitions, values_each).into_iter().flatten().collect();
     let count = keys.len() as u64;
@@ -217,19 +217,22 @@ async fn found_cluster(size: Size) -> Result<Node, String> {
         let value = Value { bytes, content_type: String::new() };
         let key = &keys[number as usize];
         let put = Put { key: Bytes::copy_from_slice(key.as_bytes()), value };
-        node.call(key, put).await.map(drop).map_err(|why| format!("cannot write {key}: {why}"))
+        node.call(key, put)
+            .await
+            .map(drop)
+            .map_err(|why| OrderError::Failed(format!("cannot write {key}: {why}")))
     };
     for_each_number(&(node.clone(), keys), 0..count, FILLERS, put).await?;
     Ok(node)
 }
 
 /// Measures round trips from the other node's first pong until that node has all replicas and its share of the primaries.
-async fn measure_handover(node: &Node) -> Result<RoundTripFigures, String> {
+async fn measure_handover(node: &Node) -> Result<RoundTripFigures, OrderError> {
     let mut pongs = node.runtime().hub().subscribe(&control(), QUEUE_LEN);
     let begun = Instant::now();
     while measure_round_trip(node, &mut pongs, 0, Duration::from_millis(5)).await?.is_none() {
         if begun.elapsed() > WITHIN {
-            return Err("the other node does not join".into());
+            return Err(OrderError::failed("the other node does not join"));
         }
     }
 
@@ -240,7 +243,7 @@ async fn measure_handover(node: &Node) -> Result<RoundTripFigures, String> {
     for number in 1.. {
         let sent = Instant::now();
         let (took, is_complete) =
-            measure_round_trip(node, &mut pongs, number, PONG_WITHIN).await?.ok_or("no pong arrived")?;
+            measure_round_trip(node, &mut pongs, number, PONG_WITHIN).await?.ok_or_else(no_pong_error)?;
         trips.push(RoundTrip { sent, took, stolen: stolen_time().unwrap_or_default() });
 
         let now = Instant::now();
@@ -252,7 +255,7 @@ async fn measure_handover(node: &Node) -> Result<RoundTripFigures, String> {
             break;
         }
         if now - begun > WITHIN {
-            return Err("the other node does not receive all replicas".into());
+            return Err(OrderError::failed("the other node does not receive all replicas"));
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -263,7 +266,7 @@ async fn measure_handover(node: &Node) -> Result<RoundTripFigures, String> {
     Ok(RoundTripFigures { seconds, moves: primaries_on_newcomer(node), ..RoundTripFigures::of(&trips) })
 }
 
-async fn measure_idle(node: &Node) -> Result<RoundTripFigures, String> {
+async fn measure_idle(node: &Node) -> Result<RoundTripFigures, OrderError> {
     let mut pongs = node.runtime().hub().subscribe(&control(), QUEUE_LEN);
     let begun = Instant::now();
     let mut trips = Vec::new();
@@ -273,7 +276,7 @@ async fn measure_idle(node: &Node) -> Result<RoundTripFigures, String> {
         }
         let sent = Instant::now();
         let (took, _) =
-            measure_round_trip(node, &mut pongs, number, PONG_WITHIN).await?.ok_or("no pong arrived")?;
+            measure_round_trip(node, &mut pongs, number, PONG_WITHIN).await?.ok_or_else(no_pong_error)?;
         trips.push(RoundTrip { sent, took, stolen: stolen_time().unwrap_or_default() });
         tokio::time::sleep(PAUSE).await;
     }
@@ -281,6 +284,10 @@ async fn measure_idle(node: &Node) -> Result<RoundTripFigures, String> {
         seconds: round_to_hundredths(begun.elapsed().as_secs_f64()),
         ..RoundTripFigures::of(&trips)
     })
+}
+
+fn no_pong_error() -> OrderError {
+    OrderError::failed("no pong arrived")
 }
 
 /// Number of primaries on the newcomer.
@@ -298,11 +305,11 @@ async fn measure_round_trip(
     pongs: &mut Subscription,
     number: u64,
     within: Duration,
-) -> Result<Option<(Duration, bool)>, String> {
+) -> Result<Option<(Duration, bool)>, OrderError> {
     let sent = Instant::now();
     let number = number.to_string();
     let ping = [PING, number.as_bytes()].concat();
-    node.runtime().hub().publish(&control(), ping.into()).map_err(|why| why.to_string())?;
+    node.runtime().hub().publish(&control(), ping.into()).map_err(OrderError::failed)?;
 
     let reply = async {
         loop {
@@ -315,7 +322,7 @@ async fn measure_round_trip(
                     }
                 }
                 Some(_) => {}
-                None => return Err("the node ended".to_owned()),
+                None => return Err(OrderError::failed("the node ended")),
             }
         }
     };

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tumen_core::partitioner::Partitioner;
 
 use super::Size;
+use crate::demo::DemoError;
 use crate::demo::http_client::{HttpClient, RequestOutcome};
 
 /// Pause of a client after a write. With it, all clients together keep two cores busy.
@@ -177,7 +178,7 @@ impl Progress {
 ///
 /// # Errors
 /// Reason why a value could not be written.
-pub(super) fn fill(nodes: &[String], size: Size) -> Result<(), String> {
+pub(super) fn fill(nodes: &[String], size: Size) -> Result<(), DemoError> {
     let per_partition = usize::try_from(size.partition_bytes / VALUE_LEN as u64).unwrap_or(usize::MAX).max(1);
     let keys: Vec<String> = keys("fill", size.partitions, per_partition).into_iter().flatten().collect();
     std::thread::scope(|scope| {
@@ -188,11 +189,13 @@ pub(super) fn fill(nodes: &[String], size: Size) -> Result<(), String> {
                 scope.spawn(move || fill_with(node, &own_keys))
             })
             .collect();
-        fillers.into_iter().try_for_each(|one| one.join().map_err(|_| "a client panicked".to_owned())?)
+        fillers
+            .into_iter()
+            .try_for_each(|one| one.join().map_err(|_| DemoError::Unexpected("a client panicked".into()))?)
     })
 }
 
-fn fill_with(node: &str, keys: &[&String]) -> Result<(), String> {
+fn fill_with(node: &str, keys: &[&String]) -> Result<(), DemoError> {
     let client = HttpClient::new();
     for (number, key) in keys.iter().enumerate() {
         let value = value(number as u64);
@@ -201,7 +204,7 @@ fn fill_with(node: &str, keys: &[&String]) -> Result<(), String> {
             match client.put(node, key, &value) {
                 RequestOutcome::Done => break,
                 _ if begun.elapsed() < GIVE_UP_AFTER => std::thread::sleep(RETRY_DELAY),
-                refused => return Err(format!("cannot write {key}: {refused:?}")),
+                refused => return Err(DemoError::Unexpected(format!("cannot write {key}: {refused:?}"))),
             }
         }
     }

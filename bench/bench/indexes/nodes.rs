@@ -8,6 +8,7 @@ use tumen::prelude::*;
 
 use crate::bench::load::for_each_number;
 use crate::bench::measuring::Percentiles;
+use crate::bench::order_error::OrderError;
 use crate::bench::protocol::write_result;
 
 /// Variable that makes a node register the index.
@@ -50,13 +51,13 @@ pub(in crate::bench) fn register(builder: Builder) -> Builder {
 }
 
 /// Carries out an order, and writes its result.
-pub(in crate::bench) async fn answer(node: &Node, order: Order) -> Result<(), String> {
+pub(in crate::bench) async fn answer(node: &Node, order: Order) -> Result<(), OrderError> {
     match order {
         Order::Write { first, count, entities } => {
             let write = move |node: Node, number: u64| async move {
                 let key = number * STRIDE % entities;
                 let invoice = node.entity::<Invoice>(key.to_string());
-                invoice.postpone(1 + key * STRIDE % entities).await.map_err(|why| why.to_string())
+                Ok(invoice.postpone(1 + key * STRIDE % entities).await?)
             };
             write_result(&for_each_number(node, first..first + count, 1024, write).await)
         }
@@ -65,34 +66,34 @@ pub(in crate::bench) async fn answer(node: &Node, order: Order) -> Result<(), St
     }
 }
 
-async fn await_build(node: &Node) -> Result<(), String> {
+async fn await_build(node: &Node) -> Result<(), OrderError> {
     let begun = Instant::now();
     while let Some(why) = node.admin().indexes().await.into_iter().find_map(|index| index.reason) {
         if begun.elapsed() > BUILD_WITHIN {
-            return Err(why);
+            return Err(OrderError::Failed(why));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     Ok(())
 }
 
-async fn time_pages(node: &Node, count: u64, entities: u64) -> Result<Percentiles, String> {
+async fn time_pages(node: &Node, count: u64, entities: u64) -> Result<Percentiles, OrderError> {
     let mut times = Vec::new();
     for number in 0..count {
         // Values only grow, so at least half of the entities follow.
         let from = number * STRIDE % (entities / 2);
         let begun = Instant::now();
-        let page = DUE.find(node, from..).limit(PAGE_LEN).await.map_err(|why| why.to_string())?;
+        let page = DUE.find(node, from..).limit(PAGE_LEN).await?;
         times.push(begun.elapsed().as_secs_f64() * 1e6);
         if page.found.len() != PAGE_LEN {
-            return Err(format!("a page has {} entities", page.found.len()));
+            return Err(OrderError::Failed(format!("a page has {} entities", page.found.len())));
         }
     }
 
     // This comes last, because it fills the caches.
-    let indexed = DUE.find(node, ..).count().await.map_err(|why| why.to_string())?;
+    let indexed = DUE.find(node, ..).count().await?;
     if indexed != entities {
-        return Err(format!("the index has {indexed} of {entities} entities"));
+        return Err(OrderError::Failed(format!("the index has {indexed} of {entities} entities")));
     }
     Ok(Percentiles::of(times))
 }

@@ -11,7 +11,8 @@ use tumen_core::cluster::snapshot::GroupPlan;
 use tumen_core::names::{ActorAddress, Name, directory_of};
 
 use crate::bench::load::for_each_number;
-use crate::bench::protocol::{BenchCommand, write_result};
+use crate::bench::order_error::OrderError;
+use crate::bench::protocol::{BenchCommand, reject, write_result};
 use crate::demo::millis;
 
 /// Timeout of a claim or a start.
@@ -33,7 +34,7 @@ struct Client {
 pub(in crate::bench) async fn run_commands(
     to: Option<String>,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
+) -> Result<(), OrderError> {
     let name = to.as_ref().map_or_else(|| "node-1".to_owned(), |_| format!("node-{}", std::process::id()));
     // Lost replicas are rebuilt immediately, because killed nodes never return here.
     let builder = Node::builder("bench", name).listen("127.0.0.1:0").replication(3).echo();
@@ -42,7 +43,7 @@ pub(in crate::bench) async fn run_commands(
         Some(to) => builder.join([to]),
         None => builder,
     };
-    let node = builder.start().await.map_err(|why| why.to_string())?;
+    let node = builder.start().await?;
 
     let address = node.runtime().names().host(|delivery| delivery.reply(Ok(Bytes::new())));
     let client = Client { node, address };
@@ -67,7 +68,7 @@ pub(in crate::bench) async fn run_commands(
                 write_result(&client.kill(process, from, count).await)?;
             }
             BenchCommand::Move { child } => write_result(&client.relocate(child).await)?,
-            other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+            other => reject(other)?,
         }
     }
     Ok(())
@@ -78,38 +79,41 @@ fn name(number: u64) -> Name {
 }
 
 impl Client {
-    async fn wait_until_ready(&self) -> Result<(), String> {
+    async fn wait_until_ready(&self) -> Result<(), OrderError> {
         match tokio::time::timeout(WITHIN, self.node.ready()).await {
-            Ok(ready) => ready.map_err(|why| why.to_string()),
-            Err(_) => {
-                self.node.not_ready().map_or(Ok(()), |why| Err(format!("not ready after {WITHIN:?}: {why}")))
-            }
+            Ok(ready) => Ok(ready?),
+            Err(_) => self
+                .node
+                .not_ready()
+                .map_or(Ok(()), |why| Err(OrderError::Failed(format!("not ready after {WITHIN:?}: {why}")))),
         }
     }
 
-    async fn claim(&self, number: u64) -> Result<(), String> {
+    async fn claim(&self, number: u64) -> Result<(), OrderError> {
         let claimed =
             self.node.runtime().names().claim(self.address.actor, &name(number), Bytes::new(), WITHIN).await;
-        claimed.map(drop).map_err(|why| format!("cannot register {}: {why}", name(number)))
+        claimed
+            .map(drop)
+            .map_err(|why| OrderError::Failed(format!("cannot register {}: {why}", name(number))))
     }
 
-    async fn start(&self, number: u64) -> Result<(), String> {
-        let started = self.node.start_child::<Echo>(name(number).as_bytes(), String::new()).await;
-        started.map(drop).map_err(|why| why.to_string())
+    async fn start(&self, number: u64) -> Result<(), OrderError> {
+        self.node.start_child::<Echo>(name(number).as_bytes(), String::new()).await?;
+        Ok(())
     }
 
-    async fn wait_for_names(&self, names: usize) -> Result<(), String> {
+    async fn wait_for_names(&self, names: usize) -> Result<(), OrderError> {
         let begun = Instant::now();
         while self.node.runtime().names().table().len() < names {
             if begun.elapsed() > WITHIN {
-                return Err(format!("{names} names are not visible after {WITHIN:?}"));
+                return Err(OrderError::Failed(format!("{names} names are not visible after {WITHIN:?}")));
             }
             tokio::time::sleep(POLL_EVERY).await;
         }
         Ok(())
     }
 
-    async fn wait_until_complete(&self, nodes: usize) -> Result<(), String> {
+    async fn wait_until_complete(&self, nodes: usize) -> Result<(), OrderError> {
         let begun = Instant::now();
         let is_complete = || {
             let Some(snapshot) = self.node.snapshot() else { return false };
@@ -131,7 +135,9 @@ impl Client {
                 settled = (snapshot_version(), Instant::now());
             }
             if begun.elapsed() > WITHIN {
-                return Err(format!("the cluster does not have all replicas after {WITHIN:?}"));
+                return Err(OrderError::Failed(format!(
+                    "the cluster does not have all replicas after {WITHIN:?}"
+                )));
             }
             tokio::time::sleep(POLL_EVERY).await;
         }
@@ -139,7 +145,7 @@ impl Client {
     }
 
     /// Time of a lookup, and of one in a `HashMap` with as many names, in nanoseconds.
-    fn look_up(&self, names: u64, times: u64) -> Result<(f64, f64), String> {
+    fn look_up(&self, names: u64, times: u64) -> Result<(f64, f64), OrderError> {
         let all: Vec<Name> = (0..names).map(name).collect();
         let plain: HashMap<&[u8], u64> = all.iter().map(Name::as_bytes).zip(0..).collect();
         let lookup_ns = time_lookups(&all, times, |name| self.node.lookup(name.as_bytes()).is_some())?;
@@ -147,34 +153,35 @@ impl Client {
     }
 
     /// Waits until a child runs. Returns its node, and the node with the primary of its directory.
-    async fn locate(&self, child: u64) -> Result<(String, String), String> {
+    async fn locate(&self, child: u64) -> Result<(String, String), OrderError> {
         let begun = Instant::now();
         let found = loop {
             match self.node.runtime().names().lookup(&name(child)) {
                 Some(found) => break found,
                 None if begun.elapsed() < WITHIN => tokio::time::sleep(POLL_EVERY).await,
-                None => return Err(format!("child {child} is not running")),
+                None => return Err(OrderError::Failed(format!("child {child} is not running"))),
             }
         };
-        let snapshot = self.node.snapshot().ok_or("there is no snapshot")?;
+        let snapshot = self.node.snapshot().ok_or_else(|| OrderError::failed("there is no snapshot"))?;
         let (primary, _) = snapshot
             .primary_of(directory_of(&name(child)))
-            .ok_or("the directory of the child has no primary")?;
+            .ok_or_else(|| OrderError::failed("the directory of the child has no primary"))?;
         Ok((found.holder.node.node.to_string(), primary.node.to_string()))
     }
 
     /// Kills a process and waits until its children reply from other nodes. Returns their number, and the milliseconds until
     /// the last of them replied.
-    async fn kill(&self, process: u32, from: u64, count: u64) -> Result<(u64, f64), String> {
+    async fn kill(&self, process: u32, from: u64, count: u64) -> Result<(u64, f64), OrderError> {
         let node = format!("node-{process}");
         let runs_there = |number: &u64| {
             let found = self.node.runtime().names().lookup(&name(*number));
             found.is_some_and(|found| found.holder.node.node.as_str() == node)
         };
         let affected: Vec<u64> = (from..from + count).filter(runs_there).collect();
-        let pid = rustix::process::Pid::from_raw(process as i32).ok_or("no process")?;
+        let pid =
+            rustix::process::Pid::from_raw(process as i32).ok_or_else(|| OrderError::failed("no process"))?;
         let begun = Instant::now();
-        rustix::process::kill_process(pid, rustix::process::Signal::KILL).map_err(|why| why.to_string())?;
+        rustix::process::kill_process(pid, rustix::process::Signal::KILL).map_err(std::io::Error::from)?;
         let waits = affected.iter().map(|number| {
             let client = self.clone();
             let number = *number;
@@ -183,37 +190,41 @@ impl Client {
         });
         let waits: Vec<_> = waits.collect();
         for task in waits {
-            task.await.map_err(|why| why.to_string())??;
+            task.await??;
         }
         Ok((affected.len() as u64, millis(begun.elapsed())))
     }
 
-    async fn wait_for_reply_elsewhere(&self, number: u64, former_node: &str) -> Result<(), String> {
+    async fn wait_for_reply_elsewhere(&self, number: u64, former_node: &str) -> Result<(), OrderError> {
         let begun = Instant::now();
         loop {
             match self.call_child(number).await {
                 Ok(node) if node != former_node => return Ok(()),
                 Ok(_) | Err(_) if begun.elapsed() < WITHIN => tokio::time::sleep(POLL_EVERY).await,
-                Ok(_) => return Err(format!("child {number} still replies from its former node")),
+                Ok(_) => {
+                    return Err(OrderError::Failed(format!(
+                        "child {number} still replies from its former node"
+                    )));
+                }
                 Err(why) => return Err(why),
             }
         }
     }
 
     /// Returns the node from which the child replies.
-    async fn call_child(&self, number: u64) -> Result<String, String> {
-        let child = self.node.singleton::<Echo>(name(number).as_bytes()).map_err(|why| why.to_string())?;
-        let reply = child.call(&self.node, Say { text: String::new() }).await;
-        reply.map(|told| told.node).map_err(|why| why.to_string())
+    async fn call_child(&self, number: u64) -> Result<String, OrderError> {
+        let child = self.node.singleton::<Echo>(name(number).as_bytes())?;
+        let reply = child.call(&self.node, Say { text: String::new() }).await?;
+        Ok(reply.node)
     }
 
     /// Moves a child while calling it continuously. Returns the longest wait for a reply in milliseconds.
-    async fn relocate(&self, number: u64) -> Result<f64, String> {
+    async fn relocate(&self, number: u64) -> Result<f64, OrderError> {
         let before = self.call_child(number).await?;
         let mover = (self.node.clone(), name(number));
         let moving = tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            mover.0.move_child(mover.1.as_bytes()).await.map_err(|why| why.to_string())
+            mover.0.move_child(mover.1.as_bytes()).await
         });
         let begun = Instant::now();
         let mut longest = Duration::ZERO;
@@ -227,17 +238,17 @@ impl Client {
                 moved_at = Some(last);
             }
             if begun.elapsed() > WITHIN {
-                return Err(format!("child {number} did not move"));
+                return Err(OrderError::Failed(format!("child {number} did not move")));
             }
         }
-        moving.await.map_err(|why| why.to_string())??;
+        moving.await??;
         Ok(millis(longest))
     }
 }
 
 /// Time to find one of these names in nanoseconds, in an order that defeats the caches. The names are fetched beforehand, so
 /// that fetching them is not timed.
-fn time_lookups(all: &[Name], times: u64, find: impl Fn(&Name) -> bool) -> Result<f64, String> {
+fn time_lookups(all: &[Name], times: u64, find: impl Fn(&Name) -> bool) -> Result<f64, OrderError> {
     let mut took = Duration::ZERO;
     let mut found = 0_u64;
     let mut at = 0_usize;
@@ -256,6 +267,6 @@ fn time_lookups(all: &[Name], times: u64, find: impl Fn(&Name) -> bool) -> Resul
     if found == times {
         Ok(took.as_nanos() as f64 / times as f64)
     } else {
-        Err(format!("{} of {times} lookups found nothing", times - found))
+        Err(OrderError::Failed(format!("{} of {times} lookups found nothing", times - found)))
     }
 }

@@ -12,7 +12,8 @@ use tokio::sync::mpsc;
 
 use super::{MessageCounter, MessageCounters, SUBSCRIBERS, timed};
 use crate::bench::calls::ractor_nodes;
-use crate::bench::protocol::{BenchCommand, write_result};
+use crate::bench::order_error::OrderError;
+use crate::bench::protocol::{BenchCommand, reject, write_result};
 
 const GROUP: &str = "listeners";
 const WITHIN: Duration = Duration::from_secs(20);
@@ -61,21 +62,21 @@ impl Actor for Member {
 /// Starts the members of the group and accepts all connections.
 pub(in crate::bench) async fn run_members(
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
+) -> Result<(), OrderError> {
     let (server, address) =
         ractor_nodes::start_listening(&format!("listener-{}", std::process::id())).await?;
     let counters = MessageCounters::new();
     let mut members = Vec::new();
     for counter in counters.each() {
         let member = Member { counter: Arc::clone(counter) };
-        members.push(Actor::spawn(None, member, ()).await.map_err(|why| why.to_string())?);
+        members.push(Actor::spawn(None, member, ()).await?);
     }
     write_result(&Ok(address))?;
     while let Some(command) = commands.recv().await {
         match command {
             BenchCommand::Connect => write_result(&Ok(()))?,
             BenchCommand::AwaitHeard { count } => write_result(&counters.wait_until_received(count).await)?,
-            other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+            other => reject(other)?,
         }
     }
     drop(server);
@@ -90,10 +91,10 @@ fn group_members() -> Vec<ActorRef<MemberMsg>> {
 pub(in crate::bench) async fn run_publisher(
     to: &str,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
+) -> Result<(), OrderError> {
     let server = ractor_nodes::start_node("publisher").await?;
     for address in to.split(',') {
-        client_connect(&server, address).await.map_err(|why| why.to_string())?;
+        client_connect(&server, address).await.map_err(OrderError::failed)?;
     }
     write_result(&Ok("ready"))?;
     while let Some(command) = commands.recv().await {
@@ -103,27 +104,27 @@ pub(in crate::bench) async fn run_publisher(
             BenchCommand::AskAll { count } => {
                 write_result(&timed(count, async |number| call_all(number).await).await)?;
             }
-            other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+            other => reject(other)?,
         }
     }
     Ok(())
 }
 
-async fn wait_for_members() -> Result<(), String> {
+async fn wait_for_members() -> Result<(), OrderError> {
     let begun = Instant::now();
     while group_members().len() < MEMBERS_ALL {
         if begun.elapsed() > WITHIN {
-            return Err("not all members are known".into());
+            return Err(OrderError::failed("not all members are known"));
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     Ok(())
 }
 
-async fn publish_all(count: u64) -> Result<(), String> {
+async fn publish_all(count: u64) -> Result<(), OrderError> {
     for _ in 0..count {
         for member in group_members() {
-            member.cast(MemberMsg::Say(vec![b'7'; 64])).map_err(|why| why.to_string())?;
+            member.cast(MemberMsg::Say(vec![b'7'; 64])).map_err(OrderError::failed)?;
         }
         // Yields regularly, because other tasks on this thread write to the connections.
         tokio::task::coop::consume_budget().await;
@@ -131,7 +132,7 @@ async fn publish_all(count: u64) -> Result<(), String> {
     Ok(())
 }
 
-async fn call_all(number: u64) -> Result<(), String> {
+async fn call_all(number: u64) -> Result<(), OrderError> {
     let mut body = vec![b'7'; 64];
     body[..8].copy_from_slice(&number.to_le_bytes());
     let members = group_members();
@@ -142,5 +143,9 @@ async fn call_all(number: u64) -> Result<(), String> {
     let replies = join_all(calls).await;
     let equal =
         replies.iter().filter(|it| matches!(it, Ok(CallResult::Success(echo)) if *echo == body)).count();
-    if equal == MEMBERS_ALL { Ok(()) } else { Err(format!("{equal} of {MEMBERS_ALL} replied")) }
+    if equal == MEMBERS_ALL {
+        Ok(())
+    } else {
+        Err(OrderError::Failed(format!("{equal} of {MEMBERS_ALL} replied")))
+    }
 }

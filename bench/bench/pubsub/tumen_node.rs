@@ -12,7 +12,8 @@ use tumen::worker::Message;
 use tumen_core::cluster::topics::Overflow;
 
 use super::{MessageCounter, MessageCounters, SUBSCRIBERS, timed};
-use crate::bench::protocol::{BenchCommand, write_result};
+use crate::bench::order_error::OrderError;
+use crate::bench::protocol::{BenchCommand, reject, write_result};
 
 /// Timeout of every step.
 const WITHIN: Duration = Duration::from_secs(60);
@@ -64,8 +65,7 @@ fn text(number: u64) -> String {
 pub(in crate::bench) async fn run_commands(
     to: Option<String>,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
-    let to_text = |why: tumen::Error| why.to_string();
+) -> Result<(), OrderError> {
     let is_subscriber = to.is_some();
     let name = to.as_ref().map_or_else(|| "node-1".to_owned(), |_| format!("node-{}", std::process::id()));
     let builder = Node::builder("bench", name).listen("127.0.0.1:0").partitions(1);
@@ -73,19 +73,19 @@ pub(in crate::bench) async fn run_commands(
         Some(to) => builder.join([to]),
         None => builder,
     };
-    let node = builder.start().await.map_err(to_text)?;
+    let node = builder.start().await?;
 
-    let topic = node.topic::<String>("bench").map_err(to_text)?;
-    let group = node.group::<Say>("bench").map_err(to_text)?;
+    let topic = node.topic::<String>("bench")?;
+    let group = node.group::<Say>("bench")?;
     let counters = MessageCounters::new();
     let mut members = Vec::new();
     if is_subscriber {
         for counter in counters.each() {
             let subscription = topic.subscribe_with(QUEUE_LEN, Overflow::DropOldest);
             tokio::spawn(count_events(subscription, Arc::clone(counter)));
-            let (member, _) = Actor::spawn(None, Member, ()).await.map_err(|why| why.to_string())?;
+            let (member, _) = Actor::spawn(None, Member, ()).await?;
             let hosted = node.host(&member, |Say { text }, reply| MemberMsg::Say(text, reply));
-            group.join(&hosted).map_err(to_text)?;
+            group.join(&hosted)?;
             members.push((member, hosted));
         }
     }
@@ -98,24 +98,28 @@ pub(in crate::bench) async fn run_commands(
             BenchCommand::AwaitHeard { count } => write_result(&counters.wait_until_received(count).await)?,
             BenchCommand::AskAll { count } => {
                 let call_all = async |number| {
-                    let outcome = group.ask(Say { text: text(number) }).await.map_err(to_text)?;
+                    let outcome = group.ask(Say { text: text(number) }).await?;
                     let equal = outcome.replies.iter().filter(|(_, reply)| *reply == text(number)).count();
                     if equal == SUBSCRIBERS_ALL {
                         Ok(())
                     } else {
-                        Err(format!("{equal} of {SUBSCRIBERS_ALL} replied: {outcome:?}"))
+                        Err(OrderError::Failed(format!("{equal} of {SUBSCRIBERS_ALL} replied: {outcome:?}")))
                     }
                 };
                 write_result(&timed(count, call_all).await)?;
             }
             BenchCommand::Confirm { count } => {
                 let confirm = async |number| {
-                    let confirmed = topic.publish_confirmed(&text(number), WITHIN).await.map_err(to_text)?;
-                    if confirmed.remote == SUBSCRIBERS_ALL { Ok(()) } else { Err(format!("{confirmed:?}")) }
+                    let confirmed = topic.publish_confirmed(&text(number), WITHIN).await?;
+                    if confirmed.remote == SUBSCRIBERS_ALL {
+                        Ok(())
+                    } else {
+                        Err(OrderError::Failed(format!("{confirmed:?}")))
+                    }
                 };
                 write_result(&timed(count, confirm).await)?;
             }
-            other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+            other => reject(other)?,
         }
     }
     Ok(())
@@ -133,19 +137,19 @@ async fn count_events(mut subscription: TopicSubscription<String>, counter: Arc<
     }
 }
 
-async fn publish(topic: &Topic<String>, count: u64) -> Result<(), String> {
+async fn publish(topic: &Topic<String>, count: u64) -> Result<(), OrderError> {
     let value = text(7);
     for _ in 0..count {
-        let published = topic.publish(&value).await.map_err(|why| why.to_string())?;
+        let published = topic.publish(&value).await?;
         if published.remote != SUBSCRIBERS_ALL {
-            return Err(format!("{published:?}"));
+            return Err(OrderError::Failed(format!("{published:?}")));
         }
     }
     Ok(())
 }
 
-async fn wait_until_connected(node: &Node, is_subscriber: bool) -> Result<(), String> {
-    node.ready().await.map_err(|why| why.to_string())?;
+async fn wait_until_connected(node: &Node, is_subscriber: bool) -> Result<(), OrderError> {
+    node.ready().await?;
     let begun = Instant::now();
     let is_complete = || {
         let subscribers: u32 = node.topics().iter().flat_map(|it| &it.remote).map(|(_, count)| count).sum();
@@ -154,7 +158,7 @@ async fn wait_until_connected(node: &Node, is_subscriber: bool) -> Result<(), St
     };
     while !is_complete() {
         if begun.elapsed() > WITHIN {
-            return Err("not all subscribers and members are known".into());
+            return Err(OrderError::failed("not all subscribers and members are known"));
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

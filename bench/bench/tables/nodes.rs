@@ -12,7 +12,8 @@ use tumen::{CallOptions, IdempotencyKey};
 use crate::bench::indexes;
 use crate::bench::load::for_each_number;
 use crate::bench::measuring::median;
-use crate::bench::protocol::{BenchCommand, reject_commands, write_result};
+use crate::bench::order_error::OrderError;
+use crate::bench::protocol::{BenchCommand, reject, reject_commands, write_result};
 
 /// Variable with a node's data directory, whose last part is the node's name.
 pub(super) const DIRECTORY: &str = "BENCH_DIRECTORY";
@@ -123,10 +124,13 @@ impl EntityAsyncQuery<Latest> for Room {
 pub(in crate::bench) async fn run_commands(
     to: Option<String>,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
-    let directory = PathBuf::from(std::env::var_os(DIRECTORY).ok_or("no data directory")?);
-    let partitions =
-        std::env::var(PARTITIONS).ok().and_then(|it| it.parse().ok()).ok_or("no number of partitions")?;
+) -> Result<(), OrderError> {
+    let directory =
+        PathBuf::from(std::env::var_os(DIRECTORY).ok_or_else(|| OrderError::failed("no data directory"))?);
+    let partitions = std::env::var(PARTITIONS)
+        .ok()
+        .and_then(|it| it.parse().ok())
+        .ok_or_else(|| OrderError::failed("no number of partitions"))?;
     let builder =
         Node::builder("bench", directory.file_name().unwrap_or_default().to_string_lossy().as_ref());
     let builder = match &to {
@@ -145,7 +149,7 @@ pub(in crate::bench) async fn run_commands(
         None => builder,
     };
     let builder = indexes::nodes::register(builder);
-    let node = builder.register::<Page>().start().await.map_err(|why| why.to_string())?;
+    let node = builder.register::<Page>().start().await?;
 
     if to.is_some() {
         return reject_commands(node.address(), commands).await;
@@ -156,13 +160,13 @@ pub(in crate::bench) async fn run_commands(
         match command {
             BenchCommand::Tables(order) => write_result(&execute(&node, order).await)?,
             BenchCommand::Indexes(order) => indexes::nodes::answer(&node, order).await?,
-            other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+            other => reject(other)?,
         }
     }
     Ok(())
 }
 
-async fn execute(node: &Node, order: Order) -> Result<f64, String> {
+async fn execute(node: &Node, order: Order) -> Result<f64, OrderError> {
     match order {
         Order::Settle => {
             let begun = Instant::now();
@@ -179,7 +183,7 @@ async fn execute(node: &Node, order: Order) -> Result<f64, String> {
         Order::Append { count, each } => {
             let append = move |node: Node, number: u64| async move {
                 say(&node, number / each, 1).await?;
-                let lines = room(&node, number / each).query(Latest).await.map_err(|why| why.to_string())?;
+                let lines = room(&node, number / each).query(Latest).await?;
                 check(lines.len() == 50, "lines are missing")
             };
             for_each_number(node, 0..count, 32, append).await
@@ -200,18 +204,18 @@ async fn execute(node: &Node, order: Order) -> Result<f64, String> {
             let write = move |node: Node, number: u64| async move {
                 // The factor is a prime.
                 let page = node.entity::<Page>((number * 2_654_435_761 % pages).to_string());
-                page.write("x".repeat(PAGE_LEN)).await.map_err(|why| why.to_string())
+                Ok(page.write("x".repeat(PAGE_LEN)).await?)
             };
             for_each_number(node, 0..count, 1024, write).await
         }
         Order::Relay { hops } => {
             let runner = |number: u64| node.entity::<Runner>(number.to_string());
             let begun = Instant::now();
-            runner(hops).run(SystemTime::now(), hops).await.map_err(|why| why.to_string())?;
+            runner(hops).run(SystemTime::now(), hops).await?;
 
             let mut seconds = Vec::new();
             while (seconds.len() as u64) < hops {
-                match runner(seconds.len() as u64).took().await.map_err(|why| why.to_string())? {
+                match runner(seconds.len() as u64).took().await? {
                     Some(time) => seconds.push(time.as_secs_f64()),
                     None => tokio::time::sleep(Duration::from_millis(100)).await,
                 }
@@ -235,17 +239,17 @@ fn room(node: &Node, number: u64) -> EntityRef<Room> {
     node.entity(number.to_string())
 }
 
-async fn say(node: &Node, number: u64, lines: u64) -> Result<u64, String> {
-    room(node, number).call(Say(lines)).await.map_err(|why| why.to_string())
+async fn say(node: &Node, number: u64, lines: u64) -> Result<u64, OrderError> {
+    Ok(room(node, number).call(Say(lines)).await?)
 }
 
 /// Calls one of a thousand entities, with this number as the idempotency key.
-async fn say_once(node: &Node, number: u64) -> Result<u64, String> {
-    let key = IdempotencyKey::new(number.to_string()).map_err(|why| why.to_string())?;
+async fn say_once(node: &Node, number: u64) -> Result<u64, OrderError> {
+    let key = IdempotencyKey::new(number.to_string()).map_err(OrderError::failed)?;
     let options = CallOptions { idempotency_key: Some(key), ..node.call_options() };
-    room(node, number % 1000).call_with(Say(0), options).await.map_err(|why| why.to_string())
+    Ok(room(node, number % 1000).call_with(Say(0), options).await?)
 }
 
-fn check(holds: bool, otherwise: &str) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+fn check(holds: bool, otherwise: &str) -> Result<(), OrderError> {
+    if holds { Ok(()) } else { Err(OrderError::failed(otherwise)) }
 }

@@ -9,7 +9,8 @@ use tumen::kv::{Put, Value};
 use tumen::node::Node;
 
 use crate::bench::load::{self, Caller};
-use crate::bench::protocol::{BenchCommand, write_result};
+use crate::bench::order_error::OrderError;
+use crate::bench::protocol::{BenchCommand, reject, write_result};
 
 /// Number of keys: large enough to cover all partitions, and constant so that memory is bounded.
 pub(super) const KEYS: usize = 16_384;
@@ -27,9 +28,9 @@ struct Writer {
 pub(in crate::bench) async fn run_commands(
     to: &str,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
-) -> Result<(), String> {
+) -> Result<(), OrderError> {
     let node = Node::builder("bench", "client").listen("127.0.0.1:0").join([to]).weight(0).env().kv();
-    let node = node.start().await.map_err(|why| why.to_string())?;
+    let node = node.start().await?;
     let keys = (0..KEYS).map(|number| Bytes::from(format!("user:{number:05}"))).collect();
     let writer = Writer { node, keys };
     write_result(&Ok(writer.node.address()))?;
@@ -43,25 +44,26 @@ pub(in crate::bench) async fn run_commands(
             BenchCommand::Many { outstanding, count } => {
                 write_result(&write_many(&writer, outstanding, count).await)?;
             }
-            other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+            other => reject(other)?,
         }
     }
     Ok(())
 }
 
 impl Caller for Writer {
-    async fn call(&self, number: u64) -> Result<(), String> {
+    async fn call(&self, number: u64) -> Result<(), OrderError> {
         let key = &self.keys[number as usize % self.keys.len()];
         let mut bytes = [7; VALUE_LEN];
         bytes[..8].copy_from_slice(&number.to_le_bytes());
         let value = Value { bytes: Bytes::copy_from_slice(&bytes), content_type: String::new() };
         let put = Put { key: key.clone(), value };
-        self.node.call(key, put).await.map(drop).map_err(|why| why.to_string())
+        self.node.call(key, put).await?;
+        Ok(())
     }
 }
 
 /// Writes `count` times. Returns the duration in seconds.
-async fn write_many(writer: &Writer, outstanding: usize, count: u64) -> Result<f64, String> {
+async fn write_many(writer: &Writer, outstanding: usize, count: u64) -> Result<f64, OrderError> {
     let write = |writer: Writer, number| async move { writer.call(number).await };
     load::for_each_number(writer, 0..count, outstanding, write).await
 }

@@ -1,0 +1,23 @@
+//! Errors of requests to the nodes, and of checks of their responses.
+
+use tumen_core::ids::NameError;
+
+/// Reason why the cluster did not give the expected answer. A later attempt may succeed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ClusterError {
+    /// No complete response arrived.
+    #[error("{url}: {why}")]
+    Request { url: String, why: ureq::Error },
+    /// The node responded with an error.
+    #[error("{url}: {message}")]
+    Response { url: String, message: String },
+    /// The response is not the expected JSON.
+    #[error("{url}: {why}")]
+    Json { url: String, why: serde_json::Error },
+    /// A snapshot contains an invalid node name.
+    #[error("{name:?}: {why}")]
+    NodeName { name: String, why: NameError },
+    /// The cluster is not in the expected state.
+    #[error("{0}")]
+    State(String),
+}
