@@ -17,7 +17,7 @@ use std::time::Duration;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use tumen_actors::private_files;
-use tumen_actors::transport::tls::{Credentials, TlsFiles};
+use tumen_actors::transport::tls::{Credentials, CredentialsError, TlsFiles};
 use tumen_core::cluster::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
 use tumen_core::cluster::member::Zone;
 use tumen_core::cluster::sides::SplitPolicy;
@@ -393,7 +393,10 @@ impl Config {
             let read = Credentials::read_for(&files, name);
             let is_open = private_files::is_open_to_others(&files.key);
             warnings.extend(is_open.then_some(Warning::ReadableSecret { path: files.key }));
-            read.map_err(|faults| problems.extend(faults.into_iter().map(Problem::new))).ok()
+            read.map_err(|CredentialsError(faults)| {
+                problems.extend(faults.iter().map(|fault| Problem::new(fault.to_string())));
+            })
+            .ok()
         });
 
         if problems.is_empty() {

@@ -9,15 +9,24 @@ pub(crate) const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Why there is no text. The message continues a sentence about the source.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TextError {
+#[non_exhaustive]
+pub enum TextError {
+    /// The source cannot be opened or read.
     #[error("cannot be read: {0}")]
     Unreadable(#[from] io::Error),
+    /// It begins with the byte-order mark of UTF-32.
     #[error("is UTF-32 text; save it as UTF-8")]
     Utf32,
+    /// It may be UTF-16 without a byte-order mark.
     #[error("is not UTF-8 text, because it contains null bytes; if it is UTF-16, save it as UTF-8")]
     NullBytes,
+    /// It is invalid UTF-8.
     #[error("is not UTF-8 text from line {line} on; save it as UTF-8")]
-    DamagedUtf8 { line: usize },
+    DamagedUtf8 {
+        /// The first invalid line, counted from 1.
+        line: usize,
+    },
+    /// It is invalid UTF-16.
     #[error("begins like UTF-16 text, but is damaged; save it as UTF-8")]
     DamagedUtf16,
 }
@@ -25,19 +34,13 @@ pub(crate) enum TextError {
 /// Reads a text file without its byte-order mark.
 ///
 /// # Errors
-/// The reason, which continues a sentence that begins with the file's name: `cannot be read: …`, or the encoding of the
-/// file.
-pub fn read_file(path: &Path) -> Result<String, String> {
-    read(File::open(path).map_err(|why| TextError::from(why).to_string())?)
+/// The file cannot be read, or is not text in UTF-8 or UTF-16.
+pub fn read_file(path: &Path) -> Result<String, TextError> {
+    read(File::open(path)?)
 }
 
 /// Reads text from any source.
-pub fn read(from: impl Read) -> Result<String, String> {
-    decode_from(from).map_err(|why| why.to_string())
-}
-
-/// Decodes all that a source has.
-pub(crate) fn decode_from(mut source: impl Read) -> Result<String, TextError> {
+pub fn read(mut source: impl Read) -> Result<String, TextError> {
     let mut bytes = Vec::new();
     source.read_to_end(&mut bytes)?;
     decode(bytes)

@@ -63,7 +63,7 @@ use tumen_core::ids::Life;
 use tumen_core::time::Moment;
 
 pub use handle::{COMMAND_LEN_MAX, Handle};
-pub use raft_store::{StoredRaftState, initial_records, read_stored_state};
+pub use raft_store::{StoredRaftState, StoredStateError, initial_records, read_stored_state};
 pub use rpc::{MESSAGE_LEN_MAX, PortError, RaftPort, Refusal};
 pub use settings::{Settings, SettingsError};
 pub use shared::ConsensusMsg;

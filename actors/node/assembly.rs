@@ -157,7 +157,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
     let store_marks = Arc::clone(&store_memory);
     let greet: GreetingFactory = Arc::new(move || store_marks.add_store_marks(greeter.greeting()));
     let connecting = (settings.connect)(Arc::clone(&greet));
-    let transport = connecting.await.map_err(StartError::Transport)?.with_relay(greet);
+    let transport = connecting.await.map_err(|why| StartError::Transport(why.to_string()))?.with_relay(greet);
 
     let raft = CurrentRaftNode::start(
         store,

@@ -219,7 +219,7 @@ impl CurrentRaftNode {
     }
 
     /// Returns the control state that this node's store contains.
-    pub(super) fn stored_state(&self) -> Result<consensus::StoredRaftState, String> {
+    pub(super) fn stored_state(&self) -> Result<consensus::StoredRaftState, consensus::StoredStateError> {
         consensus::read_stored_state(&self.node.load().store)
     }
 }

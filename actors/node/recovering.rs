@@ -10,6 +10,7 @@
 //! its partitions, names and sessions continue.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -170,7 +171,7 @@ pub(super) async fn survey_remains(
         Some(_) => {}
     }
 
-    let stored = parts.raft.stored_state().map_err(NotRecovered::Unable)?;
+    let stored = parts.raft.stored_state().map_err(|why| NotRecovered::Unable(why.to_string()))?;
     let known = parts.view.snapshots.newest();
     let committed = stored.state.snapshot.clone();
     let newest = [known, committed]
@@ -292,7 +293,7 @@ pub(super) async fn begin_generation(
     // Everything that can fail must do so before anything changes.
     let store_id = tumen_core::ids::Life(0);
     consensus::initial_records(store_id, &parts.id.node, &next, term, last + 1)
-        .map_err(NotRecovered::Unable)?;
+        .map_err(|why| NotRecovered::Unable(why.to_string()))?;
 
     tracing::warn!(
         node = %parts.id, cluster = %survey.plan.cluster, from = %survey.plan.version, to = %first_snapshot.version,
@@ -479,14 +480,14 @@ fn member_addresses(snapshot: Option<&Snapshot>, me: &NodeName) -> Vec<String> {
 }
 
 /// Copies this node's data into `aside`, for an operator.
-pub(super) async fn set_aside(parts: &NodeParts, aside: &Path) -> Result<(), String> {
-    private_files::create_dir_all(aside).map_err(|error| error.to_string())?;
-    parts.runtime.replication.disk_writer().copy_to(aside).await.map_err(|error| error.to_string())?;
-    parts.raft.copy_votes(aside).await.map_err(|error| error.to_string())?;
-    sync_names(aside).map_err(|error| error.to_string())
+pub(super) async fn set_aside(parts: &NodeParts, aside: &Path) -> io::Result<()> {
+    private_files::create_dir_all(aside)?;
+    parts.runtime.replication.disk_writer().copy_to(aside).await.map_err(io::Error::other)?;
+    parts.raft.copy_votes(aside).await.map_err(io::Error::other)?;
+    sync_names(aside)
 }
 
 /// Waits until the disk has the names in `aside`, and those that lead to it from the data directory.
-fn sync_names(aside: &Path) -> std::io::Result<()> {
+fn sync_names(aside: &Path) -> io::Result<()> {
     aside.ancestors().take(3).try_for_each(store::set_aside::sync)
 }

@@ -25,13 +25,14 @@ use crate::names::child::ChildKinds;
 use crate::names::conflicts::Resolver;
 use crate::replication::Pace;
 use crate::store::{DataDir, SimulatedDisk};
+use crate::transport::network::OpenError;
 use crate::transport::{GreetingFactory, Transport};
 
 pub use crate::cluster::membership::SeedDiscovery;
 
 /// Creates the node's transport. The argument creates the node's greetings.
 pub type TransportFactory =
-    Box<dyn FnOnce(GreetingFactory) -> BoxFuture<'static, Result<Transport, String>> + Send>;
+    Box<dyn FnOnce(GreetingFactory) -> BoxFuture<'static, Result<Transport, OpenError>> + Send>;
 
 /// Creates the user's own assignment strategies, in addition to the built-in ones.
 pub type StrategyFactory = Arc<dyn Fn() -> Vec<Box<dyn Strategy>> + Send + Sync>;

@@ -28,7 +28,9 @@ use rustls::{
 };
 use tumen_core::ids::NodeName;
 
+use self::error::Fault;
 pub(super) use self::error::NameError;
+pub use self::error::{CredentialsError, PemError};
 pub use self::expiry::Expiry;
 
 /// First byte that a TLS client sends. Neither tumen's handshake nor an HTTP request begins with it.
@@ -69,7 +71,7 @@ impl TlsFiles {
             if path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
                 return None;
             }
-            read_file(path).hash(&mut hasher);
+            read_file(path).map_err(|why| why.to_string()).hash(&mut hasher);
         }
         Some(hasher.finish())
     }
@@ -92,21 +94,20 @@ impl Credentials {
     /// Reads the files, and checks the certificate as other nodes will.
     ///
     /// # Errors
-    /// The files and their faults, as text for people.
-    pub fn read(files: &TlsFiles, node: &NodeName) -> Result<Self, String> {
-        Self::read_for(files, Some(node)).map_err(|faults| faults.join("; "))
+    /// A file is unreadable or invalid, or other nodes would refuse the certificate.
+    pub fn read(files: &TlsFiles, node: &NodeName) -> Result<Self, CredentialsError> {
+        Self::read_for(files, Some(node))
     }
 
     /// As [`Self::read`]. Without a node, the certificate may have any name.
-    ///
-    /// # Errors
-    /// One text for each fault. It begins with the path of the file.
-    pub fn read_for(files: &TlsFiles, node: Option<&NodeName>) -> Result<Self, Vec<String>> {
+    pub fn read_for(files: &TlsFiles, node: Option<&NodeName>) -> Result<Self, CredentialsError> {
         match (read_certificates(&files.ca), read_certificates(&files.cert), read_key(&files.key)) {
             (Ok(authorities), Ok(chain), Ok(key)) => {
-                Self::check(files, node, authorities, chain, key).map_err(|why| vec![why])
+                Self::check(files, node, authorities, chain, key).map_err(|why| CredentialsError(vec![why]))
             }
-            (ca, cert, key) => Err([ca.err(), cert.err(), key.err()].into_iter().flatten().collect()),
+            (ca, cert, key) => {
+                Err(CredentialsError([ca.err(), cert.err(), key.err()].into_iter().flatten().collect()))
+            }
         }
     }
 
@@ -116,20 +117,18 @@ impl Credentials {
         authorities: Vec<CertificateDer<'static>>,
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
-    ) -> Result<Self, String> {
-        let [ca, cert, key_file] = [&files.ca, &files.cert, &files.key].map(|path| path.display());
+    ) -> Result<Self, PemError> {
+        let TlsFiles { ca, cert, key: key_file } = files;
 
         let mut roots = RootCertStore::empty();
         for authority in &authorities {
-            roots
-                .add(authority.clone())
-                .map_err(|why| format!("{ca} contains an invalid certificate: {why}"))?;
+            roots.add(authority.clone()).map_err(|why| Fault::InvalidAuthority(why).in_file(ca))?;
         }
         let roots = Arc::new(roots);
 
         let provider = provider();
         let diallers = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-        let diallers = diallers.build().map_err(|why| format!("{ca} cannot be used: {why}"))?;
+        let diallers = diallers.build().map_err(|why| Fault::UnusableAuthorities(why).in_file(ca))?;
         let acceptors = AcceptorVerifier { roots, algorithms: provider.signature_verification_algorithms };
 
         let leaf = &chain[0];
@@ -137,8 +136,10 @@ impl Credentials {
         let now = UnixTime::now();
         (acceptors.verify(leaf, intermediates, now))
             .and_then(|()| diallers.verify_client_cert(leaf, intermediates, now))
-            .map_err(|why| format!("{cert} {}", describe_certificate(&why)))?;
-        node.map_or(Ok(()), |node| check_name(leaf, node)).map_err(|why| format!("{cert} {why}"))?;
+            .map_err(|why| Fault::Untrusted(why).in_file(cert))?;
+        if let Some(node) = node {
+            check_name(leaf, node).map_err(|why| Fault::Name(why).in_file(cert))?;
+        }
         let expiry = Expiry::of(files, &chain, &authorities, now);
 
         let configure = || {
@@ -161,7 +162,7 @@ impl Credentials {
             Ok(Self { authorities, http, expiry, chain, dialler, acceptor })
         };
 
-        configure().map_err(|why: rustls::Error| format!("{key_file} is not the key of {cert} ({why})"))
+        configure().map_err(|why| Fault::WrongKey { cert: cert.clone(), why }.in_file(key_file))
     }
 }
 
@@ -212,31 +213,28 @@ pub fn node_uri(node: &NodeName) -> String {
 ///
 /// # Errors
 /// The file is unreadable or damaged, or has no certificate.
-pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_file(path)?).collect();
     let all = all.ok().filter(|all| !all.is_empty());
-    all.ok_or_else(|| format!("{} contains no certificates in PEM format, or a damaged one", path.display()))
+    all.ok_or_else(|| Fault::NoCertificates.in_file(path))
 }
 
 /// Reads the private key of a PEM file.
 ///
 /// # Errors
 /// The file is unreadable, or has no unencrypted key.
-pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, PemError> {
     // The parser's error may quote a line of the key.
-    PrivateKeyDer::from_pem_slice(&read_file(path)?)
-        .map_err(|_| format!("{} contains no unencrypted private key in PEM format", path.display()))
+    PrivateKeyDer::from_pem_slice(&read_file(path)?).map_err(|_| Fault::NoKey.in_file(path))
 }
 
-fn read_file(path: &Path) -> Result<Vec<u8>, String> {
+fn read_file(path: &Path) -> Result<Vec<u8>, PemError> {
     use io::Read;
     let mut bytes = Vec::new();
     match std::fs::File::open(path).and_then(|file| file.take(FILE_LEN_MAX + 1).read_to_end(&mut bytes)) {
-        Ok(len) if len as u64 > FILE_LEN_MAX => {
-            Err(format!("{} has more than {FILE_LEN_MAX} bytes", path.display()))
-        }
+        Ok(len) if len as u64 > FILE_LEN_MAX => Err(Fault::TooLong.in_file(path)),
         Ok(_) => Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec()),
-        Err(why) => Err(format!("{} cannot be read: {why}", path.display())),
+        Err(why) => Err(Fault::Unreadable(why).in_file(path)),
     }
 }
 

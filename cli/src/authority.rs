@@ -8,8 +8,9 @@ use std::time::{Duration, SystemTime};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
 use sha2::{Digest, Sha256};
+use tumen::text::{self, TextError};
 use tumen_actors::private_files;
-use tumen_actors::transport::tls::{Credentials, Expiry, TlsFiles, node_uri};
+use tumen_actors::transport::tls::{Credentials, CredentialsError, Expiry, TlsFiles, node_uri};
 use tumen_core::NodeName;
 
 /// A certificate is valid this long before it was issued, because clocks differ.
@@ -21,9 +22,9 @@ pub(crate) enum AuthorityError {
     #[error("{} exists; nothing was changed; {advice}", path.display())]
     Exists { path: PathBuf, advice: &'static str },
     #[error("{} {why}; nothing was changed; run `tumen certs init` first, or set --dir", path.display())]
-    NoAuthority { path: PathBuf, why: String },
+    NoAuthority { path: PathBuf, why: TextError },
     #[error("{0}; nothing was changed; ca.crt and ca.key must come from one `tumen certs init`")]
-    Mismatch(String),
+    Mismatch(CredentialsError),
     #[error("{}; nothing was changed; create a new one with `tumen certs init --dir next`", .0.describe())]
     Expired(Expiry),
     #[error("cannot create the certificate: {0}; nothing was changed")]
@@ -54,8 +55,7 @@ pub(crate) fn issue(
 ) -> Result<(TlsFiles, Expiry), AuthorityError> {
     let name = nodes[0].as_str();
     let path = dir.join("ca.key");
-    let authority_key =
-        tumen::text::read_file(&path).map_err(|why| AuthorityError::NoAuthority { path, why })?;
+    let authority_key = text::read_file(&path).map_err(|why| AuthorityError::NoAuthority { path, why })?;
     let authority_key = KeyPair::from_pem(&authority_key)?;
 
     let files = files_of(dir, name, "");

@@ -12,6 +12,7 @@ use tumen_core::ClusterName;
 use ureq::Agent;
 use ureq::http::StatusCode;
 
+use super::error::{OpenError, UrlError};
 use super::url::{Location, read_line, split_parameter};
 use super::{Answer, Arbiter, Record};
 use crate::config::Address;
@@ -33,26 +34,18 @@ pub(super) struct LeaseUrl {
 }
 
 impl LeaseUrl {
-    pub(super) fn parse(name: &str, query: &str) -> Result<Self, String> {
+    pub(super) fn parse(name: &str, query: &str) -> Result<Self, UrlError> {
         let mut url = Self { name: name.to_owned(), namespace: None, credentials: SERVICE_ACCOUNT.into() };
         for parameter in query.split_terminator('&') {
             match split_parameter(parameter)? {
                 ("namespace", value) => url.namespace = Some(value),
                 ("credentials", value) => url.credentials = value.into(),
-                (other, _) => {
-                    return Err(format!(
-                        "has the unknown parameter {other}; choose from namespace and credentials"
-                    ));
-                }
+                (other, _) => return Err(UrlError::UnknownParameter(other.to_owned())),
             }
         }
 
         if !is_object_name(name) || !url.namespace.as_deref().is_none_or(is_object_name) {
-            return Err(
-                "has an invalid name; write kubernetes://LEASE or kubernetes://LEASE?namespace=NAME, with \
-                        lower-case letters, digits and hyphens"
-                    .into(),
-            );
+            return Err(UrlError::InvalidName);
         }
         Ok(url)
     }
@@ -65,12 +58,9 @@ impl Location for LeaseUrl {
         Some(Address::new(host, port.parse().ok()?))
     }
 
-    fn open(&self, _: &ClusterName) -> Result<Arc<dyn Arbiter>, String> {
-        let server = self.server().ok_or(
-            "the API server is unknown; run in a pod, or set KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT",
-        )?;
-        read_line(&self.credentials.join("token"))
-            .map_err(|why| format!("{why}; give the pod `automountServiceAccountToken: true`"))?;
+    fn open(&self, _: &ClusterName) -> Result<Arc<dyn Arbiter>, OpenError> {
+        let server = self.server().ok_or(OpenError::UnknownServer)?;
+        read_line(&self.credentials.join("token")).map_err(|why| OpenError::NoToken(Box::new(why)))?;
         let namespace = match &self.namespace {
             Some(namespace) => namespace.clone(),
             None => read_line(&self.credentials.join("namespace"))?,
@@ -174,9 +164,10 @@ impl Client {
     /// Sends PUT with a Lease, and otherwise GET.
     fn request(&self, lease: Option<&Json>) -> Result<(StatusCode, Json), String> {
         // The kubelet replaces the token before it expires.
-        let bearer = format!("Bearer {}", read_line(&self.credentials.join("token"))?);
+        let token = read_line(&self.credentials.join("token")).map_err(|why| why.to_string())?;
+        let bearer = format!("Bearer {token}");
         let idle = self.idle.lock().take();
-        let agent = idle.map_or_else(|| self.new_agent(), Ok)?;
+        let agent = idle.map_or_else(|| self.new_agent(), Ok).map_err(|why| why.to_string())?;
 
         let sent = match lease {
             Some(lease) => agent.put(&self.url).header("authorization", bearer).send_json(lease),
@@ -193,7 +184,7 @@ impl Client {
         Ok((response.status(), serde_json::from_slice(&body).unwrap_or_default()))
     }
 
-    fn new_agent(&self) -> Result<Agent, String> {
+    fn new_agent(&self) -> Result<Agent, OpenError> {
         let authorities = read_certificates(&self.credentials.join("ca.crt"))?;
         let config = Agent::config_builder()
             .proxy(None)

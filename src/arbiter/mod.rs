@@ -41,6 +41,7 @@ use std::sync::Arc;
 use crate::config::Config;
 use crate::error::{Error, Result};
 
+mod error;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
 #[cfg(feature = "postgres")]

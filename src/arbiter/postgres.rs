@@ -17,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tumen_actors::task;
 use tumen_core::ClusterName;
 
+use super::error::{OpenError, UrlError};
 use super::url::{Location, read_line, split_parameter};
 use super::{Answer, Arbiter, Record};
 use crate::config::Address;
@@ -44,7 +45,7 @@ pub(super) struct DatabaseUrl {
 }
 
 impl DatabaseUrl {
-    pub(super) fn parse(base: &str, query: &str) -> Result<Self, String> {
+    pub(super) fn parse(base: &str, query: &str) -> Result<Self, UrlError> {
         let mut tls = tls::Parameters::default();
         let mut password_file = None;
         let mut others = Vec::new();
@@ -61,12 +62,12 @@ impl DatabaseUrl {
         tls.check()?;
 
         let url = format!("postgres://{base}?application_name=tumen&{}", others.join("&"));
-        let mut config: Config = url.parse().map_err(|why| format!("is not valid for {}", describe(&why)))?;
+        let mut config: Config = url.parse().map_err(|why| UrlError::RefusedByClient(describe(&why)))?;
         if config.get_hosts().is_empty() {
-            return Err("has no host; write postgres://USER@HOST/DATABASE".into());
+            return Err(UrlError::NoHost);
         }
         if password_file.is_some() && config.get_password().is_some() {
-            return Err("has both a password and password_file; remove one of them".into());
+            return Err(UrlError::TwoPasswords);
         }
 
         config.ssl_mode(tls.mode.negotiation()).target_session_attrs(TargetSessionAttrs::ReadWrite);
@@ -77,7 +78,7 @@ impl DatabaseUrl {
     }
 
     /// Reads the files. Each connection does so again, because their contents rotate.
-    fn read_credentials(&self) -> Result<(Config, MakeRustlsConnect), String> {
+    fn read_credentials(&self) -> Result<(Config, MakeRustlsConnect), OpenError> {
         let mut config = self.config.clone();
         if let Some(path) = &self.password_file {
             config.password(read_line(path)?);
@@ -92,7 +93,7 @@ impl Location for DatabaseUrl {
         Some(Address::new(host, self.config.get_ports().first().copied().unwrap_or(5432)))
     }
 
-    fn open(&self, cluster: &ClusterName) -> Result<Arc<dyn Arbiter>, String> {
+    fn open(&self, cluster: &ClusterName) -> Result<Arc<dyn Arbiter>, OpenError> {
         self.read_credentials()?;
         Ok(Arc::new(Row { url: self.clone(), cluster: quote(cluster.as_str()), idle: Mutex::new(None) }))
     }
@@ -166,7 +167,7 @@ impl Row {
 
     async fn connect(&self) -> Result<Connection, String> {
         let url = self.url.clone();
-        let reading = task::spawn_blocking_io(move || url.read_credentials());
+        let reading = task::spawn_blocking_io(move || url.read_credentials().map_err(|why| why.to_string()));
         let (config, tls) = reading.await.map_err(|why| why.to_string())??;
 
         let (client, driver) = config.connect(tls).await.map_err(|why| describe(&why))?;

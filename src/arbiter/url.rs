@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tumen_core::ClusterName;
 
 use super::Arbiter;
+use super::error::{OpenError, UrlError};
 use crate::config::{Address, Value};
 
 /// The value of [`Config::arbiter`](crate::config::Config::arbiter). It is shown without its user, password and parameters.
@@ -21,7 +22,7 @@ pub(crate) trait Location: Send + Sync + std::panic::RefUnwindSafe {
     fn server(&self) -> Option<Address>;
 
     /// Checks the files with credentials and creates the client, which connects at its first call.
-    fn open(&self, cluster: &ClusterName) -> Result<Arc<dyn Arbiter>, String>;
+    fn open(&self, cluster: &ClusterName) -> Result<Arc<dyn Arbiter>, OpenError>;
 }
 
 impl Value for ArbiterUrl {
@@ -40,7 +41,8 @@ impl Value for ArbiterUrl {
         }
 
         let (place, _) = after_user.split_once('?').unwrap_or((after_user, ""));
-        Ok(Self { shown: format!("{scheme}://{place}"), location: parse_location(scheme, rest)? })
+        let location = parse_location(scheme, rest).map_err(|why| why.to_string())?;
+        Ok(Self { shown: format!("{scheme}://{place}"), location })
     }
 
     fn show(&self) -> String {
@@ -54,42 +56,37 @@ impl fmt::Debug for ArbiterUrl {
     }
 }
 
-fn parse_location(scheme: &str, rest: &str) -> Result<Arc<dyn Location>, String> {
+fn parse_location(scheme: &str, rest: &str) -> Result<Arc<dyn Location>, UrlError> {
     let feature = if scheme == "postgresql" { "postgres" } else { scheme };
     match (feature, rest.split_once('?').unwrap_or((rest, ""))) {
         #[cfg(feature = "kubernetes")]
         ("kubernetes", (name, query)) => Ok(Arc::new(super::kubernetes::LeaseUrl::parse(name, query)?)),
         #[cfg(feature = "postgres")]
         ("postgres", (base, query)) => Ok(Arc::new(super::postgres::DatabaseUrl::parse(base, query)?)),
-        _ if ["kubernetes", "postgres"].contains(&feature) => Err(format!(
-            "needs tumen's feature `{feature}`; enable it in Cargo.toml, or install the command with `--features {feature}`"
-        )),
-        _ => {
-            Err("is not the URL of an arbiter; write kubernetes://LEASE or postgres://USER@HOST/DATABASE"
-                .into())
-        }
+        _ if ["kubernetes", "postgres"].contains(&feature) => Err(UrlError::NeedsFeature(feature.to_owned())),
+        _ => Err(UrlError::UnknownScheme),
     }
 }
 
 /// Splits `name=value`, and decodes the value.
 #[cfg(any(feature = "kubernetes", feature = "postgres"))]
-pub(super) fn split_parameter(parameter: &str) -> Result<(&str, String), String> {
-    let (name, value) = parameter.split_once('=').ok_or("has a parameter without a value")?;
+pub(super) fn split_parameter(parameter: &str) -> Result<(&str, String), UrlError> {
+    let (name, value) = parameter.split_once('=').ok_or(UrlError::NoValue)?;
     Ok((name, percent_encoding::percent_decode_str(value).decode_utf8_lossy().into_owned()))
 }
 
 /// Reads a file with one line. Tokens of cloud providers are longer than a `Secret` may be.
 #[cfg(any(feature = "kubernetes", feature = "postgres"))]
-pub(super) fn read_line(path: &std::path::Path) -> Result<String, String> {
+pub(super) fn read_line(path: &std::path::Path) -> Result<String, OpenError> {
     use std::io::Read;
     const FILE_LEN_MAX: u64 = 64 * 1024;
 
-    let name = path.display();
-    let file = std::fs::File::open(path).map_err(|why| format!("{name} cannot be read: {why}"))?;
-    let text = crate::text::read(file.take(FILE_LEN_MAX)).map_err(|why| format!("{name} {why}"))?;
+    let no_text = |why| OpenError::NoText { path: path.to_owned(), why };
+    let file = std::fs::File::open(path).map_err(|why| no_text(why.into()))?;
+    let text = crate::text::read(file.take(FILE_LEN_MAX)).map_err(no_text)?;
     let line = text.trim_end_matches(['\r', '\n']);
     if line.is_empty() || line.contains(char::is_control) {
-        return Err(format!("{name} must contain one line of text"));
+        return Err(OpenError::NotOneLine(path.to_owned()));
     }
     Ok(line.to_owned())
 }

@@ -33,7 +33,7 @@ pub(crate) enum SecretFileError {
 pub(crate) fn read(path: &Path) -> Result<(Secret, bool), SecretFileError> {
     let file = File::open(path).map_err(TextError::from)?;
     let open_to_others = file.metadata().is_ok_and(|metadata| readable_by_others(&metadata));
-    let text = text::decode_from(file.take(FILE_LEN_MAX))?;
+    let text = text::read(file.take(FILE_LEN_MAX))?;
     let mut secrets = Vec::new();
     // Empty lines are ignored.
     for line in text.lines().filter(|line| !line.trim().is_empty()) {

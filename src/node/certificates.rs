@@ -118,7 +118,7 @@ impl Reloader {
             return;
         }
 
-        match read {
+        match read.map_err(|why| why.to_string()) {
             Ok(credentials) => {
                 let expiry = credentials.expiry.describe();
                 if self.tls.replace(credentials) {

@@ -221,7 +221,7 @@ pub(super) fn connect(cookies: Cookies, tls: Option<Tls>, listener: TcpListener)
     Box::new(move |greet| {
         Box::pin(async move {
             let settings = transport::Settings { tls, ..transport::Settings::default() };
-            transport::network::open(&listener, greet, cookies, settings).await.map_err(|why| why.to_string())
+            transport::network::open(&listener, greet, cookies, settings).await
         })
     })
 }

@@ -512,29 +512,42 @@ pub struct StoredRaftState {
     pub last: u64,
 }
 
+/// Why the state in a voter's store cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum StoredStateError {
+    /// Raft's snapshot cannot be read.
+    #[error(transparent)]
+    Snapshot(Box<StorageError>),
+    /// The vote or the log cannot be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// A record cannot be decoded.
+    #[error(transparent)]
+    Malformed(#[from] codec::DecodeError),
+}
+
 /// Reads the complete state from a voter's store.
 ///
 /// # Errors
 /// The record that cannot be read.
-pub fn read_stored_state(store: &Store) -> Result<StoredRaftState, String> {
-    let why = |error: &dyn std::fmt::Display| error.to_string();
+pub fn read_stored_state(store: &Store) -> Result<StoredRaftState, StoredStateError> {
     let mut stored = StoredRaftState::default();
     let mut applied: Option<LogId> = None;
-    if let Some(stored_snapshot) = read_snapshot(store).map_err(|error| why(&error))? {
-        stored.state = decode(&stored_snapshot.data).map_err(|error| why(&error))?;
+    let snapshot = read_snapshot(store).map_err(|error| StoredStateError::Snapshot(Box::new(error)))?;
+    if let Some(stored_snapshot) = snapshot {
+        stored.state = decode(&stored_snapshot.data)?;
         applied = stored_snapshot.meta.last_log_id;
     }
 
-    if let Some(vote) = store.read(Space::Raft, VOTE).map_err(|error| why(&error))? {
-        let vote: Vote = decode(&vote).map_err(|error| why(&error))?;
+    if let Some(vote) = store.read(Space::Raft, VOTE)? {
+        let vote: Vote = decode(&vote)?;
         stored.term = Term(vote.leader_id.term);
     }
 
     stored.last = applied.map_or(0, |last| last.index);
-    let entries =
-        store.scan(Space::RaftLog, keys(&(stored.last..)), usize::MAX).map_err(|error| why(&error))?;
+    let entries = store.scan(Space::RaftLog, keys(&(stored.last..)), usize::MAX)?;
     for (_, bytes) in entries {
-        let entry: Entry = decode(&bytes).map_err(|error| why(&error))?;
+        let entry: Entry = decode(&bytes)?;
         if Some(entry.log_id) <= applied {
             continue;
         }
@@ -560,8 +573,7 @@ pub fn initial_records(
     state: &ControlState,
     term: Term,
     index: u64,
-) -> Result<Batch, String> {
-    let why = |error: bincode::Error| error.to_string();
+) -> Result<Batch, bincode::Error> {
     let last = LogId::new(CommittedLeaderId::new(term.0, store_id.0), index);
     let voter_nodes = BTreeMap::from([(store_id.0, VoterNode::of(node.clone()))]);
     let membership = Membership::new(vec![BTreeSet::from([store_id.0])], voter_nodes);
@@ -570,11 +582,11 @@ pub fn initial_records(
         last_membership: StoredMembership::new(Some(last), membership),
         snapshot_id: format!("{index}-{:016x}", crate::clock::random_u64()),
     };
-    let stored_snapshot = StoredSnapshot { meta, data: encode(state).map_err(why)?.to_vec() };
+    let stored_snapshot = StoredSnapshot { meta, data: encode(state)?.to_vec() };
     Ok(Batch::new()
-        .put(Space::Raft, SNAPSHOT, encode(&stored_snapshot).map_err(why)?)
-        .put(Space::Raft, PURGED, encode(&last).map_err(why)?)
-        .put(Space::Raft, VOTE, encode(&Vote::new(term.0, store_id.0)).map_err(why)?))
+        .put(Space::Raft, SNAPSHOT, encode(&stored_snapshot)?)
+        .put(Space::Raft, PURGED, encode(&last)?)
+        .put(Space::Raft, VOTE, encode(&Vote::new(term.0, store_id.0))?))
 }
 
 #[cfg(test)]

@@ -49,15 +49,15 @@ pub(super) struct CommonArgs {
 
 /// Parses `http://HOST:PORT` or `https://HOST:PORT`. The prefix `http://` is optional. A path may follow, if the routes are
 /// part of another server.
-fn base_url(text: &str) -> Result<String, String> {
+fn base_url(text: &str) -> Result<String, AddressError> {
     let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
     if !["http", "https"].contains(&scheme) {
-        return Err("nodes support only http and https".into());
+        return Err(AddressError::UnknownScheme);
     }
     let (address, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let address = Address::parse(address).map_err(|why| format!("the address {why}"))?;
+    let address = Address::parse(address).map_err(AddressError::Invalid)?;
     if path.contains(['?', '#', ' ']) {
-        return Err("only a path may follow the address".into());
+        return Err(AddressError::NotAPath);
     }
     Ok(format!("{scheme}://{address}{}", path.trim_end_matches('/')))
 }
@@ -68,6 +68,19 @@ fn address_of(url: &str) -> Option<Address> {
 
 fn is_loopback(url: &str) -> bool {
     address_of(url).is_some_and(|address| address.is_loopback())
+}
+
+/// Reason why an HTTP address is not contacted.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum AddressError {
+    #[error("nodes support only http and https")]
+    UnknownScheme,
+    #[error("the address {0}")]
+    Invalid(String),
+    #[error("only a path may follow the address")]
+    NotAPath,
+    #[error("its HTTP address {0} is valid only on its own machine")]
+    OnlyLocal(String),
 }
 
 /// Reason why a request failed.
@@ -92,7 +105,7 @@ pub(super) enum CliError {
     Unexpected { url: String, why: String },
     /// The token file could not be read.
     #[error("--http-token-file {} {why}", path.display())]
-    Token { path: PathBuf, why: String },
+    Token { path: PathBuf, why: text::TextError },
     /// No encrypted connection was established.
     #[error("{0}; nothing was sent")]
     Tls(String),
@@ -174,7 +187,7 @@ impl Client {
     pub(super) fn new(args: &CommonArgs) -> Result<Self, CliError> {
         let authorities = match &args.tls_ca_file {
             _ if args.http.starts_with("http://") => Ok(Vec::new()),
-            Some(path) => tls::read_certificates(path),
+            Some(path) => tls::read_certificates(path).map_err(|why| why.to_string()),
             None => {
                 Err("https needs the authority's certificate; set --tls-ca-file or TUMEN_TLS_CA_FILE"
                     .to_owned())
@@ -205,13 +218,12 @@ impl Client {
         Ok(client)
     }
 
-    /// Returns a client without a token for the HTTP address of a member. It uses the same scheme and authorities. The error
-    /// is the reason why the address is not contacted.
-    pub(super) fn for_member(&self, address: &str, within: Duration) -> Result<Self, String> {
+    /// Returns a client without a token for the HTTP address of a member. It uses the same scheme and authorities.
+    pub(super) fn for_member(&self, address: &str, within: Duration) -> Result<Self, AddressError> {
         let scheme = self.base.split_once("://").map_or("http", |(scheme, _)| scheme);
         let base = base_url(&format!("{scheme}://{address}"))?;
         if is_loopback(&base) && !is_loopback(&self.base) {
-            return Err(format!("its HTTP address {address} is valid only on its own machine"));
+            return Err(AddressError::OnlyLocal(address.to_owned()));
         }
         Ok(Self { agent: self.agent.clone(), base, token: None, timeout: self.timeout.min(within) })
     }
@@ -483,7 +495,7 @@ impl Client {
 fn tokens(args: &CommonArgs) -> Result<Vec<String>, CliError> {
     let text = match &args.http_token_file {
         Some(path) => {
-            let why = |why: String| CliError::Token { path: path.clone(), why };
+            let why = |why| CliError::Token { path: path.clone(), why };
             Some(text::read_file(path).map_err(why)?)
         }
         None => std::env::var("TUMEN_HTTP_TOKEN").ok().filter(|token| !token.is_empty()),

@@ -12,6 +12,8 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, Signatur
 use tokio_postgres::config::SslMode;
 use tumen_actors::transport::tls::{provider, read_certificates, read_key};
 
+use crate::arbiter::error::{OpenError, UrlError};
+
 /// `sslmode`
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Mode {
@@ -24,17 +26,14 @@ pub(super) enum Mode {
 }
 
 impl Mode {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, UrlError> {
         match text {
             "disable" => Ok(Self::Disable),
             "prefer" => Ok(Self::Prefer),
             "require" => Ok(Self::Require),
             "verify-ca" => Ok(Self::VerifyCa),
             "verify-full" => Ok(Self::VerifyFull),
-            _ => {
-                Err("has an unknown sslmode; choose disable, prefer, require, verify-ca or verify-full"
-                    .into())
-            }
+            _ => Err(UrlError::UnknownSslMode),
         }
     }
 
@@ -56,17 +55,17 @@ pub(super) struct Parameters {
 }
 
 impl Parameters {
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), UrlError> {
         if matches!(self.mode, Mode::VerifyCa | Mode::VerifyFull) && self.authorities.is_none() {
-            return Err("has no authority to verify the server with; add sslrootcert=FILE".into());
+            return Err(UrlError::NoAuthority);
         }
         if self.certificate.is_some() != self.key.is_some() {
-            return Err("has only one of sslcert and sslkey; set both".into());
+            return Err(UrlError::UnpairedCertificate);
         }
         Ok(())
     }
 
-    pub(super) fn read(&self) -> Result<ClientConfig, String> {
+    pub(super) fn read(&self) -> Result<ClientConfig, OpenError> {
         let provider = provider();
         let verifier = Verifier {
             roots: self.authorities.as_deref().map(read_roots).transpose()?,
@@ -75,14 +74,14 @@ impl Parameters {
         };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(|why| why.to_string())?
+            .map_err(OpenError::Tls)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
 
         let mut config = match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => {
                 builder.with_client_auth_cert(read_certificates(certificate)?, read_key(key)?).map_err(
-                    |why| format!("{} cannot be used with {}: {why}", key.display(), certificate.display()),
+                    |why| OpenError::WrongKey { key: key.clone(), certificate: certificate.clone(), why },
                 )?
             }
             _ => builder.with_no_client_auth(),
@@ -93,7 +92,7 @@ impl Parameters {
     }
 }
 
-fn read_roots(path: &Path) -> Result<RootCertStore, String> {
+fn read_roots(path: &Path) -> Result<RootCertStore, OpenError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(read_certificates(path)?);
     Ok(roots)

@@ -34,7 +34,8 @@ pub(in crate::http) async fn files(State(app): State<AppState>, uri: Uri) -> Res
         let holder = holder.clone();
         let name = name.clone();
         async move {
-            let piece = node.inquiries().set_aside.read(&holder, name, place).await?;
+            let piece =
+                node.inquiries().set_aside.read(&holder, name, place).await.map_err(|why| why.to_string())?;
             Ok(piece.map(|piece| {
                 let next = match piece.is_last {
                     true => FilePlace { file: place.file + 1, offset: 0 },

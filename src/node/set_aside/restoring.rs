@@ -35,21 +35,45 @@ enum Step {
     Mark(RestoreMark),
 }
 
-/// `None`: no piece was requested, or the entry has fewer files.
+/// The reply on the wire. `None`: no piece was requested, or the entry has fewer files.
 type Answer = Result<Option<FilePiece>, String>;
 
+/// Why a node did not read or mark an entry.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoreError {
+    #[error("it did not answer, or runs a version before 0.1.4")]
+    NoAnswer,
+    /// The node replied with this reason.
+    #[error("{0}")]
+    Failed(String),
+}
+
 impl SetAsideData {
-    /// Reads a piece of one of an entry's files.
-    pub(crate) async fn read(&self, node: &NodeName, entry: String, place: FilePlace) -> Answer {
+    /// Reads a piece of one of an entry's files. `None`: the entry has fewer files.
+    pub(crate) async fn read(
+        &self,
+        node: &NodeName,
+        entry: String,
+        place: FilePlace,
+    ) -> Result<Option<FilePiece>, RestoreError> {
         self.ask_for_restore(node, &Request { entry, step: Step::Read(place) }).await
     }
 
     /// Notes in an entry that its rows were restored.
-    pub(crate) async fn mark(&self, node: &NodeName, entry: String, mark: RestoreMark) -> Result<(), String> {
+    pub(crate) async fn mark(
+        &self,
+        node: &NodeName,
+        entry: String,
+        mark: RestoreMark,
+    ) -> Result<(), RestoreError> {
         self.ask_for_restore(node, &Request { entry, step: Step::Mark(mark) }).await.map(drop)
     }
 
-    async fn ask_for_restore(&self, node: &NodeName, request: &Request) -> Answer {
+    async fn ask_for_restore(
+        &self,
+        node: &NodeName,
+        request: &Request,
+    ) -> Result<Option<FilePiece>, RestoreError> {
         let request = codec::encode(request);
         let answer = if node == self.cluster.own_name() {
             tokio::time::timeout(ANSWER_WITHIN, self.answer_for_restore(&request)).await.ok().map(Bytes::from)
@@ -57,9 +81,9 @@ impl SetAsideData {
             let request = [ASK_FOR_RESTORE, &request[..]].concat();
             self.cluster.ask(node, &request, ANSWER_WITHIN).await.ok()
         };
-        answer
-            .and_then(|answer| codec::decode::<Answer>(&answer, FRAME_LEN_MAX).ok())
-            .unwrap_or_else(|| Err("it did not answer, or runs a version before 0.1.4".to_owned()))
+
+        let answer = answer.and_then(|answer| codec::decode::<Answer>(&answer, FRAME_LEN_MAX).ok());
+        answer.ok_or(RestoreError::NoAnswer)?.map_err(RestoreError::Failed)
     }
 
     pub(super) async fn answer_for_restore(&self, request: &[u8]) -> Vec<u8> {

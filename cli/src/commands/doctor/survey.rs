@@ -101,7 +101,7 @@ fn ask(client: &Client, node: &Node) -> Answer {
     let Some(address) = &node.http else { return Answer::Nothing("it has no HTTP port".into()) };
     let member = match client.for_member(address, MEMBER_WITHIN) {
         Ok(member) => member,
-        Err(why) => return Answer::Nothing(why),
+        Err(why) => return Answer::Nothing(why.to_string()),
     };
     match member.get::<Health>("/health").map(|health| health.value) {
         Ok(health) if health.name != node.name => {
