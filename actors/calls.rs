@@ -6,6 +6,7 @@ pub(crate) mod cast_order;
 pub mod cluster_kinds;
 pub mod delivery;
 pub(crate) mod drop_reason;
+mod errors;
 pub(crate) mod export_parts;
 pub mod invariant_monitor;
 pub mod kept_reply;
@@ -16,6 +17,7 @@ pub mod state_machine;
 pub mod worker;
 
 pub use cluster_kinds::ClusterKinds;
+pub use errors::{MachineError, MergeError};
 pub use invariant_monitor::InvariantMonitor;
 pub use merging::MergeCounters;
 pub use request_counters::RequestCounters;

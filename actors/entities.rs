@@ -42,6 +42,7 @@ mod oversight;
 mod post;
 mod quorum;
 mod records;
+mod state_errors;
 mod store;
 mod timers;
 mod unreadable;
@@ -56,6 +57,7 @@ pub use kind::{
     Trigger,
 };
 pub use post::{CancelledEffect, Post};
+pub use state_errors::{ReadStateError, WriteStateError};
 pub(crate) use store::kinds_in;
 pub use store::worker_kind;
 pub use timers::EntityTimers;

@@ -7,6 +7,7 @@
 //!                          └─▶ Watchdog, on the control threads ─▶ log, and the node's report for health
 //! ```
 
+mod failure;
 mod history;
 mod ledger;
 mod observed;
@@ -20,6 +21,7 @@ mod tree;
 mod watchdog;
 mod watched;
 
+pub use self::failure::{Failure, Panic};
 pub use self::ledger::{Count, KindCount};
 pub(crate) use self::observed::{Counted, RuntimeActor, counted_message};
 pub use self::overseer::{Fault, Injector, KindMailboxes, Overseer};

@@ -37,6 +37,7 @@ mod events;
 mod handlers;
 mod listing;
 pub(crate) mod methods;
+mod registration_error;
 mod schedules;
 mod sending;
 mod state;

@@ -51,7 +51,7 @@ mod values;
 
 pub use admin::{FailedEntity, IndexCheck, IndexStatus};
 pub use cursor::Cursor;
-pub(crate) use declaration::{Declared, check_declarations};
+pub(crate) use declaration::{DeclarationError, Declared, check_declarations};
 pub use declaration::{Index, Values};
 pub(crate) use json::JsonLookup;
 pub use lookup::{Found, Lookup, PAGE_LEN_DEFAULT, Page};

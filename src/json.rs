@@ -12,22 +12,39 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tumen_core::Kind;
-use tumen_core::encoding::Encoding;
+use tumen_core::encoding::{self, Encoding};
 
 use self::schema::Schema;
 pub(crate) use self::text::{compact, embedded};
 use crate::error::{Error, Result};
 use crate::http::AccessRules;
 use crate::methods::errors::ErrorSchema;
+use crate::names::arguments::ArgsError;
 use crate::node::KeyedContent;
 use crate::node::entity_copies::EntityCopy;
-use crate::worker::{Message, decode, decode_message, encode};
+use crate::worker::{EncodeError, Message, decode, decode_message, encode};
 
 /// Converts the JSON arguments of a kind of child into the encoding of its start function, or returns the error.
-pub(crate) type ReadArgs = fn(&str) -> Result<Bytes, String>;
+pub(crate) type ReadArgs = fn(&str) -> Result<Bytes, ArgsError>;
 
 /// Converts the state of an entity into JSON.
 pub(crate) type WriteState = fn(EntityCopy) -> Result<Vec<u8>>;
+
+/// Why a value can't be converted from or into JSON.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JsonError {
+    /// The JSON doesn't match the type.
+    #[error(transparent)]
+    Text(#[from] serde_json::Error),
+    /// The encoded value doesn't match the type.
+    #[error(transparent)]
+    Binary(#[from] encoding::Error),
+    /// The JSON was read, but its value can't be sent.
+    #[error(transparent)]
+    Unsendable(#[from] EncodeError),
+    #[error("its type contains itself through options and newtypes alone, so it has no JSON form")]
+    EndlessType,
+}
 
 /// The application's part of the HTTP API.
 #[derive(Default)]
@@ -43,13 +60,13 @@ pub(crate) struct JsonInterface {
 /// The events of a kind of entity that clients can watch.
 pub(crate) struct JsonEvents {
     /// Converts a stored event into JSON.
-    pub(crate) write: fn(&[u8]) -> Result<String, String>,
+    pub(crate) write: fn(&[u8]) -> Result<String, JsonError>,
     /// Returns their JSON Schema.
     pub(crate) schema: fn() -> Value,
 }
 
 impl JsonEvents {
-    pub(crate) fn of<T: Serialize + DeserializeOwned>(write: fn(&[u8]) -> Result<String, String>) -> Self {
+    pub(crate) fn of<T: Serialize + DeserializeOwned>(write: fn(&[u8]) -> Result<String, JsonError>) -> Self {
         Self { write, schema: || schema::of::<T>().json }
     }
 }
@@ -74,10 +91,10 @@ pub(crate) struct JsonRoute {
     pub(crate) is_idempotent: bool,
     /// True if the message changes nothing.
     pub(crate) is_query: bool,
-    read_message: fn(&[u8], &Schema, Encoding) -> Result<Bytes, String>,
+    read_message: fn(&[u8], &Schema, Encoding) -> Result<Bytes, JsonError>,
     /// Reads the content of an encoded message, for a call with an idempotency key.
     pub(crate) read_content: fn(Receiver, &[u8], Encoding) -> Result<Box<KeyedContent>>,
-    pub(crate) write_reply: fn(&[u8], Encoding) -> Result<Vec<u8>, String>,
+    pub(crate) write_reply: fn(&[u8], Encoding) -> Result<Vec<u8>, JsonError>,
     schemas: LazyLock<[Schema; 2]>,
     pub(crate) docs: RouteDocs,
 }
@@ -134,7 +151,7 @@ impl JsonRoute {
                 }
             },
             write_reply: |bytes, encoding| {
-                let reply: M::Reply = decode(bytes, encoding).map_err(|why| why.to_string())?;
+                let reply: M::Reply = decode(bytes, encoding)?;
                 untyped::to_string(&reply).map(String::into_bytes)
             },
             schemas: LazyLock::new(|| [schema::of::<M>(), schema::of::<M::Reply>()]),
@@ -143,7 +160,7 @@ impl JsonRoute {
     }
 
     /// Converts the JSON of a message into an encoding.
-    pub(crate) fn read_message(&self, json: &[u8], encoding: Encoding) -> Result<Bytes, String> {
+    pub(crate) fn read_message(&self, json: &[u8], encoding: Encoding) -> Result<Bytes, JsonError> {
         (self.read_message)(json, &self.schemas[0], encoding)
     }
 
@@ -192,7 +209,7 @@ pub(crate) fn schema_of<T: DeserializeOwned>() -> Value {
 }
 
 /// See [`ReadArgs`].
-pub(crate) fn read_args<T: Serialize + DeserializeOwned>(json: &str) -> Result<Bytes, String> {
+pub(crate) fn read_args<T: Serialize + DeserializeOwned>(json: &str) -> Result<Bytes, JsonError> {
     convert::<T>(json.as_bytes(), &schema::of::<T>(), Encoding::Positional)
 }
 
@@ -200,11 +217,9 @@ fn convert<T: Serialize + DeserializeOwned>(
     json: &[u8],
     schema: &Schema,
     encoding: Encoding,
-) -> Result<Bytes, String> {
+) -> Result<Bytes, JsonError> {
     if schema.is_endless {
-        return Err(
-            "its type contains itself through options and newtypes alone, so it has no JSON form".into()
-        );
+        return Err(JsonError::EndlessType);
     }
-    encode(&text::read::<T>(json).map_err(|why| why.to_string())?, encoding)
+    Ok(encode(&text::read::<T>(json)?, encoding)?)
 }

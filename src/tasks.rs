@@ -41,7 +41,7 @@ macro_rules! task_methods {
         /// The name is empty or longer than 255 bytes, or the actor has 1,024 tasks. The task was not started.
         pub fn spawn(&mut self, name: &str, task: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
             $(self.$check("a task")?;)?
-            let task = Box::pin(async move { task.await.map_err(|why| why.to_string()) });
+            let task = Box::pin(async move { task.await.map_err(tumen_actors::supervision::Failure::of) });
             let spawned = self.$($spawner).+.spawn(name, task);
             spawned.map_err(|why| $crate::Error::refused(format!("the task {name:.255} was not started: {why}")))
         }

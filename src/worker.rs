@@ -27,7 +27,9 @@ pub use handlers::WorkerHandlers;
 pub(crate) use handlers::{WorkerKindResult, worker_kind};
 pub use merge::Merge;
 pub use message::Message;
-pub(crate) use message::{check_key, decode, decode_message, encode, encode_named_after, encode_reply};
+pub(crate) use message::{
+    EncodeError, check_key, decode, decode_message, encode, encode_named_after, encode_reply,
+};
 pub use replicated::{Query, Replicated};
 pub(crate) use state_machine::replicated_kind;
 pub use stored::StoredState;

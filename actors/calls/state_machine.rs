@@ -19,6 +19,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::transaction::Transaction;
 use tumen_core::table::{Part, Payload};
 
+use super::errors::MachineError;
 use super::worker::{RunningWorker, WorkerInfo};
 use crate::table::Table;
 
@@ -26,45 +27,45 @@ use crate::table::Table;
 pub trait StateMachine: Any + Send {
     /// Applies a change that another run of the same worker committed. The error says why the bytes are unreadable: the
     /// replica is damaged, or the nodes run different programs.
-    fn apply(&mut self, change: &[u8]) -> Result<(), String>;
+    fn apply(&mut self, change: &[u8]) -> Result<(), MachineError>;
 
     /// Applies all changes of one log entry. After an error none of them is applied. Only a machine that overrides this
     /// method can read changes with field names.
-    fn apply_all(&mut self, changes: &[Change]) -> Result<Completeness, String> {
+    fn apply_all(&mut self, changes: &[Change]) -> Result<Completeness, MachineError> {
         for change in changes {
             match change.encoding {
                 Encoding::Positional => self.apply(&change.payload.bytes())?,
-                Encoding::Named => return Err("it was written in the encoding with field names".to_owned()),
+                Encoding::Named => return Err(MachineError::NamedEncoding),
             }
         }
         Ok(Completeness::Complete)
     }
 
     /// Creates another worker with the same state. Later changes of one don't affect the other.
-    fn fork(&self) -> Result<Box<dyn StateMachine>, String>;
+    fn fork(&self) -> Result<Box<dyn StateMachine>, MachineError>;
 
     /// Serialises the whole state.
-    fn snapshot(&self) -> Result<Bytes, String>;
+    fn snapshot(&self) -> Result<Bytes, MachineError>;
 
     /// Replaces the state by a snapshot of [`Self::snapshot`]. After an error nothing has changed.
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String>;
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError>;
 
     /// Serialises the whole state for the store and for other replicas, in this encoding if the machine supports it.
-    fn write_state(&self, encoding: Encoding) -> Result<StoredState, String> {
+    fn write_state(&self, encoding: Encoding) -> Result<StoredState, MachineError> {
         let _ = encoding;
         Ok(StoredState { format: None, bytes: self.snapshot()? })
     }
 
     /// As [`Self::write_state`], without data of another version that this program only keeps. Replicas compare these bytes.
-    fn write_known_state(&self, encoding: Encoding) -> Result<StoredState, String> {
+    fn write_known_state(&self, encoding: Encoding) -> Result<StoredState, MachineError> {
         self.write_state(encoding)
     }
 
     /// Replaces the state by what [`Self::write_state`] wrote on any node. After an error nothing has changed.
-    fn read_state(&mut self, state: &StoredState) -> Result<Completeness, String> {
+    fn read_state(&mut self, state: &StoredState) -> Result<Completeness, MachineError> {
         match state.format {
             None => self.restore(&state.bytes).map(|()| Completeness::Complete),
-            Some(_) => Err("it was written by a newer version of tumen".to_owned()),
+            Some(_) => Err(MachineError::NewerFormat),
         }
     }
 

@@ -19,11 +19,12 @@ use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::Supervision;
 
 pub use self::guarded_machine::GuardedMachine;
+use super::errors::MergeError;
 use super::kept_reply::KeptReply;
 use super::merging;
 use super::state_machine::{ChangeBuffer, StateMachineFactory};
-use crate::supervision::StopSignal;
 pub(crate) use crate::supervision::panic_text;
+use crate::supervision::{Failure, StopSignal};
 use crate::tasks::Tasks;
 
 /// The node and the partition where a worker runs, with its fencing token.
@@ -82,7 +83,7 @@ pub trait RunningWorker: Send + 'static {
     }
 
     /// The worker has become primary and has handled no message yet. The runtime logs what it commits here.
-    fn promote(&mut self) -> BoxFuture<'_, Result<(), String>> {
+    fn promote(&mut self) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async { Ok(()) })
     }
 
@@ -98,15 +99,15 @@ pub trait RunningWorker: Send + 'static {
     /// The error says why `state` can't be merged.
     ///
     /// [`StateMachine::snapshot`]: super::state_machine::StateMachine::snapshot
-    fn changes_to_merge(&self, state: &[u8]) -> Result<Vec<Bytes>, String> {
+    fn changes_to_merge(&self, state: &[u8]) -> Result<Vec<Bytes>, MergeError> {
         let _ = state;
-        Err("this kind of worker cannot merge states".into())
+        Err(MergeError::Unsupported)
     }
 
     /// Applies one of these changes and commits it to the buffer. After an error nothing has changed.
-    fn apply_change(&mut self, change: Bytes) -> Result<(), String> {
+    fn apply_change(&mut self, change: Bytes) -> Result<(), MergeError> {
         let _ = change;
-        Err("this kind of worker cannot merge states".into())
+        Err(MergeError::Unsupported)
     }
 
     /// Time at which the worker's first timer is due.
@@ -127,7 +128,7 @@ pub trait RunningWorker: Send + 'static {
 
 /// Starts a worker. The error says why it failed; the runtime retries with back-off.
 pub type WorkerStarter =
-    Arc<dyn Fn(WorkerInfo) -> BoxFuture<'static, Result<Box<dyn RunningWorker>, String>> + Send + Sync>;
+    Arc<dyn Fn(WorkerInfo) -> BoxFuture<'static, Result<Box<dyn RunningWorker>, Failure>> + Send + Sync>;
 
 /// A kind of worker that a node hosts.
 #[derive(Clone)]

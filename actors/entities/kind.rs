@@ -24,6 +24,7 @@ use super::busy_keys::BusyKeys;
 use super::effect_kind::EffectKind;
 use super::index::changes::IndexValues;
 use super::post::Post;
+use super::state_errors::{ReadStateError, WriteStateError};
 use super::timers::EntityTimers;
 use crate::calls::state_machine::DurableLog;
 use crate::clock::Clock;
@@ -146,10 +147,10 @@ pub trait EntityType: Send + Sync + 'static {
     fn handles(&self, message: MessageId) -> bool;
 
     /// Returns the reason if a stored state can't be read.
-    fn check(&self, stored: &EntityRecord) -> Result<(), String>;
+    fn check(&self, stored: &EntityRecord) -> Result<(), ReadStateError>;
 
     /// Returns the values of a stored state in each index, or the reason why it can't be read.
-    fn index_values(&self, stored: &EntityRecord) -> Result<Vec<IndexValues>, String>;
+    fn index_values(&self, stored: &EntityRecord) -> Result<Vec<IndexValues>, ReadStateError>;
 }
 
 /// An entity as an object in memory.
@@ -158,7 +159,7 @@ pub trait LiveEntity: Send + 'static {
     fn handle(&mut self, trigger: Trigger) -> BoxFuture<'_, Reply>;
 
     /// Serialises the state, and takes the changes of its collections. `stored` is its present record.
-    fn encode(&self, stored: Option<&EntityRecord>) -> Result<EncodedState, String>;
+    fn encode(&self, stored: Option<&EntityRecord>) -> Result<EncodedState, WriteStateError>;
 
     /// The scope that it received when it was loaded.
     fn scope(&mut self) -> &mut EntityScope;

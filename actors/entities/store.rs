@@ -25,9 +25,11 @@ use tumen_core::supervision::{Activity, ActorName};
 use tumen_core::table::Part;
 
 use super::kind::EntityKinds;
-use crate::calls::{ChangeBuffer, Kinds, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind};
+use crate::calls::{
+    ChangeBuffer, Kinds, MachineError, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind,
+};
 use crate::codec;
-use crate::supervision::{Count, Fault, Overseer, catch_panic};
+use crate::supervision::{Count, Fault, Overseer, Panic, catch_panic};
 use crate::table::{self, Table, TableError};
 
 /// Maximum length of a page without its last entity, in bytes.
@@ -91,7 +93,7 @@ impl EntityStore {
 
         let answered =
             match overseer.and_then(Overseer::injector).and_then(|inject| inject(&entity(), activity)) {
-                Some(Fault::Panic(why)) => Err(why),
+                Some(Fault::Panic(why)) => Err(Panic(why)),
                 Some(Fault::Fail(why)) => Ok(Err(CallError::Rejected(why))),
                 // A synchronous query can't wait.
                 Some(Fault::Wait(_)) | None => catch_panic(noted),
@@ -150,21 +152,22 @@ impl StateMachine for EntityStore {
         Some(Part::Entities)
     }
 
-    fn apply(&mut self, change: &[u8]) -> Result<(), String> {
-        self.table.apply(None, std::iter::once((Part::Entities, change))).map_err(|why| why.to_string())
+    fn apply(&mut self, change: &[u8]) -> Result<(), MachineError> {
+        self.table.apply(None, std::iter::once((Part::Entities, change))).map_err(MachineError::Table)
     }
 
-    fn fork(&self) -> Result<Box<dyn StateMachine>, String> {
-        Err("entities are rows of the replica's table, which is never copied".into())
+    fn fork(&self) -> Result<Box<dyn StateMachine>, MachineError> {
+        Err(MachineError::unwritable("entities are rows of the replica's table, which is never copied"))
     }
 
-    fn snapshot(&self) -> Result<Bytes, String> {
-        Ok(self.table.committed().encode_entities().ok_or("the entities are in files")?.into())
+    fn snapshot(&self) -> Result<Bytes, MachineError> {
+        let encoded = self.table.committed().encode_entities();
+        Ok(encoded.ok_or_else(|| MachineError::unwritable("the entities are in files"))?.into())
     }
 
     /// Only a new replica reads a snapshot, and it drops its table after an error.
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        self.table.load(Part::Entities, snapshot).map_err(|why| why.to_string())
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError> {
+        self.table.load(Part::Entities, snapshot).map_err(MachineError::Table)
     }
 
     fn query(&self, message: MessageId, body: Bytes) -> Reply {

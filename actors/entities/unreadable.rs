@@ -12,6 +12,7 @@ use tumen_core::entities::{EntityRecord, split_id};
 use tumen_core::wire::stable_hash;
 
 use super::kind::EntityKinds;
+use super::state_errors::ReadStateError;
 use crate::table::Table;
 
 /// Pause between two rounds of checks. The partition handles messages meanwhile.
@@ -131,7 +132,7 @@ impl UnreadableEntities {
     fn error_of(&self, stored: &EntityRecord) -> Option<String> {
         let kind = self.kinds.get(stored.kind_and_key().0).ok()?;
         let checked = catch_unwind(AssertUnwindSafe(|| kind.code.check(stored)));
-        checked.unwrap_or_else(|_| Err("reading it panicked".into())).err()
+        checked.unwrap_or(Err(ReadStateError::Panicked)).err().map(|why| why.to_string())
     }
 
     /// An entity was changed or deleted. A change of its reminders alone leaves it unreadable.

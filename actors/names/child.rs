@@ -20,7 +20,7 @@ use tumen_core::supervision::{ActorName, Restart, Supervision};
 pub(super) use self::actor::{ChildActor, ChildMsg};
 pub(super) use self::control::{ChildControl, NodeDeadline, Outcome};
 use crate::calls::kept_reply::KeptReply;
-use crate::supervision::StopSignal;
+use crate::supervision::{Failure, StopSignal};
 use crate::tasks::Tasks;
 
 /// Default for the maximum duration of a child's start.
@@ -84,7 +84,7 @@ pub trait ChildHost: Send + 'static {
 
     /// Returns `Some` if the child wants to end after the last message: `Ok` in good order, `Err` with the reason of a
     /// failure.
-    fn exit_request(&mut self) -> Option<Result<(), String>> {
+    fn exit_request(&mut self) -> Option<Result<(), Failure>> {
         None
     }
 

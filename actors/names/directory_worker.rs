@@ -26,7 +26,7 @@ use tumen_core::supervision::Supervision;
 use super::conflicts::Resolver;
 use super::table::{NameTable, Step};
 use crate::calls::state_machine::{ChangeBuffer, StateMachine};
-use crate::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use crate::calls::{MachineError, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::cluster::snapshots::Snapshots;
@@ -131,8 +131,8 @@ fn empty_step() -> Step {
 }
 
 impl StateMachine for DirectoryWorker {
-    fn apply(&mut self, change: &[u8]) -> Result<(), String> {
-        let change: Change = codec::decode_body(change).map_err(|why| why.to_string())?;
+    fn apply(&mut self, change: &[u8]) -> Result<(), MachineError> {
+        let change: Change = codec::decode_body(change).map_err(MachineError::unreadable)?;
         let Some(step) = self.table_feed.as_mut().and_then(|feed| feed.step.as_mut()) else {
             self.directory.apply(&change);
             return Ok(());
@@ -199,18 +199,18 @@ impl StateMachine for DirectoryWorker {
         }
     }
 
-    fn fork(&self) -> Result<Box<dyn StateMachine>, String> {
+    fn fork(&self) -> Result<Box<dyn StateMachine>, MachineError> {
         let directory = self.directory.clone();
         let context = self.context.clone();
         Ok(Box::new(Self { directory, context, table_feed: None }))
     }
 
-    fn snapshot(&self) -> Result<Bytes, String> {
-        codec::encode_state(&self.directory).map_err(|why| why.to_string())
+    fn snapshot(&self) -> Result<Bytes, MachineError> {
+        codec::encode_state(&self.directory).map_err(MachineError::unwritable)
     }
 
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        self.directory = codec::read_state(snapshot).map_err(|why| why.to_string())?;
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError> {
+        self.directory = codec::read_state(snapshot).map_err(MachineError::unreadable)?;
         if let Some(feed) = &mut self.table_feed {
             *feed = TableFeed::full(feed.partition);
         }

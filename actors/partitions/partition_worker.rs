@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::call_chain::{ActorLabel, CallChain, worker_label};
 use tumen_core::partitions::entry::KindIndex;
-use tumen_core::partitions::request::MessageId;
+use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::supervision::Activity;
 
 use self::life::{AbsentWorker, Failures, Life};
@@ -32,7 +32,7 @@ use crate::calls::worker::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind}
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::replication::{Replication, WorkerLog};
 use crate::supervision::panic_text;
-use crate::supervision::{Interrupted, StopSignal, Watched};
+use crate::supervision::{Failure, Interrupted, StopSignal, Watched};
 use crate::tasks::Tasks;
 
 /// Interval at which a due timer that must not run is checked again.
@@ -110,7 +110,7 @@ impl PartitionWorker {
         &self,
         message: PartitionWorkerMsg,
         state: &mut PartitionWorkerState,
-    ) -> Result<(), String> {
+    ) -> Result<(), Failure> {
         // A restore may have begun or ended.
         if self.must_advance(state) {
             Box::pin(self.advance(state)).await?;
@@ -172,7 +172,7 @@ impl PartitionWorker {
             Err(Interrupted::Failed(_)) => state.timers_from = Instant::now() + SUSPENDED_TIMER_CHECK_EVERY,
             Err(why) => return Err(why),
         }
-        log_changes(&mut **worker, state.log.as_ref()).map_err(Interrupted::Failed)
+        log_changes(&mut **worker, state.log.as_ref()).map_err(|why| Interrupted::Failed(why.to_string()))
     }
 
     fn next_timer(&self, state: &PartitionWorkerState) -> Option<Instant> {
@@ -185,13 +185,13 @@ impl PartitionWorker {
 }
 
 /// Logs what a hook or a timer has committed. After an error the worker's state is ahead of the log.
-fn log_changes(worker: &mut dyn RunningWorker, log: Option<&WorkerLog>) -> Result<(), String> {
+fn log_changes(worker: &mut dyn RunningWorker, log: Option<&WorkerLog>) -> Result<(), CallError> {
     let changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
     if changes.is_empty() {
         return Ok(());
     }
     match log {
-        Some(log) => log.append_changes(changes).map(drop).map_err(|why| why.to_string()),
+        Some(log) => log.append_changes(changes).map(drop),
         None => Ok(()),
     }
 }

@@ -14,6 +14,7 @@ use tumen_core::partitions::message_names::short_name;
 use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::{Activity, ActorName, Role, Supervision, Trouble, shortened};
 
+use super::failure::Panic;
 use super::history::{History, Past};
 use super::ledger::{Count, KindCount, Ledger};
 use super::observed::RuntimeActor;
@@ -110,7 +111,7 @@ impl Overseer {
     ///
     /// # Errors
     /// It panicked with this text.
-    pub fn call<T>(&self, name: &ActorName, function: impl FnOnce() -> T) -> Result<T, String> {
+    pub fn call<T>(&self, name: &ActorName, function: impl FnOnce() -> T) -> Result<T, Panic> {
         let watched = self.watch(name.clone(), Supervision::new());
         watched.instance().polls.record(Activity::Other, None, || catch_panic(function)).inspect_err(|why| {
             self.count(name, Count::Panic);

@@ -20,6 +20,7 @@ use tumen_core::crashes::Work;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{Activity, Supervision, shortened};
 
+use super::failure::Panic;
 use super::ledger::Count;
 use super::overseer::{Fault, Injector};
 use super::watched::{Waiter, Watched};
@@ -184,7 +185,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         let poll = || catch_panic(attributed);
         match guard.watched.instance().polls.record(guard.activity, guard.entity, poll) {
             Ok(polled) => polled.map(Ok),
-            Err(why) => Poll::Ready(Err(Interrupted::Panicked(why))),
+            Err(Panic(why)) => Poll::Ready(Err(Interrupted::Panicked(why))),
         }
     }
 }
@@ -375,8 +376,8 @@ impl Drop for Guard<'_> {
 /// # Errors
 /// It panicked with this text.
 #[inline]
-pub fn catch_panic<T>(function: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(function)).map_err(|panic| panic_text(&*panic))
+pub fn catch_panic<T>(function: impl FnOnce() -> T) -> Result<T, Panic> {
+    catch_unwind(AssertUnwindSafe(function)).map_err(|panic| Panic(panic_text(&*panic)))
 }
 
 /// The message of a panic.

@@ -111,10 +111,10 @@ impl<M: ractor::Message> LinkedActor<M> {
     }
 
     /// Returns how the actor has ended, if it has.
-    pub fn exit(&self) -> Option<Result<(), String>> {
+    pub fn exit(&self) -> Option<Result<(), Interrupted>> {
         let has_ended =
             self.shared.exit.get().is_some() || self.actor.get_status() >= ractor::ActorStatus::Stopping;
-        has_ended.then(|| self.shared.exit().map_err(|why| why.to_string()))
+        has_ended.then(|| self.shared.exit())
     }
 
     pub(super) fn keeper(&self, is_owner: bool) -> ActorKeeper {

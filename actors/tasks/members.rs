@@ -8,12 +8,12 @@ use tumen_core::supervision::Activity;
 
 use super::linked_actor::{ActorKeeper, KillOnDrop};
 use super::{Owner, State, Tasks};
-use crate::supervision::{Count, Interrupted, Part, StopSignal};
+use crate::supervision::{Count, Failure, Interrupted, Part, StopSignal};
 use crate::task;
 
 /// The work of a member.
 pub(super) enum Job {
-    Task(BoxFuture<'static, Result<(), String>>),
+    Task(BoxFuture<'static, Result<(), Failure>>),
     Actor(ActorKeeper),
 }
 
@@ -92,7 +92,7 @@ impl Alive {
     async fn run_task(
         &self,
         owner: Owner,
-        future: BoxFuture<'static, Result<(), String>>,
+        future: BoxFuture<'static, Result<(), Failure>>,
     ) -> Result<(), Interrupted> {
         // The task that this one replaces may be in a poll on another thread.
         self.tasks.wait_for_aborted().await;
@@ -102,7 +102,7 @@ impl Alive {
         drop(watched);
         let run = own.run(Activity::Other, future).linked();
         let run = if is_entity { run.of_entity(&label, own.policy()) } else { run };
-        run.within(Duration::MAX).await?.map_err(Interrupted::Failed)
+        run.within(Duration::MAX).await?.map_err(|Failure(why)| Interrupted::Failed(why))
     }
 
     /// Ends the owner, unless it has cancelled this member or is stopping anyway.

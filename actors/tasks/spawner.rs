@@ -10,7 +10,7 @@ use ractor::Actor;
 
 use super::members::Job;
 use super::{LinkedActor, SpawnError, Tasks};
-use crate::supervision::catch_panic;
+use crate::supervision::{Failure, catch_panic};
 
 /// Number of tasks and linked actors of one owner.
 const MEMBERS_MAX: usize = 1024;
@@ -43,7 +43,7 @@ impl Spawner {
     pub fn spawn(
         &mut self,
         name: &str,
-        task: BoxFuture<'static, Result<(), String>>,
+        task: BoxFuture<'static, Result<(), Failure>>,
     ) -> Result<(), SpawnError> {
         self.check_room(name)?;
         self.staged.get_mut().insert(name.into(), Some(Job::Task(task)));

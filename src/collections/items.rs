@@ -350,15 +350,22 @@ pub(super) fn encode_item<T: Serialize + DeserializeOwned>(key: &[u8], item: &T)
     let encode = || {
         let bytes = encoding::encode(item).map_err(|why| format!("an item cannot be encoded: {why}"))?;
         encoding::decode::<T>(&bytes).map_err(|why| format!("an item would not read back: {why}"))?;
-        checked_row(key, &bytes)
+        checked_row(key, &bytes).map_err(|why| why.to_string())
     };
     binding::with(Binding::None, encode).0.map_err(Error::invalid)
 }
 
-pub(super) fn checked_row(key: &[u8], value: &[u8]) -> Result<Row, String> {
+/// An encoded item exceeds [`ITEM_LEN_MAX`].
+#[derive(Debug, thiserror::Error)]
+#[error("an item has at most {ITEM_LEN_MAX} bytes, not {len}")]
+pub(crate) struct ItemTooLong {
+    len: usize,
+}
+
+pub(super) fn checked_row(key: &[u8], value: &[u8]) -> Result<Row, ItemTooLong> {
     match value.len() {
         ..=ITEM_LEN_MAX => Ok(Row::put(key, &[value])),
-        len => Err(format!("an item has at most {ITEM_LEN_MAX} bytes, not {len}")),
+        len => Err(ItemTooLong { len }),
     }
 }
 

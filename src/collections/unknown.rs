@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tumen_core::encoding::{self, Container, Outcome, Place, Rewrite, keep_unknown_in};
 use tumen_core::table::{CollectionId, Row};
 
-use super::items::checked_row;
+use super::items::{ItemTooLong, checked_row};
 use crate::worker::stored::Reading;
 
 /// Length of the items that are remembered for one handler, in bytes.
@@ -46,6 +46,19 @@ pub(crate) struct ChangedItems {
     pub(super) rows: BTreeSet<Row>,
     /// The items that `insert` and `set` have replaced, by their keys.
     pub(super) replaced: BTreeMap<Row, StoredItem>,
+}
+
+/// Why a handler's changes can't keep the data of another version.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KeepError {
+    #[error(
+        "one handler has read more than 16 MiB of items with data that this version doesn't know; read fewer at once"
+    )]
+    TooMuchRead,
+    #[error(transparent)]
+    Unmergeable(#[from] encoding::Error),
+    #[error(transparent)]
+    TooLong(#[from] ItemTooLong),
 }
 
 impl StoredItem {
@@ -101,11 +114,9 @@ impl Seen {
         state: Place<'_>,
         present: &[CollectionId],
         changed: &mut [ChangedItems],
-    ) -> Result<Option<Vec<u8>>, String> {
+    ) -> Result<Option<Vec<u8>>, KeepError> {
         if self.is_incomplete {
-            return Err("one handler has read more than 16 MiB of items with data that this version doesn't know; read \
-                        fewer at once"
-                .into());
+            return Err(KeepError::TooMuchRead);
         }
 
         let mut places = vec![state];
@@ -125,7 +136,7 @@ impl Seen {
             }));
         }
 
-        let mut completed = keep_unknown_in(&places).map_err(|why| why.to_string())?;
+        let mut completed = keep_unknown_in(&places)?;
         let mut values = completed.split_off(first_written).into_iter();
         for collection in changed {
             let rows = collection.puts().zip(&mut values);

@@ -28,6 +28,7 @@ use tumen_core::partitions::request::{CallError, MessageId};
 
 pub use self::cancelling::{CancelEffects, CancelledEffects};
 pub use self::context::{EffectContext, EffectId};
+use super::registration_error::RegistrationError;
 use super::{Entity, EntityContext, EntityMethods};
 use crate::error::{Error, Result, TypedError};
 use crate::methods::errors::MethodError;
@@ -184,19 +185,17 @@ pub(super) fn kind_of<P: Effect>(node: NodeCell) -> EffectKind {
 pub(super) fn register(
     application: &mut Application,
     effects: &[fn(NodeCell) -> EffectKind],
-) -> Result<Vec<Arc<EffectKind>>, String> {
+) -> Result<Vec<Arc<EffectKind>>, RegistrationError> {
     let mut kinds: Vec<Arc<EffectKind>> = Vec::new();
     for create in effects {
         let kind = create(application.node());
         let name = kind.name;
         // The name becomes a part of the receiver's kind, which ends at the first slash and has no space.
         if kinds.iter().any(|other| other.name == name) || name.contains(['/', ' ']) {
-            return Err(format!("the name {name:?} of an effect is invalid or occurs twice: check #[was]"));
+            return Err(RegistrationError::EffectName(name));
         }
         if !kind.policy.is_valid() {
-            return Err(format!(
-                "the effect {name} needs `within`, `attempts`, `first_pause` and `concurrency` above zero"
-            ));
+            return Err(RegistrationError::EffectPolicy(name));
         }
         application.message_names.push(vec![name]);
         kinds.push(Arc::new(kind));

@@ -10,6 +10,7 @@ use super::context::EntityContext;
 use super::entity_ref::EntityRef;
 use super::traits::{Entity, EntityAsyncQuery};
 use crate::error::{Error, Result};
+use crate::json::{JsonError, untyped};
 use crate::node::EncodedMessage;
 use crate::worker::{Message, decode, encode_named_after};
 
@@ -143,7 +144,7 @@ impl<E: EntityEvents> EntityRef<E> {
 }
 
 /// Converts a stored event into JSON.
-pub(super) fn event_as_json<E: EntityEvents>(event: &[u8]) -> Result<String, String> {
-    let event: E::Event = decode(event, Encoding::Named).map_err(|why| why.to_string())?;
-    crate::json::untyped::to_string(&event)
+pub(super) fn event_as_json<E: EntityEvents>(event: &[u8]) -> Result<String, JsonError> {
+    let event: E::Event = decode(event, Encoding::Named)?;
+    untyped::to_string(&event)
 }

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::entities::{
     EffectKind, EncodedState, EntityCounters, EntityKind, EntityScope, EntityTimers, EntityType, IndexValues,
-    LiveEntity, Trigger,
+    LiveEntity, ReadStateError, Trigger, WriteStateError,
 };
 use tumen_actors::table::Table;
 use tumen_core::Kind;
@@ -24,6 +24,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use super::context::{EntityContext, RunHandler, run_handler};
 use super::effects::{self, Effect};
 use super::events::{EntityEvents, event_as_json};
+use super::registration_error::RegistrationError;
 use super::schedules;
 use super::sending::Returned;
 use super::state::{self, Surplus, state_as_json};
@@ -156,11 +157,11 @@ impl<E> fmt::Debug for EntityHandlers<E> {
 pub(crate) fn register<E: Entity>(
     application: &mut Application,
     messages: impl FnOnce(EntityHandlers<E>) -> EntityHandlers<E>,
-) -> Result<(), String> {
-    let kind = Kind::new(E::KIND)
-        .map_err(|why| format!("the entity {} has an invalid KIND: {why}", type_name::<E>()))?;
+) -> Result<(), RegistrationError> {
+    let kind =
+        Kind::new(E::KIND).map_err(|why| RegistrationError::InvalidKind { entity: type_name::<E>(), why })?;
     if application.json.states.insert(E::KIND, state_as_json::<E>).is_some() {
-        return Err(format!("the kind of entity {kind} is registered twice: give one of them another KIND"));
+        return Err(RegistrationError::SameKind(kind));
     }
 
     let empty = EntityHandlers {
@@ -175,10 +176,11 @@ pub(crate) fn register<E: Entity>(
     let EntityHandlers { handlers, queries, called_queries, routes, events, effects, indexes } =
         messages(E::register_methods(empty));
 
-    let same_name = |SameName { name, first, second }| {
-        format!(
-            "{kind} handles {first} and {second}, which have the same name {name:?}: give one of them another Message::name"
-        )
+    let same_name = |SameName { name, first, second }| RegistrationError::SameName {
+        kind: kind.clone(),
+        name,
+        first,
+        second,
     };
     let handlers = handlers.sorted().map_err(same_name)?;
     let queries = queries.sorted().map_err(same_name)?;
@@ -252,11 +254,11 @@ impl<E: Entity> EntityType for TypedKind<E> {
         find_message(&self.handlers, message).is_some()
     }
 
-    fn check(&self, stored: &EntityRecord) -> Result<(), String> {
+    fn check(&self, stored: &EntityRecord) -> Result<(), ReadStateError> {
         state::check::<E>(stored)
     }
 
-    fn index_values(&self, stored: &EntityRecord) -> Result<Vec<IndexValues>, String> {
+    fn index_values(&self, stored: &EntityRecord) -> Result<Vec<IndexValues>, ReadStateError> {
         let state = state::read_without_items::<E>(stored)?;
         Ok(self.indexes.iter().map(|index| (index.values_of)(&state)).collect())
     }
@@ -318,7 +320,7 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
         }
     }
 
-    fn encode(&self, stored: Option<&EntityRecord>) -> Result<EncodedState, String> {
+    fn encode(&self, stored: Option<&EntityRecord>) -> Result<EncodedState, WriteStateError> {
         state::write(&self.state, &self.cx.scope, stored, &self.surplus)
     }
 

@@ -4,9 +4,8 @@ use std::cell::{Cell, OnceCell};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use tumen_actors::entities::{EncodedState, EntityScope};
+use tumen_actors::entities::{EncodedState, EntityScope, ReadStateError, WriteStateError};
 use tumen_actors::table::Table;
-use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::encoding::{self, Container, Encoding, Outcome, Place, rewrite};
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::events::holds_events;
@@ -73,12 +72,12 @@ pub(super) fn state_as_json<E: Entity>(copy: EntityCopy) -> Result<Vec<u8>, Erro
 }
 
 /// Returns the reason if a state can't be read.
-pub(super) fn check<E: Entity>(record: &EntityRecord) -> Result<(), String> {
+pub(super) fn check<E: Entity>(record: &EntityRecord) -> Result<(), ReadStateError> {
     read_without_items::<E>(record).map(drop)
 }
 
 /// Decodes a state whose collections are never read.
-pub(super) fn read_without_items<E: Entity>(record: &EntityRecord) -> Result<E, String> {
+pub(super) fn read_without_items<E: Entity>(record: &EntityRecord) -> Result<E, ReadStateError> {
     binding::unread(|| decode(record)).map(|(state, _)| state)
 }
 
@@ -104,7 +103,7 @@ pub(super) fn load<E: Entity>(record: &EntityRecord, table: &Table) -> Result<(E
     Ok((state, Surplus { has_unknown: has_unknown.into(), has_duplicates, seen }))
 }
 
-fn decode<E: Entity>(record: &EntityRecord) -> Result<(E, Reading), String> {
+fn decode<E: Entity>(record: &EntityRecord) -> Result<(E, Reading), ReadStateError> {
     if !record.has_collections() {
         return decode_or_migrate(record);
     }
@@ -116,7 +115,7 @@ fn decode<E: Entity>(record: &EntityRecord) -> Result<(E, Reading), String> {
         && let Ok(known) = binding::unread(|| encoding::encode(&state))
         && ids_in(&known).into_iter().filter(|id| record.owns(*id)).count() > held
     {
-        return Err("it has a collection where this version has a text or a JSON value".into());
+        return Err(ReadStateError::CollectionAsText);
     }
     Ok((state, reading))
 }
@@ -132,21 +131,19 @@ fn ids_in(state: &[u8]) -> BTreeSet<CollectionId> {
     text.split(':').filter(|part| part.len() == 32).filter_map(CollectionId::parse).collect()
 }
 
-fn decode_or_migrate<E: Entity>(record: &EntityRecord) -> Result<(E, Reading), String> {
+fn decode_or_migrate<E: Entity>(record: &EntityRecord) -> Result<(E, Reading), ReadStateError> {
     let version = record.version();
     let bytes = record.state();
     match version.cmp(&E::STATE_VERSION) {
-        Ordering::Equal => decode_state(bytes).map_err(|why| why.to_string()),
+        Ordering::Equal => decode_state(bytes).map_err(ReadStateError::Malformed),
         Ordering::Less => E::migrate(version, StoredState { bytes, encoding: Encoding::Named })
             .map(|state| (state, Reading::default()))
-            .map_err(|why| why.to_string()),
-        Ordering::Greater => {
-            Err(format!("it has STATE_VERSION {version}, this program {}", E::STATE_VERSION))
-        }
+            .map_err(|why| ReadStateError::Migration(why.to_string())),
+        Ordering::Greater => Err(ReadStateError::NewerVersion { stored: version, known: E::STATE_VERSION }),
     }
 }
 
-fn unreadable(record: &EntityRecord, why: &str) -> CallError {
+fn unreadable(record: &EntityRecord, why: &ReadStateError) -> CallError {
     refusal::refused(format!(
         "the state of {:?} cannot be read: {why}; it stays stored; deploy a version that can read it, or show and \
          delete it with `tumen entity`",
@@ -160,9 +157,9 @@ pub(super) fn write<E: Entity>(
     scope: &EntityScope,
     stored: Option<&EntityRecord>,
     surplus: &Surplus,
-) -> Result<EncodedState, String> {
+) -> Result<EncodedState, WriteStateError> {
     let mut saving = binding::saving(&scope.table, surplus.seen.get().cloned(), || encoding::encode(state))
-        .map_err(|why| why.to_string())?;
+        .map_err(WriteStateError::Unwritable)?;
     // This comes first, because it changes the items and may add handles that `check_collections` must keep.
     binding::unread(|| complete::<E>(&mut saving, stored, surplus))?;
     let mut saved = saving.saved;
@@ -178,17 +175,17 @@ fn check_collections(
     saved: &mut EncodedState,
     scope: &EntityScope,
     stored: Option<&EntityRecord>,
-) -> Result<(), String> {
+) -> Result<(), WriteStateError> {
     let EncodedState { bytes, collections, created, .. } = saved;
     if !created.is_empty() && !scope.log.has_tables() {
-        return Err(needs_upgrade("a collection"));
+        return Err(WriteStateError::NeedsUpgrade);
     }
 
     collections.sort_unstable();
     created.sort_unstable();
     let is_own = |id| created.binary_search(id).is_ok() || stored.is_some_and(|stored| stored.owns(*id));
     if !collections.iter().all(is_own) || collections.windows(2).any(|pair| pair[0] == pair[1]) {
-        return Err("it has a collection twice, or one that belongs to another entity or was deleted".into());
+        return Err(WriteStateError::ForeignCollection);
     }
 
     // A field that only another version knows keeps its collection.
@@ -209,7 +206,7 @@ fn complete<E: Entity>(
     saving: &mut Saving,
     stored: Option<&EntityRecord>,
     surplus: &Surplus,
-) -> Result<(), String> {
+) -> Result<(), WriteStateError> {
     let Saving { saved, changed, seen, .. } = saving;
     // This precedes every return, so that the next handler doesn't inherit the items that this one has read.
     let seen = seen.take().map(|seen| surplus.seen.get_or_init(|| seen).take()).unwrap_or_default();
@@ -236,12 +233,9 @@ fn complete<E: Entity>(
         was_read: true,
         outcome: Outcome::Written(&saved.bytes),
     };
-    let completed = seen.complete(place, &saved.collections, changed).map_err(|why| {
-        format!(
-            "{why}; deploy the version that wrote this data, or raise STATE_VERSION to drop it from the state; an item \
-             drops a field that it declares with #[serde(default, skip_serializing)]"
-        )
-    })?;
+    let completed = seen
+        .complete(place, &saved.collections, changed)
+        .map_err(|why| WriteStateError::LosesUnknownData(Box::new(why)))?;
 
     if let Some(bytes) = completed {
         surplus.has_unknown.set(true);
@@ -250,19 +244,13 @@ fn complete<E: Entity>(
     Ok(())
 }
 
-fn check_read_back<E: Entity>(saved: &EncodedState) -> Result<(), String> {
+fn check_read_back<E: Entity>(saved: &EncodedState) -> Result<(), WriteStateError> {
     let (decoded, held) = binding::counting(|| encoding::decode::<E>(&saved.bytes));
     if let Err(why) = decoded {
-        return Err(format!(
-            "it would not read back: {why}; a field with skip_serializing_if needs #[serde(default)] too"
-        ));
+        return Err(WriteStateError::NoReadBack(why));
     }
     if held < saved.collections.len() {
-        return Err(
-            "it would not read back with all its collections; in an untagged enum, put the variant with the \
-                    collection first"
-                .into(),
-        );
+        return Err(WriteStateError::LosesCollection);
     }
     Ok(())
 }

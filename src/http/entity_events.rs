@@ -91,7 +91,7 @@ pub(super) async fn watch(
                 Err(why) => Event::default()
                     .event("missed")
                     .id(id.to_string())
-                    .data(json!({ "unreadable": why }).to_string()),
+                    .data(json!({ "unreadable": why.to_string() }).to_string()),
             },
             // The client connects again, and continues after the last event that it has.
             Err(why) => return Some((failed(why.code(), why.to_string()), None)),

@@ -4,9 +4,10 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use tumen_actors::entities::{self, IndexError};
-use tumen_actors::supervision::catch_panic;
+use tumen_actors::supervision::{Panic, catch_panic};
 use tumen_core::Kind;
 use tumen_core::entities::index::fingerprint;
+use tumen_core::ids::NameError;
 
 use super::{INDEXES_MAX, IndexInfo, IndexValue, IndexValues, Lookup, Match};
 use crate::entity::Entity;
@@ -93,7 +94,7 @@ impl<E: Entity, V: IndexValue> Index<E, V> {
         let function = self.function;
         let values_of = move |entity: &E| {
             let mut values = Values { encoded: Vec::new(), value: PhantomData };
-            catch_panic(|| function(entity, &mut values)).map_err(IndexError::Panicked)?;
+            catch_panic(|| function(entity, &mut values)).map_err(|Panic(why)| IndexError::Panicked(why))?;
             Ok(values.encoded)
         };
         Declared { info: self.info(), values_of: Box::new(values_of) }
@@ -113,15 +114,26 @@ impl<V> Values<V> {
     }
 }
 
+/// A mistake in the indexes of a kind. The node does not start.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DeclarationError {
+    #[error("{kind} has {count} indexes, and at most {INDEXES_MAX} are allowed")]
+    TooMany { kind: &'static str, count: usize },
+    #[error("the index {name:?} of {kind} has an invalid name: {why}")]
+    InvalidName { kind: &'static str, name: &'static str, why: NameError },
+    #[error("{kind} has two indexes with the name {name:?}: rename one of them")]
+    SameName { kind: &'static str, name: &'static str },
+}
+
 /// Returns the mistake in the indexes of a kind.
-pub(crate) fn check_declarations(kind: &str, indexes: &[IndexInfo]) -> Result<(), String> {
+pub(crate) fn check_declarations(kind: &'static str, indexes: &[IndexInfo]) -> Result<(), DeclarationError> {
     if indexes.len() > INDEXES_MAX {
-        return Err(format!("{kind} has {} indexes, and at most {INDEXES_MAX} are allowed", indexes.len()));
+        return Err(DeclarationError::TooMany { kind, count: indexes.len() });
     }
     for (at, &IndexInfo { name, .. }) in indexes.iter().enumerate() {
-        Kind::new(name).map_err(|why| format!("the index {name:?} of {kind} has an invalid name: {why}"))?;
+        Kind::new(name).map_err(|why| DeclarationError::InvalidName { kind, name, why })?;
         if indexes[..at].iter().any(|other| other.name == name) {
-            return Err(format!("{kind} has two indexes with the name {name:?}: rename one of them"));
+            return Err(DeclarationError::SameName { kind, name });
         }
     }
     Ok(())

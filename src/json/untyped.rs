@@ -9,6 +9,7 @@ use serde_json::Value;
 use tumen_core::encoding::{self, json_number};
 use tumen_core::table::Row;
 
+use super::JsonError;
 use crate::collections::binding::CopiedItems;
 use crate::collections::handle::{Handle, Shape};
 use crate::collections::key::{KeyPart, parts_of};
@@ -28,21 +29,21 @@ pub(crate) fn with_items(copy: EntityCopy) -> Result<Value, encoding::Error> {
 }
 
 /// As `serde_json::to_string`, but maps may have any keys.
-pub(crate) fn to_string(value: &impl Serialize) -> Result<String, String> {
+pub(crate) fn to_string(value: &impl Serialize) -> Result<String, JsonError> {
     serde_json::to_string(value).or_else(|_| through_encoding(value))
 }
 
 /// As [`to_string`], and it keeps the numbers that aren't finite, for which `serde_json` writes `null`.
-pub(crate) fn to_whole_string(value: &impl Serialize) -> Result<String, String> {
+pub(crate) fn to_whole_string(value: &impl Serialize) -> Result<String, JsonError> {
     match serde_json::to_string(value) {
         Ok(json) if !json.contains("null") => Ok(json),
         Ok(_) | Err(_) => through_encoding(value),
     }
 }
 
-fn through_encoding(value: &impl Serialize) -> Result<String, String> {
-    let untyped = encoding::encode(value).and_then(|bytes| encoding::decode::<Untyped>(&bytes));
-    serde_json::to_string(&untyped.map_err(|why| why.to_string())?).map_err(|why| why.to_string())
+fn through_encoding(value: &impl Serialize) -> Result<String, JsonError> {
+    let untyped: Untyped = encoding::decode(&encoding::encode(value)?)?;
+    Ok(serde_json::to_string(&untyped)?)
 }
 
 /// Unlike a [`Value`], it keeps the order of fields and the digits of all numbers.

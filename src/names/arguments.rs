@@ -10,11 +10,24 @@ use tumen_core::names::arguments::Arguments;
 use tumen_core::names::{Name, Spec};
 
 use super::Child;
+use crate::json::JsonError;
 use crate::node::Node;
-use crate::worker::encode;
+use crate::worker::{EncodeError, encode};
 
 /// Name of the only parameter of a hand-written child.
 pub(super) const WHOLE: &str = "";
+
+/// Why the arguments of a child can't be written or read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ArgsError {
+    /// The error of [`ArgsWriter::put`] or [`ArgsReader::take`].
+    #[error("{0}")]
+    Parameter(String),
+    #[error(transparent)]
+    Encode(#[from] EncodeError),
+    #[error(transparent)]
+    Json(#[from] JsonError),
+}
 
 /// Collects arguments under their names.
 #[derive(Debug, Default)]
@@ -37,7 +50,7 @@ impl ArgsWriter {
     /// # Errors
     /// It cannot be encoded.
     pub fn put<T: Serialize>(&mut self, name: &'static str, value: &T) -> Result<(), String> {
-        self.values.insert(name, encode(value, Encoding::Named)?);
+        self.values.insert(name, encode(value, Encoding::Named).map_err(|why| why.to_string())?);
         self.fingerprints.insert(name, encoding::fingerprint(value).map_err(|why| why.to_string())?);
         Ok(())
     }
@@ -70,14 +83,14 @@ impl ArgsReader<'_> {
             return Ok(default());
         }
         // A missing `Option` is `None`, as in a message.
-        let none = encode(&None::<()>, Encoding::Named)?;
+        let none = encode(&None::<()>, Encoding::Named).map_err(|why| why.to_string())?;
         encoding::decode(&none).map_err(|_| format!("they lack `{name}`; give that parameter a #[default]"))
     }
 }
 
-pub(super) fn write<C: Child>(args: &C::Args) -> Result<Bytes, String> {
+pub(super) fn write<C: Child>(args: &C::Args) -> Result<Bytes, ArgsError> {
     let mut writer = ArgsWriter::default();
-    C::write_child_args(args, &mut writer)?;
+    C::write_child_args(args, &mut writer).map_err(ArgsError::Parameter)?;
 
     let positional = encode(args, Encoding::Positional)?;
     let named = encode(&writer.values, Encoding::Named)?;
@@ -85,15 +98,16 @@ pub(super) fn write<C: Child>(args: &C::Args) -> Result<Bytes, String> {
     Ok(Arguments { positional: &positional, named: &named, fingerprint }.write())
 }
 
-pub(super) fn read<C: Child>(stored: &[u8]) -> Result<C::Args, String> {
+pub(super) fn read<C: Child>(stored: &[u8]) -> Result<C::Args, ArgsError> {
     let Arguments { positional, named, .. } = Arguments::read(stored);
     let mut reader = ArgsReader { named: encoding::decode(named).ok(), positional };
     // A program that was written for positions may have renamed a parameter or a field.
-    C::read_child_args(&mut reader).or_else(|why| encoding::decode_positional(positional).map_err(|_| why))
+    C::read_child_args(&mut reader)
+        .or_else(|why| encoding::decode_positional(positional).map_err(|_| ArgsError::Parameter(why)))
 }
 
 /// Converts the arguments of an HTTP request.
-pub(super) fn from_json<C: Child>(json: &str) -> Result<Bytes, String> {
+pub(super) fn from_json<C: Child>(json: &str) -> Result<Bytes, ArgsError> {
     write::<C>(&read::<C>(&crate::json::read_args::<C::Args>(json)?)?)
 }
 

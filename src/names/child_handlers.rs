@@ -15,6 +15,7 @@ use futures_util::future::{BoxFuture, join};
 use tokio::time::Instant;
 use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::names::child::{ChildFactory, ChildHost, ChildStartInfo, FactoryError};
+use tumen_actors::supervision::Failure;
 use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -147,7 +148,7 @@ async fn start_child<C: Child>(
             Ok(Box::new(TypedChild { child, cx, table }))
         }
         Some(Ok(())) => Err(FactoryError::Ignored),
-        Some(Err(why)) => Err(FactoryError::Failed(why)),
+        Some(Err(Failure(why))) => Err(FactoryError::Failed(why)),
     }
 }
 
@@ -169,7 +170,7 @@ impl<C: Child> ChildHost for TypedChild<C> {
         }
     }
 
-    fn exit_request(&mut self) -> Option<Result<(), String>> {
+    fn exit_request(&mut self) -> Option<Result<(), Failure>> {
         self.cx.take_requested_end()
     }
 

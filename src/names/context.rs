@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_actors::names::child::ChildStartInfo;
+use tumen_actors::supervision::Failure;
 use tumen_actors::tasks::Spawner;
 use tumen_core::NodeName;
 use tumen_core::encoding::Encoding;
@@ -30,7 +31,7 @@ pub(super) type RunHandler<C> =
 /// Context of an instance of a child. It stays the same from the start to the end of the instance.
 pub struct ChildContext<C> {
     pub(super) info: ChildStartInfo,
-    requested_end: Option<Result<(), String>>,
+    requested_end: Option<Result<(), Failure>>,
     pub(super) node: OwnNode,
     pub(super) spawner: Spawner,
     pub(super) timers: Timers<RunHandler<C>>,
@@ -65,14 +66,14 @@ impl<C> ChildContext<C> {
     /// Reports a failure of the child, which ends after it has answered the present message. A temporary child is not
     /// started again, others are.
     pub fn fail(&mut self, why: impl Display) {
-        self.requested_end = Some(Err(why.to_string()));
+        self.requested_end = Some(Err(Failure::of(why)));
     }
 
     pub(super) const fn is_stopped(&self) -> bool {
         matches!(self.requested_end, Some(Ok(())))
     }
 
-    pub(super) const fn take_requested_end(&mut self) -> Option<Result<(), String>> {
+    pub(super) const fn take_requested_end(&mut self) -> Option<Result<(), Failure>> {
         self.requested_end.take()
     }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tumen_actors::codec;
 use tumen_actors::names::child::{ChildHost, ChildStartInfo, FactoryError};
+use tumen_actors::supervision::Failure;
 use tumen_core::NodeBoot;
 use tumen_core::encoding::Encoding;
 use tumen_core::ids::{Boot, NodeName};
@@ -135,7 +136,7 @@ async fn a_child_says_itself_that_it_is_over() {
     assert_eq!(call(&mut *one, &Action::Refuse).await, Err(CallError::Rejected("not today".into())));
     assert_eq!(one.exit_request(), None, "it goes on");
     assert_eq!(call(&mut *one, &Action::Fail).await, Ok(0));
-    assert_eq!(one.exit_request(), Some(Err("told to".into())));
+    assert_eq!(one.exit_request(), Some(Err(Failure::of("told to"))));
     let mut one = fickle().await;
     assert_eq!(call(&mut *one, &Action::Stop).await, Ok(0));
     assert!(one.wants_to_stop());
@@ -207,7 +208,7 @@ fn a_kind_that_cannot_be_hosted_is_refused_with_the_reason() {
 #[test]
 fn arguments_are_read_from_json_and_bounded() {
     let kind = child_kind::<Echo>(&mut Application::without_node(), Echo::handlers).unwrap();
-    assert_eq!((kind.read_args)(r#""a""#), arguments::write::<Echo>(&"a".into()));
+    assert_eq!((kind.read_args)(r#""a""#).unwrap(), arguments::write::<Echo>(&"a".into()).unwrap());
     assert!((kind.read_args)("7").is_err());
     let spec = |len: usize| ChildSpec::new().of_child::<Echo>(&"a".repeat(len));
     assert!(spec(VALUE_LEN_MAX - 8).is_ok());

@@ -382,7 +382,7 @@ impl<C> Builder<C> {
         messages: impl FnOnce(EntityHandlers<E>) -> EntityHandlers<E>,
     ) -> Self {
         let registered = entity::register(&mut self.application, messages);
-        self.application.problems.extend(registered.err());
+        self.application.problems.extend(registered.err().map(|why| why.to_string()));
         self
     }
 

@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
-use tumen_actors::entities::EntityKinds;
+use tumen_actors::entities::{EntityKinds, ReadStateError};
 use tumen_core::PartitionId;
 use tumen_core::cluster::programs::PartitionKind;
 use tumen_core::encoding::Encoding;
@@ -86,11 +86,10 @@ impl EntityClient {
     }
 
     /// Returns the reason if this program can't read an entity.
-    pub(crate) fn check_readable(&self, record: &EntityRecord) -> Result<(), String> {
+    pub(crate) fn check_readable(&self, record: &EntityRecord) -> Result<(), ReadStateError> {
         let kind =
-            self.entity_kinds().get(record.kind_and_key().0).map_err(|_| "its kind is not registered")?;
-        catch_unwind(AssertUnwindSafe(|| kind.code.check(record)))
-            .unwrap_or_else(|_| Err("reading it panicked".into()))
+            self.entity_kinds().get(record.kind_and_key().0).map_err(|_| ReadStateError::UnknownKind)?;
+        catch_unwind(AssertUnwindSafe(|| kind.code.check(record))).unwrap_or(Err(ReadStateError::Panicked))
     }
 
     /// Deletes an entity without a handler. The caller has checked the key.

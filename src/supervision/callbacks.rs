@@ -3,7 +3,7 @@
 use std::panic::resume_unwind;
 use std::sync::{Arc, OnceLock};
 
-use tumen_actors::supervision::{Overseer, catch_panic};
+use tumen_actors::supervision::{Overseer, Panic, catch_panic};
 use tumen_core::assignment::{AssignError, Layout, Problem, Strategy};
 use tumen_core::names::placement::{Placement, PlacementRequest};
 use tumen_core::supervision::{ActorName, Role};
@@ -34,7 +34,7 @@ impl CallbackGuard {
         self.0.get_or_init(|| overseer.clone());
     }
 
-    fn call<T>(&self, actor: &ActorName, function: impl FnOnce() -> T) -> Result<T, String> {
+    fn call<T>(&self, actor: &ActorName, function: impl FnOnce() -> T) -> Result<T, Panic> {
         match self.0.get() {
             Some(overseer) => overseer.call(actor, function),
             None => catch_panic(function),
@@ -58,6 +58,6 @@ impl Placement for Guarded<dyn Placement> {
         // The registry of placements turns the panic into the error of the child's start.
         self.guard
             .call(&self.actor, || self.callback.pick(request))
-            .unwrap_or_else(|why| resume_unwind(Box::new(why)))
+            .unwrap_or_else(|Panic(why)| resume_unwind(Box::new(why)))
     }
 }

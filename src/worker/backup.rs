@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 use tumen_actors::table::{Scanned, Table};
 use tumen_core::cluster::restore::Clear;
 pub(crate) use tumen_core::cluster::restore::write_id;
-use tumen_core::encoding::Encoding;
+use tumen_core::encoding::{self, Encoding};
 use tumen_core::partitions::entry::Change;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::table::Row;
 
 use super::context::Context;
-use super::message::{check_key, decode, encode};
+use super::message::{EncodeError, check_key, decode, encode};
 use super::replicated::Replicated;
 use super::unknown::UnknownData;
 use crate::error::Error;
@@ -139,24 +139,25 @@ pub(crate) fn read_id(kind: &str) -> MessageId {
 }
 
 /// Encodes [`ReadParts`], [`WriteParts`] and [`Parts`].
-pub(crate) fn encode_backup<T: Serialize>(value: &T) -> Result<Bytes, String> {
+pub(crate) fn encode_backup<T: Serialize>(value: &T) -> Result<Bytes, EncodeError> {
     encode(value, ENCODING)
 }
 
 /// Decodes the output of [`encode_backup`].
-pub(crate) fn decode_backup<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    decode(bytes, ENCODING).map_err(|why| why.to_string())
+pub(crate) fn decode_backup<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, encoding::Error> {
+    decode(bytes, ENCODING)
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "as all queries take it")]
 pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Bytes, _: Encoding) -> Reply {
     let refused = |why: String| CallError::Rejected(format!("{} cannot be backed up: {why}", W::KIND));
-    let ReadParts { after, len_max, accepts_gaps } = decode_backup(&body).map_err(refused)?;
+    let ReadParts { after, len_max, accepts_gaps } =
+        decode_backup(&body).map_err(|why| refused(why.to_string()))?;
     if let Some(table) = worker.values_table() {
         let page = read_values(table, &after, len_max as usize)?;
         return match page.missing.first() {
             Some(rows) if !accepts_gaps => Err(refused(format!("no replica can read {rows}"))),
-            _ => encode_backup(&page).map_err(refused),
+            _ => encode_backup(&page).map_err(|why| refused(why.to_string())),
         };
     }
 
@@ -164,7 +165,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Byt
     // Each page is checked, because a primary of another version may have answered the one before.
     match unknown.check_complete(worker) {
         Ok(()) => {}
-        Err(data) if accepts_gaps => page.missing.push(data),
+        Err(data) if accepts_gaps => page.missing.push(data.to_string()),
         Err(data) => return Err(refused(format!("its parts would lack {data}"))),
     }
 
@@ -210,7 +211,7 @@ fn read_values(table: &Table, after: &[u8], mut room: usize) -> Result<Parts, Ca
             }
             Scanned::Row(row) => {
                 room = room.saturating_sub(row.as_bytes().len());
-                page.parts.push(value_part(&row).map_err(CallError::Rejected)?);
+                page.parts.push(value_part(&row).map_err(|why| CallError::Rejected(why.to_string()))?);
             }
         }
     }
@@ -218,7 +219,7 @@ fn read_values(table: &Table, after: &[u8], mut room: usize) -> Result<Parts, Ca
 }
 
 /// Converts a row of the key-value store.
-pub(crate) fn value_part(row: &Row) -> Result<Part, String> {
+pub(crate) fn value_part(row: &Row) -> Result<Part, EncodeError> {
     Ok(Part { key: Bytes::copy_from_slice(row.key()), change: encode_backup(&kv::Change::of(row))? })
 }
 
@@ -258,7 +259,7 @@ pub(super) fn write_parts<'a, W: Backup>(
     _: Encoding,
 ) -> BoxFuture<'a, Reply> {
     Box::pin(async move {
-        let refused = |why: String| {
+        let refused = |why: encoding::Error| {
             CallError::Rejected(format!("this program cannot read the backup of {}: {why}", W::KIND))
         };
         let WriteParts { changes } = decode_backup(&body).map_err(refused)?;

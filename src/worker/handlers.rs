@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
-use tumen_actors::supervision::StopSignal;
+use tumen_actors::supervision::{Failure, StopSignal};
 use tumen_actors::tasks::{Spawner, Tasks};
 use tumen_core::Kind;
 use tumen_core::cluster::restore::Clear;
@@ -173,12 +173,12 @@ where
         return Err(WorkerError::Merges { kind: W::KIND });
     }
 
-    let start = move |info: WorkerInfo| -> BoxFuture<'static, Result<Box<dyn RunningWorker>, String>> {
+    let start = move |info: WorkerInfo| -> BoxFuture<'static, Result<Box<dyn RunningWorker>, Failure>> {
         let table = Arc::clone(&table);
         let node = node.clone();
         let started = start(info.clone());
         Box::pin(async move {
-            let worker = started.await.map_err(|why| why.to_string())?;
+            let worker = started.await.map_err(Failure::of)?;
             let cx = Context::new(info, node.wait().await);
             Ok(Box::new(TypedWorker { worker, cx, table }) as Box<dyn RunningWorker>)
         })
@@ -254,9 +254,9 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
         self.cx.spawner = Spawner::of(tasks);
     }
 
-    fn promote(&mut self) -> BoxFuture<'_, Result<(), String>> {
+    fn promote(&mut self) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async {
-            self.worker.on_start(&mut self.cx).await.map_err(|why| why.to_string())?;
+            self.worker.on_start(&mut self.cx).await.map_err(Failure::of)?;
             self.cx.spawner.commit();
             Ok(())
         })

@@ -6,6 +6,7 @@
 //! ```
 
 use bytes::Bytes;
+use tumen_actors::calls::MergeError;
 use tumen_core::encoding::Encoding;
 
 use super::message::encode;
@@ -116,13 +117,15 @@ pub trait Merge: Replicated {
 }
 
 /// The function [`Merge::merge`] of a worker with encoded arguments and results.
-pub(super) type MergeFunction<W> = fn(&W, &[u8]) -> Result<Vec<Bytes>, String>;
+pub(super) type MergeFunction<W> = fn(&W, &[u8]) -> Result<Vec<Bytes>, MergeError>;
 
-pub(super) fn merge_changes<W: Merge>(worker: &W, state: &[u8]) -> Result<Vec<Bytes>, String> {
-    let other = W::restore(state).map_err(|why| format!("the other state cannot be read: {why}"))?;
+pub(super) fn merge_changes<W: Merge>(worker: &W, state: &[u8]) -> Result<Vec<Bytes>, MergeError> {
+    let other = W::restore(state).map_err(|why| MergeError::UnreadableState(why.to_string()))?;
     let changes = worker.merge(other);
     changes
         .iter()
-        .map(|change| encode(change, Encoding::Named).map_err(|why| format!("a change {why}")))
+        .map(|change| {
+            encode(change, Encoding::Named).map_err(|why| MergeError::Refused(format!("a change {why}")))
+        })
         .collect()
 }

@@ -79,10 +79,19 @@ pub(crate) fn check_key(key: &[u8]) -> error::Result<()> {
     }
 }
 
-/// Encodes a value. The error continues a sentence that begins with the kind of value.
+/// Why a value can't be encoded. The text continues a sentence that begins with the kind of value.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EncodeError {
+    #[error("cannot be encoded: {0}")]
+    Unwritable(String),
+    #[error("cannot be sent: {0} bytes exceed the limit of {BODY_LEN_MAX}")]
+    TooLong(usize),
+}
+
+/// Encodes a value.
 #[inline]
-pub(crate) fn encode<T: Serialize>(value: &T, encoding: Encoding) -> Result<Bytes, String> {
-    let unwritable = |why: &dyn std::fmt::Display| format!("cannot be encoded: {why}");
+pub(crate) fn encode<T: Serialize>(value: &T, encoding: Encoding) -> Result<Bytes, EncodeError> {
+    let unwritable = |why: &dyn std::fmt::Display| EncodeError::Unwritable(why.to_string());
     let body = match encoding {
         Encoding::Named => encode_named_after(|_| {}, value).map_err(|why| unwritable(&why))?,
         Encoding::Positional => {
@@ -98,7 +107,7 @@ pub(crate) fn encode<T: Serialize>(value: &T, encoding: Encoding) -> Result<Byte
         }
     };
     if body.len() > BODY_LEN_MAX {
-        return Err(format!("cannot be sent: {} bytes exceed the limit of {BODY_LEN_MAX}", body.len()));
+        return Err(EncodeError::TooLong(body.len()));
     }
     Ok(body)
 }

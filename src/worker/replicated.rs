@@ -252,15 +252,16 @@ impl<W: Replicated> Context<W> {
         }
         let changes = self.changes.as_mut().ok_or_else(not_replicated)?;
         let encoding = encoding_of::<W>(changes.encoding());
-        let refused = |why: String| Error::refused(format!("a change {why}"));
-        let mut bytes = encode(&change, encoding).map_err(refused)?;
+        let refused = |why: &dyn std::fmt::Display| Error::refused(format!("a change {why}"));
+        let mut bytes = encode(&change, encoding).map_err(|why| refused(&why))?;
         if W::CHECKS_READ_BACK && !W::IS_BUILT_IN {
             decode::<W::Change>(&bytes, encoding)
-                .map_err(|why| refused(format!("would not read back: {why}")))?;
+                .map_err(|why| refused(&format!("would not read back: {why}")))?;
         }
         let mut completed = None;
         if !self.unknown.is_empty() && encoding == Encoding::Named {
-            bytes = self.unknown.complete(worker, bytes).map_err(refused)?;
+            bytes =
+                self.unknown.complete(worker, bytes).map_err(|why| refused(&format!("is refused: {why}")))?;
             completed = Some(bytes.clone());
         }
         let committed = changes.commit_in(encoding, bytes, || {

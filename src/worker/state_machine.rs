@@ -12,8 +12,8 @@ use tumen_actors::calls::state_machine::{
     ChangeBuffer, Completeness, StateFormat, StateMachine, StoredState as StoredBytes,
 };
 use tumen_actors::calls::worker::GuardedMachine;
-use tumen_actors::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
-use tumen_actors::supervision::StopSignal;
+use tumen_actors::calls::{MachineError, MergeError, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use tumen_actors::supervision::{Failure, StopSignal};
 use tumen_actors::tasks::Tasks;
 use tumen_core::encoding::{Encoding, decode_positional, decode_reporting_skipped};
 use tumen_core::partitions::entry::Change;
@@ -85,27 +85,27 @@ impl<W: Replicated> TypedStateMachine<W> {
 }
 
 impl<W: Replicated> StateMachine for TypedStateMachine<W> {
-    fn apply(&mut self, change: &[u8]) -> Result<(), String> {
-        self.worker.apply(decode(change, Encoding::Positional).map_err(|why| why.to_string())?);
+    fn apply(&mut self, change: &[u8]) -> Result<(), MachineError> {
+        self.worker.apply(decode(change, Encoding::Positional).map_err(MachineError::unreadable)?);
         Ok(())
     }
 
-    fn apply_all(&mut self, changes: &[Change]) -> Result<Completeness, String> {
+    fn apply_all(&mut self, changes: &[Change]) -> Result<Completeness, MachineError> {
         if super::backup::is_reset(changes) {
             self.worker = W::default();
             self.unknown = UnknownData::NONE;
             return Ok(Completeness::Complete);
         }
-        self.unknown.check_room()?;
+        self.unknown.check_room().map_err(MachineError::unreadable)?;
 
         let mut completeness = Completeness::Complete;
         let mut read = |change: &Change| match change.encoding {
             Encoding::Positional => {
-                Ok((decode_positional(&change.payload.bytes()).map_err(|why| why.to_string())?, None))
+                Ok((decode_positional(&change.payload.bytes()).map_err(MachineError::unreadable)?, None))
             }
             Encoding::Named => {
                 let read =
-                    decode_reporting_skipped(&change.payload.bytes()).map_err(|why| why.to_string())?;
+                    decode_reporting_skipped(&change.payload.bytes()).map_err(MachineError::unreadable)?;
                 let reading = Reading::of(&read);
                 if reading.lacks_data() {
                     completeness = Completeness::Partial;
@@ -119,7 +119,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
             self.apply_decoded(change, decoded, reading);
         } else {
             // All changes are decoded before the first one is applied, so an entry is applied completely or not at all.
-            let all: Vec<_> = changes.iter().map(read).collect::<Result<_, String>>()?;
+            let all: Vec<_> = changes.iter().map(read).collect::<Result<_, MachineError>>()?;
             for (change, (decoded, reading)) in changes.iter().zip(all) {
                 self.apply_decoded(change, decoded, reading);
             }
@@ -129,9 +129,9 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
         Ok(completeness)
     }
 
-    fn fork(&self) -> Result<Box<dyn StateMachine>, String> {
+    fn fork(&self) -> Result<Box<dyn StateMachine>, MachineError> {
         let (worker, _) = with_encoding(Encoding::Named, || self.worker.fork());
-        let worker = worker.map_err(|why| why.to_string())?;
+        let worker = worker.map_err(MachineError::unwritable)?;
         Ok(Box::new(Self {
             worker,
             unknown: self.unknown.clone(),
@@ -141,28 +141,28 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
         }))
     }
 
-    fn snapshot(&self) -> Result<Bytes, String> {
-        self.worker.snapshot().map_err(|why| why.to_string())
+    fn snapshot(&self) -> Result<Bytes, MachineError> {
+        self.worker.snapshot().map_err(MachineError::unwritable)
     }
 
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        self.replace_worker(W::restore(snapshot).map_err(|why| why.to_string())?);
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError> {
+        self.replace_worker(W::restore(snapshot).map_err(MachineError::unreadable)?);
         self.unknown = UnknownData::NONE;
         Ok(())
     }
 
-    fn write_state(&self, encoding: Encoding) -> Result<StoredBytes, String> {
+    fn write_state(&self, encoding: Encoding) -> Result<StoredBytes, MachineError> {
         self.unknown.write_state(&self.worker, encoding)
     }
 
-    fn write_known_state(&self, encoding: Encoding) -> Result<StoredBytes, String> {
+    fn write_known_state(&self, encoding: Encoding) -> Result<StoredBytes, MachineError> {
         UnknownData::NONE.write_state(&self.worker, encoding)
     }
 
     fn read_state(
         &mut self,
         StoredBytes { format: description, bytes }: &StoredBytes,
-    ) -> Result<Completeness, String> {
+    ) -> Result<Completeness, MachineError> {
         let first = StateFormat { version: 0, encoding: Encoding::Positional };
         let StateFormat { version, encoding } = description.unwrap_or(first);
         let (worker, reading) = with_encoding(encoding, || match version.cmp(&W::STATE_VERSION) {
@@ -173,7 +173,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
                 W::STATE_VERSION
             ))),
         });
-        let worker = worker.map_err(|why| why.to_string())?;
+        let worker = worker.map_err(MachineError::unreadable)?;
 
         // A migration drops unknown data.
         let may_have_unknown = version == W::STATE_VERSION && encoding == Encoding::Named;
@@ -254,14 +254,14 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         self.running.connect(signal, tasks);
     }
 
-    fn promote(&mut self) -> BoxFuture<'_, Result<(), String>> {
+    fn promote(&mut self) -> BoxFuture<'_, Result<(), Failure>> {
         let TypedWorker { worker, cx, .. } = &mut self.running;
         let started = async {
             cx.node = self.node.wait().await;
             worker.on_start(cx).await?;
             worker.on_promote(cx).await.inspect(|()| cx.spawner.commit())
         };
-        started.map(|result| result.map_err(|why| why.to_string())).boxed()
+        started.map(|result| result.map_err(Failure::of)).boxed()
     }
 
     fn next_timer(&self) -> Option<Instant> {
@@ -277,18 +277,17 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         worker.on_handover(cx).boxed()
     }
 
-    fn changes_to_merge(&self, state: &[u8]) -> Result<Vec<Bytes>, String> {
+    fn changes_to_merge(&self, state: &[u8]) -> Result<Vec<Bytes>, MergeError> {
         match self.merge {
             Some(merge) => merge(&self.running.worker, state),
-            None => Err(format!("{} does not merge", W::KIND)),
+            None => Err(MergeError::NotRegistered(W::KIND)),
         }
     }
 
-    fn apply_change(&mut self, change: Bytes) -> Result<(), String> {
+    fn apply_change(&mut self, change: Bytes) -> Result<(), MergeError> {
         let TypedWorker { worker, cx, .. } = &mut self.running;
-        let decoded = decode(&change, Encoding::Named)
-            .map_err(|why| format!("a change of the merge cannot be decoded: {why}"))?;
-        cx.commit(worker, decoded).map_err(|why| why.to_string())
+        let decoded = decode(&change, Encoding::Named).map_err(MergeError::UnreadableChange)?;
+        cx.commit(worker, decoded).map_err(|why| MergeError::Refused(why.to_string()))
     }
 
     fn stop(&mut self) -> BoxFuture<'_, ()> {

@@ -243,8 +243,10 @@ mod tests {
             // The version is always written. Without it the state would be read as the first version.
             assert_eq!(split.write_state(encoding), Ok(stored::<Split>(&expected, Encoding::Named)));
         }
-        let why =
-            machine::<First>().read_state(&stored::<Split>(&Split::default(), Encoding::Named)).unwrap_err();
+        let why = machine::<First>()
+            .read_state(&stored::<Split>(&Split::default(), Encoding::Named))
+            .unwrap_err()
+            .to_string();
         assert!(why.contains("STATE_VERSION 2") && why.contains("newer version"), "{why}");
     }
 

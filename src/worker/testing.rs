@@ -4,6 +4,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_actors::calls::state_machine::DurableLog;
 use tumen_actors::calls::{ChangeBuffer, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use tumen_actors::supervision::Failure;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::entry::{Changes, KindIndex};
 use tumen_core::partitions::fence::Fence;
@@ -27,7 +28,7 @@ impl DurableLog for NoReplicas {
 }
 
 /// Starts a worker.
-pub(crate) async fn start_host(kind: WorkerKind) -> Result<Box<dyn RunningWorker>, String> {
+pub(crate) async fn start_host(kind: WorkerKind) -> Result<Box<dyn RunningWorker>, Failure> {
     match kind.factory {
         WorkerFactory::Unreplicated(start) => {
             let mut worker = start(worker_info()).await?;

@@ -150,7 +150,7 @@ async fn a_start_that_fails_says_why() {
         Err::<Counter, _>(Error::rejected(format!("no room for {}", place.partition_name)))
     };
     let hosted = worker_kind(&mut Application::without_node(), start, all).unwrap();
-    let why = start_host(hosted).await.err().unwrap();
+    let why = start_host(hosted).await.err().unwrap().to_string();
     assert!(why.contains("no room for partition-3"), "{why}");
 }
 
@@ -268,7 +268,7 @@ async fn a_worker_that_merges_says_what_is_missing_and_takes_it() {
     assert_eq!(host.change_buffer().unwrap().take().as_slice().len(), 2);
     assert_eq!(host.changes_to_merge(&encoded_state([3, 2])).unwrap(), Vec::<Bytes>::new());
 
-    let unreadable = host.changes_to_merge(b"no set").unwrap_err();
+    let unreadable = host.changes_to_merge(b"no set").unwrap_err().to_string();
     assert!(unreadable.starts_with("the other state cannot be read"), "{unreadable}");
     assert!(host.apply_change(Bytes::from_static(b"\xff")).is_err());
     assert!(host.change_buffer().unwrap().take().is_empty());
@@ -286,7 +286,7 @@ async fn a_worker_that_does_not_merge_says_so() {
     let add = |n| (MessageId::of(Add::name()), super::encode(&Add(n), Encoding::Positional).unwrap());
     let (message, body) = add(1);
     host.handle(message, body).await.unwrap();
-    assert_eq!(host.changes_to_merge(&encoded_state([2])).unwrap_err(), "seen does not merge");
+    assert_eq!(host.changes_to_merge(&encoded_state([2])).unwrap_err().to_string(), "seen does not merge");
 
     let kinds = |hosted: Vec<_>| tumen_actors::calls::Kinds::new(hosted).unwrap();
     let stateless = || {

@@ -12,6 +12,7 @@ mod own_format;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use tumen_actors::calls::MachineError;
 use tumen_actors::calls::state_machine::{StateFormat, StoredState};
 use tumen_core::encoding::{self, Encoding, KeptData, Rewrites, UnknownParts, rewrite};
 use tumen_core::partitions::entry::Change;
@@ -33,6 +34,21 @@ const PATHS_MAX: usize = 1024;
 /// How a replay ends. A migration does not do for a field of a change, because changes have no version.
 const ADVICE: &str = "deploy a version that knows this data; to drop a field of the state, raise STATE_VERSION; to drop one \
                       of a change, declare it with #[serde(default, skip_serializing)]";
+
+/// Why a backup or a change would lose data of another version.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UnknownDataError {
+    #[error("data of {kind} that this version doesn't know ({ADVICE})")]
+    Incomplete { kind: &'static str },
+    #[error("the changes since one that this version doesn't know have reached {len_max} bytes; {ADVICE}")]
+    ReplayFull { len_max: usize },
+    #[error(
+        "it could overwrite data that this version doesn't know, in a state of more than {STATE_LEN_MAX} bytes; {ADVICE}"
+    )]
+    StateTooLarge,
+    #[error("{0}; deploy the version that wrote this data, or raise STATE_VERSION to drop it")]
+    Unmergeable(encoding::Error),
+}
 
 /// The unknown data of one worker.
 #[derive(Clone)]
@@ -105,7 +121,7 @@ impl UnknownData {
     }
 
     /// Fails if `worker` lacks data of another version now. It may read the whole state.
-    pub(super) fn check_complete<W: Replicated>(&self, worker: &W) -> Result<(), String> {
+    pub(super) fn check_complete<W: Replicated>(&self, worker: &W) -> Result<(), UnknownDataError> {
         // Later changes may have deleted all values that had any.
         let is_left = |kept: &KeptData| {
             let mut kept = kept.clone();
@@ -114,22 +130,20 @@ impl UnknownData {
             !kept.is_empty()
         };
         if self.replay.is_some() || self.kept.as_deref().is_some_and(is_left) {
-            return Err(format!("data of {} that this version doesn't know ({ADVICE})", W::KIND));
+            return Err(UnknownDataError::Incomplete { kind: W::KIND });
         }
         Ok(())
     }
 
     /// Fails if no further change can be kept. The replica then keeps its log, as for any change that it can't read.
     #[inline]
-    pub(super) fn check_room(&self) -> Result<(), String> {
-        self.check_replay_len(2 * REPLAY_LEN_MAX).map_err(|why| format!("{why}; {ADVICE}"))
+    pub(super) fn check_room(&self) -> Result<(), UnknownDataError> {
+        self.check_replay_len(2 * REPLAY_LEN_MAX)
     }
 
-    fn check_replay_len(&self, len_max: usize) -> Result<(), String> {
+    fn check_replay_len(&self, len_max: usize) -> Result<(), UnknownDataError> {
         if self.replay.as_ref().is_some_and(|replay| replay.len >= len_max) {
-            return Err(format!(
-                "the changes since one that this version doesn't know have reached {len_max} bytes"
-            ));
+            return Err(UnknownDataError::ReplayFull { len_max });
         }
         Ok(())
     }
@@ -244,11 +258,11 @@ impl UnknownData {
         &self,
         worker: &W,
         encoding: Encoding,
-    ) -> Result<StoredState, String> {
+    ) -> Result<StoredState, MachineError> {
         // A state without a version would be read as version 0.
         let encoding = if W::STATE_VERSION > 0 { Encoding::Named } else { encoding_of::<W>(encoding) };
         let (bytes, reading) = with_encoding(encoding, || worker.snapshot());
-        let mut bytes = bytes.map_err(|why| why.to_string())?;
+        let mut bytes = bytes.map_err(MachineError::unwritable)?;
         if reading.is_some()
             && let Some(kept) = &self.kept
         {
@@ -266,15 +280,16 @@ impl UnknownData {
 
     /// On the primary: adds to a change with field names the unknown data of the values that it replaces.
     #[inline]
-    pub(super) fn complete<W: Replicated>(&mut self, worker: &W, change: Bytes) -> Result<Bytes, String> {
-        let refused = |why: String| format!("is refused: {why}; {ADVICE}");
+    pub(super) fn complete<W: Replicated>(
+        &mut self,
+        worker: &W,
+        change: Bytes,
+    ) -> Result<Bytes, UnknownDataError> {
         self.compact(worker);
         if self.is_too_large {
-            return Err(refused(format!(
-                "it could overwrite data that this version doesn't know, in a state of more than {STATE_LEN_MAX} bytes"
-            )));
+            return Err(UnknownDataError::StateTooLarge);
         }
-        self.check_replay_len(REPLAY_LEN_MAX).map_err(refused)?;
+        self.check_replay_len(REPLAY_LEN_MAX)?;
         let Some(kept) = &mut self.kept else { return Ok(change) };
         let changed_state = || {
             let (copy, _) = with_encoding(Encoding::Named, || worker.fork());
@@ -283,9 +298,7 @@ impl UnknownData {
             encoding::encode(&copy)
         };
         let completed = kept.complete(&change, || encoding::encode(worker), changed_state, types::<W>());
-        let completed = completed.map_err(|why| {
-            format!("is refused: {why}; deploy the version that wrote this data, or raise STATE_VERSION to drop it")
-        })?;
+        let completed = completed.map_err(UnknownDataError::Unmergeable)?;
         if kept.is_empty() {
             self.kept = None;
         }

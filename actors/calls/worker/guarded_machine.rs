@@ -1,7 +1,5 @@
 //! Turns panics of the application's state into errors. Replicas run that code on tasks that all partitions share.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
 use bytes::Bytes;
 use tumen_core::encoding::Encoding;
 use tumen_core::ids::PartitionId;
@@ -10,8 +8,10 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::table::Part;
 
-use super::{RunningWorker, WorkerInfo, panic_text};
+use super::{RunningWorker, WorkerInfo};
+use crate::calls::MachineError;
 use crate::calls::state_machine::{ChangeBuffer, Completeness, StateMachine, StoredState};
+use crate::supervision::catch_panic;
 use crate::table::Table;
 
 /// A state machine whose methods return an error where those of another one panic.
@@ -19,7 +19,7 @@ use crate::table::Table;
 pub struct GuardedMachine {
     machine: Box<dyn StateMachine>,
     /// The panic of a change. The state may have half of it, so it must not be read, stored or sent.
-    broken_by: Option<String>,
+    broken_by: Option<MachineError>,
 }
 
 impl GuardedMachine {
@@ -28,54 +28,57 @@ impl GuardedMachine {
         Box::new(Self { machine, broken_by: None })
     }
 
-    fn read<T>(&self, read: impl FnOnce(&dyn StateMachine) -> Result<T, String>) -> Result<T, String> {
+    fn read<T>(
+        &self,
+        read: impl FnOnce(&dyn StateMachine) -> Result<T, MachineError>,
+    ) -> Result<T, MachineError> {
         self.broken_by.clone().map_or(Ok(()), Err)?;
         catch(|| read(&*self.machine))?
     }
 
     fn change<T>(
         &mut self,
-        change: impl FnOnce(&mut dyn StateMachine) -> Result<T, String>,
-    ) -> Result<T, String> {
+        change: impl FnOnce(&mut dyn StateMachine) -> Result<T, MachineError>,
+    ) -> Result<T, MachineError> {
         self.broken_by.clone().map_or(Ok(()), Err)?;
         catch(|| change(&mut *self.machine)).inspect_err(|why| self.broken_by = Some(why.clone()))?
     }
 }
 
-fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| format!("it panicked: {}", panic_text(&*panic)))
+fn catch<T>(work: impl FnOnce() -> T) -> Result<T, MachineError> {
+    catch_panic(work).map_err(MachineError::Panicked)
 }
 
 impl StateMachine for GuardedMachine {
-    fn apply(&mut self, change: &[u8]) -> Result<(), String> {
+    fn apply(&mut self, change: &[u8]) -> Result<(), MachineError> {
         self.change(|machine| machine.apply(change))
     }
 
-    fn apply_all(&mut self, changes: &[Change]) -> Result<Completeness, String> {
+    fn apply_all(&mut self, changes: &[Change]) -> Result<Completeness, MachineError> {
         self.change(|machine| machine.apply_all(changes))
     }
 
-    fn fork(&self) -> Result<Box<dyn StateMachine>, String> {
+    fn fork(&self) -> Result<Box<dyn StateMachine>, MachineError> {
         self.read(|machine| machine.fork()).map(Self::around)
     }
 
-    fn snapshot(&self) -> Result<Bytes, String> {
+    fn snapshot(&self) -> Result<Bytes, MachineError> {
         self.read(|machine| machine.snapshot())
     }
 
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError> {
         self.change(|machine| machine.restore(snapshot))
     }
 
-    fn write_state(&self, encoding: Encoding) -> Result<StoredState, String> {
+    fn write_state(&self, encoding: Encoding) -> Result<StoredState, MachineError> {
         self.read(|machine| machine.write_state(encoding))
     }
 
-    fn write_known_state(&self, encoding: Encoding) -> Result<StoredState, String> {
+    fn write_known_state(&self, encoding: Encoding) -> Result<StoredState, MachineError> {
         self.read(|machine| machine.write_known_state(encoding))
     }
 
-    fn read_state(&mut self, state: &StoredState) -> Result<Completeness, String> {
+    fn read_state(&mut self, state: &StoredState) -> Result<Completeness, MachineError> {
         self.change(|machine| machine.read_state(state))
     }
 
@@ -97,7 +100,8 @@ impl StateMachine for GuardedMachine {
     }
 
     fn query(&self, message: MessageId, body: Bytes) -> Reply {
-        self.read(|machine| Ok(machine.query(message, body))).map_err(CallError::WorkerFailed)?
+        self.read(|machine| Ok(machine.query(message, body)))
+            .map_err(|why| CallError::WorkerFailed(why.to_string()))?
     }
 
     fn into_worker(self: Box<Self>, info: WorkerInfo, changes: ChangeBuffer) -> Box<dyn RunningWorker> {

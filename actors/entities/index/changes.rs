@@ -10,7 +10,7 @@ use tumen_core::table::collections::ItemChanges;
 use tumen_core::table::{CollectionId, Row};
 
 use crate::entities::kind::{EntityKind, EntityScope};
-use crate::supervision::catch_panic;
+use crate::supervision::{Panic, catch_panic};
 
 /// Length of the rows in one entry of a restore, in bytes. Beyond it they might not fit, so their index is rebuilt.
 const RESTORED_LEN_MAX: usize = 2 << 20;
@@ -156,10 +156,12 @@ pub(super) fn values_of(kind: &EntityKind, record: Option<&EntityRecord>) -> Vec
     let Some(record) = record.filter(|record| !record.is_deletion()) else {
         return vec![Ok(Vec::new()); kind.indexes.len()];
     };
-    match catch_panic(|| kind.code.index_values(record)).flatten() {
-        Ok(all) => all.into_iter().map(|values| within_limits(values?)).collect(),
-        Err(why) => vec![Err(IndexError::Unreadable(why)); kind.indexes.len()],
-    }
+    let why = match catch_panic(|| kind.code.index_values(record)) {
+        Ok(Ok(all)) => return all.into_iter().map(|values| within_limits(values?)).collect(),
+        Ok(Err(why)) => why.to_string(),
+        Err(Panic(why)) => why,
+    };
+    vec![Err(IndexError::Unreadable(why)); kind.indexes.len()]
 }
 
 fn within_limits(mut values: Vec<Vec<u8>>) -> IndexValues {

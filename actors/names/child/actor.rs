@@ -31,7 +31,7 @@ use crate::alarm::{Alarm, is_timer_due};
 use crate::calls::delivery::Delivery;
 use crate::cluster::LeaseGuard;
 use crate::names::{NameTable, mailbox};
-use crate::supervision::Interrupted;
+use crate::supervision::{Failure, Interrupted};
 use crate::tasks::{Owner, Tasks};
 use crate::{call_chain, task};
 
@@ -174,7 +174,7 @@ impl Actor for ChildActor {
         let watched = &self.control.watched;
         match exit.map_err(|why| self.end_with(&why))? {
             Some(Ok(())) => myself.stop(None),
-            Some(Err(why)) => {
+            Some(Err(Failure(why))) => {
                 watched.overseer().record_failure(watched.actor(), &why);
                 return Err(why.into());
             }

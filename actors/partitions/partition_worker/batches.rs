@@ -281,7 +281,7 @@ impl PartitionWorker {
 
             if delivery.message == self.merge_message {
                 let merged = Box::pin(self.merge(worker, slot, log, delivery)).await;
-                context.failure = merged.err().map(Interrupted::Failed);
+                context.failure = merged.err();
                 context.now = self.lease_guard.now();
                 continue;
             }

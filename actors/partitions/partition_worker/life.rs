@@ -24,7 +24,7 @@ use crate::calls::{RunningWorker, WorkerFactory, WorkerInfo};
 use crate::clock::random_u64;
 use crate::partitions::partition_manager::PartitionManagerMsg;
 use crate::replication::WorkerLog;
-use crate::supervision::{Count, Interrupted, Reported};
+use crate::supervision::{Count, Failure, Interrupted, Reported};
 
 /// A trouble that is over within this time is not shown in health, and moves no partition.
 const BRIEF: Duration = Duration::from_secs(1);
@@ -85,7 +85,7 @@ impl PartitionWorker {
     ///
     /// # Errors
     /// The partition's log is unusable, which no restart of this worker mends.
-    pub(super) async fn advance(&self, state: &mut PartitionWorkerState) -> Result<(), String> {
+    pub(super) async fn advance(&self, state: &mut PartitionWorkerState) -> Result<(), Failure> {
         while state.slot.is_some() && !self.stop_signal.is_stopping() {
             let is_restoring = self.lease_guard.restore_pause().blocks_calls()
                 && state.info.partition().group == GroupId::Users;
@@ -123,7 +123,7 @@ impl PartitionWorker {
         Ok(())
     }
 
-    fn begin_start(&self, state: &mut PartitionWorkerState) -> Result<(), String> {
+    fn begin_start(&self, state: &mut PartitionWorkerState) -> Result<(), Failure> {
         drop_instance(state);
         state.log.iter().try_for_each(WorkerLog::check_readable)?;
 
@@ -145,13 +145,13 @@ impl PartitionWorker {
                 };
                 worker.connect(watched.stop_signal(), tasks);
                 worker.promote().await?;
-                log_changes(&mut *worker, log.as_ref())?;
-                Ok::<_, String>(worker)
+                log_changes(&mut *worker, log.as_ref()).map_err(Failure::of)?;
+                Ok::<_, Failure>(worker)
             });
 
             let run = watched.run(Activity::Start, hooks).within(limit);
             let run = if group == GroupId::Users { run } else { run.without_lease() };
-            run.await?.map_err(Interrupted::Failed)
+            run.await?.map_err(|Failure(why)| Interrupted::Failed(why))
         });
 
         state.life = Life::Starting { start, since: Instant::now() };
@@ -275,7 +275,7 @@ impl PartitionWorker {
         }
     }
 
-    async fn await_restore(&self, state: &mut PartitionWorkerState) -> Result<(), String> {
+    async fn await_restore(&self, state: &mut PartitionWorkerState) -> Result<(), Failure> {
         self.end(state).await;
         state.worker = create(state.info.clone(), state.log.as_ref())?;
         state.life = Life::Restoring;
@@ -308,7 +308,7 @@ impl PartitionWorker {
             if let Err(error) = log_changes(&mut **worker, state.log.as_ref()) {
                 tracing::warn!(
                     worker = &*state.label,
-                    error,
+                    error = error.to_string(),
                     "changes of on_handover not logged, the partition moves without them"
                 );
             }
@@ -331,12 +331,12 @@ impl PartitionWorker {
 }
 
 /// Creates a replicated worker with the state at the end of the log, without running a hook.
-fn create(info: WorkerInfo, log: Option<&WorkerLog>) -> Result<Box<dyn RunningWorker>, String> {
+fn create(info: WorkerInfo, log: Option<&WorkerLog>) -> Result<Box<dyn RunningWorker>, Failure> {
     let Some(log) = log else { return Ok(Box::new(AbsentWorker)) };
     match log.state_machine() {
         Ok(machine) => Ok(machine.into_worker(info, log.change_buffer())),
-        Err(CallError::WorkerFailed(why)) => Err(why),
-        Err(why) => Err(why.to_string()),
+        Err(CallError::WorkerFailed(why)) => Err(Failure(why)),
+        Err(why) => Err(Failure::of(why)),
     }
 }
 

@@ -27,6 +27,7 @@ use crate::calls::worker::RunningWorker;
 use crate::codec;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::replication::{RunningRequest, WorkerLog};
+use crate::supervision::Interrupted;
 use crate::task;
 
 /// Limits of one log entry: its number of changes, and their bytes unless a single change has more. They are below what
@@ -49,7 +50,7 @@ impl PartitionWorker {
         slot: &WorkerSlot,
         log: &WorkerLog,
         mut delivery: Delivery,
-    ) -> Result<(), String> {
+    ) -> Result<(), Interrupted> {
         if let Err(outcome) = self.wait_for_room(log).await {
             delivery.send_outcome(outcome);
             return Ok(());
@@ -77,14 +78,14 @@ impl PartitionWorker {
             if let Err(why) = apply_changes(worker, &mut changes) {
                 // The log lacks the changes that were made for the last entry.
                 self.drop_state(slot, delivery, CallError::WorkerFailed, &why);
-                return Err(why);
+                return Err(Interrupted::Failed(why));
             }
 
             let entry_changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
             if changes.peek().is_none() {
                 let changed = !entry_changes.is_empty();
                 return match request.finish(delivery, entry_changes, encode_count(count)) {
-                    Err(why) if changed => Err(why.to_string()),
+                    Err(why) if changed => Err(Interrupted::Failed(why.to_string())),
                     Err(_) => Ok(()),
                     Ok(()) => {
                         self.merge_counters.record_merged(count);
@@ -97,7 +98,7 @@ impl PartitionWorker {
             if let Err(why) = log.append_changes(entry_changes) {
                 let reason = why.to_string();
                 delivery.reply(Err(why));
-                return Err(reason);
+                return Err(Interrupted::Failed(reason));
             }
             if let Err(why) = log.make_durable(Changes::default()).await {
                 delivery.reply(Err(why));
@@ -150,7 +151,7 @@ fn encode_count(count: u64) -> Reply {
 async fn compute_changes(
     worker: &mut Box<dyn RunningWorker>,
     state: Bytes,
-) -> Result<Result<Vec<Bytes>, String>, String> {
+) -> Result<Result<Vec<Bytes>, String>, Interrupted> {
     if state.len() < BLOCKING_LEN_MIN {
         return Ok(compute_changes_now(&**worker, &state));
     }
@@ -159,14 +160,15 @@ async fn compute_changes(
         let computed = compute_changes_now(&*moved, &state);
         (moved, computed)
     });
-    let (returned, computed) = computing.await.map_err(|why| why.to_string())?;
+    let (returned, computed) = computing.await.map_err(|why| Interrupted::Failed(why.to_string()))?;
     *worker = returned;
     Ok(computed)
 }
 
 fn compute_changes_now(worker: &dyn RunningWorker, state: &[u8]) -> Result<Vec<Bytes>, String> {
     let computed = catch_unwind(AssertUnwindSafe(|| worker.changes_to_merge(state)));
-    let changes = computed.map_err(|panic| format!("the merge panicked: {}", panic_text(&*panic)))??;
+    let computed = computed.map_err(|panic| format!("the merge panicked: {}", panic_text(&*panic)))?;
+    let changes = computed.map_err(|why| why.to_string())?;
     match changes.iter().find(|change| change.len() > CHANGES_LEN_MAX) {
         Some(long) => {
             Err(format!("a change has {} bytes, at most {CHANGES_LEN_MAX} are accepted", long.len()))
@@ -188,7 +190,9 @@ fn apply_changes(
         count += 1;
         len += change.len();
         let applied = catch_unwind(AssertUnwindSafe(|| worker.apply_change(change)));
-        applied.map_err(|panic| format!("a change panicked: {}", panic_text(&*panic)))??;
+        applied
+            .map_err(|panic| format!("a change panicked: {}", panic_text(&*panic)))?
+            .map_err(|why| why.to_string())?;
     }
     Ok(())
 }

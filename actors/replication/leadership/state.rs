@@ -15,7 +15,6 @@ mod snapshots;
 mod table_kinds;
 
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use tumen_core::cluster::kinds::Numbering;
@@ -30,10 +29,11 @@ use self::format::KindData;
 pub(crate) use self::snapshots::WithRows;
 pub(crate) use self::table_kinds::TableKinds;
 use super::kinds::ReplicatedKinds;
+use crate::calls::MachineError;
 use crate::calls::state_machine::{Completeness, StateMachine};
-use crate::calls::worker::panic_text;
 use crate::codec;
 use crate::replication::state_parts::StateImage;
+use crate::supervision::catch_panic;
 use crate::table::{Rows, Table, TableError};
 
 /// Maximum length of the changes that a replica keeps for one kind that this program lacks, in bytes. It is half of what a
@@ -66,7 +66,7 @@ pub(crate) enum StateError {
 }
 
 /// Serialised state of one worker, or the reason why there is none.
-pub(crate) type SerialisedState = (Kind, Result<Bytes, String>);
+pub(crate) type SerialisedState = (Kind, Result<Bytes, MachineError>);
 
 /// The state at one position of the log.
 pub(crate) struct State {
@@ -273,7 +273,7 @@ impl State {
 
     /// Creates a worker with the same state that can run ahead of this one.
     pub(crate) fn fork(&self, kind: KindIndex) -> Result<Box<dyn StateMachine>, StateError> {
-        self.state_machines[usize::from(kind.0)].fork().map_err(StateError::Unwritable)
+        self.state_machines[usize::from(kind.0)].fork().map_err(|why| StateError::Unwritable(why.to_string()))
     }
 
     /// Answers a message that only reads.
@@ -296,12 +296,10 @@ impl State {
                 let empty = (kind.factory)().snapshot()?;
                 Ok((bytes != empty).then_some(bytes))
             };
-            let panicked =
-                |panic: Box<dyn std::any::Any + Send>| Err(format!("it panicked: {}", panic_text(&*panic)));
-            let serialised = catch_unwind(AssertUnwindSafe(serialise)).unwrap_or_else(panicked);
+            let serialised = catch_panic(serialise).map_err(MachineError::Panicked).flatten();
             Some((kind.name.clone(), serialised.transpose()?))
         });
-        let lacking = |kind: &Kind| (kind.clone(), Err("this program lacks the kind".to_owned()));
+        let lacking = |kind: &Kind| (kind.clone(), Err(MachineError::UnknownKind));
         serialised.chain(self.unregistered.keys().map(lacking)).collect()
     }
 }

@@ -30,6 +30,7 @@ use crate::replication::perform::Perform;
 use crate::replication::replica::{Handled, LocalReplica, PrimaryState, ReplicaActions, plan_erasure};
 use crate::replication::replica_table::ReplicaTable;
 use crate::replication::store::storage::ReplicaStorage;
+use crate::supervision::Failure;
 
 /// Number of replies that a purge erases under one lock of the replica.
 const ERASED_AT_ONCE: usize = 4096;
@@ -117,8 +118,8 @@ impl WorkerLog {
     }
 
     /// Returns the reason if this program can't read the replica.
-    pub(crate) fn check_readable(&self) -> Result<(), String> {
-        self.replica.unreadable().map_or(Ok(()), Err)
+    pub(crate) fn check_readable(&self) -> Result<(), Failure> {
+        self.replica.unreadable().map_or(Ok(()), |why| Err(Failure(why)))
     }
 
     /// This node's knowledge of the cluster's kinds.

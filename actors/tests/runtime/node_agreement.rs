@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tumen_actors::calls::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::supervision::Failure;
 use tumen_actors::transport::Service;
 use tumen_core::cluster::coordinator::Departure;
 use tumen_core::cluster::member::Status;
@@ -85,14 +86,14 @@ async fn until_they_agree(nodes: &[&Runtime]) {
 fn failing_kinds(tries: &Arc<Mutex<Vec<Instant>>>) -> Kinds {
     let tries = Arc::clone(tries);
     let start =
-        Arc::new(move |info: WorkerInfo| -> BoxFuture<'static, Result<Box<dyn RunningWorker>, String>> {
+        Arc::new(move |info: WorkerInfo| -> BoxFuture<'static, Result<Box<dyn RunningWorker>, Failure>> {
             let fails = info.partition().index == 0;
             if fails {
                 tries.lock().unwrap().push(Instant::now());
             }
             Box::pin(async move {
                 if fails {
-                    Err("as requested".into())
+                    Err(Failure::of("as requested"))
                 } else {
                     Ok(Box::new(Silent) as Box<dyn RunningWorker>)
                 }

@@ -6,6 +6,7 @@ use std::ops::Bound::Unbounded;
 use std::path::Path;
 use std::sync::Arc;
 
+use tumen_actors::calls::MachineError;
 use tumen_actors::replication::offline::{StoredNode, StoredPartition};
 use tumen_actors::table::{OlderRows, Table};
 use tumen_core::cluster::snapshot::Snapshot;
@@ -102,8 +103,8 @@ pub fn read(dir: &Path, older_rows: OlderRows, sink: Sink<'_>) -> io::Result<Rep
     Ok(salvage.report)
 }
 
-pub(super) fn load_values(state: &[u8], table: &Table) -> Result<(), String> {
-    let read = Kv::restore(state).map_err(|why| why.to_string())?;
+pub(super) fn load_values(state: &[u8], table: &Table) -> Result<(), MachineError> {
+    let read = Kv::restore(state).map_err(MachineError::unreadable)?;
     read.values_table().into_iter().for_each(|values| table.replace_values(values));
     Ok(())
 }

@@ -42,8 +42,8 @@ impl Target<'_> {
     pub(super) async fn write_state(&self, stored: Bytes) -> Result<u64> {
         let mut state = self.new_state()?;
         let loading = task::spawn_blocking_io(move || load_worker(stored, &mut *state).map(|()| state));
-        let loaded = loading.await.unwrap_or_else(|panicked| Err(panicked.to_string()));
-        let state = loaded.map_err(|why| self.unreadable(&why))?;
+        let loaded = loading.await.map_err(|panicked| self.unreadable(&panicked.to_string()))?;
+        let state = loaded.map_err(|why| self.unreadable(&why.to_string()))?;
         let mut written = 0;
         let mut next = Some(Bytes::new());
         while let Some(after) = next {

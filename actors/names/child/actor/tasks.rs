@@ -6,7 +6,7 @@ use tumen_core::call_chain::CallChain;
 
 use super::{ChildActor, ChildState};
 use crate::call_chain;
-use crate::supervision::Interrupted;
+use crate::supervision::{Failure, Interrupted};
 use crate::tasks::News;
 
 impl ChildActor {
@@ -14,7 +14,7 @@ impl ChildActor {
     pub(super) async fn serve_tasks(
         &self,
         state: &mut ChildState,
-    ) -> Result<Option<Result<(), String>>, Interrupted> {
+    ) -> Result<Option<Result<(), Failure>>, Interrupted> {
         if self.control.watched.is_replaced() {
             self.tasks.close();
         }
@@ -34,7 +34,7 @@ impl ChildActor {
             }
             None => Ok(None),
             Some(News::Exit(Ok(()))) => Ok(Some(Ok(()))),
-            Some(News::Exit(Err(Interrupted::Failed(why)))) => Ok(Some(Err(why))),
+            Some(News::Exit(Err(Interrupted::Failed(why)))) => Ok(Some(Err(Failure(why)))),
             Some(News::Exit(Err(why))) => Err(why),
         }
     }
@@ -43,7 +43,7 @@ impl ChildActor {
     pub(super) async fn finish_tasks(
         &self,
         state: &mut ChildState,
-    ) -> Result<Option<Result<(), String>>, Interrupted> {
+    ) -> Result<Option<Result<(), Failure>>, Interrupted> {
         if self.tasks.is_idle() || self.control.watched.is_replaced() || !self.lease_guard.is_open() {
             return Ok(None);
         }

@@ -13,7 +13,7 @@ use tumen_core::partitions::session::Sessions;
 use tumen_core::table::{Part, RUNTIME_KIND};
 
 use super::format::{self, KindData, ReadError};
-use crate::calls::StateMachine;
+use crate::calls::{MachineError, StateMachine};
 use crate::codec;
 use crate::table::{Rows, Table, TableError};
 
@@ -21,7 +21,7 @@ use crate::table::{Rows, Table, TableError};
 pub(crate) const VALUES_KIND: &str = "kv";
 
 /// Reads the serialised state of the key-value store into a table.
-pub type LoadValues = fn(&[u8], &Table) -> Result<(), String>;
+pub type LoadValues = fn(&[u8], &Table) -> Result<(), MachineError>;
 
 #[derive(Default)]
 pub(crate) struct DetachedState {
@@ -54,7 +54,8 @@ impl DetachedState {
             let (stored, changes) = data.into_parts(KindId::Name(kind));
             match stored {
                 Some(stored) if part == Part::Values => {
-                    load_values(&stored.bytes, &state.table).map_err(ReadError::Malformed)?;
+                    load_values(&stored.bytes, &state.table)
+                        .map_err(|why| ReadError::Malformed(why.to_string()))?;
                 }
                 Some(stored) => state.table.load(part, &stored.bytes)?,
                 None => {}
@@ -115,9 +116,9 @@ impl DetachedState {
 ///
 /// # Errors
 /// The reason why this program cannot read it.
-pub fn load_worker(salvaged: Bytes, worker: &mut dyn StateMachine) -> Result<(), String> {
-    let truncated = || ReadError::Truncated.to_string();
-    let mut kinds = format::read(&Numbering::new([]), salvaged).map_err(|why| why.to_string())?;
+pub fn load_worker(salvaged: Bytes, worker: &mut dyn StateMachine) -> Result<(), MachineError> {
+    let truncated = || MachineError::unreadable(ReadError::Truncated);
+    let mut kinds = format::read(&Numbering::new([]), salvaged).map_err(MachineError::unreadable)?;
     let (kind, data) = kinds.pop().ok_or_else(truncated)?;
     let (stored, changes) = data.into_parts(KindId::Name(kind));
     if let Some(stored) = stored {

@@ -149,7 +149,9 @@ impl State {
 
         let (stored, changes) = data.into_parts(KindId::Name(kind.clone()));
         if let Some(stored) = stored {
-            self.is_partial |= self.state_machines[index].read_state(&stored)? == Completeness::Partial;
+            let completeness =
+                self.state_machines[index].read_state(&stored).map_err(|why| why.to_string())?;
+            self.is_partial |= completeness == Completeness::Partial;
             self.has_data[index] = true;
         }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_actors::calls::state_machine::{ChangeBuffer, StateMachine};
-use tumen_actors::calls::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use tumen_actors::calls::{Kinds, MachineError, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::codec;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::ids::Kind;
@@ -83,23 +83,23 @@ impl Adder {
 }
 
 impl StateMachine for Adder {
-    fn apply(&mut self, change: &[u8]) -> Result<(), String> {
+    fn apply(&mut self, change: &[u8]) -> Result<(), MachineError> {
         *self.0.entry(text(change)).or_default() += 1;
         Ok(())
     }
 
-    fn fork(&self) -> Result<Box<dyn StateMachine>, String> {
+    fn fork(&self) -> Result<Box<dyn StateMachine>, MachineError> {
         Ok(Box::new(Self(self.0.clone())))
     }
 
-    fn snapshot(&self) -> Result<Bytes, String> {
+    fn snapshot(&self) -> Result<Bytes, MachineError> {
         let mut bytes = Vec::new();
-        codec::write_state(&self.0, &mut bytes).map_err(|why| why.to_string())?;
+        codec::write_state(&self.0, &mut bytes).map_err(MachineError::unwritable)?;
         Ok(bytes.into())
     }
 
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        self.0 = codec::read_state(snapshot).map_err(|why| why.to_string())?;
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError> {
+        self.0 = codec::read_state(snapshot).map_err(MachineError::unreadable)?;
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_actors::names::child::{ChildHost, ChildKinds, ChildStartInfo, FactoryError};
+use tumen_actors::supervision::Failure;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::ids::{GroupId, Kind};
 use tumen_core::names::placement::PlacementStrategy;
@@ -24,7 +25,7 @@ pub static RUNNING: AtomicUsize = AtomicUsize::new(0);
 struct CountingChild {
     info: ChildStartInfo,
     count: u64,
-    exit: Option<Result<(), String>>,
+    exit: Option<Result<(), Failure>>,
 }
 
 impl Drop for CountingChild {
@@ -39,7 +40,7 @@ impl ChildHost for CountingChild {
             match body.as_ref() {
                 b"panic" => panic!("as requested"),
                 b"stop" => self.exit = Some(Ok(())),
-                b"fail" => self.exit = Some(Err("as requested".into())),
+                b"fail" => self.exit = Some(Err(Failure::of("as requested"))),
                 b"wait" => tokio::time::sleep(Duration::from_secs(1)).await,
                 _ => {}
             }
@@ -48,7 +49,7 @@ impl ChildHost for CountingChild {
         })
     }
 
-    fn exit_request(&mut self) -> Option<Result<(), String>> {
+    fn exit_request(&mut self) -> Option<Result<(), Failure>> {
         self.exit.take()
     }
 

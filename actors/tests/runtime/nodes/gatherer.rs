@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_actors::calls::state_machine::{ChangeBuffer, StateMachine};
-use tumen_actors::calls::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use tumen_actors::calls::{
+    Kinds, MachineError, MergeError, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind,
+};
 use tumen_actors::codec;
 use tumen_core::ids::Kind;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -102,24 +104,24 @@ impl Gatherer {
 }
 
 impl StateMachine for Gatherer {
-    fn apply(&mut self, change: &[u8]) -> Result<(), String> {
+    fn apply(&mut self, change: &[u8]) -> Result<(), MachineError> {
         self.0.insert(String::from_utf8_lossy(change).into_owned());
         Ok(())
     }
 
-    fn fork(&self) -> Result<Box<dyn StateMachine>, String> {
+    fn fork(&self) -> Result<Box<dyn StateMachine>, MachineError> {
         Ok(Box::new(Self(self.0.clone())))
     }
 
-    fn snapshot(&self) -> Result<Bytes, String> {
+    fn snapshot(&self) -> Result<Bytes, MachineError> {
         if self.0.contains(UNWRITABLE) {
-            return Err("cannot be written, as requested".into());
+            return Err(MachineError::unwritable("cannot be written, as requested"));
         }
         Ok(written(&self.0))
     }
 
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        self.0 = codec::read_state(snapshot).map_err(|why| why.to_string())?;
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError> {
+        self.0 = codec::read_state(snapshot).map_err(MachineError::unreadable)?;
         Ok(())
     }
 
@@ -143,7 +145,7 @@ impl RunningWorker for Primary {
             if message == all() || message == size() {
                 return self.gatherer.query(message, body);
             }
-            self.apply_change(body).map_err(CallError::Rejected)?;
+            self.apply_change(body).map_err(|why| CallError::Rejected(why.to_string()))?;
             Ok(self.gatherer.size())
         })
     }
@@ -152,17 +154,17 @@ impl RunningWorker for Primary {
         Some(&mut self.journal)
     }
 
-    fn changes_to_merge(&self, state: &[u8]) -> Result<Vec<Bytes>, String> {
+    fn changes_to_merge(&self, state: &[u8]) -> Result<Vec<Bytes>, MergeError> {
         let mut other = Gatherer::default();
-        other.restore(state)?;
+        other.restore(state).map_err(|why| MergeError::UnreadableState(why.to_string()))?;
         assert!(!other.0.contains(PANICS), "as requested");
         Ok(other.0.difference(&self.gatherer.0).cloned().map(Bytes::from).collect())
     }
 
-    fn apply_change(&mut self, change: Bytes) -> Result<(), String> {
+    fn apply_change(&mut self, change: Bytes) -> Result<(), MergeError> {
         assert!(change != PANICS_LATER.as_bytes(), "as requested");
         let Self { gatherer, journal } = self;
         let apply = || drop(gatherer.apply(&change));
-        journal.commit(change.clone(), apply).map_err(|why| why.to_string())
+        journal.commit(change.clone(), apply).map_err(|why| MergeError::Refused(why.to_string()))
     }
 }

@@ -22,6 +22,7 @@ use tumen_actors::names::conflicts::Resolver;
 use tumen_actors::node::{Runtime, Settings};
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::replication::Pace;
+use tumen_actors::supervision::Failure;
 use tumen_actors::transport::{self, Cookie};
 use tumen_core::cluster::coordinator;
 use tumen_core::cluster::health;
@@ -62,7 +63,7 @@ pub fn message() -> MessageId {
 }
 
 pub fn kinds() -> Kinds {
-    let start = Arc::new(|info: WorkerInfo| -> BoxFuture<'static, Result<Box<dyn RunningWorker>, String>> {
+    let start = Arc::new(|info: WorkerInfo| -> BoxFuture<'static, Result<Box<dyn RunningWorker>, Failure>> {
         Box::pin(async move { Ok(Box::new(Counter { info, count: 0 }) as Box<dyn RunningWorker>) })
     });
     let hosted = WorkerKind {
