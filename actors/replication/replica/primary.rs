@@ -216,7 +216,7 @@ impl PrimaryState {
                 Entry::decode(data.clone()).map_err(|why| CallError::WorkerFailed(why.to_string()))?;
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
                 if state.is_of_kind(&changes[0], kind) {
-                    machine.apply_all(changes).map_err(CallError::WorkerFailed)?;
+                    machine.apply_all(changes).map_err(|why| CallError::WorkerFailed(why.to_string()))?;
                 }
             }
         }
