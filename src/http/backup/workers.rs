@@ -42,8 +42,8 @@ impl Target<'_> {
     pub(super) async fn write_state(&self, stored: Bytes) -> Result<u64> {
         let mut state = self.new_state()?;
         let loading = task::spawn_blocking_io(move || load_worker(stored, &mut *state).map(|()| state));
-        let loaded = loading.await.map_err(|panicked| self.unreadable(&panicked.to_string()))?;
-        let state = loaded.map_err(|why| self.unreadable(&why.to_string()))?;
+        let loaded = loading.await.map_err(|panicked| self.unreadable(panicked))?;
+        let state = loaded.map_err(|why| self.unreadable(why))?;
         let mut written = 0;
         let mut next = Some(Bytes::new());
         while let Some(after) = next {
@@ -87,9 +87,9 @@ impl Target<'_> {
         let mut state = self.new_state()?;
         let applied = catch_unwind(AssertUnwindSafe(|| state.apply_all(&changes)));
         applied
-            .unwrap_or_else(|_| Err("applying it panicked".into()))
+            .map_err(|_| self.unreadable("applying it panicked"))?
             .map(drop)
-            .map_err(|why| self.unreadable(&why))
+            .map_err(|why| self.unreadable(why))
     }
 
     fn new_state(&self) -> Result<Box<dyn StateMachine>> {
@@ -97,7 +97,7 @@ impl Target<'_> {
         state.ok_or_else(|| self.unreadable("the kind is not replicated"))
     }
 
-    fn unreadable(&self, why: &str) -> Error {
+    fn unreadable(&self, why: impl std::fmt::Display) -> Error {
         Error::rejected(format!("this program cannot read the backup of {}: {why}", self.kind))
     }
 }
