@@ -35,6 +35,7 @@ pub mod erasure;
 pub mod key_rows;
 pub mod keys;
 pub mod open_requests;
+pub mod resting;
 mod results;
 mod stored_reply;
 
@@ -55,8 +56,8 @@ pub struct SessionLimits {
     pub bytes_max: usize,
     /// Maximum number of idempotency keys that are no rows. Default 65,536.
     pub keys_max: usize,
-    /// Time without a request after which a session ends. Default 10 min. A client stops using a session after half of
-    /// this time, so both sides must have the same value.
+    /// Time without a request after which a session ends or [rests](resting). Default 10 min. A client stops using a session
+    /// after half of this time, so both sides must have the same value.
     pub idle: Duration,
     /// Minimum time for which a key is kept. Default 1 h.
     pub key_age: Duration,

@@ -199,7 +199,9 @@ async fn a_batch_keeps_its_order_whenever_its_sender_or_its_primary_is_cut_off()
         for millis in [1, 4] {
             let (cluster, sender) = start().await;
             let node = cluster.node(sender);
-            node.call("k", Append(0)).await.unwrap();
+            // The first cast opens the session that a batch needs.
+            node.cast("k", Append(0)).unwrap();
+            node.call("k", Lines).await.unwrap();
             for number in 1..20 {
                 node.cast("k", Expect(number)).unwrap();
                 node.cast("k", Append(number)).unwrap();
@@ -216,31 +218,53 @@ async fn a_batch_keeps_its_order_whenever_its_sender_or_its_primary_is_cut_off()
 }
 
 #[tokio::test]
-#[ignore = "slow: .ci/full runs it"]
-async fn a_sender_that_outlasts_its_session_drops_one_batch_and_counts_it() {
+async fn a_sender_that_is_cut_off_for_longer_than_the_deadline_of_a_cast_loses_none() {
     let (cluster, sender) = start().await;
     let node = cluster.node(sender);
-    node.call("k", Append(0)).await.unwrap();
+    node.cast("k", Append(0)).unwrap();
+    node.call("k", Lines).await.unwrap();
+
     cluster.split(&[sender]);
     (1..600).for_each(|number| node.cast("k", Append(number)).unwrap());
+    sleep(5 * SECOND).await;
+    cluster.advance(70 * 60 * SECOND).await;
+    assert_all_arrive(&cluster, sender).await;
+}
 
+#[tokio::test]
+#[ignore = "slow: .ci/full runs it"]
+async fn a_sender_that_is_cut_off_until_its_session_rests_loses_no_cast() {
+    let (cluster, sender) = cut_off_within_a_batch().await;
+    // `advance` would stop the clock of the sessions.
     sleep(11 * 60 * SECOND).await;
+    assert_all_arrive(&cluster, sender).await;
+}
+
+/// The worker has run a part of the batch and refused the rest, and the sender has none of the answers.
+async fn cut_off_within_a_batch() -> (TestCluster, usize) {
+    let (cluster, sender) = start().await;
+    let node = cluster.node(sender);
+    node.cast("k", Append(0)).unwrap();
+    node.call("k", Lines).await.unwrap();
+
+    cluster.set_latency(SECOND / 50);
+    (1..10).for_each(|number| node.cast("k", Append(number)).unwrap());
+    node.cast("k", Slow).unwrap();
+    (10..600).for_each(|number| node.cast("k", Append(number)).unwrap());
+    sleep(SECOND / 25).await;
+    cluster.split(&[sender]);
+    cluster.set_latency(SECOND / 1000);
+
+    sleep(5 * SECOND).await;
+    assert_eq!(cluster.node((sender + 1) % 3).call("k", Lines).await.unwrap(), lines(10));
+    (cluster, sender)
+}
+
+async fn assert_all_arrive(cluster: &TestCluster, sender: usize) {
     cluster.heal();
     cluster.settle().await;
     let patient = CallOptions { within: 60 * SECOND, ..CallOptions::default() };
-    let journal = node.call_with("k", Lines, patient).await.unwrap();
-
-    let metrics = http(&cluster, sender, "GET /metrics", &[], "").await.1;
-    let dropped: usize = metrics
-        .lines()
-        .filter(|line| line.starts_with("tumen_actor_dropped_casts_total{"))
-        .map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap())
-        .sum();
-    assert!((1..=256).contains(&dropped), "{dropped}");
-
-    let mut expected = lines(600);
-    expected.drain(1..=dropped);
-    assert_eq!(journal, expected);
+    assert_eq!(cluster.node(sender).call_with("k", Lines, patient).await.unwrap(), lines(600));
 }
 
 #[tokio::test]

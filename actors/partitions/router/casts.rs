@@ -76,9 +76,10 @@ pub(super) struct Casts {
     runtime: Handle,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct LineId {
-    partition: PartitionId,
+/// The worker of a line.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct LineId {
+    pub(super) partition: PartitionId,
     /// `None` for all kinds that this program doesn't register.
     kind: Option<usize>,
 }
@@ -276,7 +277,7 @@ impl Router {
         self.new_call(Target::Cast(cast), cast.message, cast.body.clone(), cast.options(), None)
     }
 
-    fn line_of(&self, partition: PartitionId, message: MessageId) -> LineId {
+    pub(super) fn line_of(&self, partition: PartitionId, message: MessageId) -> LineId {
         LineId { partition, kind: self.shared.kinds.users.index_for(message) }
     }
 

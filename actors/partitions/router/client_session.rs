@@ -1,5 +1,5 @@
 //! Calls that a replicated worker applies once, and this node's client sessions: one for each partition to which it sends
-//! such calls.
+//! such calls, and one for each worker to which it casts.
 //!
 //! ```text
 //!  call ─ begin ─▶ slot ── number ─▶ tries, all with this number ─▶ reply ─┬─ answered ─▶ later requests get their numbers
@@ -34,8 +34,10 @@ use tumen_core::partitions::session::client::{
     Attempt, AttemptFailure, Effect, RequestTicket, SessionClient,
 };
 use tumen_core::partitions::session::control::SessionControl;
+use tumen_core::partitions::session::resting::seed_for_casts;
 
 use super::call::{Call, EndedAttempt};
+use super::casts::LineId;
 use super::receiving::is_refused_unseen;
 use super::retry::{RetryBackoff, RetryPolicy, final_error};
 use super::{CallOptions, Router, Target};
@@ -47,9 +49,26 @@ use crate::{clock, codec};
 
 /// Maximum number of client sessions of a node. A call to a further partition returns `Overloaded` until a session has
 /// been idle long enough to end.
-const CLIENT_SESSIONS_MAX: usize = 1 << 14;
+const CLIENT_SESSIONS_MAX: usize = 1 << 18;
 /// Duration of one try to open a session. After it the router checks whether a caller still waits.
 const OPEN_WITHIN: Duration = Duration::from_secs(2);
+
+/// The requests that share a session.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum SessionUse {
+    Calls(PartitionId),
+    /// Only the requests of one line run in order, which a resting session relies on.
+    Casts(LineId),
+}
+
+impl SessionUse {
+    const fn partition(self) -> PartitionId {
+        match self {
+            Self::Calls(partition) => partition,
+            Self::Casts(line) => line.partition,
+        }
+    }
+}
 
 /// Identity of a call, with the request slot that tracks it.
 enum TrackedIdentity<'a> {
@@ -83,8 +102,20 @@ impl Router {
         if call.options.idempotency_key.is_some() {
             return None;
         }
+        self.try_acquire_slot_for(self.session_use(call, partition))
+    }
+
+    fn session_use(&self, call: &Call<'_>, partition: PartitionId) -> SessionUse {
+        match call.target {
+            Target::Cast(cast) => SessionUse::Casts(self.line_of(partition, cast.message)),
+            Target::Partition(_) | Target::Key(_) | Target::SentKey(_) => SessionUse::Calls(partition),
+        }
+    }
+
+    /// Returns a request number if the session is open and has room.
+    pub(super) fn try_acquire_slot_for(&self, used_for: SessionUse) -> Option<NumberedSlot<'_>> {
         let now = self.now();
-        let session = self.shared.client_sessions.get_or_create(partition, now)?;
+        let session = self.shared.client_sessions.get_or_create(used_for, now)?;
         let mut inner = session.lock();
         let ticket = RequestTicket(inner.next_ticket);
         // A removed session has ended, so it returns no number.
@@ -117,7 +148,8 @@ impl Router {
                 let ((slot, numbered), ended) = match first_try.take() {
                     Some(NumberedAttempt { numbered, ended }) => (numbered, Some(ended)),
                     None => {
-                        (self.acquire_slot(self.partition_of(call, deadline).await?, deadline).await?, None)
+                        let partition = self.partition_of(call, deadline).await?;
+                        (self.acquire_slot(self.session_use(call, partition), deadline).await?, None)
                     }
                 };
                 let tracked = TrackedIdentity::Numbered(slot, numbered);
@@ -154,16 +186,16 @@ impl Router {
         }
     }
 
-    /// Waits for a request number in the partition's session.
+    /// Waits for a request number in the session.
     async fn acquire_slot(
         &self,
-        partition: PartitionId,
+        used_for: SessionUse,
         deadline: Deadline,
     ) -> Result<NumberedSlot<'_>, CallError> {
         let (mut slot, numbered) = loop {
             let now = self.now();
             let session =
-                self.shared.client_sessions.get_or_create(partition, now).ok_or(CallError::Overloaded)?;
+                self.shared.client_sessions.get_or_create(used_for, now).ok_or(CallError::Overloaded)?;
             if let Some(begun_request) = session.begin_request(self, now) {
                 break begun_request;
             }
@@ -231,6 +263,9 @@ impl Router {
             // A cast outlasts a time without a quorum, and must keep its number to count once.
             let is_patient =
                 matches!(call.target, Target::Cast(_)) && !matches!(failure, CallError::NoPartition(_));
+            if is_patient && retry_policy.maybe_applied && !failure.maybe_changed() {
+                retry_policy.set_deadline(Instant::now() + call.options.within);
+            }
             let failure = match retry_policy.check(&self.shared.lease_guard, version, failure) {
                 Ok(failure) => failure,
                 Err(_) if is_patient && retry_policy.maybe_applied => CallError::NotReady,
@@ -252,7 +287,7 @@ impl Router {
     fn send_messages(&self, session: &Arc<ClientSession>, messages: Vec<OutgoingMessage>) {
         for message in messages {
             match message {
-                OutgoingMessage::Send(request) => self.send_session_request(session.partition, &request),
+                OutgoingMessage::Send(request) => self.send_session_request(session.partition(), &request),
                 OutgoingMessage::Open { nonce } => {
                     // Without a runtime no caller is left that could wait for the session.
                     let Ok(runtime) = Handle::try_current() else { continue };
@@ -298,7 +333,8 @@ async fn open_session(router: Router, session: Arc<ClientSession>, first: u128) 
     while let Some(current) = nonce.take() {
         let options = CallOptions { within: OPEN_WITHIN, idempotent: true, ..CallOptions::default() };
         let body = encode_request(&SessionControl::Open { nonce: current });
-        let reply = router.call_partition(session.partition, SessionControl::message(), body, options).await;
+        let reply =
+            router.call_partition(session.partition(), SessionControl::message(), body, options).await;
         let opened = reply.and_then(|bytes| {
             let malformed = |_| CallError::WorkerFailed("the primary sent a malformed session id".into());
             codec::decode_body(&bytes).map_err(malformed)
@@ -306,7 +342,7 @@ async fn open_session(router: Router, session: Arc<ClientSession>, first: u128) 
         for message in session.handle_open_result(router.now(), current, opened) {
             match message {
                 OutgoingMessage::Open { nonce: next } => nonce = Some(next),
-                OutgoingMessage::Send(request) => router.send_session_request(session.partition, &request),
+                OutgoingMessage::Send(request) => router.send_session_request(session.partition(), &request),
             }
         }
     }
@@ -380,12 +416,12 @@ impl TrackedIdentity<'_> {
 /// All client sessions of this node.
 #[derive(Default)]
 pub(super) struct ClientSessions {
-    by_partition: RwLock<foldhash::HashMap<PartitionId, Arc<ClientSession>>>,
+    by_use: RwLock<foldhash::HashMap<SessionUse, Arc<ClientSession>>>,
 }
 
 /// One client session and the callers that wait for it.
 struct ClientSession {
-    partition: PartitionId,
+    used_for: SessionUse,
     inner: Mutex<Inner>,
 }
 
@@ -422,17 +458,17 @@ pub(super) struct RequestSlot<'a> {
 }
 
 impl ClientSessions {
-    /// Returns the session with this partition and creates it if there is none. `None`: the node has too many sessions.
-    fn get_or_create(&self, partition: PartitionId, now: Moment) -> Option<Arc<ClientSession>> {
-        let found = self.by_partition.read().get(&partition).cloned();
+    /// Returns the session for these requests and creates it if there is none. `None`: the node has too many sessions.
+    fn get_or_create(&self, used_for: SessionUse, now: Moment) -> Option<Arc<ClientSession>> {
+        let found = self.by_use.read().get(&used_for).cloned();
         if found.is_some() {
             return found;
         }
-        let mut all = self.by_partition.write();
-        if !all.contains_key(&partition) && all.len() >= CLIENT_SESSIONS_MAX {
+        let mut all = self.by_use.write();
+        if !all.contains_key(&used_for) && all.len() >= CLIENT_SESSIONS_MAX {
             return None;
         }
-        Some(Arc::clone(all.entry(partition).or_insert_with(|| Arc::new(ClientSession::new(partition, now)))))
+        Some(Arc::clone(all.entry(used_for).or_insert_with(|| Arc::new(ClientSession::new(used_for, now)))))
     }
 
     /// Ends sessions without callers that have been idle for long, and returns the messages for the primaries.
@@ -443,23 +479,23 @@ impl ClientSessions {
             let mut inner = session.lock();
             let effects =
                 if inner.callers == 0 && now.since(inner.last_used_at) >= SessionLimits::default().idle / 2 {
-                    idle.push(session.partition);
+                    idle.push(session.used_for);
                     inner.end()
                 } else {
                     inner.client.handle_tick(now)
                 };
-            requests.extend(outgoing_requests(session.partition, inner.apply_effects(effects)));
+            requests.extend(outgoing_requests(session.partition(), inner.apply_effects(effects)));
         }
         if !idle.is_empty() {
-            let mut all = self.by_partition.write();
-            idle.iter().for_each(|partition| drop(all.remove(partition)));
+            let mut all = self.by_use.write();
+            idle.iter().for_each(|used_for| drop(all.remove(used_for)));
         }
         requests
     }
 
     /// Ends all sessions without callers and returns the messages for the primaries.
     fn end_unused(&self) -> Vec<(PartitionId, SessionControl)> {
-        let mut all = self.by_partition.write();
+        let mut all = self.by_use.write();
         let unused = all.extract_if(|_, session| session.lock().callers == 0);
         let unused: Vec<_> = unused.collect();
         drop(all);
@@ -468,28 +504,28 @@ impl ClientSessions {
 
     /// Ends all sessions, also those with waiting callers. The primaries receive no message.
     pub(super) fn end_all(&self) {
-        let all = std::mem::take(&mut *self.by_partition.write());
+        let all = std::mem::take(&mut *self.by_use.write());
         drop(end_sessions(all));
     }
 
     fn all(&self) -> Vec<Arc<ClientSession>> {
-        sorted(self.by_partition.read().values().cloned().collect())
+        sorted(self.by_use.read().values().cloned().collect())
     }
 }
 
 fn sorted(mut sessions: Vec<Arc<ClientSession>>) -> Vec<Arc<ClientSession>> {
-    sessions.sort_unstable_by_key(|session| session.partition);
+    sessions.sort_unstable_by_key(|session| session.used_for);
     sessions
 }
 
 fn end_sessions(
-    all: impl IntoIterator<Item = (PartitionId, Arc<ClientSession>)>,
+    all: impl IntoIterator<Item = (SessionUse, Arc<ClientSession>)>,
 ) -> Vec<(PartitionId, SessionControl)> {
     let mut requests = Vec::new();
     for session in sorted(all.into_iter().map(|(_, session)| session).collect()) {
         let mut inner = session.lock();
         let effects = inner.end();
-        requests.extend(outgoing_requests(session.partition, inner.apply_effects(effects)));
+        requests.extend(outgoing_requests(session.partition(), inner.apply_effects(effects)));
     }
     requests
 }
@@ -506,8 +542,11 @@ fn outgoing_requests(
 }
 
 impl ClientSession {
-    fn new(partition: PartitionId, now: Moment) -> Self {
-        let seed = clock::random_u128();
+    fn new(used_for: SessionUse, now: Moment) -> Self {
+        let seed = match used_for {
+            SessionUse::Calls(_) => clock::random_u128(),
+            SessionUse::Casts(_) => seed_for_casts(clock::random_u128()),
+        };
         let inner = Inner {
             client: SessionClient::new(SessionLimits::default(), seed),
             next_ticket: 0,
@@ -517,7 +556,11 @@ impl ClientSession {
             last_used_at: now,
             is_removed: false,
         };
-        Self { partition, inner: Mutex::new(inner) }
+        Self { used_for, inner: Mutex::new(inner) }
+    }
+
+    const fn partition(&self) -> PartitionId {
+        self.used_for.partition()
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

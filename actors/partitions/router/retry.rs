@@ -32,6 +32,10 @@ impl RetryPolicy {
         Self { duplicates, is_idempotent, maybe_applied: false, backoff: RetryBackoff::new(deadline) }
     }
 
+    pub(super) const fn set_deadline(&mut self, deadline: Instant) {
+        self.backoff.deadline = deadline;
+    }
+
     /// Handles the failure of a try that used this version of the routing table. Returns the failure if the call may be
     /// sent again after [`Self::wait`].
     ///

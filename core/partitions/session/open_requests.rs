@@ -21,6 +21,7 @@ use bytes::Bytes;
 
 use super::key_rows::{KeyRow, KeyRows};
 use super::keys::{FirstUse, KeyConflict, KeyNote};
+use super::resting::RESTING_SHARE;
 use super::{RecordedResult, RequestVerdict, SessionLimits, Sessions};
 use crate::partitions::entry::{EXPIRED_MAX, Entry, Expiry};
 use crate::partitions::identity::{
@@ -43,6 +44,14 @@ struct ClientActivity {
 impl ClientActivity {
     const fn new(now: Moment) -> Self {
         Self { last_contact: now, lowest: 0, unlogged: BTreeMap::new(), bytes: 0 }
+    }
+
+    /// Removes the replies below `lowest`. Their requests never run again.
+    fn forget_below(&mut self, lowest: u64) {
+        self.lowest = self.lowest.max(lowest);
+        while let Some(first) = self.unlogged.first_entry().filter(|first| *first.key() < self.lowest) {
+            self.bytes -= first.remove().bytes_len();
+        }
     }
 }
 
@@ -266,10 +275,7 @@ impl OpenRequests {
     fn record_activity(&mut self, now: Moment, session: SessionId, lowest: u64) -> &mut ClientActivity {
         let client = self.clients.entry(session).or_insert_with(|| ClientActivity::new(now));
         client.last_contact = client.last_contact.max(now);
-        client.lowest = client.lowest.max(lowest);
-        while let Some(first) = client.unlogged.first_entry().filter(|first| *first.key() < client.lowest) {
-            client.bytes -= first.remove().bytes_len();
-        }
+        client.forget_below(lowest);
         client
     }
 
@@ -349,14 +355,36 @@ impl OpenRequests {
         for session in sessions.open_sessions() {
             self.clients.entry(session).or_insert_with(|| ClientActivity::new(now));
         }
+
         let idle = |id: &SessionId| {
             now.since(self.clients[id].last_contact) >= self.limits.idle && !self.is_busy(*id)
         };
-        let ended = sessions.open_sessions().filter(idle).take(EXPIRED_MAX).collect();
-        let answered = self.acknowledged_replies(sessions);
+        let (mut resting, mut ended): (Vec<_>, Vec<_>) =
+            sessions.open_sessions().filter(idle).partition(|id| sessions.is_for_casts(*id));
+
+        // The sessions of crashed senders would rest for ever, so the longest silence makes room.
+        resting.sort_by_key(|id| self.clients[id].last_contact);
+        let surplus = resting.len().saturating_sub(self.limits.sessions_max / RESTING_SHARE);
+        ended.extend(resting.drain(..surplus));
+        ended.truncate(EXPIRED_MAX);
+
+        let mut answered = self.acknowledged_replies(sessions);
+        answered.extend(resting.into_iter().filter_map(|id| Some((id, self.put_to_rest(sessions, id)?))));
+        answered.truncate(EXPIRED_MAX);
+
         let expiry =
             Expiry { sessions: ended, answered, keys_through: self.expired_keys_through(now, sessions) };
         (!expiry.is_empty()).then_some(expiry)
+    }
+
+    /// Forgets the replies of a [resting](super::resting) session. Returns the number below which the log has to forget them
+    /// too, if there were any.
+    fn put_to_rest(&mut self, sessions: &Sessions, id: SessionId) -> Option<u64> {
+        let client = self.clients.get_mut(&id)?;
+        let last_unlogged = client.unlogged.keys().next_back().copied();
+        let lowest = sessions.last_recorded(id).max(last_unlogged)? + 1;
+        client.forget_below(lowest);
+        Some(lowest)
     }
 
     /// Once half of the memory is used, acknowledged replies that the log still contains are removed.

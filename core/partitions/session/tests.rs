@@ -112,6 +112,47 @@ fn the_idle_time_starts_when_this_primary_first_checks() {
 }
 
 #[test]
+fn an_idle_session_for_casts_loses_its_replies_and_still_knows_what_ran() {
+    let mut sessions = Sessions::default();
+    let session = SessionId(at(1));
+    sessions.apply(at(1), &Entry::OpenSession { nonce: resting::seed_for_casts(u128::MAX) + 1 });
+    sessions.apply(at(2), &record(numbered(session, 1, 1), b"secret"));
+
+    let mut requests = OpenRequests::new(default_limits());
+    let unchanged = numbered(session, 2, 1);
+    assert_eq!(requests.check(seconds(0), &sessions, COMMITTED, &unchanged), RequestVerdict::Run);
+    requests.handle_unchanged(at(2), &unchanged, &Ok(Bytes::from_static(b"secret")));
+
+    assert_eq!(requests.due_expiry(seconds(599), &sessions), None);
+    let expiry = requests.due_expiry(seconds(600), &sessions).unwrap();
+    sessions.apply(at(3), &Entry::Expire(expiry));
+    assert_eq!(sessions.bytes_len(), 0);
+
+    let much_later = seconds(365 * 86_400);
+    let successor = OpenRequests::new(default_limits());
+    for mut primary in [requests, successor] {
+        assert_eq!(primary.due_expiry(much_later, &sessions), None);
+        let check = |number| primary.check(much_later, &sessions, COMMITTED, &numbered(session, number, 1));
+        let expected = [RequestVerdict::Forgotten, RequestVerdict::Forgotten, RequestVerdict::Run];
+        assert_eq!([1, 2, 3].map(check), expected);
+    }
+}
+
+#[test]
+fn of_too_many_resting_sessions_the_one_with_the_longest_silence_ends() {
+    let mut sessions = Sessions::default();
+    let mut requests = OpenRequests::new(default_limits());
+    for number in 1..=257 {
+        sessions.apply(at(number), &Entry::OpenSession { nonce: resting::seed_for_casts(number.into()) });
+        requests.handle_acknowledged(seconds(number), &sessions, SessionId(at(number)), 1);
+    }
+    requests.handle_acknowledged(seconds(300), &sessions, SessionId(at(1)), 1);
+
+    assert_eq!(requests.due_expiry(seconds(899), &sessions), None);
+    assert_eq!(requests.due_expiry(seconds(900), &sessions).unwrap().sessions, [SessionId(at(2))]);
+}
+
+#[test]
 fn a_key_is_forgotten_after_its_age_and_not_before() {
     let limits = SessionLimits { key_age: Duration::from_secs(160), ..SessionLimits::default() };
     let mut sessions = Sessions::default();

@@ -18,7 +18,7 @@ use crate::calls::delivery::AttemptOutcome;
 use crate::calls::drop_reason::DropReason;
 use crate::calls::worker::DuplicateHandling;
 use crate::partitions::router::attempt::PendingReply;
-use crate::partitions::router::client_session::{NumberedAttempt, NumberedSlot};
+use crate::partitions::router::client_session::{NumberedAttempt, NumberedSlot, SessionUse};
 use crate::partitions::router::receiving::is_refused_unseen;
 use crate::partitions::router::{Router, Target};
 use crate::trace::{self, Outcome, Step};
@@ -77,7 +77,7 @@ impl Router {
 
     async fn run_batch(&self, id: LineId, casts: &[Cast]) -> usize {
         let deadline = Deadline::after(ANSWER_WITHIN);
-        let tries = self.send_first_tries(casts, deadline);
+        let tries = self.send_first_tries(id, casts, deadline);
         let mut ended = 0;
 
         for FirstTry { numbered, version, pending } in tries {
@@ -121,7 +121,7 @@ impl Router {
     }
 
     /// Stops at the first cast that would have to wait for its number or for a primary.
-    fn send_first_tries(&self, casts: &[Cast], deadline: Deadline) -> Vec<FirstTry<'_>> {
+    fn send_first_tries(&self, id: LineId, casts: &[Cast], deadline: Deadline) -> Vec<FirstTry<'_>> {
         let batch = clock::random_u64();
         let mut tries = Vec::with_capacity(casts.len());
 
@@ -131,7 +131,7 @@ impl Router {
             let call = self.new_call(Target::Partition(cast.partition), IN_BATCH, body, cast.options(), None);
 
             let numbered = if self.changes_replicated_worker(cast.message) {
-                self.try_acquire_slot(&call)
+                self.try_acquire_slot_for(SessionUse::Casts(id))
             } else {
                 None
             };

@@ -13,6 +13,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::session::client::{
     Attempt, AttemptFailure, Effect, RequestTicket, SessionClient,
 };
+use tumen_core::partitions::session::resting::seed_for_casts;
 use tumen_core::partitions::session::{RequestVerdict, SessionLimits};
 
 use super::partition::{Flaw, Job, Primary, Replica, RequestAttempt, Work};
@@ -104,12 +105,12 @@ impl Storm {
             key_age: Duration::from_secs(40),
         };
         let primary = Primary::adopt(flaw, limits.clone(), Epoch(1), Replica::default(), Vec::new());
-        let client = |at: u128| SessionClient::new(limits.clone(), at << 64);
+        let client = |seed| SessionClient::new(limits.clone(), seed);
         Self {
             rng: SmallRng::seed_from_u64(seed),
             now: Moment::from_millis(1_000_000),
             primary: Some(primary),
-            clients: (1..=3).map(client).collect(),
+            clients: [1 << 64, 2 << 64, seed_for_casts(3 << 64)].map(client).into(),
             epochs: vec![Epoch(1); 3],
             jobs: BTreeMap::new(),
             open_tickets: vec![BTreeSet::new(); 3],
