@@ -4,18 +4,26 @@
 //! while tokio's clock continues. The application then sees hours pass, and the protocols see no time at all.
 //!
 //! A loop that never ends must wait here. With tokio's timers it makes `TestCluster::advance` slow.
+//!
+//! Waking a thread costs more than most checks do. So [`Ticks`] and [`pause`] end on a beat that the process shares.
 
 use std::cell::Cell;
 use std::pin::pin;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// A tick that is later than this shifts the following ones.
 const LATE_AFTER: Duration = Duration::from_millis(5);
+/// Distance between the moments at which periodic checks run.
+const BEAT: Duration = Duration::from_millis(50);
+
+static FIRST_BEAT: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 thread_local! {
     /// `None` on a thread that has never run a simulation.
@@ -101,6 +109,26 @@ pub fn sleep(duration: Duration) -> impl Future<Output = ()> + Send + Sync {
     sleep_until(after(duration))
 }
 
+/// Waits between two rounds of a periodic check: for this time, give or take 25 ms.
+pub fn pause(period: Duration) -> impl Future<Output = ()> + Send + Sync {
+    sleep_until(on_beat(after(period), period))
+}
+
+/// Moves the end of a period to the nearest beat, if the period lasts several whole beats.
+fn on_beat(end: Instant, period: Duration) -> Instant {
+    if period <= BEAT || !period.as_nanos().is_multiple_of(BEAT.as_nanos()) {
+        return end;
+    }
+    // The clock of a single-threaded runtime may be virtual, and a test must not depend on the real one.
+    if !Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
+        return end;
+    }
+
+    let latest = end + BEAT / 2;
+    let since_beat = latest.duration_since(*FIRST_BEAT).as_nanos() % BEAT.as_nanos();
+    latest - Duration::from_nanos(since_beat as u64)
+}
+
 /// Waits until [`now`] has reached `at`.
 pub async fn sleep_until(at: Instant) {
     match SIMULATED.get() {
@@ -149,6 +177,32 @@ impl Ticks {
     pub async fn tick(&mut self) {
         sleep_until(self.next).await;
         let now = now();
-        self.next = if now > self.next + LATE_AFTER { now } else { self.next } + self.period;
+        let last = if now > self.next + LATE_AFTER { now } else { self.next };
+        self.next = on_beat(last + self.period, self.period);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn periods_of_several_beats_end_on_the_nearest_one() {
+        let at = |millis| *FIRST_BEAT + Duration::from_millis(millis);
+        for (end, period, expected) in
+            [(100, 100, 100), (124, 100, 100), (126, 250, 150), (124, 50, 124), (124, 120, 124)]
+        {
+            assert_eq!(on_beat(at(end), Duration::from_millis(period)), at(expected), "{end}, {period}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_in_virtual_time_is_exact() {
+        for _ in 0..3 {
+            sleep(Duration::from_millis(7)).await;
+            let begun = Instant::now();
+            pause(2 * BEAT).await;
+            assert_eq!(begun.elapsed(), 2 * BEAT);
+        }
     }
 }

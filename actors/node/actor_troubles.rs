@@ -30,7 +30,7 @@ pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>) {
     let mut published = Arc::<TroubleReport>::default();
     let mut published_at = parts.clock.now();
     loop {
-        upkeep::sleep(Watchdog::CHECK_EVERY).await;
+        upkeep::pause(Watchdog::CHECK_EVERY).await;
         let own = watchdog.check();
         let now = parts.clock.now();
         let is_outdated = own != published && now.since(published_at) >= REFRESH_EVERY;

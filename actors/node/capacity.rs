@@ -78,7 +78,7 @@ pub(super) async fn measure(parts: Arc<Opaque<NodeParts>>, mut meter: Meter) {
 
         // With many thousands of replicas, measuring takes at most a third of the time.
         let short = (2 * begun.elapsed()).clamp(CHECK_EVERY, AMPLE_CHECK_EVERY);
-        upkeep::sleep(if is_ample { AMPLE_CHECK_EVERY } else { short }).await;
+        upkeep::pause(if is_ample { AMPLE_CHECK_EVERY } else { short }).await;
     }
 }
 
@@ -86,7 +86,7 @@ pub(super) async fn measure(parts: Arc<Opaque<NodeParts>>, mut meter: Meter) {
 pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>) {
     let mut applied = None::<Applied>;
     loop {
-        upkeep::sleep(CHECK_EVERY).await;
+        upkeep::pause(CHECK_EVERY).await;
         let Some(snapshot) = parts.view.snapshots.newest() else { continue };
         let reports = collect_reports(&parts, &snapshot);
         if reports.is_empty() && applied.as_ref().is_none_or(|it| it.reports.is_empty()) {

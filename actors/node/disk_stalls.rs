@@ -39,7 +39,7 @@ pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>) {
     let mut next_transfer = parts.clock.now();
 
     loop {
-        upkeep::sleep(CHECK_EVERY).await;
+        upkeep::pause(CHECK_EVERY).await;
 
         let votes = parts.raft.store();
         let mut writers = parts.runtime.replication.storage().disk_writes();

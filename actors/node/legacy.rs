@@ -101,7 +101,7 @@ pub(super) fn disconnect_if_older(parts: &NodeParts, peer: &Greeting) {
 /// Repeats the switch whenever this node has joined a side that was cut off during it.
 pub(super) async fn repeat_on_other_sides(parts: Arc<Opaque<NodeParts>>) {
     loop {
-        upkeep::sleep(CHECK_EVERY).await;
+        upkeep::pause(CHECK_EVERY).await;
         let has_missed = |snapshot: &Snapshot| {
             snapshot.names(&parts.id) && !snapshot.has_tables() && snapshot.all_have(Feature::Tables)
         };

@@ -26,7 +26,7 @@ const REQUESTS_MAX: usize = 32;
 /// Deletes each unneeded replica once its primary confirms that other replicas have its data.
 pub(super) async fn delete_replaced(parts: Arc<Opaque<NodeParts>>) {
     for check in 1_u64.. {
-        upkeep::sleep(CHECK_EVERY).await;
+        upkeep::pause(CHECK_EVERY).await;
         let includes_counted = check.is_multiple_of(COUNTED_EVERY);
         let unneeded =
             stream::iter(parts.runtime.replication.uncounted().unneeded_replicas(includes_counted));
@@ -47,7 +47,7 @@ async fn delete_if_replaced(parts: &NodeParts, partition: PartitionId) {
 /// Sets each replica aside that has writes which an operator gave up.
 pub(super) async fn set_given_up_aside(replication: Replication) {
     loop {
-        upkeep::sleep(CHECK_EVERY).await;
+        upkeep::pause(CHECK_EVERY).await;
         if let Err(error) = replication.uncounted().set_given_up_aside().await {
             tracing::error!(
                 %error,

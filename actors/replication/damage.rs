@@ -125,7 +125,7 @@ impl Repairs {
             // A table may have the traces of damage from before the start.
             let mut is_unfinished = true;
             loop {
-                upkeep::sleep(CHECK_EVERY).await;
+                upkeep::pause(CHECK_EVERY).await;
                 if is_unfinished || disk.files.has_damage() {
                     is_unfinished = self.repair_all(disk).await;
                 }

@@ -10,14 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::time::MissedTickBehavior;
 use tumen_core::cluster::transport::{Connection, SilenceDetector};
 
 use super::handshake::Lane;
 use super::link::{Admission, DATA_PASS_REQUEST, Link, SystemMessage};
 use super::network::Network;
 use super::{DownReason, bypass, control_lane, data_lane};
-use crate::task;
+use crate::{task, upkeep};
 
 /// Time for which the application's runtime may be blocked. Without this limit the control threads would renew the lease of a
 /// node that answers no call.
@@ -116,8 +115,7 @@ async fn send_heartbeats(network: Arc<Network>, link: Arc<Link>, is_running: Arc
     let every = network.settings.heartbeat_every;
     let mut silence = SilenceDetector::new(network.settings.silent_after, every);
     let mut stall = SilenceDetector::new(STALLED_AFTER, every);
-    let mut ticks = tokio::time::interval(every);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = upkeep::Ticks::every(every);
     let mut read_count = link.read_count();
 
     loop {

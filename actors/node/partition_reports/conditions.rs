@@ -35,7 +35,7 @@ impl PartitionReports {
         let mut published = CONDITIONS.map(|_| Vec::new());
         let mut known = Vec::new();
         loop {
-            upkeep::sleep(CHECK_EVERY).await;
+            upkeep::pause(CHECK_EVERY).await;
             for (condition, published) in CONDITIONS.iter().zip(&mut published) {
                 let mut own = (condition.find)(self.replication.replicas());
                 own.truncate(REPORTED_MAX);

@@ -23,7 +23,7 @@ impl PartitionReports {
         let mut published = Reports::new();
         let mut known = Vec::new();
         loop {
-            upkeep::sleep(CHECK_EVERY).await;
+            upkeep::pause(CHECK_EVERY).await;
             let own = self.own_damage();
             if own != published && self.publish_damage(&own) {
                 published = own;

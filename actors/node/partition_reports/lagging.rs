@@ -29,7 +29,7 @@ impl PartitionReports {
         let mut published: Option<(Vec<PartitionId>, Instant)> = None;
         loop {
             let is_complete = published.as_ref().is_some_and(|(lagging, _)| lagging.is_empty());
-            upkeep::sleep(if is_complete { CHECK_EVERY } else { CHECK_LAGGING_EVERY }).await;
+            upkeep::pause(if is_complete { CHECK_EVERY } else { CHECK_LAGGING_EVERY }).await;
             let Some(snapshot) = self.view.snapshots.newest() else { continue };
             // The node must notice that it has caught up even if nobody asks for its readiness.
             self.replication.completeness().check_caught_up(&snapshot);

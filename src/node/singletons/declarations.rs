@@ -111,7 +111,7 @@ fn hash_of(spec: &Spec) -> u64 {
 pub(crate) async fn report_undeclared(node: Node) {
     let mut found: BTreeMap<Name, Option<Reported>> = BTreeMap::new();
     loop {
-        upkeep::sleep(CHECK_EVERY).await;
+        upkeep::pause(CHECK_EVERY).await;
         let before = std::mem::take(&mut found);
         for name in declared_by_others(&node) {
             if node.inquiries().declarations.none_declares(&name).await {

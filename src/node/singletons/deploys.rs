@@ -48,7 +48,7 @@ impl<'a> Deploys<'a> {
                     tracing::debug!(%name, %error, "directory of a singleton did not answer, retrying");
                 }
             }
-            upkeep::sleep(REVIEW_EVERY).await;
+            upkeep::pause(REVIEW_EVERY).await;
         }
     }
 
@@ -117,7 +117,7 @@ impl<'a> Deploys<'a> {
                     tracing::debug!(%name, %error, "singleton not brought up to date, retrying");
                 }
             }
-            upkeep::sleep(REVIEW_EVERY).await;
+            upkeep::pause(REVIEW_EVERY).await;
         }
     }
 
@@ -148,7 +148,7 @@ impl<'a> Deploys<'a> {
     pub(super) async fn wait_for_restore(&self) -> bool {
         let was_restoring = self.is_restoring();
         while self.is_restoring() {
-            upkeep::sleep(REVIEW_EVERY).await;
+            upkeep::pause(REVIEW_EVERY).await;
         }
         was_restoring
     }
