@@ -236,8 +236,13 @@ fn shrinks_to(what: &str, memory_max: u64, disk_max: u64, load: impl FnOnce(&Cli
 
 #[test]
 #[ignore = "needs the machine for itself: .ci/full hosts"]
-fn small_keys_overwrites_and_deletions_leave_little_memory_and_disk() {
-    let small = shrinks_to("a million keys", 250, u64::MAX, |clients| clients.fill(1_000_000, 100));
+fn small_keys_take_little_memory() {
+    assert!(shrinks_to("a million keys", 250, u64::MAX, |clients| clients.fill(1_000_000, 100)));
+}
+
+#[test]
+#[ignore = "needs the machine for itself: .ci/full hosts"]
+fn overwrites_and_deletions_leave_little_memory_and_disk() {
     let overwritten = shrinks_to("64 keys overwritten", 130, 130, |clients| {
         in_parallel("overwrites", 8000, |nth| clients.put(nth % 64, &value(nth, LEN)));
     });
@@ -245,7 +250,7 @@ fn small_keys_overwrites_and_deletions_leave_little_memory_and_disk() {
         clients.fill(20_000, 10_000);
         in_parallel("deletions", 20_000, |key| drop(clients.ask("DELETE", key, &[], &[204, 404])));
     });
-    assert_eq!([small, overwritten, deleted], [true; 3]);
+    assert_eq!([overwritten, deleted], [true; 2]);
 }
 
 /// The medians of the time from a follower's kill to a write of its key, and from its start until all nodes serve.
