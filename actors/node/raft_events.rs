@@ -99,7 +99,6 @@ async fn follow_consensus(parts: Arc<Opaque<NodeParts>>, consensus: consensus::H
     let mut snapshots = consensus.snapshots();
     let mut state = consensus.state();
     let mut known = None;
-    let mut is_unannounced = false;
 
     loop {
         // The leadership is read before the state, so the state contains everything that was applied by then. The
@@ -117,17 +116,9 @@ async fn follow_consensus(parts: Arc<Opaque<NodeParts>>, consensus: consensus::H
             }
         }
         handle_state(&parts, &consensus, &control);
-
-        // The founder of a side can be elected before it has finished leaving its former cluster. It announces itself later.
-        let is_leaving = parts.runtime.lease_guard.is_leaving();
         if known.as_ref() != Some(&latest) {
-            is_unannounced = is_leaving && latest.is_leader && latest.first_entry_applied;
             handle_leadership(&parts, &consensus, &latest);
             known = Some(latest);
-        } else if is_unannounced && !is_leaving {
-            is_unannounced = false;
-            parts.view.learn_leader(latest.leader.as_ref(), latest.term);
-            announce_leadership(&parts, &consensus, &latest);
         }
 
         let changed = tokio::select! {
@@ -185,7 +176,14 @@ fn handle_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadershi
     }
 
     if leadership.is_leader && leadership.first_entry_applied && !parts.runtime.lease_guard.is_leaving() {
-        announce_leadership(parts, consensus, leadership);
+        let cluster = consensus.cluster();
+        let leader = parts.id.node.clone();
+        let frame = CoordinatorFrame::AnnounceLeader { cluster, leader, term: leadership.term };
+        announce_to_all(&parts.transport, &frame);
+        if let Some(snapshot) = parts.view.snapshots.newest() {
+            announce_snapshot(&parts.hub, &snapshot);
+        }
+        parts.configuration.announce_as_leader();
     }
 
     // While openraft waits for the disk, it does not learn of a newer leader.
@@ -193,18 +191,6 @@ fn handle_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadershi
     if !is_outdated && let Some(leader) = &leadership.leader {
         parts.runtime.ports.lease_keeper.cast(LeaseKeeperMsg::Leader(leader.clone()));
     }
-}
-
-/// Tells all nodes that this one leads, and announces its snapshot and its configuration.
-fn announce_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadership: &Leadership) {
-    let cluster = consensus.cluster();
-    let leader = parts.id.node.clone();
-    let frame = CoordinatorFrame::AnnounceLeader { cluster, leader, term: leadership.term };
-    announce_to_all(&parts.transport, &frame);
-    if let Some(snapshot) = parts.view.snapshots.newest() {
-        announce_snapshot(&parts.hub, &snapshot);
-    }
-    parts.configuration.announce_as_leader();
 }
 
 /// While this node leads: passes each acknowledgement by a majority to the coordinator, which can then grant leases.

@@ -35,6 +35,8 @@ use crate::upkeep;
 
 /// Number of checks after which this node sends its side to every peer again.
 const ANNOUNCE_AGAIN_CHECKS: u32 = 10;
+/// Interval between a founder's checks that it has left its former side.
+const CHECK_LEFT_EVERY: Duration = Duration::from_millis(1);
 /// Deadline for founding a cluster.
 const FOUNDING_WITHIN: Duration = Duration::from_secs(10);
 /// Time for which a partition must be lost before the loss is accepted: a member may be about to return.
@@ -171,6 +173,15 @@ async fn found_side(parts: &Arc<Opaque<NodeParts>>) {
 
     let Some(cluster) = begin_moving(parts, side) else { return };
     founding::leave_cluster(parts, cluster).await;
+
+    // The lease keeper ends the departure. A founder that is elected before then would never announce itself.
+    while parts.runtime.lease_guard.is_leaving() {
+        upkeep::sleep(CHECK_LEFT_EVERY).await;
+    }
+    if parts.identity.cluster_id() != Some(id) {
+        // The node has meanwhile met another side, and joins that.
+        return;
+    }
 
     let FormerSide { groups, configuration, .. } = parts.sides.former();
     let name = parts.identity.cluster_name.clone();
