@@ -48,7 +48,7 @@ async fn idle_bytes(partitions: u32) -> u64 {
 }
 
 #[tokio::test]
-async fn a_burst_of_five_joins_gives_at_most_two_versions() {
+async fn a_burst_of_five_joins_gives_at_most_two_versions_and_moves_no_primary_twice() {
     let setup = |node: Builder| node.partitions(64).replication(3).entity::<Idle>(|entity| entity);
     let cluster = TestCluster::new(1).seed(1).start(setup).await;
     let before = cluster.node(0).current_epoch();
@@ -62,6 +62,14 @@ async fn a_burst_of_five_joins_gives_at_most_two_versions() {
     assert_eq!(primaries.len(), 6);
     let versions = cluster.node(0).current_epoch().0 - before.0;
     assert!(versions <= 2, "five joins made {versions} versions");
+
+    let (_, shown) = HttpClient::of(&cluster).send("GET /partitions", "").await;
+    let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+    let partitions = shown["partitions"].as_array().unwrap();
+    assert_eq!(partitions.len(), 64);
+    for partition in partitions {
+        assert!(partition["epoch"].as_u64().unwrap() <= 2, "{partition}");
+    }
     cluster.assert_invariants();
 }
 

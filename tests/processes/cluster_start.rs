@@ -4,26 +4,47 @@ use std::collections::BTreeSet;
 
 use tumen_harness::{Cluster, Options, check, serving_log, up, wait_until};
 
-/// Primaries move in several snapshots if their releases arrive 50 ms apart, as on a busy machine. So the total number of
-/// snapshots is checked on virtual time, in `tests/applications/cluster_size.rs`.
-#[test]
-fn a_burst_of_five_joins_changes_the_members_once_and_moves_no_primary_twice() {
+/// Lets five nodes join a founder at once, and waits until they have their share.
+fn join_five(replication: usize) -> Cluster {
     // Longer windows, because five processes that start together on a loaded machine need more time than nodes started by
     // hand.
-    let windows =
-        ["--join-window", "1s", "--join-window-busy", "4s", "--join-window-max", "30s", "--lease", "8s"];
-    let mut cluster = Cluster::start(1, Options::default().alone().flags(&windows));
+    let windows = ["--join-window", "2s", "--join-window-busy", "4s", "--join-window-max", "30s"];
+    let options = Options::default().alone().long_lease().flags(&windows);
+    let mut cluster = Cluster::start(1, options.flags(&["--replication", &replication.to_string()]));
+
     for _ in 0..5 {
         cluster.add(&[0]);
     }
     cluster.start_all();
-    let shown = cluster.wait_until_settled();
+    cluster.wait_until_settled();
+    cluster.wait_until_replicated(replication);
+
+    let shown = cluster.wait_until_balanced();
     assert_eq!(up(&shown).len(), 6);
-    cluster.wait_until_replicated(3);
+    cluster
+}
+
+/// On a busy machine the new replicas catch up over more than a second, and each follow-up balances among those that have.
+/// So snapshots and epochs are counted on virtual time, in `tests/applications/cluster_size.rs`.
+#[test]
+fn a_burst_of_five_joins_changes_the_members_once() {
+    let cluster = join_five(3);
+
     let changes_by = |number: usize| cluster.node(number).log().matches("members changed").count();
     assert_eq!((0..6).map(changes_by).sum::<usize>(), 1, "snapshots that changed the members");
+    serving_log::check(&cluster);
+}
+
+/// With one replica a primary has only one place to go, however slowly the copies arrive.
+#[test]
+fn a_burst_of_five_joins_moves_no_single_replica_twice() {
+    let cluster = join_five(1);
+
+    let spans = serving_log::spans(&cluster);
     for partition in cluster.get(0, "/partitions")["partitions"].as_array().unwrap() {
-        assert!(partition["epoch"].as_u64().unwrap() <= 2, "{partition}");
+        let spans = &spans[partition["id"].as_str().unwrap()];
+        let moves = spans.windows(2).filter(|pair| pair[0].node != pair[1].node).count();
+        assert!(moves <= 1, "{spans:?}");
     }
     serving_log::check(&cluster);
 }
