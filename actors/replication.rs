@@ -403,12 +403,12 @@ impl Replication {
     /// A snapshot sets the modes of the groups. From then on replicas that were read from disk answer requests.
     fn handle_modes(&self, snapshot: &Snapshot) {
         self.parts.replicas.set_modes(snapshot);
-        for replica in self.parts.replicas.all() {
+        for replica in self.parts.replicas.all().iter() {
             let Some(group) = snapshot.group(replica.partition.group) else { continue };
             let Some(epoch) = snapshot.epoch_of(replica.partition) else { continue };
             self.parts
                 .driver
-                .drive(&replica, |out| replica.set_mode(snapshot.generation, epoch, group.spec.mode, out));
+                .drive(replica, |out| replica.set_mode(snapshot.generation, epoch, group.spec.mode, out));
         }
         // This comes last, because the mode decides whether an answer waits for the disk.
         self.parts.replicas.confirm();
@@ -418,10 +418,10 @@ impl Replication {
     pub fn handle_departures(&self, departures: Departures, snapshot: Option<&Snapshot>) {
         let leaving = snapshot.map(|snapshot| departures.leaving(snapshot)).unwrap_or_default();
         self.parts.local.set_departures(departures);
-        for replica in self.parts.replicas.all() {
+        for replica in self.parts.replicas.all().iter() {
             self.parts
                 .driver
-                .drive(&replica, |out| replica.handle_leaving(self.parts.local.now(), &leaving, out));
+                .drive(replica, |out| replica.handle_leaving(self.parts.local.now(), &leaving, out));
         }
     }
 
@@ -458,34 +458,38 @@ impl Replication {
     }
 
     async fn run_timers(&self) {
-        let mut ticks = upkeep::Ticks::every(self.parts.replicas.config().retry_every);
-        let mut expired = self.parts.local.now();
+        let config = self.parts.replicas.config();
+        let mut ticks = upkeep::Ticks::every(config.retry_every);
+        let mut last_tick = self.parts.local.now();
 
         loop {
             ticks.tick().await;
             let now = self.parts.local.now();
-            let expires = now.since(expired) >= EXPIRE_EVERY;
+            let expires = now.is_in_later_period(last_tick, EXPIRE_EVERY);
+            let has_heartbeats = now.is_in_later_period(last_tick, config.heartbeat_every);
+            last_tick = now;
+
             let disk_lags = self.parts.storage.check_lag();
             self.parts.stalled_disks.apply_stalled_disks();
 
-            for replica in self.parts.replicas.all() {
+            let includes_quiet = has_heartbeats || expires || disk_lags;
+            for replica in self.parts.replicas.all().iter().filter(|it| includes_quiet || !it.is_quiet()) {
                 let mut out = ReplicaActions::default();
-                self.parts.driver.run_replica_timers(now, &replica, disk_lags, &mut out);
+                self.parts.driver.run_replica_timers(now, replica, disk_lags, &mut out);
                 if expires {
                     // The mark of a restore is a session.
                     if !self.parts.local.lease_guard.restore_pause().blocks_calls() {
                         replica.expire_sessions(now, &mut out);
                     }
-                    self.parts.driver.repeat_release(&replica);
+                    self.parts.driver.repeat_release(replica);
                 }
-                self.parts.driver.perform(&replica, out);
+                self.parts.driver.perform(replica, out);
             }
             self.parts.driver.send_heartbeats();
 
             if expires {
                 self.parts.kept_copies.expire(&self.parts.replicas, now);
                 self.parts.state_sender.drop_unneeded_transfers();
-                expired = now;
             }
         }
     }

@@ -38,6 +38,12 @@ impl Moment {
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+
+    /// Returns whether a period has begun since `earlier`, if periods of this length follow each other from [`Self::ZERO`].
+    pub fn is_in_later_period(self, earlier: Self, length: Duration) -> bool {
+        let period = |at: Self| u128::from(at.0) / length.as_nanos().max(1);
+        period(earlier) < period(self)
+    }
 }
 
 impl Add<Duration> for Moment {

@@ -145,13 +145,13 @@ impl Replication {
 
     /// All replicas on this node, and the state of its disk.
     pub fn status(&self) -> Status {
-        let status = |replica: Arc<LocalReplica>| ReplicaStatus {
+        let status = |replica: &Arc<LocalReplica>| ReplicaStatus {
             partition: replica.partition,
             phase: replica.primary_status().borrow().phase,
         };
         let failed = self.parts.storage.disk().and_then(|disk| disk.failed());
         Status {
-            replicas: self.parts.replicas.all().into_iter().map(status).collect(),
+            replicas: self.parts.replicas.all().iter().map(status).collect(),
             replicas_rebuilt: self
                 .parts
                 .storage

@@ -93,10 +93,10 @@ impl Comparisons {
         let permit = self.take_permit()?;
         let _one_at_a_time = self.lock.lock().await;
         let mut report = Report::default();
-        for replica in self.replicas.all() {
+        for replica in self.replicas.all().iter() {
             let users = replica.partition.group == GroupId::Users;
             if only.map_or(users, |only| only == replica.partition)
-                && ReplicationProgress::of(&replica).is_some()
+                && ReplicationProgress::of(replica).is_some()
             {
                 report.partitions.extend(self.sync_partition(replica.partition).await);
             }

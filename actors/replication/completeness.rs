@@ -62,7 +62,7 @@ impl Completeness {
             .map(|(partition, _)| partition)
             .filter(|partition| self.replicas.get(*partition).is_none());
         let mut lagging: Vec<PartitionId> = missing.collect();
-        for replica in self.replicas.all() {
+        for replica in self.replicas.all().iter() {
             let is_counted = snapshot.assignment(replica.partition).is_some_and(|it| it.is_in_sync(me));
             if replica.lags(now, is_counted) {
                 lagging.push(replica.partition);

@@ -145,7 +145,7 @@ impl Repairs {
         let mut reports = self.damage.local();
         if self.storage.disk().is_some_and(|disk| disk.files.has_damage()) {
             // These wait for their first attempt.
-            for replica in self.replicas.all() {
+            for replica in self.replicas.all().iter() {
                 if let Some(error) = replica.table().fault() {
                     reports.entry(replica.partition).or_insert_with(|| DamageReport::of(&error));
                 }
@@ -178,7 +178,7 @@ impl Repairs {
 
     /// Makes the attempts that are due. Returns whether any replica needed a repair.
     async fn repair_all(&self, disk: &Disk) -> bool {
-        let mut damaged = self.replicas.all();
+        let mut damaged = self.replicas.all().to_vec();
         damaged.retain(|replica| replica.table().needs_repair());
         let is_whole =
             |partition: &PartitionId| damaged.binary_search_by_key(partition, |it| it.partition).is_err();

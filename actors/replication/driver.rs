@@ -112,7 +112,7 @@ impl Driver {
     /// Figures of the present and former replicas, by mode.
     pub(super) fn stats(&self) -> [ReplicationStats; MODES.len()] {
         let mut stats = [ReplicationStats::default(); MODES.len()];
-        for replica in self.replicas.all() {
+        for replica in self.replicas.all().iter() {
             replica.add_to_stats(&mut stats);
         }
         self.phase_stats.add_to(&mut stats);
@@ -145,7 +145,7 @@ impl Driver {
     }
 
     pub(in crate::replication) fn delete_all_replicas(&self) {
-        for replica in self.replicas.all() {
+        for replica in self.replicas.all().iter() {
             let fence = replica.primary_status().borrow().fence;
             if let Some(fence) = fence {
                 replica.step_down(&fence, &mut ReplicaActions::default());

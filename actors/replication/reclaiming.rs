@@ -76,7 +76,7 @@ impl Reclaimer {
 
     /// Cuts the logs of all replicas, or only of those whose tables have shrunk.
     async fn reclaim(&self, cuts_all: bool) -> Result<(), StoreError> {
-        let mut replicas = self.replicas.all();
+        let mut replicas = self.replicas.all().to_vec();
         replicas.retain(|replica| cuts_all || replica.has_shrunk());
         // Replicas that have shrunk make room for the others.
         replicas.shared_sort_by_cached_key(|replica| !replica.has_shrunk());

@@ -33,7 +33,9 @@ mod snapshots;
 mod standing;
 
 use std::collections::VecDeque;
+use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -152,6 +154,8 @@ pub(crate) struct PrimaryStatus {
 pub(crate) struct LocalReplica {
     pub(crate) partition: PartitionId,
     inner: Mutex<Inner>,
+    /// See [`Self::is_quiet`]. It changes only under the lock.
+    is_quiet: AtomicBool,
     primary_status: watch::Sender<PrimaryStatus>,
 }
 
@@ -223,11 +227,29 @@ impl LocalReplica {
             published_status: PrimaryStatus::default(),
             entry_buffer: EntryBuffer::default(),
         };
-        Self { partition, inner: Mutex::new(inner), primary_status: watch::Sender::default() }
+        Self {
+            partition,
+            inner: Mutex::new(inner),
+            is_quiet: AtomicBool::new(false),
+            primary_status: watch::Sender::default(),
+        }
     }
 
+    /// Locks the replica for a change. Any change may give the timers work, so the replica is no longer quiet.
     fn lock(&self) -> MutexGuard<'_, Inner> {
+        let inner = self.inner.lock();
+        self.is_quiet.store(false, Ordering::Relaxed);
+        inner
+    }
+
+    /// Locks the replica for reading, which leaves it quiet.
+    fn read(&self) -> impl Deref<Target = Inner> {
         self.inner.lock()
+    }
+
+    /// True if nothing has changed since the timers found no work but heartbeats.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.is_quiet.load(Ordering::Relaxed)
     }
 
     /// Subscribes to the phase of this node as primary.
@@ -293,12 +315,20 @@ impl LocalReplica {
 
     /// Reads the primary's logic under the lock, if this replica is primary.
     pub(crate) fn read_primary<T>(&self, read: impl FnOnce(&Primary<Bytes>) -> T) -> Option<T> {
-        self.lock_primary().map(|primary| read(&primary.logic))
+        match &self.read().role {
+            Role::Primary(primary) => Some(read(&primary.logic)),
+            Role::Secondary(_) | Role::Changing => None,
+        }
+    }
+
+    /// Returns whether this is a primary without room for another idempotency key.
+    pub(crate) fn are_keys_full(&self) -> bool {
+        matches!(&self.read().role, Role::Primary(primary) if primary.are_keys_full())
     }
 
     /// Reads the log under the lock.
     pub(crate) fn read_log<T>(&self, read: impl FnOnce(&ReplicaLog<Bytes>) -> T) -> T {
-        read(self.lock().role.replica_log())
+        read(self.read().role.replica_log())
     }
 
     /// Runs `act` under the lock, if the replica is on a disk.
@@ -328,6 +358,9 @@ impl LocalReplica {
 
     /// Removes expired sessions and idempotency keys.
     pub(crate) fn expire_sessions(&self, now: Moment, out: &mut ReplicaActions) {
+        if !matches!(self.read().role, Role::Primary(_)) {
+            return;
+        }
         self.with(out, |inner, effects, _| {
             if let Role::Primary(primary) = &mut inner.role {
                 primary.expire_sessions(now, inner.config.key_retention, effects);
@@ -395,7 +428,7 @@ impl LocalReplica {
         record: Option<StateRecord>,
         out: &mut ReplicaActions,
     ) -> Result<Option<DeferredReply<Bytes>>, StateError> {
-        let kinds = self.lock().kinds.clone();
+        let kinds = self.read().kinds.clone();
         // Reading a state takes long, so it happens outside the lock.
         let (state, state_error) = match State::restore(kinds.clone(), self.partition, image.clone()) {
             Ok(state) if state.applied() != header.position => {
@@ -503,6 +536,9 @@ impl LocalReplica {
                 }
                 effects.extend(primary.take_commit_updates(now));
             }
+
+            // The end of a lag is no event, so only the timers notice it.
+            self.is_quiet.store(!disk_lags && inner.is_quiet(), Ordering::Relaxed);
         });
     }
 
@@ -554,7 +590,7 @@ impl LocalReplica {
         body: Bytes,
         pause: &RestorePause,
     ) -> Queried {
-        let inner = self.lock();
+        let inner = self.read();
         let freshness = inner.role.freshness(now);
         // While a comparison holds the state, it may lag behind.
         let freshness = match (inner.applied.held_since(), freshness) {
@@ -598,7 +634,7 @@ impl LocalReplica {
 
     /// Adds this replica to the node's figures.
     pub(crate) fn add_to_stats(&self, stats: &mut [ReplicationStats; MODES.len()]) {
-        let inner = self.lock();
+        let inner = self.read();
         let stats = &mut stats[inner.config.mode as usize];
         stats.phases.add(&inner.phases);
         stats.unusable += u64::from(inner.applied.error().is_some_and(|why| *why != StateError::Unnumbered));
@@ -613,7 +649,7 @@ impl LocalReplica {
 
     /// Contents of this replica.
     pub(crate) fn contents(&self) -> HeldReplica {
-        let inner = self.lock();
+        let inner = self.read();
         let replica_log = inner.role.replica_log();
         let is_primary = inner.role.is_open();
         let is_in_sync = is_primary || inner.standing.in_sync_store_id() == Some(replica_log.id().life);
@@ -655,6 +691,19 @@ pub(crate) struct Appointment {
 }
 
 impl Inner {
+    /// Returns whether the timers have only heartbeats to send until the next event.
+    fn is_quiet(&self) -> bool {
+        let has_quiet_role = match &self.role {
+            Role::Primary(primary) => primary.logic.is_quiet(),
+            Role::Secondary(_) => true,
+            Role::Changing => false,
+        };
+        has_quiet_role
+            && self.applied.error().is_none()
+            && self.applied.held_since().is_none()
+            && self.applied.position().sequence >= self.role.replica_log().commit_position().sequence
+    }
+
     /// Ends the role of primary.
     fn step_down(&mut self) {
         match std::mem::replace(&mut self.role, Role::Changing) {

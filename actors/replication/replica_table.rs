@@ -32,6 +32,8 @@ pub(crate) struct ReplicaTable {
     kinds: ReplicatedKindsByGroup,
     has_disk: bool,
     replicas: RwLock<foldhash::HashMap<PartitionId, Arc<LocalReplica>>>,
+    /// The same, sorted. Periodic checks ask for it some 30 times a second. It changes only under a lock of `replicas`.
+    sorted: Mutex<Option<Arc<[Arc<LocalReplica>]>>>,
     /// Replication mode of each group in the newest snapshot.
     modes: RwLock<BTreeMap<GroupId, Mode>>,
     /// Cluster to which these replicas belong, if it is known.
@@ -60,6 +62,7 @@ impl ReplicaTable {
             kinds,
             has_disk,
             replicas: RwLock::new(replicas.into_iter().collect()),
+            sorted: Mutex::default(),
             modes: RwLock::default(),
             cluster: Mutex::new(cluster),
             generation: AtomicU64::new(ANY_GENERATION),
@@ -84,11 +87,15 @@ impl ReplicaTable {
         self.replicas.read().len()
     }
 
-    pub(super) fn all(&self) -> Vec<Arc<LocalReplica>> {
-        let mut all: Vec<_> = self.replicas.read().values().cloned().collect();
-        // The order of the map differs between runs, and callers search this list.
-        all.sort_unstable_by_key(|replica| replica.partition);
-        all
+    /// All replicas, sorted by partition. The order of the map differs between runs, and callers search this list.
+    pub(super) fn all(&self) -> Arc<[Arc<LocalReplica>]> {
+        let replicas = self.replicas.read();
+        let sort = || {
+            let mut all: Vec<_> = replicas.values().cloned().collect();
+            all.sort_unstable_by_key(|replica| replica.partition);
+            all.into()
+        };
+        Arc::clone(self.sorted.lock().get_or_insert_with(sort))
     }
 
     /// Returns the partition's replica on this node and creates it if there is none.
@@ -97,6 +104,8 @@ impl ReplicaTable {
             return replica;
         }
         let mut replicas = self.replicas.write();
+        *self.sorted.lock() = None;
+
         let new = || {
             let id = ReplicaId { node: self.me.clone(), life: clock::new_store_id(&self.clock) };
             let mut config = self.config.clone();
@@ -117,6 +126,7 @@ impl ReplicaTable {
     pub(super) fn remove(&self, partition: PartitionId, end: impl FnOnce(&LocalReplica)) {
         let mut replicas = self.replicas.write();
         if let Some(replica) = replicas.remove(&partition) {
+            *self.sorted.lock() = None;
             end(&replica);
         }
     }

@@ -112,11 +112,11 @@ impl StalledDisks {
     /// Passes a changed list to the primaries.
     pub(super) fn apply_stalled_disks(&self) {
         let Some(snapshot) = self.take_change() else { return };
-        for replica in self.replicas.all() {
+        for replica in self.replicas.all().iter() {
             let Some(assignment) = snapshot.assignment(replica.partition) else { continue };
             let Placement { wanted, gone } = self.placement(&snapshot, replica.partition, assignment);
             let now = self.local.now();
-            self.driver.drive(&replica, |out| {
+            self.driver.drive(replica, |out| {
                 replica.tell_primary(out, |logic| logic.handle_assignment(now, wanted, gone));
             });
         }

@@ -69,7 +69,7 @@ impl LocalReplica {
     /// Returns whether the replicas on these nodes all count. The primary knows that of all replicas. Another replica knows
     /// it only of itself, and must also have caught up.
     pub(crate) fn are_complete(&self, now: Moment, nodes: &[NodeName]) -> bool {
-        let inner = self.lock();
+        let inner = self.read();
         match &inner.role {
             Role::Primary(primary) => {
                 inner.role.is_open() && nodes.iter().all(|node| primary.logic.is_in_sync(node))
@@ -81,7 +81,7 @@ impl LocalReplica {
     /// Returns whether this is a secondary replica that is not complete, although a replica on its node counts: by the last
     /// message of its primary, or by the snapshot (`is_counted`).
     pub(crate) fn lags(&self, now: Moment, is_counted: bool) -> bool {
-        let inner = self.lock();
+        let inner = self.read();
         matches!(inner.role, Role::Secondary(_))
             && (is_counted || inner.standing.in_sync_store_id().is_some())
             && !inner.standing.is_complete(now, inner.role.replica_log())

@@ -59,7 +59,7 @@ impl LocalReplica {
 
     /// Adds the whole log to the records of another directory, and changes nothing here. Returns the state that it names.
     pub(crate) fn copy_log(&self, to: &mut RecordBuffer) -> Option<StateRecord> {
-        let inner = self.lock();
+        let inner = self.read();
         let mut log = inner.role.replica_log().clone();
         let state = inner.disk_state.as_ref()?.contents().clone().state_at(log.snapshot_position());
         drop(inner);
@@ -71,17 +71,17 @@ impl LocalReplica {
 
     /// The newest fence that the replica has sealed.
     pub(crate) fn sealed_fence(&self) -> Fence {
-        *self.lock().role.replica_log().sealed_fence()
+        *self.read().role.replica_log().sealed_fence()
     }
 
     /// The log has only the entries after this position.
     pub(crate) fn log_start(&self) -> LogPosition {
-        self.lock().role.replica_log().start()
+        self.read().role.replica_log().start()
     }
 
     /// The part of the disk that this replica needs.
     pub(crate) fn disk_usage(&self) -> DiskUsage {
-        let inner = self.lock();
+        let inner = self.read();
         let log = inner.role.replica_log();
         let contents = inner.disk_state.as_ref().map(DiskState::contents);
         DiskUsage {
@@ -122,7 +122,7 @@ impl LocalReplica {
 
     /// Reason why this program can't read the replica's data, if it can't.
     pub(crate) fn unreadable(&self) -> Option<String> {
-        match self.lock().applied.error() {
+        match self.read().applied.error() {
             Some(why @ (StateError::Entry { .. } | StateError::Snapshot(_))) => Some(why.to_string()),
             Some(StateError::Unwritable(_) | StateError::Unnumbered | StateError::Files(_)) | None => None,
         }
@@ -130,7 +130,7 @@ impl LocalReplica {
 
     /// Returns whether a worker keeps a replay for another version.
     pub(crate) fn has_replay(&self) -> bool {
-        self.lock().applied.has_replay()
+        self.read().applied.has_replay()
     }
 
     /// The disk has the whole state of this position. `false`: the replica was deleted, and will never free that state.

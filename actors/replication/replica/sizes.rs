@@ -10,24 +10,24 @@ use crate::table::Table;
 impl LocalReplica {
     /// The committed rows.
     pub(crate) fn table(&self) -> Table {
-        self.lock().applied.table().clone()
+        self.read().applied.table().clone()
     }
 
     /// The same, with a position that they have reached.
     pub(crate) fn table_with_position(&self) -> (Table, LogPosition) {
-        let inner = self.lock();
+        let inner = self.read();
         (inner.applied.table().clone(), inner.applied.position())
     }
 
     /// `None`: it can write no checkpoint.
     pub(crate) fn table_usage(&self) -> Option<TableUsage> {
-        let inner = self.lock();
+        let inner = self.read();
         inner.disk_state.as_ref()?.table_usage(&inner.applied)
     }
 
     /// Adds this replica's sizes to those of its node. It never waits for a state snapshot.
     pub(crate) fn add_to_stored(&self, stored: &mut Stored) {
-        let inner = self.lock();
+        let inner = self.read();
         let unsaved = inner.disk_state.as_ref().map_or(0, DiskState::unsaved_len_max);
         let snapshot = inner.snapshot_len();
         let log = inner.role.replica_log().wire_len() as u64;
@@ -48,14 +48,14 @@ impl LocalReplica {
 
     /// Number of bytes that a copy of its whole state would have.
     pub(crate) fn state_len(&self) -> u64 {
-        let inner = self.lock();
+        let inner = self.read();
         let snapshot = inner.snapshot_len();
         inner.applied.rows_len().max(snapshot)
     }
 
     /// Returns whether the table is clearly smaller than the last state snapshot, as it is after deletions.
     pub(crate) fn has_shrunk(&self) -> bool {
-        let inner = self.lock();
+        let inner = self.read();
         let snapshot = inner.snapshot_len();
         inner.applied.rows_len() + (64 << 10) < snapshot / 8 * 7
     }

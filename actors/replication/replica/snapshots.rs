@@ -45,7 +45,7 @@ impl LocalReplica {
         first_lens: Option<&RangeInclusive<u64>>,
         out: &mut ReplicaActions,
     ) -> Result<Checkpoint, StateError> {
-        let table = self.lock().applied.table().clone();
+        let table = self.read().applied.table().clone();
         // A checkpoint that failed leaves its buffer frozen, and `freeze` refuses until that is written.
         table.write_frozen()?;
 
@@ -91,7 +91,7 @@ impl LocalReplica {
 
     /// The table's rows with their position, if the changes since then can be added to them.
     pub(crate) fn rows_for_changes(&self) -> Option<(LogPosition, Rows)> {
-        let inner = self.lock();
+        let inner = self.read();
         let shared = inner.applied.error().is_none().then(|| Arc::clone(inner.applied.state()))?;
         // The state may stay locked for a whole snapshot, and the log must continue meanwhile.
         drop(inner);

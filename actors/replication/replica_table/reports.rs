@@ -26,31 +26,27 @@ impl ReplicaTable {
     /// Lost partitions among those that this node should serve by this snapshot, each with its epoch, sorted.
     pub(crate) fn lost_partitions(&self, snapshot: &Snapshot) -> Vec<(PartitionId, Epoch)> {
         let is_sealing =
-            |replica: &Arc<LocalReplica>| replica.primary_status().borrow().phase == Some(Phase::Sealing);
-        let lost_epoch = |replica: Arc<LocalReplica>| {
+            |replica: &&Arc<LocalReplica>| replica.primary_status().borrow().phase == Some(Phase::Sealing);
+        let lost_epoch = |replica: &Arc<LocalReplica>| {
             let report = replica.read_primary(|logic| logic.report(alive_nodes(snapshot)))?;
             (report.state == State::Lost).then_some((replica.partition, report.record.epoch))
         };
-        self.all().into_iter().filter(is_sealing).filter_map(lost_epoch).collect()
+        self.all().iter().filter(is_sealing).filter_map(lost_epoch).collect()
     }
 
     /// Replicas on this node that this program can't read, with kind, field and reason.
     pub(crate) fn unreadable(&self) -> BTreeMap<PartitionId, String> {
         let problem = self.kinds().cluster_kinds().problem().map(|why| why.to_string());
-        let unreadable = |replica: Arc<LocalReplica>| {
+        let unreadable = |replica: &Arc<LocalReplica>| {
             let problem = if replica.partition.group == GroupId::Users { problem.clone() } else { None };
             Some((replica.partition, problem.or_else(|| replica.unreadable())?))
         };
-        self.all().into_iter().filter_map(unreadable).collect_map()
+        self.all().iter().filter_map(unreadable).collect_map()
     }
 
     /// Partitions that this node leads and that have no room for another idempotency key, sorted.
     pub(crate) fn partitions_with_full_keys(&self) -> Vec<PartitionId> {
-        self.all()
-            .into_iter()
-            .filter(|replica| replica.lock_primary().is_some_and(|primary| primary.are_keys_full()))
-            .map(|replica| replica.partition)
-            .collect()
+        self.all().iter().filter(|replica| replica.are_keys_full()).map(|replica| replica.partition).collect()
     }
 
     /// The partitions in which a worker keeps a replay for another version, and so refuses changes sooner or later.
@@ -61,12 +57,12 @@ impl ReplicaTable {
     /// Health reports of this node's primaries about their partitions, by this snapshot.
     pub(crate) fn health_reports(&self, snapshot: &Snapshot) -> BTreeMap<PartitionId, Told> {
         let unreadable = self.unreadable();
-        let report = |replica: Arc<LocalReplica>| {
+        let report = |replica: &Arc<LocalReplica>| {
             let told = Told::of(&replica.read_primary(|logic| logic.report(alive_nodes(snapshot)))?);
             let is_unserved = told.state != State::Lost && unreadable.contains_key(&replica.partition);
             Some((replica.partition, if is_unserved { told.unserved() } else { told }))
         };
-        self.all().into_iter().filter_map(report).collect_map()
+        self.all().iter().filter_map(report).collect_map()
     }
 
     /// Report about a partition, if this node is its primary.
@@ -131,13 +127,13 @@ impl ReplicaTable {
         }
 
         let deadline = Instant::now() + EXPORT_WITHIN;
-        for replica in self.all() {
+        for replica in self.all().iter() {
             let partition = replica.partition;
             if partition.group != GroupId::Users {
                 continue;
             }
 
-            let exported = Arc::clone(&replica);
+            let exported = Arc::clone(replica);
             let exporting = task::spawn_blocking(move || exported.export_states());
             let exported_states = match tokio::time::timeout_at(deadline, exporting).await {
                 Ok(Ok(Ok(exported_states))) => exported_states,

@@ -152,7 +152,7 @@ impl ReplicaStorage {
         }
         disk.files.close();
         tracing::error!(%error, "replica store failed, it accepts no further writes");
-        for replica in self.replicas.all() {
+        for replica in self.replicas.all().iter() {
             replica.end_writes();
         }
         // The signal comes last, so that a task that it wakes finds that no replica logs any more.

@@ -82,12 +82,12 @@ impl<'a> TableUpkeep<'a> {
             let begun = Instant::now();
             let may_use_files = self.disk.may_use_files(self.replicas);
             let first_lens = self.capacity.lens_for_first_files(self.replicas.len());
-            let with_usage = |replica: Arc<LocalReplica>| {
+            let with_usage = |replica: &Arc<LocalReplica>| {
                 let usage =
                     replica.table_usage().filter(|usage| may_use_files || usage.table.runs.is_some())?;
-                Some((usage.freeable(first_lens.contains(&usage.table.buffered)), usage, replica))
+                Some((usage.freeable(first_lens.contains(&usage.table.buffered)), usage, Arc::clone(replica)))
             };
-            let mut all: Vec<_> = self.replicas.all().into_iter().filter_map(with_usage).collect();
+            let mut all: Vec<_> = self.replicas.all().iter().filter_map(with_usage).collect();
 
             let unsaved: u64 = all.iter().map(|(freeable, ..)| freeable).sum();
             // Data from before the files moves into them without holding up the writes.
@@ -182,12 +182,12 @@ impl<'a> TableUpkeep<'a> {
         len_max: u64,
         last_checkpoints: &mut BTreeMap<PartitionId, LastCheckpoint>,
     ) -> Option<(PartitionId, Merge)> {
-        let with_files = |replica: Arc<LocalReplica>| {
+        let with_files = |replica: &Arc<LocalReplica>| {
             let table = replica.table();
             let sizes = table.sizes();
             (sizes.runs? > 0).then_some((sizes, replica.partition, table))
         };
-        let mut tables: Vec<_> = self.replicas.all().into_iter().filter_map(with_files).collect();
+        let mut tables: Vec<_> = self.replicas.all().iter().filter_map(with_files).collect();
         tables.shared_sort_by_key(|(sizes, ..)| std::cmp::Reverse(sizes.runs));
 
         let is_short = self.capacity.is_disk_short();

@@ -101,7 +101,7 @@ impl Disk {
     /// Runs one round. `replicas` returns all replicas of the node.
     pub(super) async fn trim(
         &self,
-        replicas: impl FnOnce() -> Vec<Arc<LocalReplica>>,
+        replicas: impl FnOnce() -> Arc<[Arc<LocalReplica>]>,
     ) -> Result<(), StoreError> {
         self.trim_to(self.limits().spare_len, replicas).await?;
         self.remove_unused_files().await;
@@ -112,7 +112,7 @@ impl Disk {
     async fn trim_to(
         &self,
         spare_len: u64,
-        replicas: impl FnOnce() -> Vec<Arc<LocalReplica>>,
+        replicas: impl FnOnce() -> Arc<[Arc<LocalReplica>]>,
     ) -> Result<(), StoreError> {
         let mut trimming = self.trimming.lock().await;
         let Some(Trimming { manifest: stored, intact_from }) = &mut *trimming else { return Ok(()) };
@@ -125,7 +125,7 @@ impl Disk {
         let mut stale = self.with_queue(|queue| std::mem::take(&mut queue.deleted));
         let machine_boot = self.journal.machine_boot.clone();
         let mut next = Manifest { first: stored.last, machine_boot, is_migrating: false, ..*stored };
-        for replica in &replicas {
+        for replica in replicas.iter() {
             next.first = next.first.min(replica.disk_usage().oldest_segment.unwrap_or(u64::MAX));
             let states = replica.with_disk_state(DiskState::take_stale_states).unwrap_or_default();
             stale.extend(states.into_iter().map(|number| (replica.partition, number..=number)));

@@ -99,8 +99,8 @@ impl DiskWriter {
         // A writer holds a permit from the moment at which it takes changes. With all permits taken, no write is in
         // progress.
         let permits = self.batches.acquire_many(BATCHES_MAX as u32).await;
-        for replica in self.replicas.all() {
-            disk.queue_write(&replica, false);
+        for replica in self.replicas.all().iter() {
+            disk.queue_write(replica, false);
         }
         self.handle_written(disk.save().await?);
 
@@ -137,8 +137,8 @@ impl DiskWriter {
         let Some(disk) = self.storage.disk() else { return };
         // Changes that `run_disk_writer` has already taken must reach the store first.
         let _written = self.write_lock.lock().await;
-        for replica in self.replicas.all() {
-            disk.queue_write(&replica, false);
+        for replica in self.replicas.all().iter() {
+            disk.queue_write(replica, false);
         }
 
         let closing = async {

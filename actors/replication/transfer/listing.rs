@@ -47,7 +47,7 @@ impl TransferList {
     pub(crate) fn local_transfers(&self) -> Vec<Shown> {
         let now = self.local.now();
         let mut transfers = self.transfers.list(now);
-        for replica in self.replicas.all() {
+        for replica in self.replicas.all().iter() {
             let backlogs: Vec<_> =
                 replica.read_primary(|logic| logic.backlogs().collect()).unwrap_or_default();
             for missing in backlogs.into_iter().filter(|missing| self.peers.is_connected(&missing.node)) {

@@ -167,9 +167,13 @@ impl Peer {
     /// True if the replica has received nothing in the present period. All partitions of a node have the same periods, so their
     /// heartbeats form one round.
     pub(super) fn is_idle(&self, now: Moment, heartbeat_every: Duration) -> bool {
-        let period = |at: Moment| u128::from(at.as_nanos()) / heartbeat_every.as_nanos().max(1);
         self.stage == Stage::Streaming
-            && self.last_sent.is_none_or(|last_sent| period(last_sent) < period(now))
+            && self.last_sent.is_none_or(|last_sent| now.is_in_later_period(last_sent, heartbeat_every))
+    }
+
+    /// True if the replica has acknowledged the log up to `end`, and knows that all of it is committed.
+    pub(super) fn has_all(&self, end: u64) -> bool {
+        self.sealed && self.stage == Stage::Streaming && self.acked == end && !self.lacks_commit_index(end)
     }
 
     pub(super) fn needs_retry(&self, now: Moment, retry_every: Duration) -> bool {

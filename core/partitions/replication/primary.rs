@@ -433,6 +433,18 @@ impl<E: Payload> Primary<E> {
         effects
     }
 
+    /// True if the timer has only heartbeats to send until the next event. It is then enough to call [`Self::handle_timer`]
+    /// once in each period of `heartbeat_every`.
+    pub fn is_quiet(&self) -> bool {
+        let end = self.own.log.end();
+        self.phase == Phase::Serving
+            && self.quorum_index == end
+            && self.source.is_none()
+            && self.pending.is_none()
+            && self.peers.iter().all(|peer| peer.has_all(end))
+            && self.has_wanted_members()
+    }
+
     /// True if a state snapshot for the replica on this node is due or under way. A sender that waited for its turn
     /// checks this again.
     pub fn must_send_snapshot_to(&self, node: &NodeName) -> bool {

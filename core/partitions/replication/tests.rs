@@ -1,5 +1,7 @@
 //! Tests of single replicas and primaries. The models in `core/tests/models` test the protocol as a whole.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::wire::{Reply, Request, StateSnapshotHeader};
@@ -470,6 +472,25 @@ fn commit(primary: &mut Primary<Bytes>, count: usize, len: usize) -> LogPosition
     let last = (0..count).map(|_| primary.append(&fence(1), data.clone()).unwrap()).max().unwrap();
     primary.handle_reply(NOW, acked(id("b", 1), 1, last.sequence));
     last
+}
+
+#[test]
+fn a_primary_is_quiet_only_while_all_replicas_have_everything() {
+    let mut primary = serving(Config::default());
+    assert!(!primary.is_quiet(), "c has not sealed");
+
+    primary.handle_reply(NOW, sealed(id("c", 1), &[], 1, LogPosition::new(Epoch(1), 1)));
+    assert!(!primary.is_quiet(), "c lacks the commit index");
+
+    let later = Moment::from_millis(60_000);
+    primary.handle_timer(later);
+    assert!(primary.is_quiet());
+    assert_eq!(primary.handle_timer(later + Duration::from_millis(400)), []);
+    assert_eq!(primary.handle_timer(later + Duration::from_millis(500)).len(), 2, "heartbeats");
+
+    commit(&mut primary, 1, 1);
+    primary.handle_timer(later + Duration::from_secs(1));
+    assert!(!primary.is_quiet(), "c lacks an entry");
 }
 
 #[test]

@@ -89,7 +89,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// True if the replica set is as wanted. This is checked with every acknowledgement.
-    fn has_wanted_members(&self) -> bool {
+    pub(super) fn has_wanted_members(&self) -> bool {
         let members = &self.record.members;
         let is_present = |replica: &ReplicaId| *replica == *self.own.id() || self.peer_of(replica).is_some();
         let is_wanted = |replica: &ReplicaId| {

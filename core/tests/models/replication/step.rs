@@ -215,7 +215,11 @@ impl World {
                 state.now += self.config().retry_every;
                 let now = state.now;
                 let Role::Primary(primary) = &mut state.nodes[*at as usize].role else { return None };
+                let was_quiet = primary.is_quiet();
                 let effects = primary.handle_timer(now);
+                if was_quiet {
+                    check_only_heartbeats(primary, &effects);
+                }
                 self.run(state, *at, effects);
             }
             Action::SnapshotFails(at, to) => {
@@ -583,4 +587,16 @@ fn save(node: &mut Node, write: DiskWrite<Value>, contents: Contents) {
         entries,
     };
     node.disk = Some((saved, contents));
+}
+
+/// A node runs the timer of a quiet primary only when heartbeats are due, so the timer must have no other work.
+fn check_only_heartbeats(primary: &Primary<Value>, effects: &[Effect<Value>]) {
+    for effect in effects {
+        let is_heartbeat = matches!(
+            effect,
+            Effect::Send { request: Request::Append { entries, .. }, .. } if entries.is_empty()
+        );
+        assert!(is_heartbeat, "a quiet primary has work: {effect:?}");
+    }
+    assert!(primary.is_quiet() && primary.ready_peers().next().is_none(), "{primary:?}");
 }
