@@ -25,7 +25,7 @@ use self::events::Events;
 use self::index::Indexes;
 use self::returned::Returns;
 use crate::block::actor::{Actor, ON_RETURNED};
-use crate::block::calls::replica_reads;
+use crate::block::calls::{found_queries, replica_reads};
 use crate::block::function::Options;
 use crate::block::{self, Items, Target, TraitItem, hook};
 use crate::tokens::{Mistakes, at, copy};
@@ -77,7 +77,7 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
         #effects
         #lookups
     };
-    items.expand(target, &block, &traits, &[calls::expand, replica_reads], mistakes)
+    items.expand(target, &block, &traits, &[calls::expand, replica_reads, found_queries], mistakes)
 }
 
 impl Parts {

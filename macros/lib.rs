@@ -1,9 +1,10 @@
-//! The attribute macros of tumen. The crate `tumen` exports and documents them, and has the traits that their output implements.
+//! The macros of tumen. The crate `tumen` exports and documents them, and has the traits that their output implements.
 
 mod block;
 mod child;
 mod entity;
 mod fallible;
+mod index_enum;
 mod manual;
 mod tokens;
 mod typed_error;
@@ -39,6 +40,12 @@ pub fn typed_error(name: TokenStream, item: TokenStream) -> TokenStream {
 #[allow(missing_docs, reason = "`tumen` documents it, where the examples compile")]
 pub fn fallible(arguments: TokenStream, function: TokenStream) -> TokenStream {
     fallible::expand(&arguments.into(), &function.into()).into()
+}
+
+#[proc_macro_derive(IndexEnum)]
+#[allow(missing_docs, reason = "`tumen` documents it, where the examples compile")]
+pub fn index_enum(item: TokenStream) -> TokenStream {
+    index_enum::expand(item.into()).into()
 }
 
 /// Only for the documentation of the crate `tumen`.

@@ -2,11 +2,16 @@
 
 pub use bytes::Bytes;
 pub use serde;
+pub use tumen_core::entities::index::PartType;
+pub use tumen_core::entities::index::requests::RowRange;
 pub use tumen_core::entities::mail::effect::EffectPolicy;
 
 pub use crate::entity::effects::{Arguments, CancelEffects, Effect, Effects, Finished};
 pub use crate::entity::methods::sending::{Outbox, Sender, not_taken_back, returned_parameters};
 pub use crate::entity::methods::{Replica, WithOptions, keyed_options};
+pub use crate::index::matching::{PlainPart, equal_rows};
+pub use crate::index::query::EachFound;
+pub use crate::index::variants::{read_variant, variant_name};
 pub use crate::methods::delivery::{CastWithin, Deliver, Delivered};
 pub use crate::methods::errors::{
     ConvertDirectly, ConvertThroughError, ConvertToText, ErrorSchema, MethodError, QuestionMark, conversion,

@@ -26,11 +26,13 @@
 //! ```
 //!
 //! An index is written in the same transaction as its entity, so a [`Lookup`] that begins after a reply sees that change. [`IndexValues`]
-//! lists what a function may return, and [`Match`] what a lookup may ask for. Entities without the macro declare an [`Index`].
+//! lists what a function may return, and [`Match`] what a lookup may ask for. [`Lookup::query`] also returns a reply of each entity.
+//! Entities without the macro declare an [`Index`].
 //!
 //! # The function
 //!
-//! It must depend on the stored state alone: not on the clock, and not on fields with `#[serde(skip)]`, which have their defaults. A write
+//! It may take the entity's key as a second parameter, `key: &str`. It must depend on that and the stored state alone: not on the clock,
+//! and not on fields with `#[serde(skip)]`, which have their defaults. A write
 //! fails and changes nothing if the function panics, or exceeds [`VALUES_MAX`] or [`VALUE_LEN_MAX`].
 //!
 //! # Deploys
@@ -42,21 +44,30 @@
 //! Otherwise lookups return the former values until a check in the background finds the difference and rebuilds the index.
 
 mod admin;
+mod asking;
 mod cursor;
 mod declaration;
 mod json;
 mod lookup;
-mod matching;
+pub(crate) mod matching;
+pub(crate) mod query;
+mod time;
 mod values;
+pub(crate) mod variants;
 
 pub use admin::{FailedEntity, IndexCheck, IndexStatus};
+pub use asking::REPLIES_LEN_MAX;
+pub(crate) use asking::{EncodedQuery, FoundRow, Replies};
 pub use cursor::Cursor;
 pub(crate) use declaration::{DeclarationError, Declared, check_declarations};
 pub use declaration::{Index, Values};
 pub(crate) use json::JsonLookup;
 pub use lookup::{Found, Lookup, PAGE_LEN_DEFAULT, Page};
 pub use matching::{Equals, Match, Prefix};
+pub use query::{Queried, QueryLookup, QueryPage};
 pub use tumen_core::entities::index::requests::PAGE_LEN_MAX;
 pub use tumen_core::entities::index::{INDEXES_MAX, VALUE_LEN_MAX, VALUES_MAX};
 pub(crate) use tumen_core::entities::index::{IndexInfo, PartType};
+#[doc = include_str!("index/enum.md")]
+pub use tumen_macros::IndexEnum;
 pub use values::{IndexPart, IndexValue, IndexValues};

@@ -175,6 +175,14 @@ impl JsonRoute {
 }
 
 impl JsonInterface {
+    /// Returns the routes of the queries of a kind of entity.
+    pub(crate) fn queries_of(&self, kind: &str) -> Vec<&JsonRoute> {
+        self.routes
+            .iter()
+            .filter(|route| route.receiver == Receiver::EntityQuery && route.kind == kind)
+            .collect()
+    }
+
     /// Checks that each route has a valid path of its own.
     pub(crate) fn check(&self) -> Result<()> {
         for (at, route) in self.routes.iter().enumerate() {

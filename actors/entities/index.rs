@@ -3,6 +3,7 @@
 //! `changes` derives the rows of a write, `rounds` reads for builds and checks, and `host/indexes.rs` decides when they run.
 
 pub(super) mod changes;
+pub(super) mod found;
 pub(super) mod rounds;
 
 use std::ops::Bound::{Excluded, Included};

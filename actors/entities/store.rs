@@ -10,6 +10,7 @@ use tumen_core::Kind;
 use tumen_core::cluster::restore::Clear;
 use tumen_core::crashes::{Work, fingerprint};
 use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
+use tumen_core::entities::index::found::FoundBy;
 use tumen_core::entities::index::requests::{CHECK, FIND};
 use tumen_core::entities::mail::requests::{
     BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
@@ -24,7 +25,8 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Activity, ActorName};
 use tumen_core::table::Part;
 
-use super::kind::EntityKinds;
+use super::index::found::answer_if_matching;
+use super::kind::{EntityKinds, EntityType};
 use crate::calls::{
     ChangeBuffer, Kinds, MachineError, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind,
 };
@@ -76,8 +78,16 @@ pub(super) struct EntityStore {
 impl EntityStore {
     /// Runs a query of the application.
     pub(super) fn answer(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
-        let code = &self.kinds.get(query.kind)?.code;
-        let query = &Envelope { body: condition::check(query.body, stored.is_some())?, ..*query };
+        let kind = self.kinds.get(query.kind)?;
+        if let Some((found_by, body)) = FoundBy::split(query.body) {
+            let run = || self.run_query(&*kind.code, &Envelope { body, ..*query }, stored);
+            return answer_if_matching(kind, found_by, stored, &run);
+        }
+        let body = condition::check(query.body, stored.is_some())?;
+        self.run_query(&*kind.code, &Envelope { body, ..*query }, stored)
+    }
+
+    fn run_query(&self, code: &dyn EntityType, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
         let answer = || table::blocking(|| code.query(query, stored, &self.table));
         let overseer = self.kinds.hosting.overseer.get();
         let activity = Activity::Message(query.message);

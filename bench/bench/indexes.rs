@@ -1,4 +1,4 @@
-//! `bench indexes`: a page of an index, writes with and without it, and its build, on the nodes of `bench tables`.
+//! `bench indexes`: a page of an index, also with its entities, writes with and without it, and its build, on the nodes of `bench tables`.
 //!
 //! ```text
 //!  create ─▶ restart ─▶ writes ─▶ restart with the index ─▶ build ─▶ writes ─▶ pages
@@ -35,6 +35,8 @@ struct AtSize {
     entities: u64,
     /// Time of a page that begins at a scattered value.
     page: Percentiles,
+    /// The same with a query of each entity, for other values.
+    page_with_entities: Percentiles,
     plain: Run,
     indexed: Run,
 }
@@ -69,8 +71,9 @@ fn measure_size(entities: u64, rounds: usize, threads: usize) -> Result<AtSize, 
     cluster.setup.variables.push((INDEXED, "true".into()));
     let indexed = restart_and_write(&mut cluster, entities, rounds)?;
 
-    let page = execute(&mut cluster, Order::Pages { count: PAGES, entities })?;
-    Ok(AtSize { entities, page, plain, indexed })
+    let [page, page_with_entities]: [Percentiles; 2] =
+        execute(&mut cluster, Order::Pages { count: PAGES, entities })?;
+    Ok(AtSize { entities, page, page_with_entities, plain, indexed })
 }
 
 fn restart_and_write(cluster: &mut Cluster, entities: u64, rounds: usize) -> Result<Run, ProcessError> {
@@ -102,14 +105,16 @@ impl fmt::Display for Figures {
 
 impl fmt::Display for AtSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { entities, page, plain, indexed } = self;
+        let Self { entities, page, page_with_entities, plain, indexed } = self;
         writeln!(f, "{entities} entities")?;
-        writeln!(
-            f,
-            "  a page of {PAGE_LEN}: {:.2} ms (median; p99 {:.2})",
-            page.p50_us / 1e3,
-            page.p99_us / 1e3
-        )?;
+        for (content, times) in [("", page), (" with its entities", page_with_entities)] {
+            writeln!(
+                f,
+                "  a page of {PAGE_LEN}{content}: {:.2} ms (median; p99 {:.2})",
+                times.p50_us / 1e3,
+                times.p99_us / 1e3
+            )?;
+        }
         writeln!(
             f,
             "  writes with an index: {:.1} k/s, {:.2} of the {:.1} k/s without",

@@ -6,19 +6,20 @@
 //! | [`MARKS`] | `index:`, then that collection | [`Progress`] |
 //! | [`MARKS`] | [`STAMP`] | the last epoch whose primary maintained the indexes |
 
+pub mod found;
+mod parts;
 pub mod requests;
-
-use std::fmt;
 
 use bytes::Buf;
 
+pub use self::parts::PartType;
 #[cfg(doc)]
 use super::mail::MARKS;
 use crate::ids::Epoch;
 use crate::table::{CollectionId, Row};
 use crate::wire::StableHasher;
 
-/// Maximum length of a value in an index, in bytes. An integer or a `bool` takes 9, and a text 3 more than its length.
+/// Maximum length of a value in an index, in bytes. A number or a `bool` takes 9, a time 13, and a text or a variant 3 more than its length.
 pub const VALUE_LEN_MAX: usize = 512;
 /// Maximum number of values that one entity has in one index.
 pub const VALUES_MAX: usize = 64;
@@ -45,17 +46,6 @@ pub struct IndexInfo {
     pub fingerprint: u64,
 }
 
-/// The type of a value in an index, or of a part of a tuple.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PartType {
-    /// An integer of up to 64 bits.
-    Integer,
-    /// A text.
-    Text,
-    /// `false` or `true`.
-    Bool,
-}
-
 /// How far one partition has built an index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
@@ -78,16 +68,6 @@ impl IndexInfo {
     pub const fn collection(&self, state_version: u32) -> CollectionId {
         let number = self.fingerprint.wrapping_add(state_version as u64);
         CollectionId(((u64::from_be_bytes(*COLLECTION_PREFIX) as u128) << 64 | number as u128).to_be_bytes())
-    }
-}
-
-impl fmt::Display for PartType {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Integer => "integer",
-            Self::Text => "text",
-            Self::Bool => "boolean",
-        })
     }
 }
 
@@ -133,7 +113,7 @@ pub fn fingerprint(kind: &str, name: &str, parts: &[PartType], version: u32, sou
     let mut hasher = StableHasher::new();
     [kind, name, source].into_iter().for_each(|text| hasher.write_str(text));
     hasher.write_u64(version.into());
-    parts.iter().for_each(|part| hasher.write_u64(*part as u64));
+    parts.iter().for_each(|part| hasher.write_u64(part.number()));
     hasher.finish()
 }
 

@@ -118,6 +118,18 @@ pub(crate) fn replica_reads(target: &Target, all: &[Typed<'_>]) -> TokenStream {
     quote!(impl<'a> #via<::tumen::__private::#replica<'a, #ty>> { #(#methods)* })
 }
 
+/// The queries of an entity, for each result of a lookup.
+pub(crate) fn found_queries(target: &Target, all: &[Typed<'_>]) -> TokenStream {
+    let ty = &target.ty;
+    let via = target.item("Methods");
+    let methods = all.iter().filter(|typed| typed.method.is_query).map(|typed| {
+        let Typed { message, reply, error, .. } = &typed;
+        let lookup = quote!(::tumen::index::QueryLookup<__Value, #reply, #error>);
+        typed.method(&quote!(self), &lookup, &quote!(self.0.query(#message)))
+    });
+    quote!(impl<__Value> #via<::tumen::__private::EachFound<__Value, #ty>> { #(#methods)* })
+}
+
 pub(crate) fn future(output: &TokenStream, lifetime: &TokenStream) -> TokenStream {
     quote!(impl ::core::future::Future<Output = #output> + ::core::marker::Send + use<#lifetime>)
 }

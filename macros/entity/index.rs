@@ -45,8 +45,13 @@ impl Indexes {
         let span = output_span(&function.sig);
         let output = with_static_lifetimes(output);
         let value = quote_spanned!(span=> <#output as ::tumen::index::IndexValues>::Value);
+        let constructor = if function.sig.inputs.len() == 1 {
+            quote_spanned!(span=> new(#name, |entity, values| values.add(<#ty>::#method(entity))))
+        } else {
+            quote_spanned!(span=> with_key(#name, |entity, key, values| values.add(<#ty>::#method(entity, key))))
+        };
         let index = quote_spanned! {span=>
-            ::tumen::index::Index::<#ty, #value>::new(#name, |entity, values| values.add(<#ty>::#method(entity)))
+            ::tumen::index::Index::<#ty, #value>::#constructor
                 .source(#source).describe(#description) #version #http
         };
 
@@ -89,8 +94,9 @@ fn parse_version(attribute: &Attribute) -> Result<TokenStream> {
 fn output_of(signature: &Signature) -> Result<&Type> {
     let only_reads =
         signature.receiver().is_some_and(|it| matches!(it.kind, ReceiverKind::Reference(_, _, None)));
-    let is_plain =
-        signature.inputs.len() == 1 && signature.asyncness.is_none() && signature.generics.params.is_empty();
+    // A result that borrows from the key needs a named lifetime.
+    let is_generic = signature.generics.params.len() > signature.generics.lifetimes().count();
+    let is_plain = signature.inputs.len() <= 2 && signature.asyncness.is_none() && !is_generic;
     match &signature.output {
         ReturnType::Type(_, ty) if matches!(**ty, Type::ImplTrait(_)) => {
             Err(Error::new_spanned(ty, "an index names its type; collect the values into a `Vec`"))
@@ -98,7 +104,7 @@ fn output_of(signature: &Signature) -> Result<&Type> {
         ReturnType::Type(_, ty) if only_reads && is_plain => Ok(ty),
         _ => Err(Error::new_spanned(
             signature,
-            "an index takes only `&self` and returns its values, as in `fn due(&self) -> Option<u64>`",
+            "an index takes `&self`, and `key: &str` if it needs it, and returns its values, as in `fn due(&self) -> Option<u64>`",
         )),
     }
 }

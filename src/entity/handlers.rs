@@ -328,7 +328,7 @@ impl<E: Entity> EntityType for TypedKind<E> {
         let state = state::read_without_items::<E>(stored)?;
         let mut values = Vec::with_capacity(self.indexes.len());
         for index in &self.indexes {
-            values.push((index.values_of)(&state));
+            values.push((index.values_of)(&state, stored.kind_and_key().1));
         }
         Ok(values)
     }

@@ -11,6 +11,7 @@ use axum::http::request::Parts;
 use axum::http::uri::{Authority, Uri};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tumen_actors::call_chain;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
@@ -18,7 +19,7 @@ use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
 use super::indexes;
 use super::messages::{segment, sending_delay};
 use crate::error::{Error, Result};
-use crate::json::Receiver;
+use crate::json::{JsonRoute, Receiver};
 use crate::node::Node;
 
 /// Maximum length of an identity in bytes. It travels with each call.
@@ -34,6 +35,7 @@ pub struct Access {
     pub(super) request: Parts,
     pub(super) target: Target,
     pub(super) identity: Arc<Mutex<Option<Arc<str>>>>,
+    pub(super) found_by: Option<&'static str>,
 }
 
 impl Access {
@@ -97,7 +99,7 @@ impl Access {
     }
 
     /// The value that a lookup asks for, as the client wrote it. `part` counts the parts of a tuple from 0. `None`: the lookup
-    /// can find several values of this part, or the request is no lookup.
+    /// can find several values of this part, or asks for [none](Self::is_none), or the request is no lookup.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -106,7 +108,25 @@ impl Access {
     /// # Ok(()) }
     /// ```
     pub fn value(&self, part: usize) -> Option<&str> {
-        self.target.lookup.as_ref()?.values.get(part).map(String::as_str)
+        self.target.lookup.as_ref()?.values.get(part)?.as_deref()
+    }
+
+    /// Returns whether a lookup asks for the entities in which this optional part is `None`.
+    pub fn is_none(&self, part: usize) -> bool {
+        self.target.lookup.as_ref().is_some_and(|lookup| lookup.values.get(part) == Some(&None))
+    }
+
+    /// The name of an index, if a lookup that the hook has admitted found this entity and wants to run a query of it. In all
+    /// else the request looks like a call of that query. The query runs only if the entity still matches the lookup.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(access: tumen::http::Access) -> Result<()> {
+    /// let is_on_own_list = access.found_by() == Some("customer") && access.message() == Some("summary");
+    /// # Ok(()) }
+    /// ```
+    pub const fn found_by(&self) -> Option<&str> {
+        self.found_by
     }
 
     /// The value of a cookie. `None` also if it has different values, because a page of a sibling domain can add one.
@@ -175,6 +195,21 @@ impl Access {
         Ok(())
     }
 
+    /// Returns the request for the query of an entity that this lookup has found. It has the method and path of a direct
+    /// call, so that a rule for lookups or for `GET` admits no query by accident.
+    pub(super) fn for_found(&self, route: &JsonRoute, key: &str) -> Self {
+        const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+        let path = format!("/entities/{}/{}/{}", route.kind, utf8_percent_encode(key, RESERVED), route.name);
+        let mut request = self.request.clone();
+        request.method = Method::POST;
+        request.uri = path.parse().unwrap_or_default();
+
+        let message = Some(route.name);
+        let target = Target { key: key.to_owned(), message, lookup: None, ..self.target };
+        let found_by = self.target.lookup.as_ref().map(|lookup| lookup.index);
+        Self { node: self.node.clone(), request, target, identity: Arc::default(), found_by }
+    }
+
     /// Runs the hook.
     pub(super) async fn decide(self) -> Result<bool> {
         let node = self.node.clone();
@@ -226,7 +261,7 @@ pub(super) struct Target {
 #[derive(Clone, Debug)]
 struct LookupTarget {
     index: &'static str,
-    values: Vec<String>,
+    values: Vec<Option<String>>,
 }
 
 impl Target {
@@ -234,7 +269,9 @@ impl Target {
     pub(super) fn of(method: &Method, uri: &Uri, node: &Node) -> Option<Self> {
         let json = node.json();
         let root = match uri.path().split('/').collect::<Vec<_>>()[..] {
-            ["", "indexes", _, _] | ["", "indexes", _, _, "count"] if method == Method::GET => {
+            ["", "indexes", _, _] | ["", "indexes", _, _, "count"] | ["", "indexes", _, _, "query", _]
+                if method == Method::GET =>
+            {
                 return Self::of_lookup(uri, node);
             }
             ["", root, _, _, _] => root,
@@ -267,7 +304,9 @@ impl Target {
         let name = segment(uri, 2).ok()?;
         let (kind, index) =
             node.indexes().all().find(|(own, it)| it.is_http && *own == kind && it.name == name)?;
-        let lookup = Some(LookupTarget { index: index.name, values: indexes::values(uri) });
+        // The handler refuses invalid parameters.
+        let lookup =
+            Some(LookupTarget { index: index.name, values: indexes::values(uri).unwrap_or_default() });
         Some(Self { role: Role::Entity, kind, key: String::new(), message: None, delay: None, lookup })
     }
 }

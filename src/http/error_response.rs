@@ -53,6 +53,18 @@ impl ErrorResponse {
         self
     }
 
+    /// Returns the JSON of the body's field `error`.
+    pub(super) fn into_json(self) -> String {
+        let common = self.body.error;
+        let json = match &self.typed {
+            None => serde_json::to_string(&common),
+            Some(typed) => {
+                serde_json::to_string(&TypedFields { common, r#type: typed.name(), value: typed.raw_value() })
+            }
+        };
+        json.expect("an error has only texts and JSON")
+    }
+
     /// The requested object does not exist.
     pub(super) fn not_found(message: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not_found", message)

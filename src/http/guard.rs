@@ -7,6 +7,7 @@
 //! A node with a hook serves users, usually through a proxy on its machine. Being on that machine therefore permits nothing.
 
 mod browsers;
+mod found_entities;
 mod web_sockets;
 mod wrong_tokens;
 
@@ -25,6 +26,7 @@ use subtle::ConstantTimeEq;
 use tumen_actors::log_limit::LogLimit;
 
 pub(super) use self::browsers::cors;
+pub(super) use self::found_entities::AdmittedByHook;
 use self::wrong_tokens::{LONG_TOKEN_LEN, WINDOW, WRONG_MAX, WrongTokens};
 use super::audit_layer::{self, ClientIdentity, Encrypted};
 use super::console::files::console_file;

@@ -1,5 +1,7 @@
 //! `GET /openapi.json`: an OpenAPI 3.1 description of the built-in routes and of those that the application registered.
 
+mod lookups;
+
 use std::collections::BTreeSet;
 
 use axum::Json;
@@ -9,7 +11,7 @@ use serde_json::{Map, Value, json};
 use super::app::AppState;
 use super::operations::{MESSAGE_PARAMETERS, OPERATIONS, Operation, WATCH_PARAMETERS};
 use super::parameters::LAST_EVENT_ID;
-use crate::index::{IndexInfo, PartType};
+use crate::index::IndexInfo;
 use crate::json::{JsonInterface, JsonRoute, Receiver, RouteDocs};
 
 pub(super) async fn show(State(app): State<AppState>) -> Json<Value> {
@@ -67,7 +69,7 @@ fn describe(application: &JsonInterface, indexes: &[(&str, IndexInfo)]) -> Value
         paths.add("get", &path, &format!("{kind} events"), operation);
     }
     for (kind, index) in indexes {
-        add_lookups(&mut paths, kind, index);
+        lookups::add(&mut paths, kind, index, &application.queries_of(kind));
     }
 
     json!({
@@ -105,44 +107,6 @@ fn message(route: &JsonRoute) -> Value {
     }
     add_docs(&mut operation, &route.docs);
     operation
-}
-
-/// Adds the operations for a page and for a count.
-fn add_lookups(paths: &mut Paths, kind: &str, index: &IndexInfo) {
-    let name = index.name;
-    let mut found = object("key:string! value!");
-    found["properties"]["value"] = index_value(index.parts);
-    let mut page = object("found:array! next!");
-    page["properties"]["found"]["items"] = found;
-    page["properties"]["next"] = json!({ "type": ["string", "null"] });
-
-    for (verb, ending, parameters, schema) in [
-        ("Find", "", "value prefix from to after limit descending", page),
-        ("Count", "/count", "value prefix from to", object("count:integer!")),
-    ] {
-        let path = format!("/indexes/{kind}/{name}{ending}");
-        let summary = format!("{verb} {kind} by {name}");
-        let response = json!({ "application/json": { "schema": schema } });
-        let mut operation = operation(&path, parameters, [None, Some(response)], &summary);
-        operation["description"] = index.description.into();
-        // `value` is repeated for the parts of a tuple.
-        operation["parameters"][0]["schema"] =
-            json!({ "type": "array", "items": { "type": "string" }, "maxItems": index.parts.len() });
-        paths.add("get", &path, &summary, operation);
-    }
-}
-
-fn index_value(parts: &[PartType]) -> Value {
-    let schema = |part: &PartType| match part {
-        PartType::Integer => json!({ "type": "integer" }),
-        PartType::Text => json!({ "type": "string" }),
-        PartType::Bool => json!({ "type": "boolean" }),
-    };
-    if let [part] = parts {
-        return schema(part);
-    }
-    let items: Vec<_> = parts.iter().map(schema).collect();
-    json!({ "type": "array", "prefixItems": items, "minItems": parts.len(), "maxItems": parts.len() })
 }
 
 fn operation(path: &str, parameters: &str, [request, response]: [Option<Value>; 2], summary: &str) -> Value {

@@ -34,11 +34,16 @@ use crate::node::Node;
 /// ```
 pub struct Index<E, V> {
     name: &'static str,
-    function: fn(&E, &mut Values<V>),
+    function: Function<E, V>,
     version: u32,
     source: &'static str,
     description: &'static str,
     is_http: bool,
+}
+
+enum Function<E, V> {
+    OfState(fn(&E, &mut Values<V>)),
+    WithKey(fn(&E, &str, &mut Values<V>)),
 }
 
 /// Collects the values of one entity for an [`Index`].
@@ -50,12 +55,24 @@ pub struct Values<V> {
 /// An index without the type of its values.
 pub(crate) struct Declared<E> {
     pub(crate) info: IndexInfo,
-    pub(crate) values_of: Box<dyn Fn(&E) -> entities::IndexValues + Send + Sync>,
+    pub(crate) values_of: ValuesOf<E>,
 }
+
+/// Takes a state and its key.
+type ValuesOf<E> = Box<dyn Fn(&E, &str) -> entities::IndexValues + Send + Sync>;
 
 impl<E: Entity, V: IndexValue> Index<E, V> {
     /// Declares an index with a [pure function](super#the-function). Its name has 1 to 128 letters, digits and `._-@:`.
     pub const fn new(name: &'static str, function: fn(&E, &mut Values<V>)) -> Self {
+        Self::of(name, Function::OfState(function))
+    }
+
+    /// As [`Self::new`], for a function that also reads the entity's key.
+    pub const fn with_key(name: &'static str, function: fn(&E, &str, &mut Values<V>)) -> Self {
+        Self::of(name, Function::WithKey(function))
+    }
+
+    const fn of(name: &'static str, function: Function<E, V>) -> Self {
         Self { name, function, version: 1, source: "", description: "", is_http: false }
     }
 
@@ -92,9 +109,13 @@ impl<E: Entity, V: IndexValue> Index<E, V> {
 
     pub(crate) fn declare(self) -> Declared<E> {
         let function = self.function;
-        let values_of = move |entity: &E| {
+        let values_of = move |entity: &E, key: &str| {
             let mut values = Values { encoded: Vec::new(), value: PhantomData };
-            catch_panic(|| function(entity, &mut values)).map_err(|Panic(why)| IndexError::Panicked(why))?;
+            let run = || match function {
+                Function::OfState(function) => function(entity, &mut values),
+                Function::WithKey(function) => function(entity, key, &mut values),
+            };
+            catch_panic(run).map_err(|Panic(why)| IndexError::Panicked(why))?;
             Ok(values.encoded)
         };
         Declared { info: self.info(), values_of: Box::new(values_of) }
@@ -146,6 +167,14 @@ impl<E, V> Clone for Index<E, V> {
 }
 
 impl<E, V> Copy for Index<E, V> {}
+
+impl<E, V> Clone for Function<E, V> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<E, V> Copy for Function<E, V> {}
 
 impl<E, V> fmt::Debug for Index<E, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,26 +1,28 @@
-//! Lookups by the names of a kind and an index, with values in JSON.
+//! Lookups by the names of a kind and an index. They take values as texts, and return them as JSON.
 
 use serde_json::Value;
 use tumen_core::entities::index::requests::RowRange;
 
-use super::matching::{beginning_with, extended};
-use super::{IndexInfo, IndexValue, Lookup, Match, PartType, Prefix};
+use super::matching::{beginning_with, extended, prefix_rows};
+use super::time::Time;
+use super::values::{ORDERED, read_none};
+use super::{IndexInfo, IndexValue, Lookup, PartType};
 use crate::error::{Error, Result};
 use crate::node::Node;
 
 /// The indexes of a node's program.
 pub(crate) struct Indexes(Node);
 
-/// The values that a lookup matches. A string also stands for the integer or boolean that it spells.
+/// The values that a lookup matches.
 #[derive(Default)]
 pub(crate) struct JsonLookup {
     /// The first parts of a value, or all of them. The other fields concern the next part.
-    pub(crate) equal: Vec<Value>,
+    pub(crate) equal: Vec<Option<String>>,
     pub(crate) prefix: Option<String>,
     /// It is included.
-    pub(crate) from: Option<Value>,
+    pub(crate) from: Option<String>,
     /// It is excluded.
-    pub(crate) to: Option<Value>,
+    pub(crate) to: Option<String>,
 }
 
 impl Node {
@@ -51,47 +53,107 @@ impl JsonLookup {
             parts.get(at).copied().ok_or_else(|| Error::BadLookup(why()))
         };
         let mut leading = Vec::new();
-        for (at, value) in self.equal.iter().enumerate() {
-            leading = with_part(&leading, type_at(at)?, value)?;
+        for (at, text) in self.equal.iter().enumerate() {
+            leading = match text {
+                Some(text) => with_part(&leading, type_at(at)?, text)?,
+                None if type_at(at)?.is_optional() => extended(&leading, &None::<bool>),
+                None => return Err(Error::BadLookup(format!("the part {at} of this index is never none"))),
+            };
         }
 
         let next = self.equal.len();
         let mut range = match &self.prefix {
-            Some(prefix) if type_at(next)? == PartType::Text => Prefix::new(prefix).rows(&leading),
-            Some(_) => return Err(Error::BadLookup("only a text has a prefix; use a range".into())),
+            Some(prefix) if matches!(type_at(next)?.plain(), PartType::Text) => prefix_rows(&leading, prefix),
+            Some(_) => {
+                return Err(Error::BadLookup("only a text has a prefix; use a value or a range".into()));
+            }
             None => beginning_with(leading.clone()),
         };
         if let Some(from) = &self.from {
-            range.start = range.start.max(with_part(&leading, type_at(next)?, from)?);
+            range.start = range.start.max(with_bound(&leading, type_at(next)?, from)?);
         }
         if let Some(to) = &self.to {
-            range.end = range.end.min(with_part(&leading, type_at(next)?, to)?);
+            range.start = range.start.max([&leading[..], &[ORDERED]].concat());
+            range.end = range.end.min(with_bound(&leading, type_at(next)?, to)?);
         }
         Ok(range)
     }
 }
 
-fn with_part(leading: &[u8], part: PartType, value: &Value) -> Result<Vec<u8>> {
-    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let bytes = match part {
-        PartType::Text => value.is_string().then(|| extended(leading, &text)),
-        PartType::Bool => text.parse::<bool>().ok().map(|it| extended(leading, &it)),
-        PartType::Integer if text.starts_with('-') => {
-            text.parse::<i64>().ok().map(|it| extended(leading, &it))
-        }
-        PartType::Integer => text.parse::<u64>().ok().map(|it| extended(leading, &it)),
-    };
-    bytes.ok_or_else(|| Error::BadLookup(format!("{value} is no {part}, which the index has at this place")))
+fn with_bound(leading: &[u8], part: PartType, text: &str) -> Result<Vec<u8>> {
+    if part.is_enum() {
+        return Err(Error::BadLookup(
+            "an enum is sorted by its names, and has no ranges; use a value".into(),
+        ));
+    }
+    let bytes = with_part(leading, part, text)?;
+    if bytes[leading.len()] < ORDERED {
+        return Err(Error::BadLookup(format!("{text:?} is in no range; use it as a value")));
+    }
+    Ok(bytes)
 }
 
-fn read_value(parts: &[PartType], from: &mut &[u8]) -> Option<Value> {
-    match parts {
-        [PartType::Text] => String::read_value(from).map(Value::from),
-        [PartType::Bool] => bool::read_value(from).map(Value::from),
-        [PartType::Integer] if u64::read_value(&mut &from[..]).is_some() => {
-            u64::read_value(from).map(Value::from)
+fn with_part(leading: &[u8], part: PartType, text: &str) -> Result<Vec<u8>> {
+    parse(leading, part, text).ok_or_else(|| {
+        let or_none =
+            if part.is_optional() { "; to find none, name the part in `none`, counted from 0" } else { "" };
+        Error::BadLookup(format!("the index has {} at this place, not {text:?}{or_none}", describe(part)))
+    })
+}
+
+fn parse(leading: &[u8], part: PartType, text: &str) -> Option<Vec<u8>> {
+    Some(match part {
+        PartType::Text => extended(leading, &text),
+        PartType::Bool => extended(leading, &text.parse::<bool>().ok()?),
+        PartType::Integer if text.starts_with('-') => extended(leading, &text.parse::<i64>().ok()?),
+        PartType::Integer => extended(leading, &text.parse::<u64>().ok()?),
+        PartType::ShortFloat => extended(leading, &text.parse::<f32>().ok()?),
+        PartType::Float => extended(leading, &text.parse::<f64>().ok()?),
+        PartType::Time => {
+            let mut bytes = leading.to_vec();
+            Time::parse(text)?.write(&mut bytes);
+            bytes
         }
-        [PartType::Integer] => i64::read_value(from).map(Value::from),
-        _ => parts.iter().map(|part| read_value(&[*part], from)).collect(),
+        PartType::Enum(names) => extended(leading, names().iter().find(|name| *name == text)?),
+        PartType::Optional(part) => parse(leading, *part, text)?,
+    })
+}
+
+fn describe(part: PartType) -> String {
+    match part {
+        PartType::Text => "a text".into(),
+        PartType::Bool => "true or false".into(),
+        PartType::Integer => "an integer".into(),
+        PartType::ShortFloat | PartType::Float => "a number".into(),
+        PartType::Time => "a time such as 2030-01-31T09:30:00Z (in a URL, + is %2B)".into(),
+        PartType::Enum(names) => format!("one of {}", names().join(", ")),
+        PartType::Optional(part) => describe(*part),
     }
+}
+
+pub(super) fn read_value(parts: &[PartType], from: &mut &[u8]) -> Option<Value> {
+    match parts {
+        [part] => read_part(*part, from),
+        _ => parts.iter().map(|part| read_part(*part, from)).collect(),
+    }
+}
+
+fn read_part(part: PartType, from: &mut &[u8]) -> Option<Value> {
+    Some(match part {
+        PartType::Text | PartType::Enum(_) => String::read_value(from)?.into(),
+        PartType::Bool => bool::read_value(from)?.into(),
+        PartType::Integer if u64::read_value(&mut &from[..]).is_some() => u64::read_value(from)?.into(),
+        PartType::Integer => i64::read_value(from)?.into(),
+        // A conversion to `f64` would show 0.1 as 0.10000000149011612.
+        PartType::ShortFloat => number(f32::read_value(from)?.to_string().parse().ok()?),
+        PartType::Float => number(f64::read_value(from)?),
+        PartType::Time => Time::read(from)?.to_string().into(),
+        PartType::Optional(_) if read_none(from) => Value::Null,
+        PartType::Optional(part) => read_part(*part, from)?,
+    })
+}
+
+/// JSON lacks the numbers that aren't finite, and its `null` means none.
+fn number(number: f64) -> Value {
+    if number.is_finite() { number.into() } else { number.to_string().into() }
 }

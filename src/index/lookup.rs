@@ -23,7 +23,7 @@ const BOUND_LEN_MAX: usize = VALUE_LEN_MAX + KEY_LEN_MAX + 1;
 /// Takes a value with these parts from the beginning of a row.
 type ReadValue<V> = fn(&[PartType], &mut &[u8]) -> Option<V>;
 
-/// A search in an index. Await it for a [`Page`], or call [`count`](Self::count) or [`stream`](Self::stream).
+/// A search in an index. Await it for a [`Page`], or call [`count`](Self::count), [`stream`](Self::stream) or [`query`](Self::query).
 ///
 /// Results are sorted by value, and then by key. An entity appears once for each of its matching values. If its value changes
 /// during a lookup or between two pages, it may appear with the former value, the new one, both or neither.
@@ -45,18 +45,18 @@ type ReadValue<V> = fn(&[PartType], &mut &[u8]) -> Option<V>;
 #[derive(Clone)]
 #[must_use = "a lookup does nothing until it is awaited"]
 pub struct Lookup<V> {
-    request: Request,
+    pub(crate) request: Request,
     read_value: ReadValue<V>,
 }
 
 /// The part of a lookup that doesn't depend on its type.
 #[derive(Clone)]
-struct Request {
-    node: Node,
-    kind: &'static str,
-    index: IndexInfo,
+pub(crate) struct Request {
+    pub(super) node: Node,
+    pub(super) kind: &'static str,
+    pub(super) index: IndexInfo,
     range: RowRange,
-    limit: Option<usize>,
+    pub(super) limit: Option<usize>,
     is_descending: bool,
     after: Option<Cursor>,
 }
@@ -192,14 +192,19 @@ impl<V: Send + 'static> Lookup<V> {
 
     async fn page(&self) -> Result<Page<V>> {
         let (rows, next) = self.request.rows().await?;
-        let found: Option<_> = rows.iter().map(|row| self.read(row)).collect();
-        let other_type = || self.request.not_ready("it has values of another type; give it a new version");
-        Ok(Page { found: found.ok_or_else(other_type)?, next })
+        let mut found = Vec::with_capacity(rows.len());
+        for row in &rows {
+            found.push(self.read(row)?);
+        }
+        Ok(Page { found, next })
     }
 
-    fn read(&self, mut row: &[u8]) -> Option<Found<V>> {
-        let value = (self.read_value)(self.request.index.parts, &mut row)?;
-        Some(Found { key: std::str::from_utf8(row).ok()?.to_owned(), value })
+    pub(crate) fn read(&self, mut row: &[u8]) -> Result<Found<V>> {
+        let value = (self.read_value)(self.request.index.parts, &mut row);
+        match (value, std::str::from_utf8(row)) {
+            (Some(value), Ok(key)) => Ok(Found { key: key.to_owned(), value }),
+            _ => Err(self.request.unreadable_row()),
+        }
     }
 }
 
@@ -213,7 +218,7 @@ impl<V: Send + 'static> IntoFuture for Lookup<V> {
 }
 
 impl Request {
-    async fn rows(&self) -> Result<(Vec<Bytes>, Option<Cursor>)> {
+    pub(super) async fn rows(&self) -> Result<(Vec<Bytes>, Option<Cursor>)> {
         let limit = self.limit.unwrap_or(PAGE_LEN_DEFAULT);
         if !(1..=PAGE_LEN_MAX).contains(&limit) {
             return Err(Error::BadLookup(format!(
@@ -224,8 +229,7 @@ impl Request {
         // One more row shows whether another page follows.
         let wanted = Wanted::Rows { limit: limit as u32 + 1, is_descending: self.is_descending };
         let mut rows = self.send(wanted).await?.rows;
-        let next = (rows.len() > limit)
-            .then(|| Cursor { index: self.index.fingerprint, row: rows[limit - 1].to_vec() });
+        let next = (rows.len() > limit).then(|| self.cursor_at(&rows[limit - 1]));
         rows.truncate(limit);
         Ok((rows, next))
     }
@@ -251,7 +255,17 @@ impl Request {
         }
     }
 
-    fn not_ready(&self, why: &str) -> Error {
+    pub(super) fn cursor_at(&self, row: &[u8]) -> Cursor {
+        Cursor { index: self.index.fingerprint, row: row.to_vec() }
+    }
+
+    pub(super) fn unreadable_row(&self) -> Error {
+        self.not_ready(
+            "it has a value that this program's type lacks, such as a new variant; finish the deploy, or give it a new version",
+        )
+    }
+
+    pub(super) fn not_ready(&self, why: &str) -> Error {
         Error::IndexNotReady(format!("the index {:?} of {} is not ready: {why}", self.index.name, self.kind))
     }
 }

@@ -1,10 +1,11 @@
 //! Converts the argument of a lookup into a range of rows.
 
 use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, RangeTo, RangeToInclusive};
+use std::time::SystemTime;
 
 use tumen_core::entities::index::requests::RowRange;
 
-use super::values::IndexPart;
+use super::values::{IndexPart, IndexValue, ORDERED};
 
 /// Follows all that can follow a part or the beginning of a text, because no tag and no UTF-8 has this byte.
 const BEHIND: u8 = u8::MAX;
@@ -13,8 +14,9 @@ const BEHIND: u8 = u8::MAX;
 ///
 /// | Argument | Matches |
 /// |---|---|
-/// | `7`, `"ann"`, `true` | this value |
-/// | `..now`, `3..=9`, `"a".."n"`, `..` | a range |
+/// | `7`, `"ann"`, `true`, `Status::Open` | this value. An optional part also takes `Some(7)`, `Some("ann")` and `None` |
+/// | `..now`, `3..=9`, `"a".."n"` | a range. `None` and NaN are in none, and make it empty as its bound |
+/// | `..` | all |
 /// | [`Prefix::new("an")`](Prefix) | the texts that begin so |
 /// | `("ann", 7)`, `("ann", ..now)`, `("ann", ..)`, `(Prefix::new("an"),)` | tuples by their first parts. The last given part is any of the above |
 #[diagnostic::on_unimplemented(
@@ -30,6 +32,9 @@ pub trait Match<V> {
 /// A `V` or a reference to one, such as a `&str` for a `String`. Only tumen implements this trait.
 pub trait Equals<V>: IndexPart {}
 
+/// A part whose `Option` a lookup takes as it is. A text is borrowed instead: with both forms, a bare `None` would have no type.
+pub trait PlainPart: IndexPart {}
+
 /// Matches the texts that begin with this one.
 #[derive(Clone, Copy, Debug)]
 pub struct Prefix<T>(T);
@@ -43,25 +48,31 @@ impl<T: AsRef<str>> Prefix<T> {
 
 macro_rules! equal_matches {
     ($($type:ty),*) => {$(
-        equal_matches!($type => $type);
-        equal_matches!(&$type => $type);
+        impl PlainPart for $type {}
+        equal_matches!($type, &$type => $type);
+        equal_matches!($type, &$type => Option<$type>);
     )*};
-    ($given:ty => $value:ty) => {
+    ($($given:ty),* => $value:ty) => {$(
         impl Equals<$value> for $given {}
 
         impl Match<$value> for $given {
             fn rows(&self, leading: &[u8]) -> RowRange {
-                beginning_with(extended(leading, self))
+                equal_rows(leading, self)
             }
         }
-    };
+    )*};
 }
 
 macro_rules! range_matches {
     ($($range:ident),*) => {$(
         impl<V, T: Equals<V>> Match<V> for $range<T> {
             fn rows(&self, leading: &[u8]) -> RowRange {
-                between::<T>(leading, self.start_bound(), self.end_bound())
+                const {
+                    let is_enum = <T::Owned as IndexValue>::PARTS[0].is_enum();
+                    assert!(!is_enum, "an index sorts an enum by its names, so it has no ranges; index a number");
+                }
+                let rows = |part: &T| equal_rows(leading, part);
+                between(leading, self.start_bound().map(rows), self.end_bound().map(rows))
             }
         }
     )*};
@@ -78,15 +89,55 @@ macro_rules! tuple_matches {
     )*};
 }
 
-equal_matches!(u8, u16, u32, u64, usize, i8, i16, i32, i64, isize, bool, String);
-equal_matches!(&str => String);
+equal_matches!(u8, u16, u32, u64, usize, i8, i16, i32, i64, isize, f32, f64, bool, SystemTime);
+equal_matches!(String, &String, &str => String);
+equal_matches!(String, &String, &str, Option<&str> => Option<String>);
 range_matches!(Range, RangeFrom, RangeInclusive, RangeTo, RangeToInclusive);
 tuple_matches! {
+    (A): => A 0;
     (A, B): => A 0;
     (A, B): X A 0 => B 1;
     (A, B, C): => A 0;
     (A, B, C): X A 0 => B 1;
     (A, B, C): X A 0, Y B 1 => C 2;
+    (A, B, C, D): => A 0;
+    (A, B, C, D): X A 0 => B 1;
+    (A, B, C, D): X A 0, Y B 1 => C 2;
+    (A, B, C, D): X A 0, Y B 1, Z C 2 => D 3;
+    (A, B, C, D, E): => A 0;
+    (A, B, C, D, E): X A 0 => B 1;
+    (A, B, C, D, E): X A 0, Y B 1 => C 2;
+    (A, B, C, D, E): X A 0, Y B 1, Z C 2 => D 3;
+    (A, B, C, D, E): X A 0, Y B 1, Z C 2, W D 3 => E 4;
+    (A, B, C, D, E, F): => A 0;
+    (A, B, C, D, E, F): X A 0 => B 1;
+    (A, B, C, D, E, F): X A 0, Y B 1 => C 2;
+    (A, B, C, D, E, F): X A 0, Y B 1, Z C 2 => D 3;
+    (A, B, C, D, E, F): X A 0, Y B 1, Z C 2, W D 3 => E 4;
+    (A, B, C, D, E, F): X A 0, Y B 1, Z C 2, W D 3, V E 4 => F 5;
+    (A, B, C, D, E, F, G): => A 0;
+    (A, B, C, D, E, F, G): X A 0 => B 1;
+    (A, B, C, D, E, F, G): X A 0, Y B 1 => C 2;
+    (A, B, C, D, E, F, G): X A 0, Y B 1, Z C 2 => D 3;
+    (A, B, C, D, E, F, G): X A 0, Y B 1, Z C 2, W D 3 => E 4;
+    (A, B, C, D, E, F, G): X A 0, Y B 1, Z C 2, W D 3, V E 4 => F 5;
+    (A, B, C, D, E, F, G): X A 0, Y B 1, Z C 2, W D 3, V E 4, U F 5 => G 6;
+    (A, B, C, D, E, F, G, H): => A 0;
+    (A, B, C, D, E, F, G, H): X A 0 => B 1;
+    (A, B, C, D, E, F, G, H): X A 0, Y B 1 => C 2;
+    (A, B, C, D, E, F, G, H): X A 0, Y B 1, Z C 2 => D 3;
+    (A, B, C, D, E, F, G, H): X A 0, Y B 1, Z C 2, W D 3 => E 4;
+    (A, B, C, D, E, F, G, H): X A 0, Y B 1, Z C 2, W D 3, V E 4 => F 5;
+    (A, B, C, D, E, F, G, H): X A 0, Y B 1, Z C 2, W D 3, V E 4, U F 5 => G 6;
+    (A, B, C, D, E, F, G, H): X A 0, Y B 1, Z C 2, W D 3, V E 4, U F 5, T G 6 => H 7;
+}
+
+impl<V: PlainPart> Equals<Option<V>> for Option<V> {}
+
+impl<V: PlainPart> Match<Option<V>> for Option<V> {
+    fn rows(&self, leading: &[u8]) -> RowRange {
+        equal_rows(leading, self)
+    }
 }
 
 impl<V> Match<V> for RangeFull {
@@ -97,11 +148,26 @@ impl<V> Match<V> for RangeFull {
 
 impl<T: AsRef<str>> Match<String> for Prefix<T> {
     fn rows(&self, leading: &[u8]) -> RowRange {
-        let mut start = extended(leading, &self.0.as_ref());
-        // Two zeros end a text.
-        start.truncate(start.len() - 2);
-        beginning_with(start)
+        prefix_rows(leading, self.0.as_ref())
     }
+}
+
+impl<T: AsRef<str>> Match<Option<String>> for Prefix<T> {
+    fn rows(&self, leading: &[u8]) -> RowRange {
+        prefix_rows(leading, self.0.as_ref())
+    }
+}
+
+/// The rows that have this part after `leading`.
+pub fn equal_rows(leading: &[u8], part: &impl IndexPart) -> RowRange {
+    beginning_with(extended(leading, part))
+}
+
+pub(super) fn prefix_rows(leading: &[u8], prefix: &str) -> RowRange {
+    let mut start = extended(leading, &prefix);
+    // Two zeros end a text.
+    start.truncate(start.len() - 2);
+    beginning_with(start)
 }
 
 /// The rows whose keys begin with these bytes.
@@ -109,18 +175,19 @@ pub(super) fn beginning_with(start: Vec<u8>) -> RowRange {
     RowRange { end: [&start[..], &[BEHIND]].concat(), start }
 }
 
-fn between<T: IndexPart>(leading: &[u8], low: Bound<&T>, high: Bound<&T>) -> RowRange {
-    let all = beginning_with(leading.to_vec());
-    let equal = |part: &T| beginning_with(extended(leading, part));
+/// Each bound has the rows of its value.
+fn between(leading: &[u8], low: Bound<RowRange>, high: Bound<RowRange>) -> RowRange {
+    let ordered = [leading, &[ORDERED]].concat();
     let start = match low {
-        Bound::Included(part) => equal(part).start,
-        Bound::Excluded(part) => equal(part).end,
-        Bound::Unbounded => all.start,
+        Bound::Included(rows) | Bound::Excluded(rows) if rows.start < ordered => return RowRange::default(),
+        Bound::Included(rows) => rows.start,
+        Bound::Excluded(rows) => rows.end,
+        Bound::Unbounded => ordered,
     };
     let end = match high {
-        Bound::Included(part) => equal(part).end,
-        Bound::Excluded(part) => equal(part).start,
-        Bound::Unbounded => all.end,
+        Bound::Included(rows) => rows.end,
+        Bound::Excluded(rows) => rows.start,
+        Bound::Unbounded => [leading, &[BEHIND]].concat(),
     };
     RowRange { start, end }
 }

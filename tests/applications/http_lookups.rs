@@ -24,6 +24,21 @@ impl Invoice {
         *self = Self { customer, due_at };
     }
 
+    #[http]
+    fn close(&mut self, cx: &mut EntityContext<Self>) {
+        cx.delete();
+    }
+
+    #[http]
+    fn days_left(&self, now: i64) -> Result<i64> {
+        if self.due_at < now { Err(Error::rejected("it is overdue")) } else { Ok(self.due_at - now) }
+    }
+
+    #[http]
+    fn reader(&self) -> Option<String> {
+        tumen::http::identity()
+    }
+
     /// The invoices of each customer.
     #[index]
     #[http]
@@ -159,4 +174,84 @@ async fn only_operators_learn_which_entity_blocks_a_build() {
     assert!(!refusal.to_string().contains("secret"), "{refusal}");
     let (_, indexes) = get(&cluster, "/cluster/indexes", TOKEN).await;
     assert!(indexes.to_string().contains("secret"), "{indexes}");
+}
+
+#[tokio::test]
+async fn a_page_has_the_reply_or_the_error_of_each_query() {
+    let cluster = start(office).await;
+    let now = "arguments=%7B%22now%22:10%7D";
+    let (_, page) = find(&cluster, &format!("customer/query/days_left?value=ann&{now}"), TOKEN).await;
+    let error = json!({ "code": "rejected", "message": "rejected: it is overdue", "changed": false });
+    let found = json!([
+        { "key": "b", "value": ["ann", -5], "error": error },
+        { "key": "a", "value": ["ann", 30], "reply": 20 },
+    ]);
+    assert_eq!(page, json!({ "found": found, "next": null, "refused": 0 }));
+
+    for (lookup, status) in [
+        ("due/query/reader", 200),
+        ("due/query/close", 404),
+        ("due/query/days_left", 400),
+        ("due?arguments=1", 400),
+        ("due/count?arguments=1", 400),
+    ] {
+        assert_eq!(find(&cluster, lookup, TOKEN).await.0, status, "{lookup}");
+    }
+    assert_eq!(find(&cluster, "customer/query/reader", ANN).await.0, 401);
+
+    let (_, description) = get(&cluster, "/openapi.json", TOKEN).await;
+    assert_eq!(description["paths"].get("/indexes/invoice/customer/query/close"), None);
+    let operation = &description["paths"]["/indexes/invoice/customer/query/days_left"]["get"];
+    assert_eq!(operation["operationId"], "findInvoiceByCustomerWithDaysLeft");
+    assert!(operation.to_string().contains(r#""reply":{"type":"integer"}"#), "{operation}");
+}
+
+#[tokio::test]
+async fn a_hook_that_admits_only_the_lookup_opens_no_query() {
+    async fn reads(access: Access) -> Result<bool> {
+        Ok(access.request().method == "GET" || access.index().is_some())
+    }
+
+    let cluster = start(|node| office(node).authorize(reads).allow_lookups()).await;
+
+    let (_, page) = find(&cluster, "customer/query/reader?value=ann", ANN).await;
+    assert_eq!(page, json!({ "found": [], "next": null, "refused": 2 }));
+    assert_eq!(keys(&find(&cluster, "customer/query/reader?value=ann", TOKEN).await.1), "ba");
+}
+
+#[tokio::test]
+async fn the_hook_decides_on_each_entity_and_a_changed_one_is_left_out() {
+    async fn hook(access: Access) -> Result<bool> {
+        if access.found_by() != Some("customer") {
+            access.set_identity("ann")?;
+            return Ok(access.index().is_some());
+        }
+
+        // The hook runs between the lookup and the query.
+        let invoice = access.node().entity::<Invoice>(access.key());
+        match access.key() {
+            _ if access.cookie("user") == Some("unknown") => {
+                return Err(Error::failed("the password is wrong"));
+            }
+            "d" => invoice.close().await?,
+            "e" => invoice.open("bob".into(), 9).await?,
+            "a" => access.set_identity("the owner")?,
+            _ => {}
+        }
+        Ok(access.message() == Some("reader") && access.key() != "b")
+    }
+
+    let cluster = start(|node| office(node).authorize(hook).allow_lookups()).await;
+    let (_, first) = find(&cluster, "customer/query/reader?to=b&limit=3", ANN).await;
+    assert_eq!((&first["found"], &first["refused"]), (&json!([]), &json!(1)), "{first}");
+
+    let lookup = format!("customer/query/reader?to=b&after={}", first["next"].as_str().unwrap());
+    let found = json!([
+        { "key": "a", "value": ["ann", 30], "reply": "the owner" },
+        { "key": "c", "value": ["ann & co", 7], "reply": "ann" },
+    ]);
+    assert_eq!(find(&cluster, &lookup, ANN).await.1, json!({ "found": found, "next": null, "refused": 0 }));
+
+    let (status, refusal) = find(&cluster, &lookup, ("cookie", "user=unknown")).await;
+    assert!(status == 503 && !refusal.to_string().contains("password"), "{refusal}");
 }

@@ -1,7 +1,9 @@
 //! Indexes: the forms of lookups, and the failures of an index function.
 
 mod builds;
+mod queries;
 mod storm;
+mod values;
 
 use futures_util::TryStreamExt;
 use tumen::Builder;

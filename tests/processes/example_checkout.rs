@@ -255,6 +255,7 @@ fn open_orders_are_found_at_once_and_after_a_crash() {
     let run = |line: &str| tumen(&cluster, &Vec::from_iter(line.split(' ')));
     assert_eq!(run("entity find order open 107"), "7\t107\n");
     assert_eq!(run("entity find order open --from 105 --to 110 --count"), "5\n");
+    assert_eq!(run("entity find order open 107 --query status").split('\t').nth(2), Some("\"Open\"\n"));
     let first: Json = run("entity find order open --descending --limit 18 --json").parse().unwrap();
     let cursor = first["next"].as_str().unwrap();
     assert_eq!(run(&format!("entity find order open --descending --after {cursor}")), "1\t101\n0\t100\n");

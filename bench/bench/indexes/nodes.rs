@@ -28,11 +28,11 @@ pub(in crate::bench) enum Order {
     Write { first: u64, count: u64, entities: u64 },
     /// Wait until the index is ready, if there is one.
     AwaitBuild,
-    /// Check that the index has all entities, and return the percentiles of `count` pages.
+    /// Check that the index has all entities, and return the percentiles of `count` pages, without and with their entities.
     Pages { count: u64, entities: u64 },
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Invoice {
     due_at: u64,
     text: String,
@@ -42,6 +42,10 @@ struct Invoice {
 impl Invoice {
     fn postpone(&mut self, by: u64) {
         *self = Self { due_at: self.due_at + by, text: "x".repeat(64) };
+    }
+
+    fn view(&self) -> Self {
+        self.clone()
     }
 }
 
@@ -77,16 +81,23 @@ async fn await_build(node: &Node) -> Result<(), OrderError> {
     Ok(())
 }
 
-async fn time_pages(node: &Node, count: u64, entities: u64) -> Result<Percentiles, OrderError> {
-    let mut times = Vec::new();
-    for number in 0..count {
+async fn time_pages(node: &Node, count: u64, entities: u64) -> Result<[Percentiles; 2], OrderError> {
+    let mut times = [Vec::new(), Vec::new()];
+    // The two forms take turns, so that they find the machine and the caches in the same state.
+    for number in 0..2 * count {
         // Values only grow, so at least half of the entities follow.
-        let from = number * STRIDE % (entities / 2);
+        let lookup = DUE.find(node, number * STRIDE % (entities / 2)..).limit(PAGE_LEN);
+        let with_entities = number % 2 == 1;
         let begun = Instant::now();
-        let page = DUE.find(node, from..).limit(PAGE_LEN).await?;
-        times.push(begun.elapsed().as_secs_f64() * 1e6);
-        if page.found.len() != PAGE_LEN {
-            return Err(OrderError::Failed(format!("a page has {} entities", page.found.len())));
+        let len = if with_entities {
+            let page = lookup.query::<Invoice>().view().await?;
+            page.found.iter().filter(|it| it.reply.as_ref().is_ok_and(|view| view.due_at == it.value)).count()
+        } else {
+            lookup.await?.found.len()
+        };
+        times[usize::from(with_entities)].push(begun.elapsed().as_secs_f64() * 1e6);
+        if len != PAGE_LEN {
+            return Err(OrderError::Failed(format!("a page has {len} entities")));
         }
     }
 
@@ -95,5 +106,5 @@ async fn time_pages(node: &Node, count: u64, entities: u64) -> Result<Percentile
     if indexed != entities {
         return Err(OrderError::Failed(format!("the index has {indexed} of {entities} entities")));
     }
-    Ok(Percentiles::of(times))
+    Ok(times.map(Percentiles::of))
 }

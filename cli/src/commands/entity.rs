@@ -22,7 +22,7 @@ const PAGE_LEN: u64 = 10_000;
 pub(super) enum EntityCommand {
     /// List the keys of a kind in order, or count the entities of all kinds.
     List(ListArgs),
-    /// Look entities up in an index, and print their keys and values in the order of the values.
+    /// Look entities up in an index, and print their keys and values in the order of the values. --query adds a reply of each.
     Find(FindArgs),
     /// Print the state of an entity as JSON, with its collections.
     Get(EntityArgs),

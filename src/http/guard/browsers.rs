@@ -21,12 +21,11 @@ use tokio_util::task::AbortOnDropHandle;
 use tower_http::cors::{AllowHeaders, AllowOrigin, Cors};
 use tumen_actors::{call_chain, task};
 
-use super::{Guard, forbidden, is_of_other_origin};
+use super::{AdmittedByHook, Guard, forbidden, is_of_other_origin};
 use crate::http::access::{Access, Target};
 use crate::http::content;
 use crate::http::entity_events;
 use crate::http::error_response::ErrorResponse;
-use crate::http::indexes::AdmittedByHook;
 use crate::http::role::{MayChange, Role};
 use crate::node::Node;
 
@@ -104,18 +103,18 @@ pub(super) async fn serve(
     let is_trusted =
         node.json().access.lists_origin(request.headers()) || !is_of_other_page(request.headers());
     let (head, body) = request.into_parts();
-    let access = Access { node, request: head.clone(), target, identity: Arc::default() };
+    let access = Access { node, request: head.clone(), target, identity: Arc::default(), found_by: None };
     let identity = Arc::clone(&access.identity);
     let mut request = Request::from_parts(head, body);
-    let is_lookup = access.index().is_some();
-    let watch = (access.message().is_none() && !is_lookup).then(|| access.clone());
+    let lookup = access.index().map(|_| access.clone());
+    let watch = (access.message().is_none() && lookup.is_none()).then(|| access.clone());
 
     // The hook comes first, so that the application's own bearer tokens don't count as wrong ones.
     let decision = if is_trusted { access.decide().await } else { Ok(false) };
     if matches!(decision, Ok(true)) {
         request.extensions_mut().insert(MayChange);
-        if is_lookup {
-            request.extensions_mut().insert(AdmittedByHook);
+        if let Some(lookup) = lookup {
+            request.extensions_mut().insert(AdmittedByHook { guard: guard.clone(), lookup });
         }
         let identity = identity.lock().take();
         let response = match identity {
