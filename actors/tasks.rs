@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tumen_core::SortedMap;
 use tumen_core::call_chain::ActorLabel;
-use tumen_core::supervision::ActorName;
+use tumen_core::supervision::{ActorName, Supervision};
 
 pub(crate) use self::group::TaskGroup;
 use self::inbox::Inbox;
@@ -76,7 +76,8 @@ pub(crate) struct Owner {
     pub(crate) watched: Watched,
     /// Its name in call chains. That of an entity is its id.
     pub(crate) label: ActorLabel,
-    pub(crate) is_entity: bool,
+    /// Set for an entity: the policy of its kind, which `watched` doesn't have.
+    pub(crate) entity_policy: Option<Box<Supervision>>,
     /// Makes it call [`Tasks::take_news`].
     pub(crate) waker: Waker,
 }
@@ -244,7 +245,11 @@ impl State {
 }
 
 impl Owner {
+    const fn is_entity(&self) -> bool {
+        self.entity_policy.is_some()
+    }
+
     fn name(&self) -> ActorName {
-        if self.is_entity { ActorName::entity(&self.label) } else { self.watched.actor().clone() }
+        if self.is_entity() { ActorName::entity(&self.label) } else { self.watched.actor().clone() }
     }
 }

@@ -81,8 +81,8 @@ macro_rules! link_methods {
         /// Starts a ractor actor on this node, linked to this instance. It replaces an actor or a task with the same name.
         ///
         /// It runs at once, and is killed if the handler fails. Its failure is this instance's failure. It is stopped after
-        /// `on_stop`. It pauses while the node has no lease. If it has actors below it, they are all killed instead, which is
-        /// a failure.
+        /// `on_stop`. It pauses while the node has no lease. If it has actors below it, they are all killed instead, and this
+        /// instance restarts.
         ///
         /// ```no_run
         /// # use tumen::prelude::*;

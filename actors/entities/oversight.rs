@@ -41,7 +41,7 @@ pub(super) enum Ending {
     Refused,
     /// It was not run, because it ends the process.
     Blocked,
-    /// It was dropped, because its partition leaves this node. The next primary runs it again.
+    /// It was dropped, because its partition leaves this node or the lease has ended. The next primary with a lease runs it again.
     Abandoned,
 }
 
@@ -131,6 +131,7 @@ impl Oversight {
             Interrupted::Replaced | Interrupted::Killed => {
                 return Failure { error: CallError::Fenced { changed: true }, ending: Ending::Abandoned };
             }
+            Interrupted::LeaseLost => return Failure { error: why.call_error(), ending: Ending::Abandoned },
             Interrupted::Failed(why) if activity == Activity::Start => {
                 self.record_failed_start(&why);
                 return CallError::Rejected(why).into();

@@ -46,6 +46,11 @@ impl TimerCheckpoint {
         self.is_firing = is_firing;
     }
 
+    /// The runtime has dropped the handler, so its timer stays due.
+    pub(super) const fn abandon(&mut self) {
+        self.is_firing = false;
+    }
+
     /// The handler's changes are stored.
     pub(super) fn commit(&mut self) {
         self.timers = None;

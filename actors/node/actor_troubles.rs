@@ -17,20 +17,23 @@ use tumen_core::supervision::TroubleReport;
 use super::parts::NodeParts;
 use crate::codec;
 use crate::opaque::Opaque;
-use crate::supervision::Watchdog;
+use crate::supervision::{PauseWatch, Watchdog};
 use crate::upkeep;
 
 /// A report whose kinds and numbers stay the same is published again after this time, for its ages and details.
 const REFRESH_EVERY: Duration = Duration::from_secs(3);
 
 /// Runs until the node stops. It belongs on the control threads, because handlers can block all others.
-pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>) {
+pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, silence_grace: Duration) {
     let topic = Topic::new("actors").expect("a short name");
-    let mut watchdog = Watchdog::new(parts.runtime.lease_guard.overseer().clone());
+    let overseer = parts.runtime.lease_guard.overseer();
+    let mut watchdog = Watchdog::new(overseer.clone());
+    let mut pause_watch = PauseWatch::new(overseer.clone(), silence_grace);
     let mut published = Arc::<TroubleReport>::default();
     let mut published_at = parts.clock.now();
     loop {
         upkeep::pause(Watchdog::CHECK_EVERY).await;
+        pause_watch.check();
         let own = watchdog.check();
         let now = parts.clock.now();
         let is_outdated = own != published && now.since(published_at) >= REFRESH_EVERY;

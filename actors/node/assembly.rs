@@ -350,6 +350,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
     });
 
     let rebalance = settings.coordinator.rebalance;
+    let silence_grace = settings.coordinator.silence_grace;
     sessions::register_handlers(&parts);
 
     let actors = supervision::ActorSettings {
@@ -375,6 +376,8 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
     lifecycle.spawn_until_stopping(capacity::measure(Arc::clone(&parts), meter));
     lifecycle.spawn_until_stopping(capacity::follow(Arc::clone(&parts)));
     lifecycle.spawn_until_stopping(periodic_checks::check_invariants(Arc::clone(&parts), rebalance));
+    let watchdog = Box::pin(actor_troubles::follow(Arc::clone(&parts), silence_grace));
+    lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watchdog);
 
     parts.transport.start();
     let former = former.into_iter().map(|member| member.address).collect();
@@ -461,8 +464,6 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
 
     let watching = Box::pin(disk_stalls::follow(Arc::clone(parts)));
     lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watching);
-    let watchdog = Box::pin(actor_troubles::follow(Arc::clone(parts)));
-    lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watchdog);
 
     lifecycle.spawn_until_stopping(uncounted_replicas::delete_replaced(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(uncounted_replicas::set_given_up_aside(runtime.replication.clone()));

@@ -29,6 +29,8 @@ pub enum Count {
     Timeout,
     /// A handler or hook was dropped because its actor had to end.
     Kill,
+    /// A handler, hook, task or effect was dropped because its node had no lease.
+    LeaseDrop,
 }
 
 /// The total of one event for one kind, since the node's start.

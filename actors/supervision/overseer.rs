@@ -325,6 +325,12 @@ impl Overseer {
         Duration::from_nanos(end.saturating_sub(self.0.lease_clock.now().as_nanos()))
     }
 
+    /// Time since the end of the lease. Zero while it is valid.
+    pub(super) fn time_without_lease(&self) -> Duration {
+        let now = self.0.lease_clock.now().as_nanos();
+        Duration::from_nanos(now.saturating_sub(self.0.lease_end.load(Ordering::SeqCst)))
+    }
+
     fn has_lease(&self) -> bool {
         self.0.lease_clock.now().as_nanos() < self.0.lease_end.load(Ordering::SeqCst)
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  first poll ─ ready ─▶ done, without a clock or an allocation
-//!      └ waits ─▶ at each wake: lease? ─▶ replaced or restarted? ─▶ poll ─▶ over its limit?
+//!      └ waits ─▶ at each wake: lease? ─▶ replaced, restarted or paused too long? ─▶ poll ─▶ over its limit?
 //! ```
 //!
 //! The stop hook runs without a lease and after a replacement, because it frees what the instance holds on this node.
@@ -17,13 +17,14 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, Sleep};
 use tumen_core::crashes::Work;
+use tumen_core::names::running_children::LEASE_LOST;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{Activity, Supervision, shortened};
 
 use super::failure::Panic;
 use super::ledger::Count;
 use super::overseer::{Fault, Injector};
-use super::watched::{Waiter, Watched};
+use super::watched::{Order, Waiter, Watched};
 
 /// Why a handler or hook did not return.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,13 +47,16 @@ pub enum Interrupted {
     /// Its actor's time to stop is over.
     #[error("it was killed, because it did not stop in time")]
     Killed,
+    /// It could not pause any longer. The actor is not at fault.
+    #[error("{}", LEASE_LOST)]
+    LeaseLost,
 }
 
 impl Interrupted {
     /// The answer for the handler's caller.
     pub fn call_error(&self) -> CallError {
         match self {
-            Self::Replaced | Self::Killed => CallError::Timeout { maybe_applied: true },
+            Self::Replaced | Self::Killed | Self::LeaseLost => CallError::Timeout { maybe_applied: true },
             Self::Failed(why) => CallError::Rejected(why.clone()),
             Self::Panicked(_) | Self::TimedOut(_) | Self::Restarted => {
                 CallError::WorkerFailed(self.to_string())
@@ -75,8 +79,10 @@ struct Guard<'a> {
     activity: Activity,
     entity: Option<&'a Arc<str>>,
     limit: Option<Duration>,
-    stuck_limit: Duration,
+    policy: &'a Supervision,
     needs_lease: bool,
+    /// True if its future may own a connection or a lock. Before its first poll, that of a handler or hook owns none.
+    has_begun: bool,
     call_deadline: Option<Instant>,
     content: u64,
     /// Its key among the instance's waiters.
@@ -100,8 +106,9 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             activity,
             entity: None,
             limit: limit_of(activity, watched.policy()),
-            stuck_limit: watched.policy().stuck_limit(),
+            policy: watched.policy(),
             needs_lease: activity != Activity::Stop,
+            has_begun: false,
             call_deadline: None,
             content: 0,
             waiter: None,
@@ -113,10 +120,10 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
 
     /// Makes it the run of one of the actor's entities, with the limits of that entity's kind.
     #[inline]
-    pub fn of_entity(mut self, id: &'a Arc<str>, policy: &Supervision) -> Self {
+    pub fn of_entity(mut self, id: &'a Arc<str>, policy: &'a Supervision) -> Self {
         self.guard.entity = Some(id);
         self.guard.limit = limit_of(self.guard.activity, policy);
-        self.guard.stuck_limit = policy.stuck_limit();
+        self.guard.policy = policy;
         self
     }
 
@@ -146,6 +153,12 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         if self.guard.watched.policy().runs_without_lease() { self.without_lease() } else { self }
     }
 
+    /// Makes it the run of a linked task. That has no time limit, and owns what its handler has moved into it.
+    pub(crate) fn task(mut self) -> Self {
+        self.guard.has_begun = true;
+        self.linked().within(Duration::MAX)
+    }
+
     /// Polls it without a lease too.
     #[inline]
     pub fn without_lease(mut self) -> Self {
@@ -159,6 +172,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         if polls_at_once && let Poll::Ready(output) = self.poll_future(cx) {
             return Poll::Ready(output);
         }
+        self.guard.has_begun |= polls_at_once;
         let turn = self.guard.take_turn(cx)?;
         if turn.may_poll
             && !polls_at_once
@@ -274,8 +288,10 @@ impl Guard<'_> {
                 entity: self.entity.cloned(),
                 since: Instant::now(),
                 held_since: None,
-                stuck_limit: self.stuck_limit,
-                is_restarted: false,
+                stuck_limit: self.policy.stuck_limit(),
+                paused_limit: self.policy.paused_limit(),
+                may_hold: false,
+                order: None,
                 waker: cx.waker().clone(),
             })
         });
@@ -289,8 +305,18 @@ impl Guard<'_> {
         // A replacement precedes the next lease, so it is read after the lease.
         let may_poll = !self.needs_lease || self.watched.overseer().has_or_awaits_lease();
         self.check_replaced()?;
-        if waiter.is_restarted || (!is_stop_hook && self.entity.is_none() && self.watched.take_restart()) {
+        match waiter.order {
+            Some(Order::Restart) => return Err(Interrupted::Restarted),
+            Some(Order::Drop) => return Err(Interrupted::LeaseLost),
+            None => {}
+        }
+        if !is_stop_hook && self.entity.is_none() && self.watched.take_restart() {
             return Err(Interrupted::Restarted);
+        }
+
+        self.has_begun |= may_poll;
+        if !waiter.may_hold && self.has_begun && self.needs_lease {
+            waiter.may_hold = self.entity.is_some() || !self.watched.actor().is_built_in();
         }
 
         // The time without a lease is not the handler's fault. A stop must end in time all the same.
@@ -327,6 +353,7 @@ impl Guard<'_> {
             Interrupted::Replaced if self.waiter.is_none() => return,
             Interrupted::Panicked(_) => Count::Panic,
             Interrupted::TimedOut(_) => Count::Timeout,
+            Interrupted::LeaseLost => Count::LeaseDrop,
             Interrupted::Restarted | Interrupted::Replaced | Interrupted::Killed => Count::Kill,
         };
 
@@ -337,17 +364,20 @@ impl Guard<'_> {
 
         // A failed stop fails no call, and a supervisor reports a failed start itself. An entity has no supervisor.
         let is_reported = self.activity == Activity::Start && self.entity.is_none();
-        if count != Count::Kill && !self.activity.is_stop_hook() && !is_reported {
+        let is_failure = matches!(count, Count::Panic | Count::Timeout);
+        if is_failure && !self.activity.is_stop_hook() && !is_reported {
             overseer.record_failure(&actor, &format!("in {running}, {error}"));
         }
 
         if !overseer.count_for_log(&actor, count, 1) {
             return;
         }
-        if count == Count::Panic {
-            tracing::warn!(%actor, running, error, "handler panicked");
-        } else {
-            tracing::warn!(%actor, running, error, "handler killed");
+        match count {
+            Count::Panic => tracing::warn!(%actor, running, error, "handler panicked"),
+            Count::LeaseDrop => {
+                tracing::warn!(%actor, running, "paused code dropped, its node has had no lease for too long");
+            }
+            _ => tracing::warn!(%actor, running, error, "handler killed"),
         }
     }
 

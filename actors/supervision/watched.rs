@@ -74,9 +74,21 @@ pub(super) struct Waiter {
     /// Set while it waits for the lease.
     pub(super) held_since: Option<Instant>,
     pub(super) stuck_limit: Duration,
-    /// True if an operator has restarted its entity.
-    pub(super) is_restarted: bool,
+    /// See [`Supervision::paused_limit`].
+    pub(super) paused_limit: Option<Duration>,
+    /// True if it is the application's code, has begun, and pauses without a lease.
+    pub(super) may_hold: bool,
+    pub(super) order: Option<Order>,
     pub(super) waker: Waker,
+}
+
+/// Why one waiter has to end.
+#[derive(Clone, Copy)]
+pub(super) enum Order {
+    /// An operator has restarted its entity.
+    Restart,
+    /// It has paused for too long.
+    Drop,
 }
 
 /// The handler or hook of an instance that has run longest.
@@ -282,7 +294,7 @@ impl Instance {
         let id = entity.entity_id();
         for (_, waiter) in &mut self.waiting.lock().waiters {
             if waiter.entity.as_deref() == Some(id.as_str()) {
-                waiter.is_restarted = true;
+                waiter.order = Some(Order::Restart);
                 waiter.waker.wake_by_ref();
             }
         }

@@ -20,10 +20,8 @@ use tumen_core::supervision::Activity;
 use self::registry::{NamedActors, wait_until_free};
 use super::SpawnError;
 use crate::alarm::LEASE_CHECK_EVERY;
-use crate::supervision::{Interrupted, NamedCell, Part, StopSignal, Watched};
+use crate::supervision::{Count, Interrupted, NamedCell, Part, StopSignal, Watched};
 use crate::{task, upkeep};
-
-const LEASE_LOST: &str = "its node lost the lease, and the actors below it cannot pause";
 
 type Exit = Result<(), Interrupted>;
 
@@ -182,7 +180,10 @@ impl LinkState {
             } else if cell.get_children().is_empty() || self.owner.overseer().is_alone() {
                 upkeep::sleep(LEASE_CHECK_EVERY).await;
             } else {
-                self.exit.get_or_init(|| Err(Interrupted::Failed(LEASE_LOST.into())));
+                self.exit.get_or_init(|| Err(Interrupted::LeaseLost));
+                let actor = self.owner.actor();
+                self.owner.overseer().count(actor, Count::LeaseDrop);
+                tracing::warn!(%actor, name = &*self.name, "lease lost, linked actor killed: the actors below it cannot pause");
                 self.named_below.record(cell);
                 return kill_tree(cell);
             }

@@ -96,20 +96,24 @@ impl Alive {
     ) -> Result<(), Interrupted> {
         // The task that this one replaces may be in a poll on another thread.
         self.tasks.wait_for_aborted().await;
-        let Owner { watched, label, is_entity, .. } = owner;
-        let part = Part::Task { name: Arc::clone(&self.name), entity: is_entity.then(|| Arc::clone(&label)) };
+        let Owner { watched, label, entity_policy, .. } = owner;
+        let entity = entity_policy.is_some().then(|| Arc::clone(&label));
+        let part = Part::Task { name: Arc::clone(&self.name), entity };
         let own = watched.watch_part(part, StopSignal::default());
         drop(watched);
-        let run = own.run(Activity::Other, future).linked();
-        let run = if is_entity { run.of_entity(&label, own.policy()) } else { run };
-        run.within(Duration::MAX).await?.map_err(|Failure(why)| Interrupted::Failed(why))
+
+        let mut run = own.run(Activity::Other, future);
+        if let Some(policy) = &entity_policy {
+            run = run.of_entity(&label, policy);
+        }
+        run.task().await?.map_err(|Failure(why)| Interrupted::Failed(why))
     }
 
     /// Ends the owner, unless it has cancelled this member or is stopping anyway.
     fn report(&self, noun: &str, exit: Result<(), Interrupted>) {
         let name = &*self.name;
         let exit = match exit {
-            Ok(()) => Ok(()),
+            Ok(()) | Err(Interrupted::LeaseLost) => exit,
             Err(Interrupted::Replaced) => return,
             Err(Interrupted::Panicked(why)) => {
                 Err(Interrupted::Panicked(format!("in its {noun} {name:?}: {why}")))

@@ -9,7 +9,7 @@ use ractor::Actor;
 use tumen_core::SortedMap;
 
 use super::members::Job;
-use super::{LinkedActor, SpawnError, Tasks};
+use super::{LinkedActor, Owner, SpawnError, Tasks};
 use crate::supervision::{Failure, catch_panic};
 
 /// Number of tasks and linked actors of one owner.
@@ -154,7 +154,7 @@ impl Drop for Spawner {
     fn drop(&mut self) {
         let Some(tasks) = self.used() else { return };
         // A rollback drops the context of an entity, but not its tasks.
-        let outlives_context = tasks.0.state.lock().owner.as_ref().is_some_and(|owner| owner.is_entity);
+        let outlives_context = tasks.0.state.lock().owner.as_ref().is_some_and(Owner::is_entity);
         if !outlives_context {
             tasks.end();
         }

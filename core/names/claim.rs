@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Kind, NodeBoot};
 use crate::names::placement::PlacementStrategy;
-use crate::names::running_children::RESTARTED;
+use crate::names::running_children::{LEASE_LOST, RESTARTED};
 use crate::names::tree::SIBLING_FAILED;
 use crate::supervision::Restart;
 use crate::time::UnixMillis;
@@ -213,7 +213,9 @@ impl fmt::Display for Reason {
         match self {
             Self::Normal => f.write_str("normal"),
             // These ends are no crashes, but nodes of older versions can read no further variant.
-            Self::Crashed(why) if [RESTARTED, SIBLING_FAILED, NO_HOLDER].contains(&why.as_str()) => {
+            Self::Crashed(why)
+                if [RESTARTED, LEASE_LOST, SIBLING_FAILED, NO_HOLDER].contains(&why.as_str()) =>
+            {
                 f.write_str(why)
             }
             Self::Crashed(why) => write!(f, "crashed: {why}"),

@@ -17,6 +17,7 @@ pub struct Supervision {
     stop_limit: Duration,
     stuck_limit: Duration,
     handler_limit: Option<Duration>,
+    paused_limit: Option<Duration>,
     runs_without_lease: bool,
 }
 
@@ -33,6 +34,7 @@ impl Supervision {
             stop_limit: Duration::from_secs(8),
             stuck_limit: Duration::from_secs(10),
             handler_limit: None,
+            paused_limit: None,
             runs_without_lease: false,
         }
     }
@@ -92,6 +94,20 @@ impl Supervision {
         self
     }
 
+    /// Sets the time without a lease after which the kind's handlers, tasks and effects are dropped at their present `await`, so
+    /// that they free their connections and locks. Their actor restarts with the next lease. The default is 5 s, or the node's
+    /// `silence_grace` plus 2 s if that is longer. The node checks twice a second.
+    ///
+    /// ```
+    /// # use {std::time::Duration, tumen_core::supervision::Supervision};
+    /// const SUPERVISION: Supervision = Supervision::new().drop_paused_after(Duration::from_secs(600));
+    /// ```
+    #[must_use]
+    pub const fn drop_paused_after(mut self, limit: Duration) -> Self {
+        self.paused_limit = Some(bounded(limit, Duration::ZERO));
+        self
+    }
+
     /// Lets linked tasks and ractor actors continue without a lease, until the node learns that their owner is replaced. A node
     /// that is cut off then runs them beside their successors, so they must send the fencing token with each write.
     #[must_use]
@@ -133,6 +149,11 @@ impl Supervision {
     /// The time of [`Self::stuck_after`].
     pub const fn stuck_limit(&self) -> Duration {
         self.stuck_limit
+    }
+
+    /// The time of [`Self::drop_paused_after`], if it is set.
+    pub const fn paused_limit(&self) -> Option<Duration> {
+        self.paused_limit
     }
 
     /// True after [`Self::run_until_replaced`].

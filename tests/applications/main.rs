@@ -65,6 +65,7 @@ mod message_names;
 mod methods;
 mod observer;
 mod own_routes;
+mod paused_code;
 mod placement;
 mod purges;
 mod quorums;

@@ -292,6 +292,7 @@ impl EntityHost {
     fn handle_abandoned(&mut self, place: ActivationPlace, reply: Reply) {
         // A reminder is still due, and would be abandoned again at once.
         self.schedule.pause(self.partition.now.instant);
+        self.active[place].timers.abandon();
 
         if let Some(Cause::Call(delivery)) = self.active[place].running.replace(Cause::Logging) {
             // Otherwise the session regards the request as running, and its retry in this epoch never begins.

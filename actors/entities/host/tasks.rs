@@ -81,7 +81,8 @@ impl EntityHost {
         let waker =
             Waker::from(Arc::new(EntityWaker { id: Arc::clone(id), woken: Arc::clone(&self.woken), host }));
         let watched = self.partition.watched.clone();
-        tasks.attach(Owner { watched, label: Arc::clone(id), is_entity: true, waker: waker.clone() });
+        let entity_policy = Some(Box::new(kind.supervision));
+        tasks.attach(Owner { watched, label: Arc::clone(id), entity_policy, waker: waker.clone() });
         self.partition.slot.tasks().add(&tasks, kind.supervision.stop_limit());
         let since = self.partition.now.instant;
         Box::new(EntityTasks { tasks, waker, in_row: 0, failures: 0, since, restart_at: None })

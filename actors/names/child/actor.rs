@@ -107,7 +107,7 @@ impl Actor for ChildActor {
         self.tasks.attach(Owner {
             watched: self.control.watched.clone(),
             label: label.clone(),
-            is_entity: false,
+            entity_policy: None,
             waker: alarm.context().waker().clone(),
         });
         let mut deferred = None;

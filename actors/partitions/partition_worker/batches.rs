@@ -367,7 +367,7 @@ fn finish_replicated(
     let reply = match handled {
         Ok(reply) => reply,
         // As after a crash, the changes are lost, and the next primary handles the caller's retry.
-        Err(why @ (Interrupted::Replaced | Interrupted::Killed)) => {
+        Err(why @ (Interrupted::Replaced | Interrupted::Killed | Interrupted::LeaseLost)) => {
             drop(request);
             delivery.reply(Err(context.handle_interrupted(why)));
             return false;

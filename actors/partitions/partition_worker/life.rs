@@ -176,7 +176,12 @@ impl PartitionWorker {
                 }
                 return self.announce_start(state);
             }
-            Err(why @ (Interrupted::Restarted | Interrupted::Replaced | Interrupted::Killed)) => {
+            Err(
+                why @ (Interrupted::Restarted
+                | Interrupted::Replaced
+                | Interrupted::Killed
+                | Interrupted::LeaseLost),
+            ) => {
                 return self.handle_failure(state, &why);
             }
             Err(Interrupted::Failed(why)) => why,
@@ -235,7 +240,7 @@ impl PartitionWorker {
         let overseer = self.watched.overseer();
         overseer.count(self.watched.actor(), Count::Restart);
         match why {
-            Interrupted::Restarted => {
+            Interrupted::Restarted | Interrupted::LeaseLost => {
                 state.life = Life::Pausing { until: Instant::now() };
                 return;
             }

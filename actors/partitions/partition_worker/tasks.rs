@@ -14,7 +14,7 @@ impl PartitionWorker {
         tasks.attach(Owner {
             watched: self.watched.clone(),
             label: state.label.clone(),
-            is_entity: false,
+            entity_policy: None,
             waker: state.alarm.context().waker().clone(),
         });
         state.slot.iter().for_each(|slot| slot.tasks().add(&tasks, self.watched.policy().stop_limit()));

@@ -8,7 +8,7 @@ use crate::ids::NodeBoot;
 use crate::names::claim::{ActorAddress, Child, ChildStatus, FencingToken, Reason};
 use crate::names::directory::{Change, Directory};
 use crate::names::name::Name;
-use crate::names::running_children::{ChildCommand, ChildStartError, NodeReport, RESTARTED};
+use crate::names::running_children::{ChildCommand, ChildStartError, LEASE_LOST, NodeReport, RESTARTED};
 use crate::names::tree::{Phase, SIBLING_FAILED};
 use crate::supervision::{Exit, Restart, Supervision};
 use crate::time::Moment;
@@ -137,6 +137,12 @@ impl StartCommands {
         let change = match (&child.status, end) {
             (ChildStatus::Stopping { moves: false, .. }, _) => released(Reason::Normal),
             (_, End::NotStarted(ChildStartError::Ignored)) => released(Reason::Ignored),
+            // As the loss of its node, this has no pause and counts against no limit.
+            (ChildStatus::Starting { .. } | ChildStatus::Running { .. }, end)
+                if end.is_lease_lost() && child.spec.restart != Restart::Temporary =>
+            {
+                unassigned(Reason::Crashed(LEASE_LOST.to_owned()))
+            }
             // The child is not at fault, and another node may be able to run it.
             (_, End::NotStarted(why @ (ChildStartError::NoSuchKind | ChildStartError::Full))) => {
                 self.histories.entry(name.clone()).or_default().unfit_nodes.insert(from.clone());
@@ -206,6 +212,14 @@ enum End {
 }
 
 impl End {
+    fn is_lease_lost(&self) -> bool {
+        match self {
+            Self::NotStarted(ChildStartError::Failed(why))
+            | Self::Exited { exit: Some(Exit::Failed(why)), .. } => why == LEASE_LOST,
+            Self::NotStarted(_) | Self::Exited { .. } | Self::Restarted { .. } => false,
+        }
+    }
+
     /// State for the next instance. `None`: this one never ran, so the state that it was to receive is still the newest.
     fn state_for_successor(&self, child: &Child) -> Option<Bytes> {
         match self {

@@ -30,6 +30,11 @@ fn put_counts(page: &mut Page, counts: &[KindCount]) {
         "Handlers and hooks that were dropped because their actor had to end.",
         Count::Kill,
     );
+    put(
+        "tumen_actor_lease_drops_total",
+        "Handlers, hooks, tasks and effects that were dropped because their node had no lease.",
+        Count::LeaseDrop,
+    );
     page.family("tumen_actor_dropped_casts_total", Kind::Counter, "Accepted casts that were not handled.");
     for KindCount { role, kind, count, total } in counts {
         if let Count::DroppedCast(reason) = count {

@@ -38,7 +38,7 @@ pub(super) struct Ended {
 pub(super) enum End {
     /// The application's code has not run, because this node may no longer be the primary.
     FalseStart,
-    /// It was dropped, because its partition leaves this node.
+    /// It was dropped, because its partition leaves this node or the lease has ended.
     Dropped,
     Returned {
         result: Result<Option<Bytes>, EffectError>,
@@ -126,7 +126,7 @@ impl Attempt {
 
         match ended {
             Ok(result) => Some(result),
-            Err(Interrupted::Replaced | Interrupted::Killed) => None,
+            Err(Interrupted::Replaced | Interrupted::Killed | Interrupted::LeaseLost) => None,
             Err(why) => Some(Err(EffectError::Failed(why.to_string()))),
         }
     }

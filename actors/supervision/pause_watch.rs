@@ -1,0 +1,47 @@
+//! Drops the application's code that has paused for too long, because it may hold a connection, a lock or a permit. The
+//! successor on another node may wait for these, and so may the arbiter, without which no lease returns.
+
+use std::time::Duration;
+
+use super::overseer::Overseer;
+use super::watchdog::Watchdog;
+use super::watched::{Instance, Order};
+
+/// The default limit, unless the grace of silent nodes needs a longer one.
+const DEFAULT_LIMIT_MIN: Duration = Duration::from_secs(5);
+/// Time in which a node that returns at the end of its grace gets a lease.
+const RETURN_WITHIN: Duration = Duration::from_secs(2);
+
+/// Follows the time for which one node has had no lease.
+pub(crate) struct PauseWatch {
+    overseer: Overseer,
+    /// The limit of the kinds that set none.
+    default_limit: Duration,
+    paused_for: Duration,
+}
+
+impl PauseWatch {
+    pub(crate) fn new(overseer: Overseer, silence_grace: Duration) -> Self {
+        let default_limit = DEFAULT_LIMIT_MIN.max(silence_grace + RETURN_WITHIN);
+        Self { overseer, default_limit, paused_for: Duration::ZERO }
+    }
+
+    /// Call it with each check of the [`Watchdog`].
+    pub(crate) fn check(&mut self) {
+        // Counted in checks, because a process that was frozen may have its lease back in a moment.
+        self.paused_for = self.overseer.time_without_lease().min(self.paused_for + Watchdog::CHECK_EVERY);
+        if self.paused_for.is_zero() {
+            return;
+        }
+
+        // All count from the end of the lease. Otherwise the waiters of a pool would hold its connections in turn.
+        for instance in self.overseer.instances(Instance::is_busy) {
+            for (_, waiter) in &mut instance.waiting.lock().waiters {
+                if waiter.may_hold && self.paused_for >= waiter.paused_limit.unwrap_or(self.default_limit) {
+                    waiter.order = Some(Order::Drop);
+                    waiter.waker.wake_by_ref();
+                }
+            }
+        }
+    }
+}
