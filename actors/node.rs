@@ -36,6 +36,7 @@ mod entity_reports;
 mod environment;
 mod events;
 mod founding;
+mod knowledge;
 mod leader_requests;
 mod lease_setting;
 mod legacy;
@@ -44,6 +45,7 @@ mod lifecycle;
 mod link_reports;
 mod lost_members;
 mod members_store;
+mod outage;
 mod partition_reports;
 mod parts;
 mod periodic_checks;
@@ -89,6 +91,7 @@ use tumen_core::partitions::request_stats::RequestStats;
 pub use self::admission::RivalCluster;
 pub use self::cluster_config::{ConfigFailure, ConfigWriteStep};
 pub use self::events::Event;
+pub use self::knowledge::Uninformed;
 pub use self::leader_requests::LeaderRequestError;
 pub use self::lifecycle::StartError;
 use self::parts::NodeParts;
@@ -585,9 +588,10 @@ impl Runtime {
             // A new node first sends its lease request to itself, and that refusal explains nothing.
             let is_new = recovering::lineage(parts).is_none() && parts.transport.sessions().is_empty();
             let why = || if is_new { "this node is not in a cluster yet".to_owned() } else { refusal() };
-            return Err(NotReady::NoPlan(
-                parts.admission.founding_obstacle().or_else(arbiter_obstacle).unwrap_or_else(why),
-            ));
+            // A node finds its cluster through the arbiter, so a failure there explains why it meets nobody.
+            let obstacle = parts.arbitration.as_ref().and_then(|it| it.failure());
+            let obstacle = obstacle.or_else(|| parts.admission.founding_obstacle()).or_else(arbiter_obstacle);
+            return Err(NotReady::NoPlan(obstacle.unwrap_or_else(why)));
         };
         if snapshot.member(parts.id.node.as_str()).is_none_or(|member| *member.id() != parts.id) {
             let unknown = parts.runtime.replication.cluster_kinds().known().numbering_of(&snapshot).err();

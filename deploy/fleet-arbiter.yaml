@@ -77,7 +77,8 @@ spec:
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }
           ports: [{ name: cluster, containerPort: 7100 }, { name: http, containerPort: 8080 }]
           # `actors=tried` stops a rollout whose workers or children can't start.
-          readinessProbe: { httpGet: { path: "/ready?actors=tried", port: 8080 }, periodSeconds: 2 }
+          # `arbiter=may-fail` keeps the pods in the service while the API server is away. Only calls to actors fail then.
+          readinessProbe: { httpGet: { path: "/ready?actors=tried&arbiter=may-fail", port: 8080 }, periodSeconds: 2 }
           livenessProbe: { httpGet: { path: /health, port: 8080 }, timeoutSeconds: 5, failureThreshold: 6 }
           # There is no CPU limit, because a throttled node loses its lease.
           resources: { requests: { cpu: 500m, memory: 1Gi }, limits: { memory: 1Gi } }

@@ -68,8 +68,8 @@ spec:
             - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }
           ports: [{ name: cluster, containerPort: 7100 }, { name: http, containerPort: 8080 }]
-          # `actors=tried` stops a rollout whose workers or children can't start.
-          readinessProbe: { httpGet: { path: "/ready?actors=tried", port: 8080 }, periodSeconds: 2 }
+          # `actors=tried` stops a rollout whose workers or children can't start. `arbiter=may-fail` matters once you add an arbiter.
+          readinessProbe: { httpGet: { path: "/ready?actors=tried&arbiter=may-fail", port: 8080 }, periodSeconds: 2 }
           livenessProbe: { httpGet: { path: /health, port: 8080 }, timeoutSeconds: 5, failureThreshold: 6 }
           # There is no CPU limit, because a throttled node loses its lease.
           resources: { requests: { cpu: 500m, memory: 1Gi }, limits: { memory: 1Gi } }

@@ -85,7 +85,8 @@ spec:
           startupProbe: { httpGet: { path: /health, port: 8080 }, periodSeconds: 2, failureThreshold: 300 }
           # A restarted pod is ready once its replicas have caught up. The others stay ready meanwhile.
           # `actors=tried` stops a rollout whose workers or children can't start. After `kubectl rollout undo`, delete the unready pod.
-          readinessProbe: { httpGet: { path: "/ready?actors=tried", port: 8080 }, periodSeconds: 2 }
+          # `arbiter=may-fail` matters once you add an arbiter.
+          readinessProbe: { httpGet: { path: "/ready?actors=tried&arbiter=may-fail", port: 8080 }, periodSeconds: 2 }
           livenessProbe: { httpGet: { path: /health, port: 8080 }, timeoutSeconds: 5, failureThreshold: 6 }
           # There is no CPU limit, because a throttled node loses its lease.
           # The node sizes its caches by the limit of memory, and stores no further data before it would reach it.

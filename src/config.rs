@@ -37,6 +37,7 @@ mod layer;
 pub(crate) mod lease_setting;
 mod log_filter;
 mod logic_settings;
+mod outgoing;
 mod path;
 mod rules;
 mod secret_file;
@@ -82,8 +83,8 @@ settings_table! {
         maybe state_dir: PathBuf;
     }
     "Addresses" {
-        /// Address of the cluster port, to which other nodes connect. `:PORT`, `0.0.0.0` and `[::]` mean every address of
-        /// this machine. Without a cookie the node then listens on 127.0.0.1, and it refuses to start with any other address
+        /// Address of the cluster port, to which other nodes connect. `:PORT` means every address of this machine,
+        /// `0.0.0.0` those of IPv4, and `[::]` prefers IPv6. Without a cookie the node then listens on 127.0.0.1, and it refuses to start with any other address
         /// that is not local. Port 0 takes a free port. If missing: the host of `http` and its port + 10000, so that a
         /// restarted node has the same address. A node that is named after its host listens on every address, at the port
         /// of its first seed, or with only an `arbiter` at 7100.
@@ -546,24 +547,9 @@ impl Config {
         Address::new(ip.unwrap_or(bound.ip()).to_canonical().to_string(), bound.port())
     }
 
-    /// Returns the local address of connections to the first seed. No packet is sent.
-    fn outgoing_ip(&self, bound: std::net::IpAddr) -> Option<std::net::IpAddr> {
-        let joined = self.join.iter().map(|seed| match seed {
-            Seed::Cluster(address) | Seed::Http(address) => address,
-        });
-        let seeds = joined.chain(self.known_nodes.iter().map(|seed| &seed.0));
-        // Without a seed, an address that is reserved for documentation selects the default route.
-        let nobody = [Address::new("192.0.2.1", 9), Address::new("2001:db8::1", 9)];
-        // The arbiter comes last, because it may be behind a proxy on this machine.
-        let arbiter = self.arbiter.as_ref().and_then(|url| url.location.server());
-        let from = |local: std::net::IpAddr| {
-            seeds.clone().chain(&nobody).chain(&arbiter).find_map(|Address { host, port }| {
-                let socket = std::net::UdpSocket::bind((local, 0)).ok()?;
-                socket.connect((host.as_str(), *port)).ok()?;
-                socket.local_addr().ok().map(|local| local.ip())
-            })
-        };
-        from(std::net::Ipv4Addr::UNSPECIFIED.into()).or_else(|| from(bound))
+    /// Returns whether the port of the setting `name` was given without a host, and so listens on IPv4 and IPv6.
+    pub(crate) fn is_dual_stack(&self, name: &str) -> bool {
+        self.dual_stack.contains(&name)
     }
 }
 

@@ -111,6 +111,15 @@ pub enum Error {
     /// The cluster has no leader at present, or this node cannot reach it. Nothing changed.
     #[error("the cluster has no leader, or this node cannot reach it; nothing was changed; retry later")]
     NoLeader,
+    /// This node serves nothing, because its [arbiter](crate::arbiter) is away. Nothing changed.
+    #[error("{why}; nothing changed; retry later")]
+    #[non_exhaustive]
+    ArbiterAway {
+        /// The arbiter's failure, and its effect on this node.
+        why: String,
+        /// The [code](Error::code) of the refusal that it has caused, such as `no_quorum`.
+        code: &'static str,
+    },
     /// The leader received the request and did not answer in time.
     #[error(
         "the leader did not answer in time; it may still carry out the request, so check the result before you retry"
@@ -337,6 +346,7 @@ impl Error {
             }
             Self::Route(why) => matches!(why, RouteError::NoPlan | RouteError::NoPrimary(_)),
             Self::NoLeader
+            | Self::ArbiterAway { .. }
             | Self::Lost(_)
             | Self::KeysFull
             | Self::BacklogFull(_)
@@ -415,6 +425,7 @@ impl Error {
             Self::Refused(AskError::Overtaken(_)) => "overtaken",
             Self::Refused(AskError::TooManyLosses(_)) | Self::KeysFull => "overloaded",
             Self::Refused(AskError::NotLeader { .. }) | Self::NoLeader => "no_leader",
+            Self::ArbiterAway { code, .. } => code,
             Self::NoAnswer => "timeout",
             Self::Stopped | Self::Ended(_) => "stopping",
             Self::Refused(AskError::TooFewNodes { .. }) => "too_few_nodes",

@@ -85,6 +85,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::{backup::lost_rows, backup::salvage, console::files::console_file, guard::is_foreign};
 pub(crate) use access::AccessRules;
 pub use access::{Access, identity};
+pub(crate) use founding::two_clusters;
 pub(crate) use health::reason_shape;
 pub use role::Role;
 pub(crate) use {own_routes::OwnRoutes, server::Server};

@@ -37,6 +37,7 @@ mod http_discovery;
 mod index_client;
 mod inquiries;
 mod keyed_calls;
+pub(crate) mod knowledge;
 mod leader_requests;
 mod lease;
 mod letters;

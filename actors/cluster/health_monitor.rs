@@ -83,6 +83,8 @@ struct HealthParts {
     certificate: Mutex<Option<Reason>>,
     /// What this node knows about its arbiter.
     arbiter: Mutex<Vec<Reason>>,
+    /// Set while the arbiter pauses this node.
+    pause: Mutex<Option<Reason>>,
     /// The members' stalled disks.
     disks: Mutex<Vec<Reason>>,
     /// The members that are short of disk or memory.
@@ -120,6 +122,7 @@ impl Health {
                 power_cut: Mutex::default(),
                 certificate,
                 arbiter: Mutex::default(),
+                pause: Mutex::default(),
                 disks,
                 shortages: Mutex::default(),
                 actors: Mutex::default(),
@@ -189,6 +192,15 @@ impl Health {
         }
     }
 
+    /// Sets the reason of a node that the arbiter pauses, and requests a check if it has changed.
+    pub fn report_pause(&self, reason: Option<Reason>) {
+        let mut present = self.shared.pause.lock();
+        if *present != reason {
+            *present = reason;
+            self.request_check();
+        }
+    }
+
     /// Sets the members' stalled disks, and requests a check if they have changed.
     pub fn report_disks(&self, problems: Vec<Reason>) {
         let mut present = self.shared.disks.lock();
@@ -221,6 +233,7 @@ impl Health {
         reported.extend(self.shared.power_cut.lock().clone());
         reported.extend(self.shared.certificate.lock().clone());
         reported.extend_from_slice(&self.shared.arbiter.lock());
+        reported.extend(self.shared.pause.lock().clone());
         reported.extend_from_slice(&self.shared.disks.lock());
         reported.extend_from_slice(&self.shared.shortages.lock());
         reported.extend(self.actor_reports().iter().flat_map(|(node, report)| report.reasons(node)));

@@ -240,6 +240,11 @@ impl Admission {
         self.crash_detection.proves(self.loopback, node)
     }
 
+    /// Returns true if no proxy can refuse a dial in place of the host at this address.
+    pub(super) fn dials_directly(&self, address: &str) -> bool {
+        self.crash_detection == CrashDetection::Always || CrashDetection::Loopback.holds_for(address)
+    }
+
     fn lock_seed_refusals(&self) -> MutexGuard<'_, SeedRefusals> {
         self.seed_refusals.lock()
     }

@@ -11,6 +11,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Epoch, NodeBoot, NodeName, PartitionId, Term, Version};
 
 use super::events::{Event, Events};
+use super::outage::Outage;
 use crate::actor_port::ActorPort;
 use crate::cluster::consensus::{self, Metrics};
 use crate::cluster::health_monitor::Health;
@@ -24,6 +25,7 @@ pub(super) struct ClusterView {
     pub(super) applied_snapshot: AppliedSnapshot,
     /// This node's contact: whether it is cut off, and which nodes it reaches.
     pub(super) connectivity: watch::Sender<Arc<Connectivity>>,
+    pub(super) outage: Outage,
     pub(super) lost_partitions: LostPartitionTracker,
     pub(super) health: Health,
     /// Health reasons that follow from the reports about links.
@@ -45,6 +47,7 @@ impl ClusterView {
             snapshots,
             applied_snapshot,
             connectivity: watch::Sender::default(),
+            outage: Outage::default(),
             lost_partitions: LostPartitionTracker::default(),
             health,
             link_reasons: watch::Sender::default(),
@@ -142,6 +145,11 @@ impl ClusterView {
     /// Returns true if a session with this boot is up.
     pub(super) fn is_connected(&self, id: &NodeBoot) -> bool {
         self.connected_peers.lock().contains(id)
+    }
+
+    /// Returns true if any session is up.
+    pub(super) fn has_session(&self) -> bool {
+        !self.connected_peers.lock().is_empty()
     }
 
     /// Returns the version of the snapshot that this node applies. It is zero if the node only has a snapshot of a cluster

@@ -15,6 +15,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::Version;
 
 use super::link_reports::LinkReports;
+use super::outage;
 use super::parts::NodeParts;
 use crate::cluster::consensus;
 use crate::opaque::Opaque;
@@ -33,6 +34,7 @@ const AT_REST_AFTER: Duration = Duration::from_secs(30);
 /// Checks this node's contact until it stops. A stopping node ends its own lease and sessions, which is no outage.
 pub(super) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>) {
     let mut lease_watch = LeaseWatch::default();
+    let mut majority_watch = LeaseWatch::default();
     let mut link_reports = LinkReports::new();
     let mut reported_at = Moment::ZERO;
     let mut ticks = upkeep::Ticks::every(CHECK_CONNECTIVITY_EVERY);
@@ -50,7 +52,10 @@ pub(super) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>) {
         let leased = parts.runtime.lease_guard.is_open()
             || snapshot.as_deref().is_some_and(|snapshot| receives_snapshots(&parts, snapshot));
         let is_member = snapshot.as_ref().is_some_and(|snapshot| snapshot.names(&parts.id));
-        let cut_off = lease_watch.check(parts.clock.now(), snapshot.map(|snapshot| snapshot.cluster), leased);
+        let cut_off =
+            lease_watch.check(parts.clock.now(), snapshot.as_ref().map(|snapshot| snapshot.cluster), leased);
+        outage::check(&parts, &mut majority_watch, snapshot.as_deref(), cut_off);
+
         let sessions = parts.transport.sessions().into_iter().map(|session| session.peer);
         let reached = sessions.chain([parts.id.clone()]).collect();
         let now = Connectivity { cut_off, reached };

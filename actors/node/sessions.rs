@@ -199,8 +199,12 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
         }
         Session::DialFailed { address, probe, .. } => {
             parts.admission.handle_not_refused(&address);
-            parts.admission.handle_failed_dial(&address, probe == transport::Probe::Refused);
-            if probe == transport::Probe::Refused {
+
+            // Until a sidecar listens, every dial from its pod is refused. A session shows that the way out is open.
+            let is_refused = probe == transport::Probe::Refused;
+            let is_from_seed = parts.view.has_session() || parts.admission.dials_directly(&address);
+            parts.admission.handle_failed_dial(&address, is_refused && is_from_seed);
+            if is_refused {
                 parts.admission.handle_vacant_address(&address);
             }
         }

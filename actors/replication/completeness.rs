@@ -53,6 +53,15 @@ impl Completeness {
         (complete < all).then_some((complete, all))
     }
 
+    /// Returns whether this node's replica of a partition has caught up, if it has one.
+    pub(crate) fn has_caught_up_in(&self, snapshot: &Snapshot, partition: PartitionId) -> bool {
+        if self.check_caught_up(snapshot).is_none() {
+            return true;
+        }
+        let me = std::slice::from_ref(&self.local.me);
+        self.replicas.get(partition).is_none_or(|replica| replica.are_complete(self.local.now(), me))
+    }
+
     /// Partitions in which the leader may take this node's replica for complete although it isn't, sorted.
     pub(crate) fn lagging(&self, snapshot: &Snapshot) -> Vec<PartitionId> {
         let now = self.local.now();

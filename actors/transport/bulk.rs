@@ -47,13 +47,14 @@ pub(super) async fn open(
     header: Bytes,
 ) -> Result<BulkSink, LaneError> {
     let lost = |_| LaneError::Lost { maybe_delivered: false };
+    let addresses = link.addresses().await;
     let request = |request_id| SystemMessage::RequestPass { request_id };
     let (pass, token) = tokio::select! {
         pass = link.request_pass(request, network.settings.handshake_within) => pass?,
         () = link.closing.cancelled() => return Err(SendError::NoSession.into()),
     };
 
-    let mut socket = network.dial_lane(&link, Lane::Bulk, pass, &token).await.map_err(lost)?;
+    let mut socket = network.dial_lane(&link, &addresses, Lane::Bulk, pass, &token).await.map_err(lost)?;
     link.add_socket(&socket);
     let begun = write_frame(&mut socket, service as u8, &header).await;
     begun.map_err(|_| LaneError::Lost { maybe_delivered: true })?;

@@ -32,9 +32,10 @@ pub(super) async fn open_when_needed(network: Arc<Network>, link: Arc<Link>) {
     }
     network.control().has_user_groups.cancelled().await;
     loop {
+        let addresses = link.addresses().await;
         let request = |request_id| SystemMessage::RequestBypass { request_id };
         if let Ok((pass, token)) = link.request_pass(request, network.settings.handshake_within).await
-            && let Ok(socket) = network.dial_lane(&link, Lane::Bypass, pass, &token).await
+            && let Ok(socket) = network.dial_lane(&link, &addresses, Lane::Bypass, pass, &token).await
         {
             link.add_socket(&socket);
             link.ractor.bypass.get_or_init(|| socket);

@@ -1,11 +1,12 @@
 //! Dials other nodes, as the decision logic of dialling requires, and performs the dialler's part of the handshake.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{timeout, timeout_at};
 use tumen_core::cluster::greeting::PeerRefusal;
 use tumen_core::cluster::transport::Connection;
 use tumen_core::cluster::transport::dial_schedule::{Dial, Target};
@@ -21,6 +22,9 @@ use super::network::{Holder, Network};
 use super::socket::Socket;
 use super::{Cookie, Event, Probe, link_task};
 use crate::task;
+
+/// Deadline for the lookup of a name. Resolvers repeat a lost query after 5 s, and may need several for one name.
+const LOOKUP_WITHIN: Duration = Duration::from_secs(30);
 
 /// Dials all due addresses, until this future is dropped.
 pub(super) async fn run(network: &Arc<Network>) {
@@ -48,16 +52,23 @@ pub(super) struct DialError {
     cause: String,
 }
 
-/// Opens a connection. After a failure, returns what the dial found.
+const fn silent(cause: String) -> DialError {
+    DialError { probe: Probe::Silent, cause }
+}
+
+/// Returns the addresses of `host:port`.
+pub(super) async fn look_up(address: &str) -> Result<Vec<SocketAddr>, DialError> {
+    match timeout(LOOKUP_WITHIN, tokio::net::lookup_host(address)).await {
+        Ok(Ok(found)) => Ok(found.collect()),
+        Ok(Err(error)) => Err(silent(format!("the host name has no address, {error}"))),
+        Err(_) => Err(silent(format!("the host name was not looked up within {LOOKUP_WITHIN:?}"))),
+    }
+}
+
+/// Opens a connection. After a failure, returns what the dial found. `within` begins after the lookup.
 pub(super) async fn connect(address: &str, within: Duration) -> Result<TcpStream, DialError> {
-    let deadline = Instant::now() + within;
-    let silent = |cause: String| DialError { probe: Probe::Silent, cause };
-    let addresses: Vec<_> = match timeout_at(deadline, tokio::net::lookup_host(address)).await {
-        Ok(Ok(found)) => found.collect(),
-        Ok(Err(error)) => return Err(silent(format!("the host name has no address, {error}"))),
-        Err(_) => return Err(silent(format!("the host name was not looked up within {within:?}"))),
-    };
-    match timeout_at(deadline, TcpStream::connect(&addresses[..])).await {
+    let addresses = look_up(address).await?;
+    match timeout(within, TcpStream::connect(&addresses[..])).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(error)) => Err(match error.kind() {
             io::ErrorKind::ConnectionRefused => DialError {
@@ -147,7 +158,7 @@ async fn handshake_with(
     loop {
         let stream = connect(&dial.address, network.settings.dial_within).await?;
         let attempt = handshake(network, stream, dial, &cookies[tried]);
-        let result = tokio::time::timeout(within, attempt).await.map_err(|_| DialError {
+        let result = timeout(within, attempt).await.map_err(|_| DialError {
             probe: Probe::Accepted,
             cause: format!(
                 "the connection is accepted but nothing is sent within {within:?}, the process there hangs or is \
@@ -185,6 +196,8 @@ async fn handshake(
     dial: &Dial,
     cookie: &Cookie,
 ) -> Result<NodeName, HandshakeError> {
+    // The session's further connections go to the same process, and wait for no lookup.
+    let dialled = Some(stream.peer_addr()?.to_string());
     let mut socket = Socket::dial(stream, network.settings.tls.as_ref()).await?;
 
     let greeting = Box::new((network.greet)());
@@ -241,7 +254,6 @@ async fn handshake(
     proofs.send(&mut socket, Role::Dialler, &Decision::Peers).await?;
     let key = proofs.session_key();
     let control_cookie = control_cookie(cookie);
-    let dialled = Some(dial.address.clone());
     let closing = socket.clone();
     let admission = Admission { socket, greeting: peer, connection, key, control_cookie, dialled };
     if !link_task::start(network, admission, None) {

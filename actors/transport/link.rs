@@ -99,6 +99,12 @@ pub(super) struct RactorSession {
 }
 
 impl Link {
+    /// Returns the addresses for a further connection, or none if the lookup fails. It may take longer than a pass is valid.
+    pub(super) async fn addresses(&self) -> Vec<std::net::SocketAddr> {
+        let Admission { greeting, dialled, .. } = &self.admission;
+        super::dialler::look_up(dialled.as_ref().unwrap_or(&greeting.info.address)).await.unwrap_or_default()
+    }
+
     pub(super) fn new(session: Session, admission: Admission, window: usize) -> Self {
         Self {
             session,

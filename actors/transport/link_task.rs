@@ -71,7 +71,7 @@ async fn open(network: &Arc<Network>, link: &Arc<Link>) {
             let Ok(Some((pass, token))) = pass.await else {
                 return link.close(DownReason::Broken("no pass for the data lane".to_owned()));
             };
-            match network.dial_lane(link, Lane::Data, pass, &token).await {
+            match network.dial_lane(link, &link.addresses().await, Lane::Data, pass, &token).await {
                 Ok(socket) => network.attach(link, socket),
                 Err(error) => return link.close(DownReason::Broken(format!("no data lane: {error}"))),
             }

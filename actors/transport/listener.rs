@@ -1,6 +1,6 @@
 //! Accepts connections. An unknown caller has a few seconds to identify itself, and the number of such callers is limited.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -38,7 +38,8 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
     loop {
         let (stream, address) = match listener.accept().await {
             Ok(_) if network.is_cut_off() => continue,
-            Ok(accepted) => accepted,
+            // A port for both families reports an IPv4 caller as `::ffff:…`.
+            Ok((stream, address)) => (stream, SocketAddr::new(address.ip().to_canonical(), address.port())),
             Err(error) => {
                 // The usual cause is a lack of file descriptors. It passes, or the log informs the operator.
                 refused_connections.log(IpAddr::from([0, 0, 0, 0]), &format!("cannot accept: {error}"));
@@ -52,7 +53,7 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
         match Arc::clone(&unidentified).try_acquire_owned() {
             Ok(permit) => drop(task::spawn(async move {
                 let within = network.settings.handshake_within;
-                let caller = stream.peer_addr().map_or_else(|_| "unknown".to_owned(), |at| at.to_string());
+                let caller = address.to_string();
                 let result = tokio::select! {
                     result = tokio::time::timeout(within, accept_connection(&network, stream, permit)) => result,
                     () = network.stopping.cancelled() => return,

@@ -3,7 +3,7 @@
 mod backend;
 
 use std::collections::HashMap;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -372,14 +372,14 @@ impl Network {
     pub(super) async fn dial_lane(
         &self,
         link: &Link,
+        addresses: &[SocketAddr],
         lane: Lane,
         pass: u64,
         token: &Secret,
     ) -> Result<Socket, HandshakeError> {
-        let Admission { greeting, key, dialled, .. } = &link.admission;
-        let address = dialled.as_ref().unwrap_or(&greeting.info.address);
+        let Admission { greeting, key, .. } = &link.admission;
         let dial = async {
-            let stream = tokio::net::TcpStream::connect(address).await?;
+            let stream = tokio::net::TcpStream::connect(addresses).await?;
             let mut socket = Socket::dial(stream, self.settings.tls.as_ref()).await?;
             socket.check_peer(&link.session.peer.node)?;
             let secret = pass_proof(key, lane, pass, token);

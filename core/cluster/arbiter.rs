@@ -35,6 +35,8 @@ pub enum ArbiterConcern {
     Waiting,
     /// The cluster has lately continued without some of its replicas.
     TakenOver,
+    /// This node reaches a majority, but serves nothing until the record is renewed.
+    Paused,
 }
 
 impl ArbiterConcern {
@@ -42,6 +44,7 @@ impl ArbiterConcern {
     pub const fn code(self) -> &'static str {
         match self {
             Self::Failing => "arbiter_failing",
+            Self::Paused => "arbiter_paused",
             Self::Off => "arbiter_off",
             Self::WentBack => "arbiter_went_back",
             Self::Waiting => "arbiter_waiting",

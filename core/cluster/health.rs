@@ -117,7 +117,7 @@ pub struct NodeHealth {
 pub struct Assessment {
     /// Status of the worst reason.
     pub status: Status,
-    /// The reasons that count, sorted by kind.
+    /// The reasons that count. An outage of the arbiter comes first, and the others are sorted by kind.
     pub reasons: Vec<Reason>,
     /// Version of the checked snapshot. Zero if none is known.
     pub version: Version,
@@ -224,10 +224,18 @@ impl Monitor {
             |reason: &Reason| is_failback_paused && matches!(reason, Reason::PrimariesUneven { .. });
         found.extend(balance_problems(&balance).into_iter().filter(|reason| !is_explained(reason)));
         found.extend_from_slice(reported);
+        if reported.iter().any(Reason::is_pause) {
+            // The node still has its leader and its majority, and the partitions have their primaries.
+            found.retain(|it| {
+                !matches!(it, Reason::NoLease | Reason::NoLeader | Reason::PartitionsUnserved(_))
+            });
+        }
         self.record_findings(seen.now, !seen.leased, found);
 
-        let reasons: Vec<Reason> =
-            self.findings.values().filter(|one| one.is_raised).map(|one| one.reason.clone()).collect();
+        let raised = self.findings.values().filter(|one| one.is_raised).map(|one| one.reason.clone());
+        let (mut reasons, others): (Vec<Reason>, Vec<Reason>) = raised.partition(Reason::is_first_cause);
+        reasons.extend(others);
+
         let assessment = Arc::new(Assessment {
             status: reasons.iter().map(Reason::status).max().unwrap_or_default(),
             nodes: node_health(seen, &reasons),
@@ -374,7 +382,8 @@ fn node_health(seen: &Seen<'_>, reasons: &[Reason]) -> Vec<NodeHealth> {
     }
 
     let node = |(member, (primaries, replicas)): (&Member, (u64, u64))| {
-        let own = |reason: &&Reason| matches!(reason, Reason::NoLease) && member.id() == seen.me;
+        let own =
+            |reason: &&Reason| (**reason == Reason::NoLease || reason.is_pause()) && member.id() == seen.me;
         let about = |reason: &&Reason| reason.node() == Some(member.name()) || own(reason);
         let reasons: Vec<Reason> = reasons.iter().filter(about).cloned().collect();
         let status = match member.status {

@@ -58,6 +58,7 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     if validator.problems.is_empty() {
         config.warnings = validator.warnings;
         config.notes = validator.notes;
+        config.dual_stack = validator.dual_stack;
         Ok(config)
     } else {
         // No node will start and read the remaining files, so their problems are listed here.
@@ -98,6 +99,7 @@ struct Validator {
     problems: Vec<Problem>,
     warnings: Vec<Warning>,
     notes: Vec<String>,
+    dual_stack: Vec<&'static str>,
     /// Settings that have a problem already. Rules skip them, because a second message would only repeat the first.
     invalid: Vec<&'static str>,
 }
@@ -268,6 +270,7 @@ impl Validator {
         if is_protected {
             if address.host.is_empty() {
                 "0.0.0.0".clone_into(&mut address.host);
+                self.dual_stack.push(name);
             }
             return;
         }

@@ -116,6 +116,8 @@ macro_rules! settings_table {
             warnings: Vec<Warning>,
             /// Warnings for which the exhaustive [`Warning`] has no variant. The node logs them when it starts.
             notes: Vec<String>,
+            /// The settings whose ports were given without a host. Their addresses show 0.0.0.0.
+            dual_stack: Vec<&'static str>,
         }
 
         /// The settings of one source. Each may be missing.
@@ -184,6 +186,7 @@ macro_rules! settings_table {
                     origins,
                     warnings: Vec::new(),
                     notes: Vec::new(),
+                    dual_stack: Vec::new(),
                 }
             }
         }

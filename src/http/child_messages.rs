@@ -8,7 +8,7 @@ use tumen_core::partitions::request::Reply;
 
 use crate::error::{Error, Result};
 use crate::json::JsonRoute;
-use crate::node::{Address, Node};
+use crate::node::{Address, Node, knowledge};
 
 /// Calls the child with this name, if it has the route's kind.
 pub(super) async fn call(
@@ -22,6 +22,7 @@ pub(super) async fn call(
     let name = Name::new(name)?;
     // An actor of another kind may handle the same message without offering it over HTTP.
     if !has_kind(node, &name, route.kind) {
+        knowledge::check_name(node.runtime(), &name)?;
         return Err(Error::NotFound(format!("there is no child {name} of the kind {}", route.kind)));
     }
     let call = |id| node.name_client().call_encoded(&name, id, body.clone(), options);

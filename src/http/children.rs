@@ -24,7 +24,7 @@ use super::{json_body, kv, shapes};
 use crate::error::Error;
 use crate::names::echo::Say;
 use crate::names::{ChildBalance, ChildSpec};
-use crate::node::{ChildInfo, Registration};
+use crate::node::{ChildInfo, Registration, knowledge};
 use crate::text::text_of;
 
 /// Maximum length, in bytes, of a text that is sent to an echo.
@@ -54,6 +54,10 @@ fn respond_with_list(
 ) -> Result<Response, ErrorResponse> {
     let (prefix, limit) = list_query(uri)?;
     let found = app.node.name_client().children_where(&prefix, limit + 1, is_wanted);
+    if found.is_empty() {
+        knowledge::check_all_names(app.node.runtime())?;
+    }
+
     let more = found.len() > limit;
     let children: Vec<_> = found.iter().take(limit).map(child_shape).collect();
     Ok(tagged_by_content(headers, &shapes::Children { count: children.len(), children, more }))
@@ -64,7 +68,10 @@ pub(super) async fn show(
     uri: Uri,
 ) -> Result<Json<shapes::Child>, ErrorResponse> {
     let name = name_in_path(&uri)?;
-    let found = app.node.name_client().child_info(&name).ok_or_else(|| no_child(&name))?;
+    let Some(found) = app.node.name_client().child_info(&name) else {
+        knowledge::check_name(app.node.runtime(), &name)?;
+        return Err(no_child(&name));
+    };
     Ok(Json(child_shape(&found)))
 }
 
@@ -160,6 +167,7 @@ fn read_args(app: &AppState, kind: &Kind, args: &str) -> Result<bytes::Bytes, Er
     }
     let known = app.node.names().child_kinds();
     if !known.contains(kind) {
+        knowledge::check_members(app.node.runtime())?;
         return Err(Error::Name(NameFailure::NoSuchKind { kind: kind.clone(), known }).into());
     }
     let hosts: Vec<_> = app.node.names().hosts_of(kind).iter().map(ToString::to_string).collect();

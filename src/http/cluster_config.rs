@@ -33,7 +33,7 @@ use super::responses::{contains_tag, tagged_by_content};
 use super::settings;
 use super::shapes::{self, ConfigNews};
 use crate::error::{self, Error};
-use crate::node::{ConfigEvent, ConfigValue, Subscription};
+use crate::node::{ConfigEvent, ConfigValue, Subscription, knowledge};
 
 /// Path before the key.
 const PREFIX: &str = "/config/";
@@ -72,7 +72,7 @@ pub(super) async fn get_all(
 ) -> Result<Response, ErrorResponse> {
     match requested_keys(&uri)? {
         None => Ok(tagged_by_content(&headers, &settings::effective_config(&app.node))),
-        Some((prefix, false)) => Ok(tagged_by_content(&headers, &entries(&app, &prefix))),
+        Some((prefix, false)) => Ok(tagged_by_content(&headers, &entries(&app, &prefix)?)),
         Some((prefix, true)) => watch(app, prefix, &headers),
     }
 }
@@ -82,7 +82,11 @@ pub(super) async fn get(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
-    let found = app.node.cluster_config().value(&key(&uri)?).ok_or_else(kv::no_value)?;
+    let Some(found) = app.node.cluster_config().value(&key(&uri)?) else {
+        knowledge::check_configuration(app.node.runtime())?;
+        return Err(kv::no_value());
+    };
+
     let etag = kv::entity_tag(found.version().0);
     let cache_headers = [(ETAG, etag.clone()), (CACHE_CONTROL, HeaderValue::from_static("no-cache"))];
     if headers.get_all(IF_NONE_MATCH).iter().any(|known| contains_tag(known, &etag)) {
@@ -246,11 +250,11 @@ fn sse_event(cluster: &str, event: ConfigEvent) -> Event {
 }
 
 /// Handles `GET /config/`, which lists all keys.
-pub(super) async fn list(State(app): State<AppState>, headers: HeaderMap) -> Response {
-    tagged_by_content(&headers, &entries(&app, ""))
+pub(super) async fn list(State(app): State<AppState>, headers: HeaderMap) -> Result<Response, ErrorResponse> {
+    Ok(tagged_by_content(&headers, &entries(&app, "")?))
 }
 
-fn entries(app: &AppState, prefix: &str) -> ExactEntries {
+fn entries(app: &AppState, prefix: &str) -> error::Result<ExactEntries> {
     let version = app.node.cluster_config().version().0;
     let values: Vec<_> = app
         .node
@@ -259,7 +263,10 @@ fn entries(app: &AppState, prefix: &str) -> ExactEntries {
         .into_iter()
         .map(|(key, value)| entry_shape(key, &value))
         .collect();
-    ExactEntries { count: values.len(), values, version }
+    if values.is_empty() {
+        knowledge::check_configuration(app.node.runtime())?;
+    }
+    Ok(ExactEntries { count: values.len(), values, version })
 }
 
 #[cfg(test)]

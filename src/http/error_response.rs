@@ -191,6 +191,7 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::Restoring
         | Error::IndexNotReady(_)
         | Error::NoLeader
+        | Error::ArbiterAway { .. }
         | Error::Stopped
         | Error::Ended(_) => StatusCode::SERVICE_UNAVAILABLE,
         Error::NotRecovered(NotRecovered::Slow) => StatusCode::GATEWAY_TIMEOUT,

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use tumen_actors::node::Runtime;
+use tumen_core::ClusterName;
 use tumen_core::cluster::health::Status;
 
 use super::app::AppState;
 use super::error_response::ErrorResponse;
 use super::shapes;
-use crate::node::Node;
 
 pub(super) async fn found_cluster(
     State(app): State<AppState>,
@@ -39,16 +40,13 @@ fn respond(
 
 /// Returns a reason for the health report if this node knows another cluster with the same name. The message says how to
 /// resolve the conflict.
-pub(super) fn two_clusters(node: &Node) -> Option<shapes::HealthReason> {
-    let rival = node.runtime().rival()?;
+pub(crate) fn two_clusters(runtime: &Runtime, name: &ClusterName) -> Option<shapes::HealthReason> {
+    let rival = runtime.rival()?;
     let message = format!(
         "there are two clusters named {}: {} here, and {} at {}. Both may contain data that is in use, so neither is removed \
          automatically. Choose the one to keep, and run `tumen cluster rejoin --http http://HOST:PORT` for each node of the other: \
          these nodes drop their data and join the first one",
-        node.config().cluster,
-        rival.ours,
-        rival.theirs,
-        rival.address
+        name, rival.ours, rival.theirs, rival.address
     );
     Some(shapes::HealthReason {
         code: "two_clusters".into(),

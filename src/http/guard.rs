@@ -11,7 +11,7 @@ mod found_entities;
 mod web_sockets;
 mod wrong_tokens;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -41,6 +41,18 @@ use crate::text::BYTE_ORDER_MARK;
 /// Paths for load balancers and orchestrators, which have no token.
 const OPEN_PATHS: [&str; 2] = ["/health", "/ready"];
 
+/// Headers by which proxies and the sidecars of meshes mark a request that they forward.
+const FORWARDING_HEADERS: [&str; 8] = [
+    "forwarded",
+    "via",
+    "x-real-ip",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-proto",
+    "x-forwarded-client-cert",
+    "l5d-client-id",
+];
+
 /// Interval between two log lines about rejected requests of one client.
 const LOGGED_EVERY: Duration = Duration::from_secs(10);
 
@@ -61,7 +73,10 @@ enum Port {
     /// The node's own. It listens only on this machine if the node has no token.
     Node { requires_https: bool },
     /// That of the application's server, which may listen on any address.
-    Application,
+    Application {
+        /// True if the cluster port is open to other machines. Such a node may have a sidecar, whose requests look local.
+        is_deployed: bool,
+    },
 }
 
 impl Guard {
@@ -81,7 +96,8 @@ impl Guard {
     /// Creates the guard of a node's routes in a server of the application.
     pub(super) fn in_own_server(node: &Node) -> Self {
         let has_hook = node.json().access.hook.is_some();
-        Self::new(node.secrets().clone(), Port::Application).with_hook(has_hook)
+        let is_deployed = !node.config().listen.0.is_loopback();
+        Self::new(node.secrets().clone(), Port::Application { is_deployed }).with_hook(has_hook)
     }
 
     fn new(secrets: Secrets, port: Port) -> Self {
@@ -157,7 +173,7 @@ impl Guard {
     }
 
     fn identify(&self, request: &Request) -> Result<(Role, ClientIdentity), ErrorResponse> {
-        let is_in_own_server = self.port == Port::Application;
+        let is_in_own_server = matches!(self.port, Port::Application { .. });
         if is_in_own_server && let Some(role) = request.extensions().get::<Role>() {
             return Ok((*role, ClientIdentity::Application));
         }
@@ -170,9 +186,14 @@ impl Guard {
                 TUMEN_HTTP_TOKEN or Builder::http_token";
             return Err(forbidden("forbidden", why));
         }
-        if is_in_own_server && !audit_layer::client_ip(request).is_some_and(|client| client.is_loopback()) {
-            let why = "a node without an HTTP token answers only clients on its machine; set a token, or let the server pass the \
-                client's address with into_make_service_with_connect_info::<SocketAddr>()";
+        if self.port == (Port::Application { is_deployed: true }) {
+            let why = "a node that other machines can join requires an HTTP token for this route, and has none; start it with \
+                TUMEN_HTTP_TOKEN or Builder::http_token";
+            return Err(forbidden("forbidden", why));
+        }
+        if is_in_own_server && !is_direct_and_local(request) {
+            let why = "a node without an HTTP token answers only clients on its machine, without a proxy; set a token, or let the \
+                server pass the client's address with into_make_service_with_connect_info::<SocketAddr>()";
             return Err(forbidden("foreign", why));
         }
         if is_foreign(request.headers()) {
@@ -313,6 +334,20 @@ pub(super) async fn require_role(
 
 fn forbidden(code: &str, message: &str) -> ErrorResponse {
     ErrorResponse::new(StatusCode::FORBIDDEN, code, message)
+}
+
+/// A sidecar connects from a loopback address too, such as 127.0.0.6, and passes on the host that its client has named.
+fn is_direct_and_local(request: &Request) -> bool {
+    let headers = request.headers();
+    let is_local = |client: IpAddr| client == Ipv4Addr::LOCALHOST || client == Ipv6Addr::LOCALHOST;
+    let names_other_host = |host: Authority| {
+        let ip = host.host().trim_matches(['[', ']']).parse::<IpAddr>();
+        ip.is_ok_and(|ip| !ip.is_loopback() && !ip.is_unspecified())
+    };
+
+    audit_layer::client_ip(request).is_some_and(is_local)
+        && !FORWARDING_HEADERS.iter().any(|name| headers.contains_key(*name))
+        && !headers.get(HOST).and_then(|host| host.to_str().ok()?.parse().ok()).is_some_and(names_other_host)
 }
 
 fn presented_token(headers: &HeaderMap) -> Option<&[u8]> {

@@ -22,7 +22,7 @@ pub(super) async fn cluster(State(app): State<AppState>) -> Json<shapes::Cluster
     let millis = |time: std::time::Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let interval_ms = millis(app.node.runtime().health().interval());
     let mut shape = cluster_shape(snapshot.as_deref(), &health, millis(ago), interval_ms);
-    if let Some(reason) = founding::two_clusters(&app.node) {
+    if let Some(reason) = founding::two_clusters(app.node.runtime(), &app.node.config().cluster) {
         shape.status = shape.status.max(reason.status);
         // This reason comes first, because it is the most urgent one.
         shape.reasons.insert(0, reason);

@@ -17,6 +17,7 @@ use super::json_body;
 use super::registry::{list_query, name_in_path};
 use super::responses::tagged_by_content;
 use crate::json;
+use crate::node::knowledge;
 use crate::text::text_of;
 
 /// [`shapes::Meta`](super::shapes::Meta), with the value's numbers as they are stored.
@@ -42,6 +43,10 @@ pub(super) async fn list(
 ) -> Result<Response, ErrorResponse> {
     let (prefix, limit) = list_query(&uri)?;
     let found = app.node.names().select_meta(&prefix, limit + 1);
+    if found.is_empty() {
+        knowledge::check_all_names(app.node.runtime())?;
+    }
+
     let more = found.len() > limit;
     let meta: Vec<_> = found.iter().take(limit).map(|(key, meta)| meta_shape(key, meta)).collect();
     Ok(tagged_by_content(&headers, &AllMeta { count: meta.len(), meta, more }))
@@ -49,7 +54,10 @@ pub(super) async fn list(
 
 pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Json<ExactMeta>, ErrorResponse> {
     let key = name_in_path(&uri)?;
-    let meta = app.node.names().meta(&key).ok_or_else(|| no_metadata(&key))?;
+    let Some(meta) = app.node.names().meta(&key) else {
+        knowledge::check_name(app.node.runtime(), &key)?;
+        return Err(no_metadata(&key));
+    };
     Ok(Json(meta_shape(&key, &meta)))
 }
 

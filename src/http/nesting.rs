@@ -14,8 +14,9 @@ impl Node {
     /// Returns tumen's routes and its dashboard under `prefix`, for an axum server of your own. The node needs no HTTP port
     /// for that.
     ///
-    /// The routes check the node's tokens. If it has none, they answer only clients on this machine, which they recognise by
-    /// [`ConnectInfo`](axum::extract::ConnectInfo). A request to which your own middleware has added a
+    /// The routes check the node's tokens. Without one they answer only while the cluster port is on loopback, and only
+    /// direct clients on this machine, which they recognise by [`ConnectInfo`](axum::extract::ConnectInfo).
+    /// A request to which your own middleware has added a
     /// [`Role`](super::Role) as an extension needs no token. TLS and the limits of connections are up to your server.
     ///
     /// ```no_run

@@ -14,7 +14,7 @@ use super::kv;
 use super::responses::tagged_by_content;
 use super::shapes;
 use crate::error::Error;
-use crate::node::Registration;
+use crate::node::{Registration, knowledge};
 use crate::text::text_of;
 
 /// Number of names in a list if the request sets no limit.
@@ -33,6 +33,10 @@ pub(super) async fn list(
     let (prefix, limit) = list_query(&uri)?;
     let mut names: Vec<_> =
         app.node.registered(&prefix, limit + 1).into_iter().map(registration_shape).collect();
+    if names.is_empty() {
+        knowledge::check_all_names(app.node.runtime())?;
+    }
+
     let more = names.len() > limit;
     names.truncate(limit);
     Ok(tagged_by_content(&headers, &shapes::Registry { count: names.len(), names, more }))
@@ -74,6 +78,8 @@ pub(super) async fn show(
     if let Some(found) = app.node.lookup(name.as_bytes()) {
         return Ok(Json(registration_shape(found)));
     }
+
+    knowledge::check_name(app.node.runtime(), &name)?;
     Err(ErrorResponse::not_found(match app.node.name_client().child_info(&name) {
         Some(_) => {
             format!("the child {name} does not run at present; GET /children returns its state")

@@ -230,6 +230,7 @@ async fn alive(State(app): State<AppState>) -> Json<shapes::Health> {
 struct ReadyQuery {
     replicas: Option<String>,
     actors: Option<String>,
+    arbiter: Option<String>,
 }
 
 async fn ready(
@@ -245,9 +246,11 @@ async fn ready(
         is_set("replicas", query.replicas.as_deref(), "all").map_err(ErrorResponse::bad_request)?;
     let tried_actors =
         is_set("actors", query.actors.as_deref(), "tried").map_err(ErrorResponse::bad_request)?;
+    let arbiter_may_fail =
+        is_set("arbiter", query.arbiter.as_deref(), "may-fail").map_err(ErrorResponse::bad_request)?;
 
     app.node.readiness().wait_for_short_changes().await;
-    match app.node.readiness().check(crate::node::Probe { all_replicas, tried_actors }) {
+    match app.node.readiness().check(crate::node::Probe { all_replicas, tried_actors, arbiter_may_fail }) {
         None => Ok(Json(shapes::Ready { ready: true })),
         Some(why) => Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", why)),
     }

@@ -28,6 +28,7 @@ use tumen_core::supervision::Supervision;
 use tumen_core::{NodeBoot, SortedMap};
 
 use crate::error::Result;
+use crate::node::knowledge::Explained;
 use crate::node::{EncodedMessage, Node, wait_for_room};
 use crate::worker::{Message, decode_message, encode, reply_to};
 
@@ -199,7 +200,12 @@ impl<M: Message> HostedActor<M> {
         let name = Name::new(name)?;
         let value = value.into();
         let within = self.node.config().call_deadline;
-        let number = self.node.names().claim(self.address.actor, &name, value, within).await?;
+        let number = self
+            .node
+            .names()
+            .claim(self.address.actor, &name, value, within)
+            .await
+            .explained(self.node.runtime())?;
         if let Some(mailbox) = self.mailbox.upgrade() {
             mailbox.handle_registered(&name);
         }
@@ -213,7 +219,7 @@ impl<M: Message> HostedActor<M> {
     pub async fn unregister(&self, name: impl AsRef<[u8]>) -> Result<()> {
         let name = Name::new(name)?;
         let within = self.node.config().call_deadline;
-        Ok(self.node.names().release(self.address.actor, &name, within).await?)
+        self.node.names().release(self.address.actor, &name, within).await.explained(self.node.runtime())
     }
 
     /// Changes the public value of a name, which every lookup returns.
@@ -224,7 +230,11 @@ impl<M: Message> HostedActor<M> {
         let name = Name::new(name)?;
         let value = value.into();
         let within = self.node.config().call_deadline;
-        Ok(self.node.names().update(self.address.actor, &name, value, within).await?)
+        self.node
+            .names()
+            .update(self.address.actor, &name, value, within)
+            .await
+            .explained(self.node.runtime())
     }
 
     /// Returns a channel with the names that the actor loses to other holders from now on. This happens only with
@@ -272,7 +282,7 @@ impl<M: Message> RemoteRef<M> {
         let encoding = encoded.encoding();
         let call = |id, body| node.names().call_actor(&self.address, id, body, deadline);
         let reply = encoded.send_with(node.message_sender(), call, |reply| reply.as_ref().err()).await;
-        EncodedMessage::reply(encoding, reply).decode::<M>()
+        EncodedMessage::reply(encoding, reply).decode::<M>().explained(node.runtime())
     }
 
     /// Sends the actor a message and does not wait for a reply. After `Ok` the actor handles the message, however long that

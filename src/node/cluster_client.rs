@@ -17,6 +17,7 @@ use tumen_core::partitions::transfers::progress::CatchUp;
 use tumen_core::{NodeName, PartitionId, Version};
 
 use super::cluster_view::ClusterView;
+use super::knowledge::Explained;
 use crate::error::{Error, Result};
 
 /// Maximum time for the leader to report which replicas count for quorums.
@@ -48,7 +49,7 @@ impl ClusterClient {
     }
 
     pub(super) fn require_snapshot(&self) -> Result<Arc<Snapshot>> {
-        self.snapshot().ok_or(Error::Route(RouteError::NoPlan))
+        self.snapshot().ok_or(RouteError::NoPlan).explained(&self.runtime)
     }
 
     /// Returns the present snapshot with the replicas that count for quorums. Between two snapshots only voters know them.
@@ -66,21 +67,26 @@ impl ClusterClient {
     }
 
     pub(super) fn require_view(&self) -> Result<ClusterView> {
-        self.view().ok_or(Error::Route(RouteError::NoPlan))
+        self.view().ok_or(RouteError::NoPlan).explained(&self.runtime)
     }
 
     /// Returns the leader, as far as this node knows.
     pub(crate) fn leader(&self) -> Option<NodeName> {
         let leader = self.runtime.leader();
         match self.view() {
-            Some(known) => known.view().leader(self.own_name(), leader),
-            None => leader,
+            Some(known) if !self.runtime.is_paused_by_arbiter() => {
+                known.view().leader(self.own_name(), leader)
+            }
+            Some(_) | None => leader,
         }
     }
 
     /// Returns an error if this node has missed the majority of the voters for longer than an election takes.
     pub(super) fn check_majority(&self) -> Result<()> {
-        if self.view().is_some_and(|known| known.view().is_cut_off()) { Err(Error::NoLeader) } else { Ok(()) }
+        if self.view().is_some_and(|known| known.view().is_cut_off()) {
+            return Err(Error::NoLeader).explained(&self.runtime);
+        }
+        Ok(())
     }
 
     pub(super) fn live_nodes(&self) -> Vec<NodeName> {
@@ -114,7 +120,7 @@ impl ClusterClient {
         request: ClusterRequest,
         within: Duration,
     ) -> Result<ClusterReply> {
-        Ok(self.runtime.request_leader(request, within).await?)
+        self.runtime.request_leader(request, within).await.explained(&self.runtime)
     }
 
     /// Returns the state of a partition as reported by its primary. `None` if there is no primary, the partition is not

@@ -14,6 +14,7 @@ use tumen_core::cluster::configuration::{self, Entry, ExpectedVersion, Invalid, 
 use tumen_core::{ConfigVersion, NodeBoot};
 
 use super::handle::Node;
+use super::knowledge::{self, Explained};
 use super::subscription::{News, Subscription, sealed};
 use crate::audit;
 use crate::error::{Error, Result};
@@ -155,17 +156,22 @@ impl ClusterConfig<'_> {
     /// Returns the value of a key as this node knows it, or `None` if there is none. This is a local read that never waits.
     ///
     /// # Errors
-    /// The value has a different type.
+    /// The value has a different type. Or the node has no value and can't know whether there is one, because it has not joined
+    /// or reaches no majority.
     pub fn get<T: DeserializeOwned>(self, key: &str) -> Result<Option<T>> {
-        self.node.runtime().configuration().with_entry(key, |entry| entry.map(decode_entry).transpose())
+        let runtime = self.node.runtime();
+        match runtime.configuration().with_entry(key, |entry| entry.map(decode_entry)) {
+            Some(decoded) => decoded.map(Some),
+            None => knowledge::check_configuration(runtime).map(|()| None),
+        }
     }
 
-    /// Returns the stored value of a key with the version of its last change.
+    /// Returns the stored value of a key with the version of its last change. See [`Node::informed`].
     pub fn value(self, key: &str) -> Option<ConfigValue> {
         self.node.runtime().configuration().get(key).map(ConfigValue)
     }
 
-    /// Returns all keys with this prefix and their values, ordered by the bytes of the keys.
+    /// Returns all keys with this prefix and their values, ordered by the bytes of the keys. See [`Node::informed`].
     pub fn values(self, prefix: &str) -> Vec<(String, ConfigValue)> {
         let view = self.node.runtime().configuration().view();
         let all = view.configuration().of_users(prefix);
@@ -247,7 +253,7 @@ impl ConfigClient {
         value: Option<Json>,
     ) -> Result<Written> {
         let key = Key::new(key).map_err(ConfigFailure::from)?;
-        Ok(self.runtime.configure(key, expected, value, self.call_deadline).await?)
+        self.runtime.configure(key, expected, value, self.call_deadline).await.explained(&self.runtime)
     }
 
     fn write_value(
@@ -263,7 +269,8 @@ impl ConfigClient {
             let what = format!("{} configuration {key}", if value.is_some() { "set" } else { "delete" });
             let done = async {
                 let key = Key::new(&key).map_err(ConfigFailure::from)?;
-                let written = runtime.configure(key, expected, value.transpose()?, within).await?;
+                let written =
+                    runtime.configure(key, expected, value.transpose()?, within).await.explained(&runtime)?;
                 Ok(written.version)
             };
             let done = done.await;

@@ -19,6 +19,7 @@ use tumen_core::partitions::request::MessageId;
 use tumen_core::partitions::routing::RouteError;
 
 use super::entity_copies::{EntityCopies, EntityCopy};
+use super::knowledge::Explained;
 use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
 use crate::worker::{decode, encode};
@@ -186,7 +187,14 @@ impl EntityClient {
 
     /// The users' partitions, if this node has entities.
     pub(super) fn partitions_with_entities(&self) -> Result<Vec<PartitionId>> {
-        let count = self.partitions.snapshot().ok_or(RouteError::NoPlan)?.users().spec.partitions;
+        let count = self
+            .partitions
+            .snapshot()
+            .ok_or(RouteError::NoPlan)
+            .explained(self.partitions.runtime())?
+            .users()
+            .spec
+            .partitions;
         if self.entity_kinds().all.is_empty() {
             return Ok(Vec::new());
         }
@@ -195,7 +203,14 @@ impl EntityClient {
 
     fn entity_partitions(&self, kind: &str) -> Result<Vec<PartitionId>> {
         self.entity_kinds().get(kind)?;
-        let count = self.partitions.snapshot().ok_or(RouteError::NoPlan)?.users().spec.partitions;
+        let count = self
+            .partitions
+            .snapshot()
+            .ok_or(RouteError::NoPlan)
+            .explained(self.partitions.runtime())?
+            .users()
+            .spec
+            .partitions;
         Ok((0..count).map(PartitionId::user).collect())
     }
 

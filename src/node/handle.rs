@@ -250,7 +250,12 @@ impl Node {
 
     /// Returns the address of its HTTP interface, if it has one.
     pub fn http_address(&self) -> Option<SocketAddr> {
-        self.inner.http.get().map(Server::address)
+        let mut address = self.inner.http.get().map(Server::address)?;
+        // Programs connect to this address, and a container may have no IPv6 on its loopback interface.
+        if address.ip().is_unspecified() && self.config().is_dual_stack("http") {
+            address.set_ip(std::net::Ipv4Addr::UNSPECIFIED.into());
+        }
+        Some(address)
     }
 
     /// Returns whether the node hosts workers of this kind.

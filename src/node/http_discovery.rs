@@ -29,7 +29,10 @@ use crate::http::Role;
 use crate::http::shapes::{Cluster, ErrorBody};
 use crate::https;
 
-/// Timeout of a request to one interface.
+/// Timeout for the lookup of an interface's name. Resolvers repeat a lost query after 5 s.
+const LOOKUP_WITHIN: Duration = Duration::from_secs(30);
+
+/// Timeout of each later step of a request.
 const RESPONSE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Time that a search waits for further responses after the first one.
@@ -200,7 +203,11 @@ impl RequestContext {
             .http_status_as_error(false)
             .max_redirects(0)
             .max_redirects_will_error(false)
-            .timeout_global(Some(RESPONSE_WITHIN))
+            .timeout_resolve(Some(LOOKUP_WITHIN))
+            .timeout_connect(Some(RESPONSE_WITHIN))
+            .timeout_send_request(Some(RESPONSE_WITHIN))
+            .timeout_recv_response(Some(RESPONSE_WITHIN))
+            .timeout_recv_body(Some(RESPONSE_WITHIN))
             .tls_config(https::trusting(credentials.as_ref().map_or(&[], |it| &it.authorities)))
             .build();
         let mut request = Agent::new_with_config(agent).get(format!("{}://{interface}/cluster", self.scheme));
@@ -280,6 +287,9 @@ fn describe_error(why: &ureq::Error) -> String {
     match why {
         ureq::Error::HostNotFound => "the host name has no address".to_owned(),
         ureq::Error::ConnectionFailed => "the connection failed".to_owned(),
+        ureq::Error::Timeout(ureq::Timeout::Resolve) => {
+            format!("the host name was not looked up within {LOOKUP_WITHIN:?}")
+        }
         ureq::Error::Timeout(_) => {
             format!(
                 "no response within {RESPONSE_WITHIN:?}, the host is down or a firewall drops the packets"

@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use tumen_core::names::{FencingToken, Name};
 
 use super::handle::Node;
+use super::knowledge::{self, Explained};
 use crate::error::{Error, Result};
 
 impl Node {
@@ -40,16 +41,20 @@ impl Node {
         let json = serde_json::to_vec(value).map_err(|why| {
             Error::refused(format!("the metadata for {key} cannot be converted to JSON: {why}"))
         })?;
-        Ok(self.names().put_meta(&key, json.into(), self.config().call_deadline).await?)
+        self.names().put_meta(&key, json.into(), self.config().call_deadline).await.explained(self.runtime())
     }
 
     /// Returns the metadata under a key, as far as this node knows. This is a local read. `None` if there is none.
     ///
     /// # Errors
-    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value is not a `T`.
+    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value is not a `T`. A node that has no
+    /// value and can't know whether there is one returns the error of [`Node::informed`].
     pub fn get_meta<T: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<T>> {
         let key = Name::new(key)?;
         let meta = self.names().meta(&key);
+        if meta.is_none() {
+            knowledge::check_name(self.runtime(), &key)?;
+        }
         let decoded = meta.map(|meta| serde_json::from_slice(&meta.value)).transpose();
         decoded.map_err(|why| Error::refused(format!("the metadata under {key} has a different type: {why}")))
     }
@@ -60,6 +65,6 @@ impl Node {
     /// [`Error::BadName`]: the key is invalid. [`Error::Name`]: the directory of the key does not answer.
     pub async fn delete_meta(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         let key = Name::new(key)?;
-        Ok(self.names().remove_meta(&key, self.config().call_deadline).await?)
+        self.names().remove_meta(&key, self.config().call_deadline).await.explained(self.runtime())
     }
 }

@@ -12,6 +12,7 @@ use tumen_actors::call_chain;
 use tumen_actors::calls::call_durations::Outcome;
 use tumen_actors::names::child::actor_name;
 use tumen_actors::names::{NameEntry, NameFailure, NameHolder, Names};
+use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::trace::{self, Step};
 use tumen_core::call_chain::{CHAINED, child_label};
@@ -21,6 +22,7 @@ use tumen_core::supervision::{Case, Role, Trouble};
 use tumen_core::{Kind, NodeBoot};
 
 use super::calls::{EncodedMessage, PreparedCall, ReplyBody, read_reply};
+use super::knowledge::{self, Explained};
 use super::message_names::MessageSender;
 use super::partition_client::PartitionClient;
 use super::room::wait_for_room;
@@ -101,8 +103,11 @@ impl NameClient {
     pub(crate) async fn start(&self, name: &Name, spec: Spec, value: Bytes) -> Result<Registration> {
         let call_within = self.config.call_deadline;
         let start_within = self.config.start_deadline;
-        let found = self.names().start_with_timeouts(name, spec, value, call_within, start_within).await?;
-        Ok(registration(name.clone(), found))
+        let started = self.names().start_with_timeouts(name, spec, value, call_within, start_within).await;
+        if matches!(started, Err(NameFailure::NoSuchKind { .. })) {
+            knowledge::check_members(self.runtime())?;
+        }
+        Ok(registration(name.clone(), started.explained(self.runtime())?))
     }
 
     /// Returns the child with this name.
@@ -170,7 +175,7 @@ impl NameClient {
         fn outcome(result: &Result<Reply>) -> Outcome {
             match result {
                 Ok(reply) => Outcome::of(reply.as_ref().err()),
-                Err(Error::Name(NameFailure::QueueFull(_)) | Error::NotRunning(_)) => Outcome::Unavailable,
+                Err(error) if error.is_safe_to_retry() => Outcome::Unavailable,
                 Err(_) => Outcome::Rejected,
             }
         }
@@ -203,6 +208,7 @@ impl NameClient {
     /// Adds the state and the cause to the failure of a call whose child doesn't run.
     #[cold]
     fn explain(&self, name: &Name, failure: CallError) -> Result<Reply> {
+        self.check_cause(name, &failure)?;
         match failure {
             CallError::NoPartition(why) => Err(Error::NotFound(match self.trouble_of(name) {
                 Some((Trouble::GivenUp, detail)) => format!("{why}; the child is given up: {detail}"),
@@ -214,6 +220,18 @@ impl NameClient {
             },
             _ => Ok(Err(failure)),
         }
+    }
+
+    /// Returns the error of a message that has failed because of this node, and not because of its receiver.
+    #[cold]
+    fn check_cause(&self, name: &Name, failure: &CallError) -> Result<()> {
+        if !matches!(failure, CallError::NoPartition(_)) {
+            return knowledge::caused_by_arbiter(self.runtime(), failure.code()).map_or(Ok(()), Err);
+        }
+        if self.runtime().is_ending() {
+            return Err(Error::Stopped);
+        }
+        knowledge::check_name(self.runtime(), name)
     }
 
     /// Returns why a child has no instance that takes messages, as a sentence for people.
@@ -285,7 +303,17 @@ impl NameClient {
         self.partitions.check_not_restoring()?;
         let mut options = self.partitions.call_options();
         options.idempotent |= message_type.is_idempotent;
-        self.names().cast(name, id, body, options).map_err(call_error)
+
+        let sent = self.names().cast(name, id, body, options);
+        if let Err(NameFailure::Call(failure)) = &sent {
+            self.check_cause(name, failure)?;
+        }
+        sent.map_err(call_error)
+    }
+
+    #[inline]
+    const fn runtime(&self) -> &Runtime {
+        self.partitions.runtime()
     }
 
     #[inline]

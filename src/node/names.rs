@@ -10,6 +10,7 @@ use tumen_core::names::{ChildStatus, Name, Owner, Spec};
 
 use super::admin::Admin;
 use super::handle::Node;
+use super::knowledge::Explained;
 use super::name_client::{ChildInfo, Registration, registration};
 use crate::audit;
 use crate::error::{Error, Result};
@@ -169,15 +170,16 @@ impl Node {
     /// There is no child with this name, or the directory of the name does not answer.
     pub async fn terminate_child(&self, name: impl AsRef<[u8]>) -> Result<()> {
         let name = Name::new(name)?;
-        Ok(self.names().terminate(&name, self.config().call_deadline).await?)
+        self.names().terminate(&name, self.config().call_deadline).await.explained(self.runtime())
     }
 
-    /// Returns at most `limit` children whose names have this prefix, ordered by name. This is a local read.
+    /// Returns at most `limit` children whose names have this prefix, ordered by name. This is a local read: see
+    /// [`Node::informed`].
     pub fn which_children(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Vec<ChildInfo> {
         self.name_client().children_where(prefix.as_ref(), limit, |_| true)
     }
 
-    /// Returns the number of children in the cluster. This is a local read.
+    /// Returns the number of children in the cluster. This is a local read: see [`Node::informed`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -197,19 +199,20 @@ impl Node {
 
     /// Returns the present holder of a name, or `None` if there is none or the name is invalid. This is a local read. It
     /// shows changes by this node immediately, and changes by other nodes a moment later. It does not return holders on
-    /// nodes that are no longer members.
+    /// nodes that are no longer members. After [`Node::informed`], `None` means that the cluster has none.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
     /// # async fn f(node: Node) -> Result<()> {
-    /// let has_holder = node.lookup("carts/7").is_some();
+    /// let has_holder = node.informed()?.lookup("carts/7").is_some();
     /// # Ok(()) }
     /// ```
     pub fn lookup(&self, name: impl AsRef<[u8]>) -> Option<Registration> {
         self.names().table().lookup_with(name.as_ref(), |name, found| registration(name.clone(), found))
     }
 
-    /// Returns at most `limit` names that have this prefix and a holder, ordered by name. This is a local read.
+    /// Returns at most `limit` names that have this prefix and a holder, ordered by name. This is a local read: see
+    /// [`Node::informed`].
     pub fn registered(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Vec<Registration> {
         let has_holder = |_: &Name, standing: &NameEntry| standing.holder_node().is_some();
         let found = self.names().table().select(prefix.as_ref(), limit, has_holder);
@@ -315,7 +318,11 @@ impl Admin<'_> {
     /// There is no child with this name, or the directory of the name does not answer.
     pub async fn move_child(self, name: impl AsRef<[u8]>) -> Result<()> {
         let name = Name::new(name)?;
-        self.node.names().relocate(&name, self.node.config().call_deadline).await?;
+        self.node
+            .names()
+            .relocate(&name, self.node.config().call_deadline)
+            .await
+            .explained(self.node.runtime())?;
         // This node knows at least the version of the directory that answered.
         match self.node.name_client().child_info(&name) {
             Some(_) => Ok(()),

@@ -20,6 +20,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply, after_doubt};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{ConfigVersion, Epoch, Kind, PartitionId};
 
+use super::knowledge::{self, Explained};
 use super::message_names::is_unknown_type;
 use super::partition::Partition;
 use crate::error::{Error, Result};
@@ -59,7 +60,7 @@ impl PartitionClient {
 
     pub(crate) fn partition_of(&self, key: &[u8]) -> Result<PartitionId> {
         check_key(key)?;
-        let snapshot = self.snapshot().ok_or(RouteError::NoPlan)?;
+        let snapshot = self.snapshot().ok_or(RouteError::NoPlan).explained(&self.runtime)?;
         Ok(Partition::for_key(&*snapshot, key)?.id)
     }
 
@@ -140,7 +141,7 @@ impl PartitionClient {
                     tracing::debug!(%kind, %partition, %failure, "partition did not answer, retrying");
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                Err(failure) => return Err(failure.into()),
+                Err(failure) => return Err(failure).explained(&self.runtime),
             }
         }
     }
@@ -226,6 +227,9 @@ impl PartitionClient {
                 Some(Refusal::NotRunning) => return Err(Error::NotRunning(why.clone())),
                 _ => {}
             }
+        }
+        if let Some(outage) = knowledge::caused_by_arbiter(&self.runtime, failure.code()) {
+            return Err(outage);
         }
         if failure.maybe_changed() { Ok(()) } else { self.check_served(partition) }
     }

@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tumen_actors::cluster::membership::ALONE_WAIT_MAX;
-use tumen_actors::node::NotReady;
+use tumen_actors::node::{NotReady, Uninformed};
 use tumen_core::cluster::coordinator::CreatePolicy;
 use tumen_core::cluster::transport::reachability::{UnreachableAddress, list_addresses};
 
 use super::cluster_client::ClusterClient;
 use super::cluster_settings::ClusterSettings;
 use super::http_discovery::HttpDiscovery;
+use super::knowledge::check_all_directories;
 use super::rollout::{Rollout, failing_worker};
 use crate::config::Config;
 use crate::error::{Error, Result};
@@ -20,6 +21,8 @@ use crate::error::{Error, Result};
 const POLL_EVERY: Duration = Duration::from_millis(20);
 /// Maximum wait of a readiness probe for partitions that start, or for a change of the voters.
 const SHORT_CHANGE_WITHIN: Duration = Duration::from_millis(500);
+/// Maximum wait of a ready node for the names. A directory that is stalled must not keep the program from running.
+const NAMES_WITHIN: Duration = Duration::from_secs(2);
 
 /// What a request for `GET /ready` asks for, besides a node that serves.
 #[derive(Clone, Copy, Default)]
@@ -28,6 +31,8 @@ pub(crate) struct Probe {
     pub(crate) all_replicas: bool,
     /// The application's actors have shown that they start in this release.
     pub(crate) tried_actors: bool,
+    /// A node that only the arbiter pauses counts as serving, because the application's own routes work.
+    pub(crate) arbiter_may_fail: bool,
 }
 
 /// The part of a node that decides whether it is ready.
@@ -68,12 +73,21 @@ impl Readiness {
         let mut progress = self.cluster.runtime().progress();
         loop {
             match self.missing_condition() {
-                None => return Ok(()),
+                None => break,
                 Some(NotReady::Stopping) => return Err(Error::Stopped),
                 // Not every missing condition reports progress. The lease does not, for example.
                 Some(_) => drop(tokio::time::timeout(POLL_EVERY, progress.changed()).await),
             }
         }
+
+        // A node without replicas of the directories fetches them a moment later, and programs read names next.
+        let loaded = async {
+            while check_all_directories(self.cluster.runtime()) == Err(Uninformed::Loading) {
+                tokio::time::sleep(POLL_EVERY).await;
+            }
+        };
+        drop(tokio::time::timeout(NAMES_WITHIN, loaded).await);
+        Ok(())
     }
 
     pub(crate) fn not_ready(&self) -> Option<NotReady> {
@@ -95,6 +109,7 @@ impl Readiness {
     pub(crate) fn check(&self, probe: Probe) -> Option<String> {
         if let Some(why) = self.not_ready_text()
             && !self.lacks_only_what_others_lack()
+            && !(probe.arbiter_may_fail && self.lacks_only_the_arbiter())
         {
             return Some(why);
         }
@@ -123,9 +138,21 @@ impl Readiness {
             && self.cluster.runtime().waits_only_for_shared_failures()
     }
 
+    fn lacks_only_the_arbiter(&self) -> bool {
+        matches!(self.missing_condition(), Some(NotReady::NoLease(_)))
+            && self.settings.weaker_guarantee().is_none()
+            && self.cluster.runtime().waits_only_for_arbiter()
+    }
+
     /// Returns the reason as text for people, with what has to happen first.
     pub(crate) fn not_ready_text(&self) -> Option<String> {
         let why = self.not_ready()?;
+        if matches!(why, NotReady::NoPlan(_) | NotReady::NotMember(_) | NotReady::NoLease(_))
+            && let Some(outage) = self.cluster.runtime().arbiter_outage()
+        {
+            return Some(outage + &self.unreached_text());
+        }
+
         let present = self.cluster.live_nodes().len();
         let wanted = self.config.min_nodes as usize;
         Some(match why {

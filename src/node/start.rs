@@ -1,11 +1,13 @@
 //! Start of a node: it binds its ports, starts the runtime, and then serves HTTP.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 use tumen_actors::calls::{Kinds, WorkerKind};
 use tumen_actors::entities::{self, EntityKinds, Hosting};
@@ -61,6 +63,9 @@ use crate::http;
 use crate::state::KvData;
 use crate::supervision::{CallbackGuard, Restarts, Trees, follow_failures};
 use crate::timers::log::ScheduleLog;
+
+/// Number of connections that may wait to be accepted.
+const BACKLOG: u32 = 1024;
 
 /// Starts a node. After an error, all ports are closed again.
 ///
@@ -276,9 +281,9 @@ fn adapt_to_build() {
 
 async fn open_ports(config: &Config, secrets: &Secrets) -> Result<Ports> {
     platform::open_files::raise_limit();
-    let listener = bind("the cluster port", &config.listen.0).await?;
+    let listener = bind("the cluster port", &config.listen.0, config.is_dual_stack("listen")).await?;
     let http = match config.http.address() {
-        Some(address) => Some(bind("the HTTP port", address).await?),
+        Some(address) => Some(bind("the HTTP port", address, config.is_dual_stack("http")).await?),
         None => None,
     };
 
@@ -286,7 +291,9 @@ async fn open_ports(config: &Config, secrets: &Secrets) -> Result<Ports> {
         listener.local_addr().map_err(system_error("cannot read the address of a port"))
     };
     let cluster = config.advertised(bound(&listener)?).to_string();
-    let is_own = is_served_by(&cluster, bound(&listener)?);
+    let any_v4 = (Ipv4Addr::UNSPECIFIED, bound(&listener)?.port()).into();
+    let is_own = is_served_by(&cluster, bound(&listener)?)
+        || (config.is_dual_stack("listen") && is_served_by(&cluster, any_v4));
     let addresses = Addresses {
         cluster,
         listens_on: is_own.then(platform::loopback).flatten(),
@@ -332,15 +339,28 @@ async fn warn_about_node_count(node: Node, mut snapshots: Subscription<Assignmen
     }
 }
 
-async fn bind(what: &'static str, address: &Address) -> Result<TcpListener> {
+async fn bind(what: &'static str, address: &Address, is_dual_stack: bool) -> Result<TcpListener> {
+    let failed = |why| Error::Bind { what, address: address.to_string(), why };
+    if is_dual_stack && address.is_unspecified() {
+        match bind_both_families(address.port) {
+            Ok(listener) => return Ok(listener),
+            Err(why) if why.kind() == io::ErrorKind::AddrInUse => return Err(failed(why)),
+            Err(why) => tracing::debug!(%why, "{what} listens on IPv4 only"),
+        }
+    }
+
     let host = if address.host.is_empty() { "0.0.0.0" } else { &address.host };
-    TcpListener::bind((host, address.port)).await.map_err(|why| Error::Bind {
-        what,
-        address: address.to_string(),
-        why,
-    })
+    TcpListener::bind((host, address.port)).await.map_err(failed)
 }
 
-const fn system_error(what: &'static str) -> impl Fn(std::io::Error) -> Error {
+fn bind_both_families(port: u16) -> io::Result<TcpListener> {
+    let socket = TcpSocket::new_v6()?;
+    rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
+    socket.listen(BACKLOG)
+}
+
+const fn system_error(what: &'static str) -> impl Fn(io::Error) -> Error {
     move |why| Error::System { what, why }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::cluster_client::ClusterClient;
 use super::readiness::Readiness;
-use crate::http::reason_shape;
 use crate::http::shapes::NodeView;
+use crate::http::{reason_shape, two_clusters};
 
 use tumen_actors::task;
 
@@ -52,6 +52,8 @@ impl Views {
         }
 
         let (health, _) = self.cluster.last_health();
+        let rival = snapshot.as_ref().and_then(|it| two_clusters(self.cluster.runtime(), &it.name));
+        let reasons = health.reasons.iter().map(|it| reason_shape(snapshot.as_deref(), it));
         NodeView {
             name: self.cluster.own_name().to_string(),
             boot: format!("{:x}", self.cluster.runtime().id().boot.0),
@@ -62,7 +64,7 @@ impl Views {
             disconnected,
             not_ready: self.readiness.not_ready_text(),
             violations: self.cluster.runtime().invariants().violations,
-            reasons: health.reasons.iter().map(|it| reason_shape(snapshot.as_deref(), it)).collect(),
+            reasons: rival.into_iter().chain(reasons).collect(),
         }
     }
 }

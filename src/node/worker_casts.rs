@@ -8,6 +8,7 @@ use tumen_core::{GroupId, PartitionId};
 
 use super::calls::EncodedMessage;
 use super::handle::Node;
+use super::knowledge::Explained;
 use super::room::wait_for_room;
 use crate::error::{Error, Result};
 use crate::worker::{AnyMessage, Message};
@@ -99,6 +100,6 @@ fn prepare<'a>(
             body: body.clone(),
             is_idempotent: message_type.is_idempotent,
         };
-        Ok(node.runtime().router().cast(cast)?)
+        node.runtime().router().cast(cast).explained(node.runtime())
     })
 }

@@ -127,6 +127,7 @@ impl Restarts {
         if answers.contains(&None) {
             return Err(CallError::Timeout { maybe_applied: true }.into());
         }
+        crate::node::knowledge::check_members(self.cluster.runtime())?;
         let advice = match older.first() {
             Some(node) => format!("{} runs a version before 0.1.6, which restarts no actors", node.name()),
             None => "`tumen actors` lists the troubled ones".to_owned(),

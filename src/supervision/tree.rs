@@ -70,6 +70,7 @@ impl Admin<'_> {
         if let Some(wanted) = &query.node {
             names.retain(|name| name.as_str() == wanted);
             if names.is_empty() {
+                crate::node::knowledge::check_members(node.runtime())?;
                 return Err(Error::NotFound(format!("no member is named {wanted:?}")));
             }
         }

@@ -241,7 +241,7 @@ async fn lost_directories_are_listed_and_noted_in_answers_about_names() {
     // The others have kept their primary, and are stalled.
     assert!((10..=11).contains(&lost.matches(r#""lost":true"#).count()), "{lost}");
     assert_eq!(caveat(&cluster, witness, "GET /children").await, "200 names_lost");
-    assert_eq!(caveat(&cluster, witness, "GET /registry/nobody").await, "404 names_lost");
+    assert_eq!(caveat(&cluster, witness, "GET /registry/nobody").await, "503 names_lost");
     assert_eq!(caveat(&cluster, witness, "GET /partitions").await, "200 none");
 
     for id in tumen_core::names::directories() {

@@ -15,6 +15,7 @@ macro_rules! messages {
 }
 
 mod admin;
+mod answers;
 mod arbiter;
 mod arbiter_settings;
 mod browsers;

@@ -235,6 +235,32 @@ async fn the_routes_of_tumen_work_under_a_prefix_in_another_server() {
 }
 
 #[tokio::test]
+async fn a_sidecar_gets_no_role_from_its_loopback_address() {
+    let cluster = TestCluster::new(1).seed(1).start(application).await;
+    let status = async |node: usize, client: &str, headers: &[(&str, &str)]| {
+        let request = axum::http::Request::get("/tumen/cluster");
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let server: Router = cluster.node(node).http_routes("/tumen").layer(from(client));
+        let server = hyper_util::service::TowerToHyperService::new(server);
+        let request = request.body(axum::body::Body::empty()).unwrap();
+        hyper::service::Service::call(&server, request).await.unwrap().status()
+    };
+
+    let local = ("host", "localhost:3000");
+    for client in ["127.0.0.1:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
+        assert_eq!(status(0, client, &[local]).await, 200, "{client}");
+    }
+    assert_eq!(status(0, "127.0.0.6:1", &[local]).await, 403);
+    assert_eq!(status(0, "127.0.0.1:1", &[("host", "192.0.2.7:3000")]).await, 403);
+    assert_eq!(status(0, "127.0.0.1:1", &[local, ("x-forwarded-proto", "http")]).await, 403);
+
+    // A sidecar that forwards TCP leaves no trace in the request.
+    cluster.deploy(|node| application(node).listen(":7100").cookie("a-cookie-that-only-this-test-knows"));
+    let pod = cluster.add_node().await;
+    assert_eq!(status(pod, "127.0.0.1:1", &[local]).await, 403);
+}
+
+#[tokio::test]
 async fn tokens_apply_under_a_prefix() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_owned();

@@ -93,6 +93,29 @@ impl Hosts {
         node
     }
 
+    /// Leaves only IPv6 between the hosts, with the addresses `fd00:77:N::2`. As on EKS, each also has a default route for IPv4,
+    /// from a link-local address. That one leads nowhere.
+    pub fn use_ipv6(&self) {
+        run(None, "echo 1 > /proc/sys/net/ipv6/conf/all/forwarding");
+        for n in 0..self.keepers.len() {
+            run(None, &format!("ip address add fd00:77:{n:x}::1/64 dev peer{n} nodad"));
+            self.run_on(
+                n,
+                &format!(
+                    "ip -4 address flush dev peers; ip address add fd00:77:{n:x}::2/64 dev peers nodad
+                     ip -6 route add default via fd00:77:{n:x}::1
+                     ip address add 169.254.172.2/22 dev peers; ip -4 route add default dev peers
+                     ip route add 10.77.0.1 via 10.78.{n}.1"
+                ),
+            );
+        }
+    }
+
+    /// Runs a script on a host.
+    pub fn run_on(&self, number: usize, script: &str) {
+        run(Some(self.keepers[number].id()), script);
+    }
+
     /// Limits what each host sends and what it receives. Each direction queues up to 20 ms.
     pub fn limit_bandwidth(&self, bits_per_second: u64) {
         let bucket = format!("root tbf rate {bits_per_second}bit burst 128kb latency 20ms");

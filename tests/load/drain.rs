@@ -205,7 +205,10 @@ fn with_manual_rebalance_lost_replicas_are_replaced_and_joining_nodes_wait() {
         let mut kept = before[&partition].iter().filter(|node| **node != victim);
         assert!(kept.all(|node| nodes.contains(node)), "{partition}: {:?} {nodes:?}", before[&partition]);
     }
-    assert!(tumen(&cluster, asked, "doctor").1.contains("no problems found"));
+    wait_until("doctor finds no problem", PATIENCE, || {
+        let printed = tumen(&cluster, asked, "doctor").1;
+        check(printed.contains("no problems found"), || printed)
+    });
 
     let joined = cluster.add(&[asked]);
     cluster.launch(joined);

@@ -1,9 +1,14 @@
 //! `tumen doctor` with the views of several nodes, and `tumen config check` with missing files.
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
 
+use serde_json::{Value, json};
 use tumen_harness::node::bare;
-use tumen_harness::{Cluster, Options, PATIENCE, check, state_of, wait_until};
+use tumen_harness::{Cluster, Http, Options, PATIENCE, check, state_of, wait_until};
 
 use crate::security::tumen;
 
@@ -79,6 +84,63 @@ fn a_node_without_http_is_asked_through_another() {
         &["besides the drained or stopping node-2", "tumen undrain"],
         &["lower", "rebalance"],
     );
+}
+
+/// Repeats the first answers of a node. In `GET /cluster/views`, the second node has `reason`.
+fn replay(node: String, reason: Arc<Mutex<Value>>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        let mut answers = BTreeMap::new();
+        for mut stream in listener.incoming().map(Result::unwrap) {
+            let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            let path = head[0].split(' ').nth(1).unwrap();
+            let answer =
+                answers.entry(path.to_owned()).or_insert_with(|| Http::new().get(&node, path).unwrap());
+
+            let mut body = answer.json();
+            if path == "/cluster/views" {
+                body["views"][1]["reasons"] = reason.lock().unwrap().clone();
+            }
+            let status = answer.status;
+            let body = body.to_string();
+            let len = body.len();
+            write!(stream, "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {len}\r\n\r\n{body}")
+                .unwrap();
+        }
+    });
+    address
+}
+
+#[test]
+fn each_reason_is_shown_also_an_unknown_one_that_only_another_node_has() {
+    let cluster = Cluster::start(
+        2,
+        Options::default().long_lease().flags(&["--partitions", "8", "--replication", "2"]),
+    );
+    wait_for(&cluster, 0, "", &["no problems found"], &["note"]);
+    let reasons = Arc::new(Mutex::new(json!([])));
+    let address = replay(cluster.node(0).http.clone(), Arc::clone(&reasons));
+    let doctor = || bare().args(["doctor", "--http", &address]).output().unwrap();
+    assert!(doctor().status.success(), "{:?}", doctor());
+
+    // The manual's table has a row for each reason.
+    let manual = include_str!("../../docs/reference/monitoring.md");
+    let table = manual.split("## ").find(|section| section.starts_with("Reasons of health")).unwrap();
+    let cells = table.lines().filter_map(|row| row.strip_prefix("| ")?.split(" | ").next());
+    let codes: Vec<&str> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
+    assert!(codes.len() > 40, "{codes:?}");
+
+    for (nth, code) in codes.into_iter().chain(["of_a_newer_release"; 2]).enumerate() {
+        let node = (nth % 2 == 0).then_some("node-1");
+        let reason = json!({ "code": code, "status": "degraded", "message": "the cause", "node": node, "numbers": {} });
+        *reasons.lock().unwrap() = json!([reason]);
+
+        let output = doctor();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.code() == Some(1) && printed.contains("the cause"), "{code}: {output:?}");
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tumen_core::cluster::arbiter::{Action, ArbiterConcern, Obstacle};
 use tumen_core::cluster::health::Reason;
+use tumen_core::cluster::recovery::Lineage;
 
 use super::Arbitration;
 use super::store::Failure;
@@ -69,6 +70,16 @@ impl Arbitration {
             .as_ref()
             .map(Failure::to_string)
             .or_else(|| state.obstacle.as_ref().map(Obstacle::to_string))
+    }
+
+    /// Returns why the last round failed.
+    pub(in crate::node) fn failure(&self) -> Option<String> {
+        self.state.lock().failure.as_ref().map(Failure::to_string)
+    }
+
+    /// Returns whether the newest record that this node has seen names this generation.
+    pub(in crate::node) fn was_held_by(&self, ours: Lineage) -> bool {
+        self.state.lock().watch.known().is_some_and(|record| record.holder == ours)
     }
 
     /// Returns whether this node has ever written the record. It is not ready before, so that a deploy with wrong credentials

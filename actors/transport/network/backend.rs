@@ -20,8 +20,6 @@ use crate::transport::{
     SendError, Serve, ServeBulk, Service, Session, Subscriber, bulk, dialler, listener,
 };
 
-/// Deadline for the lookup of a seed. Resolvers repeat a lost query after 5 s.
-const RESOLVE_WITHIN: Duration = Duration::from_secs(6);
 /// Deadline for the peers to receive this node's last messages.
 const GOODBYE_WITHIN: Duration = Duration::from_millis(500);
 
@@ -137,14 +135,8 @@ impl Backend for Arc<Network> {
     }
 
     fn resolve(&self, address: String) -> BoxFuture<'_, Vec<SocketAddr>> {
-        async move {
-            match tokio::time::timeout(RESOLVE_WITHIN, tokio::net::lookup_host(address)).await {
-                Ok(Ok(found)) => found.collect(),
-                // The dials of the name report the cause.
-                Ok(Err(_)) | Err(_) => Vec::new(),
-            }
-        }
-        .boxed()
+        // The dials of the name report the cause of a failure.
+        async move { dialler::look_up(&address).await.unwrap_or_default() }.boxed()
     }
 
     fn node_at_seed(&self, address: &str) -> Option<NodeName> {
@@ -194,9 +186,10 @@ impl Backend for Arc<Network> {
 
     fn probe(&self, address: String, within: Duration) -> BoxFuture<'_, Probe> {
         async move {
-            match dialler::connect(&address, within).await {
-                Ok(_) => Probe::Accepted,
-                Err(error) => error.probe,
+            match tokio::time::timeout(within, dialler::connect(&address, within)).await {
+                Ok(Ok(_)) => Probe::Accepted,
+                Ok(Err(error)) => error.probe,
+                Err(_) => Probe::Silent,
             }
         }
         .boxed()

@@ -6,6 +6,7 @@ mod comparison;
 mod damage;
 mod messages;
 mod quorums;
+mod reasons;
 mod salvage;
 mod survey;
 
@@ -92,7 +93,6 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     found.splice(..0, differences);
     found.splice(..0, stalled_disks(&survey));
     found.splice(..0, shortages(&survey));
-    found.splice(..0, arbiter::findings(client)?);
     found.splice(..0, damage::findings(&survey));
     found.extend(actors::findings(&survey));
     if let Some(what) = super::child_balance::unevenness(client)? {
@@ -127,6 +127,12 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         let advice = "First save the data of the cluster that you remove: `tumen backup DIR`.";
         found.insert(0, Finding::new("two_clusters", what, advice));
     }
+
+    // This comes last, so that nothing removes a finding that stands for a reason.
+    let own_reasons = super::health::reasons_where(client, |_| true)?;
+    arbiter::drop_effects(&mut found, &own_reasons);
+    reasons::add_remaining(&mut found, &survey, &own_reasons);
+    found.sort_by_key(arbiter::rank);
 
     // An older format is no problem: an operator keeps it for as long as the upgrade may be taken back.
     let older_format = data_format(client)?.filter(|format| format.advice.is_some());

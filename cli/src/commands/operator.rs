@@ -424,6 +424,10 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         ["partitions", &served_text(served, stats.total_partitions, &lost)],
         ["this node", &unready.map_or_else(|| "ready".to_owned(), |why| format!("not ready: {why}"))],
     ];
+    // An outage of the arbiter is the cause of what the other lines show.
+    for reason in arbiter {
+        print_line(format_args!("{:<12}{}", "arbiter", reason.message))?;
+    }
     for [label, value] in lines {
         print_line(format_args!("{label:<12}{value}"))?;
     }
@@ -445,9 +449,6 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     }
     for difference in settings::differences(client)? {
         print_line(format_args!("{:<12}{difference}", "settings"))?;
-    }
-    for reason in arbiter {
-        print_line(format_args!("{:<12}{}", "arbiter", reason.message))?;
     }
     for reason in failback_paused {
         print_line(format_args!("{:<12}{}", "failback", reason.message))?;

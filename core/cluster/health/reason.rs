@@ -402,6 +402,7 @@ impl Reason {
     pub const fn status(&self) -> Status {
         match self {
             Self::NoLease
+            | Self::Arbiter { concern: ArbiterConcern::Paused, .. }
             | Self::PartitionsLost(_)
             | Self::PartitionsUnserved(_)
             | Self::PartitionsStalled(_)
@@ -596,6 +597,17 @@ impl Reason {
             | Self::WritesRefused(_) => config.settled_after(),
             _ => Duration::ZERO,
         }
+    }
+
+    /// Returns whether the arbiter has paused the reporting node.
+    pub(super) const fn is_pause(&self) -> bool {
+        matches!(self, Self::Arbiter { concern: ArbiterConcern::Paused, .. })
+    }
+
+    /// Returns whether it can be the cause of an outage that the other reasons follow from.
+    pub(super) const fn is_first_cause(&self) -> bool {
+        use ArbiterConcern::{Failing, Paused, Waiting};
+        matches!(self, Self::Arbiter { concern: Failing | Paused | Waiting, .. })
     }
 
     /// Identifies the reason. It stays the same reason if only its numbers change.

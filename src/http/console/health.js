@@ -15,6 +15,7 @@ const ADVICE = {
   node_unreachable: "Check its process, and the network to it.",
   link_cut: "Check the network and the firewalls between the two nodes. They connect again by themselves.",
   arbiter_failing: "Repair the arbiter or this node's access to it. The cluster then continues by itself.",
+  arbiter_paused: "Repair the arbiter. The cluster then continues by itself, so do not recover it.",
   arbiter_waiting: "Check that the nodes reach each other.",
   arbiter_off: "Finish the deploy that adds or removes the arbiter.",
   arbiter_went_back: "Keep the record from deletion, and replicate its store synchronously.",

@@ -1,5 +1,7 @@
 //! Pods without volumes: they have neither names nor addresses in their settings, and one DNS name as their seed.
 
+mod networks;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;

@@ -7,11 +7,12 @@ use crate::commands::client::{CliError, Client};
 use crate::commands::health;
 
 /// The codes of health, each with its advice.
-const ADVICE: [(&str, &str); 5] = [
+const ADVICE: &[(&str, &str)] = &[
     (
         "arbiter_failing",
         "Do not recover the cluster. Repair the arbiter or this node's access to it; the cluster then continues by itself.",
     ),
+    ("arbiter_paused", "Calls to actors fail until the arbiter works. The cluster then continues by itself."),
     (
         "arbiter_waiting",
         "Check that the nodes reach each other. `tumen cluster recover --dry-run` shows the data of a survivor.",
@@ -29,13 +30,22 @@ pub(in crate::commands) fn reasons(client: &Client) -> Result<Vec<HealthReason>,
     health::reasons_where(client, |code| code.starts_with("arbiter_"))
 }
 
-pub(super) fn findings(client: &Client) -> Result<Vec<Finding>, CliError> {
-    let reasons = reasons(client)?;
-    let mut found = Vec::new();
-    for (code, advice) in ADVICE {
-        if let Some(reason) = reasons.iter().find(|reason| reason.code == code) {
-            found.push(Finding::new(code, format!("Arbiter: {}.", reason.message), advice));
-        }
+/// Returns the advice for a reason about the arbiter.
+pub(super) fn advice(code: &str) -> Option<&'static str> {
+    ADVICE.iter().find(|(known, _)| *known == code).map(|(_, advice)| *advice)
+}
+
+/// Drops the findings that blame voters or nodes, if the arbiter has stopped the contacted node.
+pub(super) fn drop_effects(found: &mut Vec<Finding>, own_reasons: &[HealthReason]) {
+    let has = |code: &str| own_reasons.iter().any(|reason| reason.code == code);
+    if has("arbiter_paused") || (has("arbiter_failing") && has("no_plan")) {
+        let blamed = ["no_leader", "unserved", "not_created", "too_few_nodes", "too_few_copies"];
+        found.retain(|finding| !blamed.contains(&finding.code));
     }
-    Ok(found)
+}
+
+/// Sorts an outage of the arbiter before all other findings.
+pub(super) fn rank(finding: &Finding) -> usize {
+    let causes = ["arbiter_failing", "arbiter_paused", "arbiter_waiting"];
+    causes.iter().position(|code| *code == finding.code).unwrap_or(causes.len())
 }

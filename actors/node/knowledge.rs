@@ -1,0 +1,80 @@
+//! Decides whether something that is missing in this node's tables is missing in the cluster.
+
+use std::sync::Arc;
+
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::ids::PartitionId;
+use tumen_core::partitions::identity::LogPosition;
+
+use super::{Runtime, outage};
+
+/// Why a node can't know whether the cluster has something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Uninformed {
+    /// It is no member.
+    NotJoined,
+    /// It has had no lease for longer than an election takes.
+    NoLease,
+    /// This name directory is lost.
+    Lost(PartitionId),
+    /// It has joined, and still receives the data.
+    Loading,
+}
+
+impl Runtime {
+    /// Checks that this node's table has the names, children and metadata of these directories.
+    ///
+    /// # Errors
+    /// The reason why it may lack some.
+    pub fn check_directories(&self, directories: &[PartitionId]) -> Result<(), Uninformed> {
+        let parts = &self.parts;
+        let snapshot = self.joined_snapshot()?;
+        if self.is_cut_off() {
+            return Err(Uninformed::NoLease);
+        }
+
+        if self.has_lost_partitions() {
+            let lost = self.lost_partitions();
+            if let Some(directory) = directories.iter().find(|directory| lost.contains_key(directory)) {
+                return Err(Uninformed::Lost(*directory));
+            }
+        }
+
+        // Each log begins with an entry, so an empty directory has a position too.
+        let is_loaded = |directory: &PartitionId| {
+            self.names().table().position(*directory) > LogPosition::ZERO
+                && parts.runtime.replication.completeness().has_caught_up_in(&snapshot, *directory)
+        };
+        if directories.iter().all(is_loaded) { Ok(()) } else { Err(Uninformed::Loading) }
+    }
+
+    /// Checks that this node has the cluster's configuration. The voters keep that current without the arbiter.
+    ///
+    /// # Errors
+    /// The reason why it may lack a value.
+    pub fn check_configuration(&self) -> Result<(), Uninformed> {
+        let snapshot = self.snapshots().newest().ok_or(Uninformed::NotJoined)?;
+        if self.is_cut_off() && !outage::is_paused(&self.parts) {
+            return Err(Uninformed::NoLease);
+        }
+        if self.parts.configuration.is_up_to_date(snapshot.cluster) {
+            Ok(())
+        } else {
+            Err(Uninformed::Loading)
+        }
+    }
+
+    /// Returns whether this node has begun the last step of its stop, in which it delivers no messages.
+    pub fn is_ending(&self) -> bool {
+        self.parts.lifecycle.is_ending_tasks()
+    }
+
+    fn joined_snapshot(&self) -> Result<Arc<Snapshot>, Uninformed> {
+        self.snapshots().newest().filter(|snapshot| snapshot.names(self.id())).ok_or(Uninformed::NotJoined)
+    }
+
+    /// The periodic check notices a new lease later than the guard.
+    fn is_cut_off(&self) -> bool {
+        !self.lease_guard().is_open() && self.parts.view.connectivity.borrow().cut_off
+    }
+}

@@ -1,0 +1,99 @@
+//! Keeps a node's answers true while it serves nothing: a refusal names its cause, and a miss needs complete tables.
+
+use tumen_actors::node::{Runtime, Uninformed};
+use tumen_core::PartitionId;
+use tumen_core::names::{self, Name};
+use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::routing::RouteError;
+
+use super::handle::Node;
+use crate::error::{Error, Result};
+
+/// The codes of the refusals that an outage of the arbiter can cause.
+const CAUSED_BY_OUTAGE: [&str; 4] = ["no_quorum", "not_ready", "no_leader", "no_plan"];
+
+impl Node {
+    /// Returns this node if it knows the cluster's names, children, metadata and configuration.
+    ///
+    /// Local reads without a `Result`, such as [`Node::lookup`] and [`Node::which_children`], return what the node has received.
+    /// Call this first where "there is none" must be true.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let is_free = node.informed()?.lookup("carts/7").is_none();
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The node has not joined, has no lease or still receives the data, or a name directory is lost. A retry is safe.
+    pub fn informed(&self) -> Result<&Self> {
+        check_all_names(self.runtime())?;
+        check_configuration(self.runtime())?;
+        Ok(self)
+    }
+}
+
+/// Checks that this node would know a name, or metadata under this key.
+pub(crate) fn check_name(runtime: &Runtime, name: &Name) -> Result<()> {
+    runtime.check_directories(&[names::directory_of(name)]).map_err(|why| refusal(runtime, why))
+}
+
+/// Checks that this node knows all names and all metadata.
+pub(crate) fn check_all_names(runtime: &Runtime) -> Result<()> {
+    check_all_directories(runtime).map_err(|why| refusal(runtime, why))
+}
+
+pub(crate) fn check_all_directories(runtime: &Runtime) -> Result<(), Uninformed> {
+    let directories: Vec<PartitionId> = names::directories().collect();
+    runtime.check_directories(&directories)
+}
+
+/// Checks that this node knows the members, and what they can run.
+pub(crate) fn check_members(runtime: &Runtime) -> Result<()> {
+    runtime.check_directories(&[]).map_err(|why| refusal(runtime, why))
+}
+
+/// Checks that this node knows the cluster's configuration.
+pub(crate) fn check_configuration(runtime: &Runtime) -> Result<()> {
+    runtime.check_configuration().map_err(|why| refusal(runtime, why))
+}
+
+#[cold]
+fn refusal(runtime: &Runtime, why: Uninformed) -> Error {
+    let error = match why {
+        Uninformed::NotJoined => RouteError::NoPlan.into(),
+        Uninformed::NoLease => CallError::NoQuorum.into(),
+        Uninformed::Lost(directory) => Error::Lost(directory.to_string()),
+        Uninformed::Loading => CallError::NotReady.into(),
+    };
+    explain(runtime, error)
+}
+
+/// Names the arbiter in place of a refusal that its outage has caused.
+#[cold]
+pub(crate) fn explain(runtime: &Runtime, error: Error) -> Error {
+    caused_by_arbiter(runtime, error.code()).unwrap_or(error)
+}
+
+/// Returns the error for a refusal with this code, if the arbiter has caused it.
+#[cold]
+pub(crate) fn caused_by_arbiter(runtime: &Runtime, code: &str) -> Option<Error> {
+    let code = CAUSED_BY_OUTAGE.into_iter().find(|it| *it == code)?;
+    // A caller keeps its lease, and only receives the refusals of the paused members.
+    if runtime.lease_guard().is_open() && code != "no_quorum" {
+        return None;
+    }
+    Some(Error::ArbiterAway { why: runtime.arbiter_outage()?, code })
+}
+
+/// Applies [`explain`] to a result.
+pub(crate) trait Explained<T> {
+    fn explained(self, runtime: &Runtime) -> Result<T>;
+}
+
+impl<T, E: Into<Error>> Explained<T> for Result<T, E> {
+    fn explained(self, runtime: &Runtime) -> Result<T> {
+        self.map_err(|error| explain(runtime, error.into()))
+    }
+}
