@@ -52,6 +52,8 @@ pub use backlogs::Backlogs;
 pub use busy_keys::BusyKeys;
 pub use effect_kind::{AttemptInfo, EffectError, EffectKind, EffectType};
 pub use index::changes::{IndexError, IndexValues};
+pub use index::comparison::{Compared, IndexRow, IndexSource, RoundError};
+pub use index::{Index, SharedIndexes};
 pub use kind::{
     EncodedState, EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, Hosting, LiveEntity,
     Trigger,

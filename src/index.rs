@@ -40,8 +40,11 @@
 //! The cluster builds an index in the background if it is new, or if its body, its return type or its entity's `STATE_VERSION` has changed.
 //! Until all nodes have it and the build has ended, lookups fail with [`Error::IndexNotReady`](crate::Error::IndexNotReady).
 //!
+//! To keep lookups working, add the changed index beside the old one. Declare an edit that changes no value with
+//! `#[index(was(fn …))]`, which has the former method.
+//!
 //! tumen can't see changes outside the body, such as those of a helper or of a field's default. Announce them with `#[index(version = 2)]`.
-//! Otherwise lookups return the former values until a check in the background finds the difference and rebuilds the index.
+//! Otherwise only a sample protects lookups, which can miss rare values.
 
 mod admin;
 mod asking;
@@ -61,7 +64,7 @@ pub(crate) use asking::{EncodedQuery, FoundRow, Replies};
 pub use cursor::Cursor;
 pub(crate) use declaration::{DeclarationError, Declared, check_declarations};
 pub use declaration::{Index, Values};
-pub(crate) use json::JsonLookup;
+pub(crate) use json::{JsonLookup, split_value};
 pub use lookup::{Found, Lookup, PAGE_LEN_DEFAULT, Page};
 pub use matching::{Equals, Match, Prefix};
 pub use query::{Queried, QueryLookup, QueryPage};

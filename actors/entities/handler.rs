@@ -130,7 +130,7 @@ impl HandlerRun {
             }
         };
 
-        let handler = pin!(handle(kind, entity, stored, trigger));
+        let handler = pin!(handle(oversight, entity, stored, trigger));
         Ok(oversight.run(activity, content, handler).await??)
     }
 }
@@ -147,7 +147,7 @@ async fn activate(
 }
 
 async fn handle(
-    kind: &EntityKind,
+    oversight: &Oversight,
     mut entity: Object,
     stored: Option<EntityRecord>,
     trigger: Trigger,
@@ -187,7 +187,7 @@ async fn handle(
     }
 
     // A failed handler is encoded too, because its object may stay only if it still equals the stored entity.
-    let mut update = match (next_update(kind, &mut *entity, stored.as_ref(), appended), &reply) {
+    let mut update = match (next_update(&oversight.kind, &mut *entity, stored.as_ref(), appended), &reply) {
         (Ok(update), Ok(_)) | (Ok(update @ None), Err(_)) => update,
         (_, Err(_)) => {
             return Ok(HandlerResult { reply, update: None, entity: None, ending });
@@ -195,8 +195,12 @@ async fn handle(
         (Err(why), Ok(_)) => return Err(why),
     };
 
-    if let Some(Update { record, indexes, .. }) = &mut update {
-        *indexes = IndexChanges::of_handler(kind, entity.scope(), stored.as_ref(), record)?;
+    if let Some(Update { record, indexes, .. }) = &mut update
+        && !oversight.kind.indexes.is_empty()
+    {
+        // Boxed, because the future of a handler without indexes would otherwise have room for it.
+        *indexes =
+            Box::pin(IndexChanges::of_handler(oversight, entity.scope(), stored.as_ref(), record)).await?;
     }
 
     let stays = !is_last && (reply.is_ok() || !needs_success) && !entity.scope().is_deleted;

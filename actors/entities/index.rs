@@ -1,51 +1,124 @@
 //! One index in a partition's table. `docs/internals/indexes.md` has the rules.
 //!
-//! `changes` derives the rows of a write, `rounds` reads for builds and checks, and `host/indexes.rs` decides when they run.
+//! | File | Job |
+//! |---|---|
+//! | `changes` | the rows of a write |
+//! | `rounds` | one round of a build or a check |
+//! | `sample` | chooses the rows and entities of a sample |
+//! | `comparison` | compares them with this program's function |
+//! | `found` | the query of an entity that a lookup has found |
+//! | `functions` | the threads on which that function runs |
+//!
+//! `host/indexes.rs` decides when they run.
 
 pub(super) mod changes;
+pub(super) mod comparison;
 pub(super) mod found;
+pub(super) mod functions;
 pub(super) mod rounds;
+mod sample;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tumen_core::Epoch;
+use tokio::sync::{Mutex, Semaphore};
 use tumen_core::entities::index::requests::{Find, Findings, PAGE_LEN_MAX, Wanted};
-use tumen_core::entities::index::{IndexInfo, Progress, STAMP, epoch_of};
+use tumen_core::entities::index::{IndexInfo, Progress, STAMP, Stamp};
 use tumen_core::entities::mail::MARKS;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::CollectionId;
 
-use super::kind::{EntityKind, EntityKinds};
+use super::kind::{EntityKind, EntityKinds, Hosting};
 use super::store::encode_reply;
 use crate::table::Table;
+use crate::watch;
 
 /// Number of rows that one request counts. Calls get their turn before the next one.
 const COUNTED_AT_ONCE: usize = 8192;
+/// Number of samples that the new primaries of a node take concurrently.
+const SAMPLED_TOGETHER: usize = 8;
 
 /// An index of this program. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Index {
-    pub(super) kind: Arc<EntityKind>,
+pub struct Index {
+    /// Its kind of entity.
+    pub kind: Arc<EntityKind>,
     /// Its place among those of its kind.
     place: usize,
+    hosting: Arc<Hosting>,
+}
+
+/// What the indexes of a node's partitions share.
+#[derive(Debug)]
+pub struct SharedIndexes {
+    /// Locked during each round of a build, so that the partitions take turns.
+    pub(super) builds: Arc<Mutex<()>>,
+    /// The same for the checks of new primaries.
+    pub(super) checks: Arc<Mutex<()>>,
+    samples: Semaphore,
+    pub(super) distrusted: watch::Sender<Distrusted>,
+}
+
+/// For each index, the [meanings](Stamp::meanings) of the rows in which a node has found a difference.
+pub(super) type Distrusted = BTreeMap<u64, BTreeSet<u32>>;
+
+impl Default for SharedIndexes {
+    fn default() -> Self {
+        Self {
+            builds: Arc::default(),
+            checks: Arc::default(),
+            samples: Semaphore::new(SAMPLED_TOGETHER),
+            distrusted: watch::Sender::default(),
+        }
+    }
 }
 
 impl Index {
-    pub(super) fn all(kinds: &EntityKinds) -> impl Iterator<Item = Self> {
-        kinds
-            .all
-            .iter()
-            .flat_map(|kind| (0..kind.indexes.len()).map(move |place| Self { kind: Arc::clone(kind), place }))
+    /// Returns the indexes of all kinds.
+    pub fn all(kinds: &EntityKinds) -> impl Iterator<Item = Self> {
+        kinds.all.iter().flat_map(move |kind| {
+            let at = move |place| Self { kind: Arc::clone(kind), place, hosting: Arc::clone(&kinds.hosting) };
+            (0..kind.indexes.len()).map(at)
+        })
     }
 
-    pub(super) fn info(&self) -> &IndexInfo {
+    /// Its declaration.
+    pub fn info(&self) -> &IndexInfo {
         &self.kind.indexes[self.place]
     }
 
     pub(super) fn collection(&self) -> CollectionId {
-        self.info().collection(self.kind.state_version)
+        self.info().collection()
+    }
+
+    /// Its meaning in the table with this stamp.
+    pub(super) fn meaning_in(&self, stamp: &Stamp) -> u32 {
+        stamp.meanings.get(&self.info().unversioned()).copied().unwrap_or(0)
+    }
+
+    /// Makes all partitions of the node rebuild it, and later ones if their rows have this meaning.
+    pub(super) fn distrust(&self, meaning: u32) {
+        self.hosting.indexes.distrusted.send_modify(|all| {
+            all.entry(self.info().fingerprint).or_default().insert(meaning);
+        });
+    }
+
+    /// Number of the meanings that the node distrusts.
+    pub(super) fn differences(&self) -> usize {
+        self.hosting.indexes.distrusted.borrow().get(&self.info().fingerprint).map_or(0, BTreeSet::len)
+    }
+
+    /// Returns a higher meaning if rows with this one must be rebuilt. Their partition began after this many differences.
+    pub(super) fn required_meaning(&self, stored: u32, differences: usize) -> u32 {
+        let all = self.hosting.indexes.distrusted.borrow();
+        match all.get(&self.info().fingerprint) {
+            Some(meanings) if meanings.len() > differences || meanings.contains(&stored) => {
+                meanings.last().map_or(stored, |last| last.saturating_add(1).max(stored))
+            }
+            _ => stored,
+        }
     }
 
     /// It counts only in a table with the present epoch's stamp.
@@ -82,14 +155,13 @@ impl Index {
         }
 
         // A rebuild may have deleted the rows while a reader thread scanned them.
-        if stamped_epoch(table).is_none() || self.progress(table).as_ref() != Some(ready) {
+        if stamp_of(table).is_none() || self.progress(table).as_ref() != Some(ready) {
             return Err(CallError::NotReady);
         }
         encode_reply(&findings)
     }
 }
 
-/// The last epoch whose primary has maintained the indexes of a table.
-pub(super) fn stamped_epoch(table: &Table) -> Option<Epoch> {
-    epoch_of(&table.item(MARKS, STAMP).ok()??)
+pub(super) fn stamp_of(table: &Table) -> Option<Stamp> {
+    Stamp::decode(&table.item(MARKS, STAMP).ok()??)
 }

@@ -22,6 +22,7 @@ use tumen_core::table::collections::ItemChanges;
 use super::backlogs::Backlogs;
 use super::busy_keys::BusyKeys;
 use super::effect_kind::EffectKind;
+use super::index::SharedIndexes;
 use super::index::changes::IndexValues;
 use super::post::Post;
 use super::state_errors::{ReadStateError, WriteStateError};
@@ -65,6 +66,8 @@ pub struct EntityCounters {
     pub unreadable: AtomicU64,
     /// Number of its indexes that refuse lookups, summed over the partitions.
     pub unready_indexes: AtomicU64,
+    /// Time until which health reports that this node refuses lookups, because a primary's index has other values.
+    pub disputed_until: parking_lot::Mutex<Option<Instant>>,
     /// Number of active entities.
     pub active: AtomicI64,
     /// Number of activations so far.
@@ -103,10 +106,8 @@ pub struct Hosting {
     pub runs_twice: bool,
     /// Estimate of the memory of the active entities, in bytes.
     pub active_len: AtomicU64,
-    /// Locked during each round of an index's build, so that the node's partitions take turns.
-    pub index_builds: Arc<tokio::sync::Mutex<()>>,
-    /// The same for the checks of new primaries.
-    pub index_checks: Arc<tokio::sync::Mutex<()>>,
+    /// What the indexes of the node's partitions share.
+    pub indexes: SharedIndexes,
     /// For queries, which run outside a watched actor. It is set when the node starts.
     pub overseer: OnceLock<Overseer>,
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use tumen_core::NodeName;
 use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::snapshot::Snapshot;
@@ -22,6 +23,7 @@ pub(super) struct EntityReports {
     unreadable: FigureReports,
     unready_indexes: FigureReports,
     fingerprints: FigureReports,
+    state_versions: FigureReports,
     reasons: Mutex<Vec<Reason>>,
 }
 
@@ -48,10 +50,15 @@ impl EntityReports {
         Self {
             unreadable: reports("unreadable-entities", |it| it.counters.unreadable.load(Ordering::Relaxed)),
             unready_indexes: reports("unready-indexes", |it| {
-                it.counters.unready_indexes.load(Ordering::Relaxed)
+                let is_disputed =
+                    it.counters.disputed_until.lock().is_some_and(|until| Instant::now() < until);
+                it.counters.unready_indexes.load(Ordering::Relaxed) + u64::from(is_disputed)
             }),
             fingerprints: reports("indexes", |it| {
-                it.indexes.iter().fold(0, |all, index| all ^ index.fingerprint)
+                it.indexes.iter().fold(0, |all, index| all ^ index.unversioned())
+            }),
+            state_versions: reports("indexed-states", |it| {
+                it.indexes.first().map_or(0, |index| u64::from(index.state_version) + 1)
             }),
             reasons: Mutex::default(),
         }
@@ -96,6 +103,15 @@ impl EntityReports {
             if primaries
                 .any(|primary| reports.get(primary.name()).and_then(|it| it.get(kind)) != Some(fingerprint))
             {
+                kinds.insert(kind.clone());
+            }
+        }
+
+        // Nodes of 0.1.7 report no versions.
+        let versions = self.state_versions.exchange(snapshot);
+        let mut first = BTreeMap::new();
+        for (kind, version) in versions.values().flatten() {
+            if *first.entry(kind).or_insert(version) != version {
                 kinds.insert(kind.clone());
             }
         }

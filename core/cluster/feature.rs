@@ -58,11 +58,13 @@ pub enum Feature {
     Batches,
     /// The node knows silent members, and expects the name directories on the voters.
     Grace,
+    /// The node names an index by its address, and takes samples of indexes.
+    IndexSamples,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -86,6 +88,7 @@ impl Feature {
         Self::EffectControl,
         Self::Batches,
         Self::Grace,
+        Self::IndexSamples,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -114,6 +117,7 @@ impl Feature {
             Self::EffectControl => "effect-control",
             Self::Batches => "batches",
             Self::Grace => "grace",
+            Self::IndexSamples => "index-samples",
         }
     }
 

@@ -4,18 +4,20 @@
 //! |---|---|---|
 //! | one for each index | a value, then its entity's key | length of the value (u16) |
 //! | [`MARKS`] | `index:`, then that collection | [`Progress`] |
-//! | [`MARKS`] | [`STAMP`] | the last epoch whose primary maintained the indexes |
+//! | [`MARKS`] | [`STAMP`] | [`Stamp`] |
+//! | [`MARKS`] | [`UNSAMPLED`] | nothing |
 
 pub mod found;
 mod parts;
 pub mod requests;
+mod stamp;
 
 use bytes::Buf;
 
 pub use self::parts::PartType;
+pub use self::stamp::Stamp;
 #[cfg(doc)]
 use super::mail::MARKS;
-use crate::ids::Epoch;
 use crate::table::{CollectionId, Row};
 use crate::wire::StableHasher;
 
@@ -27,6 +29,8 @@ pub const VALUES_MAX: usize = 64;
 pub const INDEXES_MAX: usize = 16;
 /// Key of the stamp.
 pub const STAMP: &[u8] = b"index.stamp";
+/// Key of a row that exists while a primary has changed indexes whose samples have not ended.
+pub const UNSAMPLED: &[u8] = b"index.unsampled";
 
 const PROGRESS: &[u8] = b"index:";
 const COLLECTION_PREFIX: &[u8; 8] = b"tumen.ix";
@@ -42,8 +46,10 @@ pub struct IndexInfo {
     pub parts: &'static [PartType],
     /// True if HTTP offers it.
     pub is_http: bool,
-    /// Hash of its kind, name, types, version and function. A lookup needs the same one on every primary.
+    /// Its [`fingerprint`]. A lookup needs the same one on every primary.
     pub fingerprint: u64,
+    /// The `STATE_VERSION` of its kind.
+    pub state_version: u32,
 }
 
 /// How far one partition has built an index.
@@ -64,10 +70,21 @@ pub enum Progress {
 }
 
 impl IndexInfo {
-    /// The collection of its rows. A migration can change any value, so each version of the states has its own.
-    pub const fn collection(&self, state_version: u32) -> CollectionId {
-        let number = self.fingerprint.wrapping_add(state_version as u64);
-        CollectionId(((u64::from_be_bytes(*COLLECTION_PREFIX) as u128) << 64 | number as u128).to_be_bytes())
+    /// The collection of its rows.
+    pub const fn collection(&self) -> CollectionId {
+        let prefix = u64::from_be_bytes(*COLLECTION_PREFIX) as u128;
+        CollectionId((prefix << 64 | self.fingerprint as u128).to_be_bytes())
+    }
+
+    /// Its fingerprint without the version of the states. The requests of 0.1.7 name an index by it.
+    pub const fn unversioned(&self) -> u64 {
+        self.fingerprint.wrapping_sub(self.state_version as u64)
+    }
+
+    /// Returns whether a collection has this index for another version of the states.
+    pub fn is_other_version(&self, collection: CollectionId) -> bool {
+        let fingerprint = u128::from_be_bytes(collection.0) as u64;
+        fingerprint != self.fingerprint && u32::try_from(fingerprint.wrapping_sub(self.unversioned())).is_ok()
     }
 }
 
@@ -109,27 +126,31 @@ impl Progress {
 }
 
 /// Computes [`IndexInfo::fingerprint`]. Nodes compare and store it, so it must never change.
-pub fn fingerprint(kind: &str, name: &str, parts: &[PartType], version: u32, source: &str) -> u64 {
+pub fn fingerprint(
+    kind: &str,
+    name: &str,
+    parts: &[PartType],
+    version: u32,
+    source: &str,
+    state_version: u32,
+) -> u64 {
     let mut hasher = StableHasher::new();
     [kind, name, source].into_iter().for_each(|text| hasher.write_str(text));
     hasher.write_u64(version.into());
     parts.iter().for_each(|part| hasher.write_u64(part.number()));
-    hasher.finish()
+    // A migration can change any value.
+    hasher.finish().wrapping_add(state_version.into())
+}
+
+/// The number by which a request names an index. It differs from [`IndexInfo::unversioned`], so a primary recognises a caller
+/// that has taken no sample.
+pub const fn address_of(fingerprint: u64) -> u64 {
+    !fingerprint
 }
 
 /// Returns whether a collection has the rows of an index.
 pub fn is_index(collection: CollectionId) -> bool {
     collection.0.starts_with(COLLECTION_PREFIX)
-}
-
-/// The stamp of an epoch.
-pub fn stamp_of(epoch: Epoch) -> Row {
-    Row::put(STAMP, &[&epoch.0.to_be_bytes()])
-}
-
-/// The epoch of a stamp.
-pub fn epoch_of(stamp: &Row) -> Option<Epoch> {
-    stamp.value().try_get_u64().ok().map(Epoch)
 }
 
 /// The row for one value of an entity.
@@ -142,4 +163,12 @@ pub fn split_row(row: &Row) -> Option<(&[u8], &str)> {
     let len = row.value().try_get_u16().ok()?;
     let (value, key) = row.key().split_at_checked(len.into())?;
     Some((value, std::str::from_utf8(key).ok()?))
+}
+
+/// Returns a key that is greater than the rows of the value `low`, and less than those of `high`. It ends at the first byte in which
+/// they differ, so repeated splits separate the first parts of tuples before the later ones. `None`: the values are equal.
+pub fn split_between(low: &[u8], high: &[u8], chance: u64) -> Option<Vec<u8>> {
+    let at = low.iter().zip(high).position(|(low, high)| low != high)?;
+    let step = chance.checked_rem(high[at].saturating_sub(low[at]).into())?;
+    Some([&low[..at], &[low[at] + 1 + step as u8]].concat())
 }

@@ -56,6 +56,11 @@ impl ItemChanges {
         Self { id, rows: rows.into_iter().collect() }
     }
 
+    /// Its collection.
+    pub const fn id(&self) -> CollectionId {
+        self.id
+    }
+
     /// Puts an item.
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
         self.rows.push(Row::put(key, &[value]));

@@ -3,7 +3,11 @@
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 use quote::{ToTokens, format_ident, quote, quote_spanned};
 use syn::ext::IdentExt;
-use syn::{Attribute, Error, ImplItemFn, LitInt, Meta, ReceiverKind, Result, ReturnType, Signature, Type};
+use syn::token::Paren;
+use syn::{
+    Attribute, Error, ImplItemFn, LitInt, Meta, ReceiverKind, Result, ReturnType, Signature, Type,
+    parenthesized,
+};
 
 use crate::block::Target;
 use crate::block::function::{Options, output_span};
@@ -14,6 +18,15 @@ pub(super) struct Indexes {
     /// The statements that add them to `handlers`.
     pub(super) registrations: TokenStream,
     pub(super) lookups: TokenStream,
+}
+
+/// The options of the attribute.
+#[derive(Default)]
+struct IndexOptions {
+    /// The call that sets the version.
+    version: Option<TokenStream>,
+    /// The method whose name and tokens the fingerprint keeps.
+    former: Option<ImplItemFn>,
 }
 
 pub(super) fn is_index(function: &ImplItemFn) -> bool {
@@ -29,14 +42,17 @@ impl Indexes {
         if let Some(returned) = options.returned.first() {
             return Err(Error::new_spanned(returned, "an index is no message; remove this attribute"));
         }
-        let version = at_most_one(&marks)?.map(parse_version).transpose()?;
+        let IndexOptions { version, former } =
+            at_most_one(&marks)?.map(parse_options).transpose()?.unwrap_or_default();
         let http =
             at_most_one(&http)?.map(|it| it.meta.require_path_only().map(|_| quote!(.http()))).transpose()?;
         let output = target.resolve(output_of(&function.sig)?);
 
+        let first = former.as_ref().unwrap_or(&*function);
+        let first_name = first.sig.ident.unraw().to_string();
         let mut source = String::new();
-        write_source(function.sig.output.to_token_stream(), &mut source);
-        write_source(function.block.to_token_stream(), &mut source);
+        write_source(first.sig.output.to_token_stream(), &mut source);
+        write_source(first.block.to_token_stream(), &mut source);
 
         let ty = &target.ty;
         let method = &function.sig.ident;
@@ -52,7 +68,7 @@ impl Indexes {
         };
         let index = quote_spanned! {span=>
             ::tumen::index::Index::<#ty, #value>::#constructor
-                .source(#source).describe(#description) #version #http
+                .was(#first_name).source(#source).describe(#description) #version #http
         };
 
         let cfg = copy(&function.attrs, "cfg");
@@ -75,20 +91,28 @@ impl Indexes {
     }
 }
 
-/// Returns the call that sets the version, if the attribute has one.
-fn parse_version(attribute: &Attribute) -> Result<TokenStream> {
-    let mut call = TokenStream::new();
-    if !matches!(attribute.meta, Meta::Path(_)) {
-        attribute.parse_nested_meta(|option| {
-            if !option.path.is_ident("version") {
-                return Err(option.error("write #[index] or #[index(version = 2)]"));
-            }
-            let version: LitInt = option.value()?.parse()?;
-            call = quote!(.version(#version));
-            Ok(())
-        })?;
+fn parse_options(attribute: &Attribute) -> Result<IndexOptions> {
+    const USAGE: &str = "write #[index], #[index(version = 2)], or the whole former method as in \
+        #[index(was(fn due(&self) -> u64 { self.due }))]";
+    let mut options = IndexOptions::default();
+    if matches!(attribute.meta, Meta::Path(_)) {
+        return Ok(options);
     }
-    Ok(call)
+
+    attribute.parse_nested_meta(|option| {
+        if option.path.is_ident("version") && options.version.is_none() {
+            let version: LitInt = option.value()?.parse()?;
+            options.version = Some(quote!(.version(#version)));
+        } else if option.path.is_ident("was") && options.former.is_none() && option.input.peek(Paren) {
+            let method;
+            parenthesized!(method in option.input);
+            options.former = Some(method.parse().map_err(|why| Error::new(why.span(), USAGE))?);
+        } else {
+            return Err(option.error(USAGE));
+        }
+        Ok(())
+    })?;
+    Ok(options)
 }
 
 fn output_of(signature: &Signature) -> Result<&Type> {

@@ -34,6 +34,8 @@ use crate::node::Node;
 /// ```
 pub struct Index<E, V> {
     name: &'static str,
+    /// The name in its fingerprint.
+    first_name: &'static str,
     function: Function<E, V>,
     version: u32,
     source: &'static str,
@@ -73,13 +75,19 @@ impl<E: Entity, V: IndexValue> Index<E, V> {
     }
 
     const fn of(name: &'static str, function: Function<E, V>) -> Self {
-        Self { name, function, version: 1, source: "", description: "", is_http: false }
+        Self { name, first_name: name, function, version: 1, source: "", description: "", is_http: false }
     }
 
     /// Sets the version of the function. Default: 1. Change it whenever the function changes, so that the index is rebuilt.
     #[must_use]
     pub const fn version(self, version: u32) -> Self {
         Self { version, ..self }
+    }
+
+    /// Declares that the index had another name. It keeps its rows, and nodes with either name answer each other.
+    #[must_use]
+    pub const fn was(self, first_name: &'static str) -> Self {
+        Self { first_name, ..self }
     }
 
     /// Offers lookups over HTTP.
@@ -122,9 +130,10 @@ impl<E: Entity, V: IndexValue> Index<E, V> {
     }
 
     fn info(&self) -> IndexInfo {
-        let Self { name, version, source, description, is_http, .. } = *self;
-        let fingerprint = fingerprint(E::KIND, name, V::PARTS, version, source);
-        IndexInfo { name, description, parts: V::PARTS, is_http, fingerprint }
+        let Self { name, first_name, version, source, description, is_http, .. } = *self;
+        let state_version = E::STATE_VERSION;
+        let fingerprint = fingerprint(E::KIND, first_name, V::PARTS, version, source, state_version);
+        IndexInfo { name, description, parts: V::PARTS, is_http, fingerprint, state_version }
     }
 }
 
@@ -144,6 +153,10 @@ pub(crate) enum DeclarationError {
     InvalidName { kind: &'static str, name: &'static str, why: NameError },
     #[error("{kind} has two indexes with the name {name:?}: rename one of them")]
     SameName { kind: &'static str, name: &'static str },
+    #[error(
+        "the indexes {first:?} and {name:?} of {kind} are the same one by their `was`: remove one of them"
+    )]
+    SameIndex { kind: &'static str, first: &'static str, name: &'static str },
 }
 
 /// Returns the mistake in the indexes of a kind.
@@ -151,10 +164,13 @@ pub(crate) fn check_declarations(kind: &'static str, indexes: &[IndexInfo]) -> R
     if indexes.len() > INDEXES_MAX {
         return Err(DeclarationError::TooMany { kind, count: indexes.len() });
     }
-    for (at, &IndexInfo { name, .. }) in indexes.iter().enumerate() {
+    for (at, &IndexInfo { name, fingerprint, .. }) in indexes.iter().enumerate() {
         Kind::new(name).map_err(|why| DeclarationError::InvalidName { kind, name, why })?;
         if indexes[..at].iter().any(|other| other.name == name) {
             return Err(DeclarationError::SameName { kind, name });
+        }
+        if let Some(other) = indexes[..at].iter().find(|other| other.fingerprint == fingerprint) {
+            return Err(DeclarationError::SameIndex { kind, first: other.name, name });
         }
     }
     Ok(())

@@ -131,6 +131,13 @@ fn describe(part: PartType) -> String {
     }
 }
 
+/// Splits a row into its encoded value and its entity's key.
+pub(crate) fn split_value<'a>(parts: &[PartType], row: &'a [u8]) -> Option<(&'a [u8], &'a str)> {
+    let mut key = row;
+    read_value(parts, &mut key)?;
+    Some((&row[..row.len() - key.len()], std::str::from_utf8(key).ok()?))
+}
+
 pub(super) fn read_value(parts: &[PartType], from: &mut &[u8]) -> Option<Value> {
     match parts {
         [part] => read_part(*part, from),

@@ -5,14 +5,19 @@
 //!               └─ no answer ─▶ the caller asks these partitions itself, and so follows their failover
 //! ```
 
+mod agreements;
+
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use tumen_actors::entities::EntityKinds;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::index::requests::{
     CHECK, Check, Checked, FIND, Find, Findings, OTHER_PROGRAM, Wanted,
@@ -21,6 +26,7 @@ use tumen_core::partitions::request::MessageId;
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{NodeName, PartitionId};
 
+use self::agreements::{Agreements, primaries};
 use super::cluster_client::ClusterClient;
 use super::message_names::is_unknown_type;
 use super::partition_client::PartitionClient;
@@ -37,6 +43,7 @@ const CONCURRENCY: usize = 256;
 pub(crate) struct IndexClient {
     cluster: ClusterClient,
     partitions: PartitionClient,
+    agreements: Arc<Agreements>,
 }
 
 /// A request for several partitions.
@@ -48,8 +55,9 @@ struct Inquiry {
 }
 
 impl IndexClient {
-    pub(super) const fn new(cluster: ClusterClient, partitions: PartitionClient) -> Self {
-        Self { cluster, partitions }
+    pub(super) fn new(cluster: ClusterClient, partitions: PartitionClient, kinds: &EntityKinds) -> Self {
+        let agreements = Arc::new(Agreements::new(partitions.clone(), cluster.own_name().clone(), kinds));
+        Self { cluster, partitions, agreements }
     }
 
     pub(crate) fn call_deadline(&self) -> Duration {
@@ -60,35 +68,74 @@ impl IndexClient {
         Ok(self.partitions.snapshot().ok_or(RouteError::NoPlan)?.users().spec.partitions)
     }
 
-    /// Returns the merged answers of all partitions.
+    /// Returns the merged answers of all partitions. They are not ready if a primary's values differ from this program's.
     pub(crate) fn find<'a>(&'a self, find: &'a Find, within: Duration) -> BoxFuture<'a, Result<Findings>> {
         Box::pin(async move {
-            let snapshot = self.partitions.snapshot().ok_or(RouteError::NoPlan)?;
-            let mut by_node = BTreeMap::<&NodeName, Vec<PartitionId>>::new();
-            for partition in (0..snapshot.users().spec.partitions).map(PartitionId::user) {
-                let primary = snapshot.primary_of(partition).map(|(boot, _)| &boot.node);
-                by_node.entry(primary.unwrap_or(self.cluster.own_name())).or_default().push(partition);
-            }
+            let deadline = Instant::now() + within;
+            loop {
+                let before = self.partitions.snapshot().ok_or(RouteError::NoPlan)?;
+                let mut findings = self.ask_nodes(&before, find, deadline - Instant::now()).await?;
+                if findings.unready == 0 {
+                    match self.agreements.difference(find.index, &before, deadline).await {
+                        Ok(None) => {}
+                        Ok(Some(difference)) => findings = Findings::hindered(difference),
+                        Err(why) => findings = Findings::hindered(format!("its sample has failed: {why}")),
+                    }
+                }
 
-            let asked: Vec<_> = by_node
-                .into_iter()
-                .map(|(node, partitions)| self.ask_node(node, partitions, find, within))
-                .collect();
-            Ok(Findings::merge(&try_join_all(asked).await?, find.wanted))
+                // After a move, a boot without a sample may have answered, or one that knows the index by another number.
+                let after = self.partitions.snapshot().ok_or(RouteError::NoPlan)?;
+                let has_same_boots = || {
+                    let sampled = primaries(&before);
+                    primaries(&after).iter().all(|boot| sampled.contains(boot))
+                };
+                if after.version == before.version || findings.unready == 0 && has_same_boots() {
+                    return Ok(findings);
+                }
+            }
         })
     }
 
     /// Continues the comparison of an index in one partition. `None`: it is not ready there.
     pub(crate) async fn check(&self, partition: PartitionId, check: &Check) -> Result<Option<Checked>> {
         let deadline = Instant::now() + self.call_deadline();
-        Ok(self.call::<Option<Checked>>(partition, CHECK, check, deadline).await?.flatten())
+        let snapshot = self.partitions.snapshot().ok_or(RouteError::NoPlan)?;
+        let primary = snapshot.primary_of(partition).map_or(self.cluster.own_name(), |(boot, _)| &boot.node);
+        let check =
+            Check { index: self.agreements.address(check.index, &snapshot, primary), ..check.clone() };
+        Ok(self.call::<Option<Checked>>(partition, CHECK, &check, deadline).await?.flatten())
     }
 
     /// Answers an [`Inquiry`]. `None`: it has failed, and its sender finds out why.
     pub(super) async fn answer(&self, request: &[u8]) -> Option<Vec<u8>> {
         let Inquiry { find, partitions, within } = unpack(request)?;
         let deadline = Instant::now().checked_add(within)?;
-        pack(&self.ask_partitions(&partitions, &find, deadline).await.ok()?)
+        let findings = self.ask_partitions(&partitions, &find, deadline).await.ok()?;
+
+        // A caller of 0.1.7 takes no sample, so this node takes one of its partitions.
+        if findings.unready == 0
+            && let Some(fingerprint) = self.agreements.fingerprint_of_unversioned(find.index)
+            && let Some(snapshot) = self.partitions.snapshot()
+            && let Ok(Some(difference)) = self.agreements.difference(fingerprint, &snapshot, deadline).await
+        {
+            return pack(&Findings::hindered(difference));
+        }
+        pack(&findings)
+    }
+
+    async fn ask_nodes(&self, snapshot: &Snapshot, find: &Find, within: Duration) -> Result<Findings> {
+        let mut by_node = BTreeMap::<&NodeName, Vec<PartitionId>>::new();
+        for partition in (0..snapshot.users().spec.partitions).map(PartitionId::user) {
+            let primary = snapshot.primary_of(partition).map(|(boot, _)| &boot.node);
+            by_node.entry(primary.unwrap_or(self.cluster.own_name())).or_default().push(partition);
+        }
+
+        let ask = |(node, partitions)| {
+            let find = Find { index: self.agreements.address(find.index, snapshot, node), ..find.clone() };
+            async move { self.ask_node(node, partitions, &find, within).await }
+        };
+        let asked: Vec<_> = by_node.into_iter().map(ask).collect();
+        Ok(Findings::merge(&try_join_all(asked).await?, find.wanted))
     }
 
     async fn ask_node(

@@ -194,7 +194,7 @@ async fn start_node(
     let inquiries = Arc::new(Inquiries {
         loads: Loads::new(cluster.clone(), entities.clone()),
         views: Views::new(cluster.clone(), Arc::clone(&readiness)),
-        indexes: IndexClient::new(cluster.clone(), partitions.clone()),
+        indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
         purges: Purges::new(cluster.clone(), partitions.clone()),
         declarations: singletons::Declarations::new(cluster.clone(), &singletons),
         set_aside: SetAsideData::new(cluster.clone()),

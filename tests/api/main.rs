@@ -10,6 +10,7 @@ mod entity_commands;
 mod events;
 mod gone;
 mod handover;
+mod hanging_indexes;
 mod http_calls;
 mod life;
 mod lone_node;

@@ -1,6 +1,7 @@
 //! Indexes: the forms of lookups, and the failures of an index function.
 
 mod builds;
+mod deploys;
 mod queries;
 mod storm;
 mod values;

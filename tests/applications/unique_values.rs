@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 
-use crate::SECOND;
+use crate::{SECOND, assert_fails};
 
 /// Its key is an address.
 #[derive(Default, Serialize, Deserialize)]
@@ -39,11 +39,20 @@ struct User {
 
 #[tumen::entity("user")]
 impl User {
+    #[index]
+    fn email(&self) -> Option<&str> {
+        self.email.as_deref()
+    }
+
     fn change_email(&mut self, cx: &mut EntityContext<Self>, address: String) -> Result<()> {
         if self.wanted.is_some() {
             return Err(Error::rejected("another change is under way"));
         }
         let address = self.wanted.insert(address.to_lowercase());
+        // `granted` must not fail, so refuse here what a key or the index can't take.
+        if !(1..=254).contains(&address.len()) {
+            return Err(Error::rejected("an address has 1 to 254 bytes"));
+        }
         let user = cx.key().to_owned();
         cx.send_to::<Email>(address.as_str()).claim(user)
     }
@@ -67,6 +76,26 @@ fn the_guide_has_this_recipe() {
     let source = include_str!("unique_values.rs");
     let recipe = &source[source.find("/// Its key").unwrap()..source.find("\n#[test]").unwrap()];
     assert!(include_str!("../../docs/guide/indexes.md").contains(recipe));
+}
+
+#[tokio::test]
+async fn an_address_that_the_index_would_refuse_fails_at_the_first_step() {
+    let setup = |node: tumen::Builder| node.partitions(2).register::<Email>().register::<User>();
+    let cluster = TestCluster::new(1).seed(1).start(setup).await;
+    let node = cluster.node(0);
+    let user = node.entity::<User>("ann");
+
+    // The second one grows in lower case.
+    for address in ["x".repeat(600), "İ".repeat(127), String::new()] {
+        assert_fails(user.change_email(address).await, "1 to 254 bytes");
+    }
+    assert_eq!(node.entities::<Email>().count("").await.unwrap(), 0);
+
+    // A zero takes two bytes in an index, so no address needs more room there.
+    let longest = "\0".repeat(254);
+    user.change_email(longest.clone()).await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(node.find::<User>().by_email(longest).count().await.unwrap(), 1);
 }
 
 #[tokio::test]

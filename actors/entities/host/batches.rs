@@ -217,7 +217,7 @@ impl EntityHost {
         let mut moves = None;
         if let Some(Update { record: next, items, letters, mut indexes }) = update {
             self.indexes.complete(&self.partition, activation, &mut indexes);
-            indexes.iter().for_each(|changes| self.indexes.handle_changes(changes, &self.alarm));
+            indexes.iter_mut().for_each(|changes| self.indexes.handle_changes(changes, &self.alarm));
             let mut entry = self.batch.begin_entry(&self.partition.records);
             let planned = moves_with(letters);
             // The check for room comes last, so that it counts the record, the items and the letters together.

@@ -1,94 +1,108 @@
-//! Opens the indexes of a partition, builds and checks them in the background, and admits lookups.
+//! Opens the indexes of a partition, samples, builds and checks them in the background, and admits lookups.
 //!
 //! ```text
-//!  new primary ─▶ stamp ─┬─ the former primary maintained the index ─▶ it stays, and is checked once
-//!                        └─ otherwise ─▶ its rows are deleted ─▶ Building ─▶ Ready
-//!
-//!  a round:  the node's turn ─▶ pause ─▶ a reader thread fills the caches ─▶ the worker reads again, and logs
+//!  new primary ─▶ stamp ─┬─ the former primary maintained the index ─▶ sample ─▶ it answers, and is checked once
+//!                        │                                               └─ a difference, in any partition of the node ─┐
+//!                        └─ otherwise ─▶ its rows are deleted ─▶ Building ─▶ Ready        ◀─────────────────────────────┘
 //! ```
 //!
 //! The methods that log must run while no handler has ended without being logged, because they read the table.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+mod maintained;
+mod opening;
+
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use tokio::sync::OwnedMutexGuard;
-use tumen_core::cluster::format::needs_upgrade;
-use tumen_core::entities::index::requests::{
-    Check, CheckCursor, Checked, Find, Findings, OTHER_PROGRAM, Wanted,
-};
-use tumen_core::entities::index::{Progress, STAMP, stamp_of};
-use tumen_core::entities::mail::MARKS;
+use tumen_core::entities::index::requests::{Check, Checked, Find, Findings, OTHER_PROGRAM, Wanted};
+use tumen_core::entities::index::{Progress, address_of};
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::transaction::Transaction;
-use tumen_core::table::Row;
-use tumen_core::table::collections::ItemChanges;
 
+use self::maintained::{Comparison, Maintained, Round, Sample};
 use super::activations::Activation;
 use super::partition::Partition;
 use super::reads::Reads;
 use crate::alarm::Alarm;
 use crate::calls::delivery::{Answer, Delivery};
-use crate::calls::state_machine::DurableLog;
 use crate::entities::index::changes::IndexChanges;
-use crate::entities::index::rounds::Built;
-use crate::entities::index::{Index, stamped_epoch};
+use crate::entities::index::{Distrusted, Index, stamp_of};
 use crate::entities::store::{encode_reply, malformed};
-use crate::table::{Table, from_caches};
-use crate::{codec, upkeep};
+use crate::table::from_caches;
+use crate::{codec, upkeep, watch};
 
-/// Pause between two rounds of the builds of a node.
-const BUILD_PAUSE: Duration = Duration::from_millis(1);
-/// Pause between two rounds of its checks.
-const CHECK_PAUSE: Duration = Duration::from_millis(100);
 /// Pause before work that has failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Time for which a handover waits for samples.
+const FINISH_WITHIN: Duration = Duration::from_millis(500);
+/// Number of jobs above which a requested check is `Overloaded`.
+const JOBS_MAX: usize = 1024;
 
 pub(super) struct Indexes {
     all: Vec<Maintained>,
-    /// The reason why the table lacks this epoch's stamp.
+    /// The reason why the table lacks this epoch's stamp, or has rows that the node distrusts.
     not_open: Option<CallError>,
-    /// Ends when the next step may run.
+    /// Ends when the next round may run.
     next: Option<BoxFuture<'static, Step>>,
+    /// The samples, the checks that were requested, and the wait for a difference in another partition.
+    jobs: FuturesUnordered<BoxFuture<'static, Step>>,
     /// True if a write has made a build begin again.
     needs_plan: bool,
     /// True if it has opened the indexes late or again, as after damaged rows were given up.
     may_have_lost_rows: bool,
-}
-
-struct Maintained {
-    index: Index,
-    /// The progress of this primary's check. `None`: it has ended, or the index is new.
-    check: Option<CheckCursor>,
-    /// The entities at which the build has stopped.
-    failed: Vec<(String, String)>,
-    /// The error of the last round.
-    error: Option<CallError>,
-    /// True from a round that failed until [`Step::Retry`].
-    is_paused: bool,
-    /// True if lookups are refused. Its kind counts such indexes.
-    is_unready: bool,
+    /// True until it has deleted the indexes that the former primary has changed without their samples.
+    was_unsampled: bool,
 }
 
 enum Step {
-    Round { place: usize, turn: OwnedMutexGuard<()> },
+    Round {
+        place: usize,
+        round: Round,
+        turn: OwnedMutexGuard<()>,
+    },
+    Sampled {
+        place: usize,
+        comparison: Comparison,
+    },
+    Checked {
+        place: usize,
+        comparison: Comparison,
+        delivery: Box<Delivery>,
+    },
+    /// A partition of the node has found a difference.
+    Distrusted(watch::Receiver<Distrusted>),
     Retry,
 }
 
 impl Indexes {
     pub(super) fn new(partition: &Partition) -> Self {
-        let all = Index::all(partition.records.kinds()).map(Maintained::new).collect();
-        let mut indexes =
-            Self { all, not_open: None, next: None, needs_plan: false, may_have_lost_rows: false };
+        let kinds = partition.records.kinds();
+        let mut indexes = Self {
+            all: Index::all(kinds).map(Maintained::new).collect(),
+            not_open: None,
+            next: None,
+            jobs: FuturesUnordered::new(),
+            needs_plan: false,
+            may_have_lost_rows: false,
+            was_unsampled: opening::has_unsampled_changes(partition)
+                && opening::own_stamp(partition).is_none(),
+        };
+        if indexes.exist() {
+            indexes.await_difference(kinds.hosting.indexes.distrusted.subscribe());
+        }
         indexes.plan(partition);
         indexes.may_have_lost_rows = false;
         indexes
+    }
+
+    /// Returns whether the program has any.
+    pub(super) const fn exist(&self) -> bool {
+        !self.all.is_empty()
     }
 
     /// Completes the changes of a handler. An active entity whose record was given up has no rows, and is about to be stored again.
@@ -110,7 +124,9 @@ impl Indexes {
     }
 
     /// These changes are about to be logged.
-    pub(super) fn handle_changes(&mut self, changes: &IndexChanges, alarm: &Alarm) {
+    pub(super) fn handle_changes(&mut self, changes: &mut IndexChanges, alarm: &Alarm) {
+        changes.is_unsampled =
+            self.all.iter().any(|it| it.sample != Sample::Passed && changes.has_rows_of(&it.index));
         if changes.rebuilds() {
             self.needs_plan = true;
             alarm.wake();
@@ -123,11 +139,25 @@ impl Indexes {
         if std::mem::take(&mut self.needs_plan) {
             self.run(partition, Step::Retry);
         }
-        while let Some(Poll::Ready(step)) =
-            self.next.as_mut().map(|next| next.poll_unpin(&mut alarm.context()))
-        {
+        while let Some(step) = self.next_step(alarm) {
             self.run(partition, step);
         }
+    }
+
+    /// Lets the samples end before a handover, because the next primary rebuilds indexes that were changed without them.
+    pub(super) async fn finish_samples(&mut self, partition: &Partition) {
+        if !opening::has_unsampled_changes(partition) {
+            return;
+        }
+        let finishing = async {
+            while self.all.iter().any(|it| it.sample == Sample::Running)
+                && let Some(step) = self.jobs.next().await
+            {
+                self.run(partition, step);
+            }
+        };
+        _ = tokio::time::timeout(FINISH_WITHIN, finishing).await;
+        partition.log.flush();
     }
 
     /// Answers a [`Find`], or passes it to a reader thread.
@@ -142,7 +172,9 @@ impl Indexes {
         };
         let (place, ready) = match self.admit(partition, find.index) {
             Ok(admitted) => admitted,
-            Err(unready) => return Some(Answer { delivery, reply: encode_reply(&unready) }),
+            Err(unready) => {
+                return Some(Answer { delivery, reply: unready.and_then(|it| encode_reply(&it)) });
+            }
         };
 
         let index = &self.all[place].index;
@@ -156,78 +188,129 @@ impl Indexes {
         None
     }
 
-    /// Brings the rows of a [`Check`] into the caches.
-    pub(super) fn prefetch_check(&self, reads: &Reads, delivery: Delivery) {
-        let check = codec::decode_body::<Check>(&delivery.body).ok();
-        let round =
-            check.and_then(|check| Some((self.all[self.place_of(check.index)?].index.clone(), check.after)));
-        reads.prefetch(delivery, move |table| {
-            if let Some((index, after)) = round
-                && table.read().has_files()
-            {
-                drop(index.check_round(table, &after));
+    /// Begins a [`Check`], or refuses it.
+    pub(super) fn handle_check(&mut self, partition: &Partition, delivery: Delivery) -> Option<Answer> {
+        let Ok(Check { index, after }) = codec::decode_body(&delivery.body) else {
+            return Some(Answer { delivery, reply: Err(malformed()) });
+        };
+        let reply = match self.admit(partition, index) {
+            Ok(_) if self.jobs.len() >= JOBS_MAX => Err(CallError::Overloaded),
+            Ok((place, _)) => {
+                let delivery = Box::new(delivery);
+                let check = self.all[place].compare(partition, Some(after));
+                self.jobs
+                    .push(check.map(move |comparison| Step::Checked { place, comparison, delivery }).boxed());
+                return None;
             }
-        });
+            Err(unready) => unready.and_then(|_| encode_reply(&None::<Checked>)),
+        };
+        Some(Answer { delivery, reply })
     }
 
-    /// Answers a [`Check`].
-    pub(super) fn handle_check(&mut self, partition: &Partition, body: &[u8]) -> Reply {
-        let Check { index, after } = codec::decode_body(body).map_err(|_| malformed())?;
-        let Ok((place, _)) = self.admit(partition, index) else { return encode_reply(&None::<Checked>) };
-        let checked = check_round(partition, &self.all[place].index, &after)?;
-        self.needs_plan |= checked.wrong.is_some();
-        encode_reply(&Some(checked))
-    }
-
-    /// Returns the place and the progress of an index that is ready, and otherwise its report.
-    fn admit(&mut self, partition: &Partition, fingerprint: u64) -> Result<(usize, Progress), Findings> {
-        let place = self.place_of(fingerprint).ok_or_else(|| Findings::hindered(OTHER_PROGRAM))?;
-        if !is_stamped(partition) {
+    /// Returns the place and the progress of an index that is ready. Otherwise it returns its report, or an error after which
+    /// the caller's router tries again.
+    fn admit(
+        &mut self,
+        partition: &Partition,
+        address: u64,
+    ) -> Result<(usize, Progress), Result<Findings, CallError>> {
+        if self.exist() && !opening::is_open(partition, &self.all) {
             self.plan(partition);
         }
+        let place = self.place_of(partition, address).ok_or_else(|| Ok(Findings::hindered(OTHER_PROGRAM)))?;
         if let Some(why) = &self.not_open {
-            return Err(Findings::hindered(why.to_string()));
+            return Err(Ok(Findings::hindered(why.to_string())));
         }
 
-        let Maintained { index, failed, error, .. } = &self.all[place];
+        let Maintained { index, sample, failed, error, .. } = &self.all[place];
+        let obstacle = error.as_ref().map(ToString::to_string);
         match index.progress(partition.records.table()).unwrap_or(Progress::NONE) {
-            ready @ Progress::Ready { .. } => Ok((place, ready)),
-            Progress::Building { indexed, .. } => Err(Findings {
+            ready @ Progress::Ready { .. } => match sample {
+                Sample::Passed => Ok((place, ready)),
+                Sample::Due | Sample::Running => {
+                    Err(obstacle.map(Findings::hindered).ok_or(CallError::NotReady))
+                }
+            },
+            Progress::Building { indexed, .. } => Err(Ok(Findings {
                 unready: 1,
                 indexed,
                 entities: partition.records.stored_count(index.kind.name).max(indexed),
                 failed: failed.clone(),
-                obstacle: error.as_ref().map(ToString::to_string),
+                obstacle,
                 ..Findings::default()
-            }),
+            })),
         }
     }
 
-    fn place_of(&self, fingerprint: u64) -> Option<usize> {
-        self.all.iter().position(|it| it.index.info().fingerprint == fingerprint)
+    fn place_of(&self, partition: &Partition, address: u64) -> Option<usize> {
+        let present = self.all.iter().position(|it| address_of(it.index.info().fingerprint) == address);
+        // A caller of 0.1.7 names no version of the states, and takes no sample. It means what such a primary has stored.
+        present.or_else(|| {
+            let stamp = stamp_of(partition.records.table());
+            let has_changed = |index: &Index| stamp.as_ref().is_some_and(|stamp| index.meaning_in(stamp) > 0);
+            self.all.iter().position(|it| it.index.info().unversioned() == address && !has_changed(&it.index))
+        })
+    }
+
+    #[inline]
+    fn next_step(&mut self, alarm: &Alarm) -> Option<Step> {
+        if !self.jobs.is_empty()
+            && let Poll::Ready(step) = self.jobs.poll_next_unpin(&mut alarm.context())
+        {
+            return step;
+        }
+        match self.next.as_mut()?.poll_unpin(&mut alarm.context()) {
+            Poll::Ready(step) => Some(step),
+            Poll::Pending => None,
+        }
     }
 
     fn run(&mut self, partition: &Partition, step: Step) {
         match step {
-            Step::Round { place, turn } => {
-                self.all[place].run_round(partition);
+            Step::Round { place, round, turn } => {
+                self.all[place].end_round(partition, round);
                 drop(turn);
             }
+            Step::Sampled { place, comparison } => self.all[place].end_sample(partition, comparison),
+            Step::Checked { place, comparison, delivery } => {
+                let reply = self.answer_check(partition, place, comparison);
+                return partition.log.finish_reads(vec![Answer { delivery: *delivery, reply }]);
+            }
+            Step::Distrusted(distrusted) => self.await_difference(distrusted),
             Step::Retry => self.all.iter_mut().for_each(|it| it.is_paused = false),
         }
         self.plan(partition);
     }
 
-    /// Chooses the next step: builds come first, then retries, then checks.
+    fn answer_check(&self, partition: &Partition, place: usize, comparison: Comparison) -> Reply {
+        let checked = self.all[place].conclude(partition, comparison);
+        encode_reply(&checked.map_err(|why| refused(why.to_string()))?)
+    }
+
+    fn await_difference(&self, mut distrusted: watch::Receiver<Distrusted>) {
+        self.jobs.push(Box::pin(async move {
+            // The partition holds the sender.
+            _ = distrusted.changed().await;
+            Step::Distrusted(distrusted)
+        }));
+    }
+
+    /// Begins the samples, and chooses the next round: builds come first, then retries, then checks.
     fn plan(&mut self, partition: &Partition) {
-        self.not_open = if is_stamped(partition) { None } else { self.open(partition).err() };
+        self.not_open = self.open(partition).err();
         let is_open = self.not_open.is_none();
-        for maintained in &mut self.all {
-            maintained.count(!is_open || !maintained.index.is_ready(partition.records.table()));
+        for (place, maintained) in self.all.iter_mut().enumerate() {
+            if is_open && maintained.sample == Sample::Due && !maintained.is_paused {
+                maintained.sample = Sample::Running;
+                let sample = maintained.compare(partition, None);
+                self.jobs.push(sample.map(move |comparison| Step::Sampled { place, comparison }).boxed());
+            }
+            maintained.count(!is_open || !maintained.may_answer(partition));
         }
 
-        let build = self.all.iter().position(|it| is_open && it.is_unready && !it.is_paused);
-        let check = self.all.iter().position(|it| it.check.is_some());
+        let may_run = |it: &Maintained| is_open && it.sample == Sample::Passed && !it.is_paused;
+        let build = self.all.iter().position(|it| may_run(it) && it.is_unready);
+        let check = self.all.iter().position(|it| may_run(it) && it.check.is_some());
         self.next = match build {
             None if !is_open || self.all.iter().any(|it| it.is_paused) => {
                 Some(upkeep::sleep(RETRY_PAUSE).map(|()| Step::Retry).boxed())
@@ -236,163 +319,18 @@ impl Indexes {
         };
     }
 
-    /// Logs the stamp. The same entry deletes each stored index that this program lacks, or that may have missed a write.
     fn open(&mut self, partition: &Partition) -> Result<(), CallError> {
-        let table = partition.records.table();
-        let stored = table.all_items(MARKS).flatten().filter_map(|row| Progress::index_of(row.key()));
-        let mut removed = BTreeSet::from_iter(stored);
-        if removed.is_empty() && self.all.is_empty() {
-            return Ok(());
+        if !opening::is_open(partition, &self.all) {
+            let was_stamped = opening::own_stamp(partition).is_some();
+            opening::open(partition, &mut self.all, self.was_unsampled)?;
+            self.was_unsampled = false;
+            self.may_have_lost_rows |= !was_stamped && self.exist();
         }
-
-        if !partition.log.has_tables() {
-            return Err(refused(needs_upgrade("an index")));
-        }
-        partition.check_first_entity()?;
-        let last_writer = partition.lock_log().former_epoch()?;
-        let is_trusted = stamped_epoch(table).is_some_and(|stamped| stamped >= last_writer);
-        // The replicas delete the stamp before rows are given up, and it must not return until those are gone.
-        if !is_trusted && table.needs_repair() {
-            return Err(refused("a partition has damaged files; `tumen doctor` says what to do"));
-        }
-
-        self.may_have_lost_rows = true;
-        let epoch = partition.slot.fence().epoch;
-        let mut rows = vec![if self.all.is_empty() { Row::deletion(STAMP) } else { stamp_of(epoch) }];
-        let mut begun = Vec::new();
-        for Maintained { index, check, .. } in &mut self.all {
-            removed.remove(&index.collection());
-            if is_trusted && index.progress(table).is_some() {
-                continue;
-            }
-            let is_empty = !table.read().has_files() && partition.records.stored_count(index.kind.name) == 0;
-            rows.push(if is_empty { ready(partition) } else { Progress::NONE }.to_row(index.collection()));
-            begun.push(index.collection());
-            *check = None;
-        }
-        rows.extend(removed.iter().map(|index| Row::deletion(&Progress::key_of(*index))));
-
-        tracing::debug!(partition = %partition.slot.fence().partition, is_trusted, ?begun, ?removed, "indexes opened");
-        log(partition, |entry| {
-            entry.clear(removed.into_iter().chain(begun))?;
-            entry.write_items(ItemChanges::of(MARKS, rows).into(), 0)
-        })
-    }
-}
-
-impl Maintained {
-    const fn new(index: Index) -> Self {
-        let check = Some(CheckCursor::START);
-        Self { index, check, failed: Vec::new(), error: None, is_paused: false, is_unready: false }
-    }
-
-    /// Waits for the node's turn, and reads the files that the next round needs.
-    fn prepare_round(&self, partition: &Partition, place: usize) -> BoxFuture<'static, Step> {
-        let table = partition.records.table().clone();
-        let hosting = &partition.records.kinds().hosting;
-        let turns = Arc::clone(if self.is_unready { &hosting.index_builds } else { &hosting.index_checks });
-        let pause = if self.is_unready { BUILD_PAUSE } else { CHECK_PAUSE };
-        // A build must not run ahead of the replicas.
-        let replicated = partition.log.wait_for_quorum(None).ok().flatten();
-
-        let index = self.index.clone();
-        let check = self.check.clone();
-        let prefetch = move |table: &Table| match index.progress(table) {
-            Some(Progress::Building { after, .. }) => drop(index.build_round(table, &after)),
-            _ => drop(check.map(|after| index.check_round(table, &after))),
-        };
-
-        Box::pin(async move {
-            if let Some((_, replicated)) = replicated {
-                _ = replicated.await;
-            }
-            let turn = turns.lock_owned().await;
-            tokio::time::sleep(pause).await;
-            let has_files = table.read().has_files();
-            if has_files {
-                table.run(prefetch).await;
-            }
-            Step::Round { place, turn }
-        })
-    }
-
-    fn run_round(&mut self, partition: &Partition) {
-        let result = match self.index.progress(partition.records.table()).unwrap_or(Progress::NONE) {
-            _ if !partition.slot.is_open() => Err(CallError::NotReady),
-            Progress::Building { after, indexed } => self.build(partition, &after, indexed),
-            Progress::Ready { .. } => self.continue_check(partition),
-        };
-        self.error = result.err();
-        self.is_paused = self.error.is_some() || !self.failed.is_empty();
-    }
-
-    fn build(&mut self, partition: &Partition, after: &str, indexed: u64) -> Result<(), CallError> {
-        let index = &self.index;
-        let Built { rows, entities, failed, next } = index.build_round(partition.records.table(), after)?;
-        if let Some((key, error)) = failed.first()
-            && self.failed.is_empty()
-        {
-            tracing::error!(
-                kind = index.kind.name, index = index.info().name, ?key, %error,
-                "entity cannot be indexed, lookups are refused: change or delete it, or deploy a version that can index it"
-            );
-        }
-        self.failed = failed;
-        if !self.failed.is_empty() {
-            return Ok(());
-        }
-
-        let progress = match next {
-            Some(after) => Progress::Building { after, indexed: indexed + entities },
-            None => ready(partition),
-        };
-        let rows = ItemChanges::of(index.collection(), rows);
-        log(partition, |entry| {
-            let growth = rows.growth();
-            entry.write_items(rows.into(), growth)?;
-            entry.write_items(ItemChanges::of(MARKS, [progress.to_row(index.collection())]).into(), 0)
-        })
-    }
-
-    fn continue_check(&mut self, partition: &Partition) -> Result<(), CallError> {
-        if let Some(after) = &self.check {
-            self.check = check_round(partition, &self.index, after)?.next;
+        if self.all.iter().all(|it| it.sample == Sample::Passed) {
+            opening::confirm_changes(partition)?;
         }
         Ok(())
     }
-
-    fn count(&mut self, is_unready: bool) {
-        let change = u64::from(is_unready).wrapping_sub(self.is_unready.into());
-        self.index.kind.counters.unready_indexes.fetch_add(change, Ordering::Relaxed);
-        self.is_unready = is_unready;
-    }
-}
-
-impl Drop for Maintained {
-    fn drop(&mut self) {
-        self.count(false);
-    }
-}
-
-/// Continues a comparison, and makes the build of a wrong index begin again.
-fn check_round(partition: &Partition, index: &Index, after: &CheckCursor) -> Result<Checked, CallError> {
-    let checked = index.check_round(partition.records.table(), after)?;
-    if let Some(key) = &checked.wrong {
-        let mut changes = IndexChanges::default();
-        changes.rebuild(index.collection());
-        log(partition, |entry| changes.write(entry))?;
-        tracing::warn!(
-            kind = index.kind.name,
-            index = index.info().name,
-            ?key,
-            "index differs from an entity and is rebuilt: its function is not pure, or has changed without a new version"
-        );
-    }
-    Ok(checked)
-}
-
-fn is_stamped(partition: &Partition) -> bool {
-    stamped_epoch(partition.records.table()) == Some(partition.slot.fence().epoch)
 }
 
 fn ready(partition: &Partition) -> Progress {

@@ -95,6 +95,17 @@ impl Reads {
         self.start_then(job, |()| Finished::Prefetched(Box::new(delivery)));
     }
 
+    /// As [`Self::prefetch`], for a job that waits for more than the disk.
+    pub(super) fn prefetch_with(&self, delivery: Delivery, job: impl Future<Output = ()> + Send + 'static) {
+        if self.jobs.len() >= JOBS_MAX {
+            return delivery.reply(Err(CallError::Overloaded));
+        }
+        self.jobs.push(Box::pin(async move {
+            job.await;
+            Finished::Prefetched(Box::new(delivery))
+        }));
+    }
+
     /// Answers a request with the result of a job.
     pub(super) fn answer_later(
         &self,

@@ -47,7 +47,9 @@ impl EntityHost {
 
             let Some(mut delivery) = rest.next() else { break };
             // These requests look at running handlers or may log, so the calls before them must have begun.
-            if nth % BATCH_LEN == 0 || [RESTORE, WAITERS, ORDER, DROP_ALL, FIND].contains(&delivery.message) {
+            if nth % BATCH_LEN == 0
+                || [RESTORE, WAITERS, ORDER, DROP_ALL, FIND, CHECK].contains(&delivery.message)
+            {
                 self.run_batch();
             }
 
@@ -55,6 +57,11 @@ impl EntityHost {
             match (self.admit(&delivery), delivery.message) {
                 (Err(refusal), _) => delivery.reply(Err(refusal)),
                 (Ok(()), CALL) => self.handle_call(delivery),
+                (Ok(()), message)
+                    if self.indexes.exist() && (message == RESTORE || Clear::is_id(message)) =>
+                {
+                    self.try_indexes(delivery);
+                }
                 (Ok(()), RESTORE) => self.prefetch(delivery, restores::prefetch_replaced),
                 (Ok(()), DELIVER) => self.arrivals.push(&mut self.mail, delivery),
                 (Ok(()), SEND) => {
@@ -69,7 +76,7 @@ impl EntityHost {
                 (Ok(()), FIND) => {
                     reads.extend(self.indexes.handle_find(&self.partition, &self.reads, delivery));
                 }
-                (Ok(()), CHECK) => self.indexes.prefetch_check(&self.reads, delivery),
+                (Ok(()), CHECK) => reads.extend(self.indexes.handle_check(&self.partition, delivery)),
                 (Ok(()), CUT) => self.cuts.handle(&self.partition, &mut self.mail, &self.reads, delivery),
                 (Ok(()), ORDER) => self.prefetch(delivery, orders::prefetch),
                 (Ok(()), LIST) => orders::handle_list(&self.partition, &self.mail, &self.reads, delivery),
@@ -178,10 +185,6 @@ impl EntityHost {
                 orders::carry_out(&self.partition, &mut self.mail, &self.active, &self.suspects, delivery);
             }
             DROP_DELAYED => delayed::handle_drop(&self.partition, &mut self.mail, delivery),
-            CHECK => {
-                let reply = self.indexes.handle_check(&self.partition, &delivery.body);
-                self.partition.log.finish_reads(vec![Answer { delivery, reply }]);
-            }
             RESTORE => self.write_parts(delivery),
             message if Clear::is_id(message) => self.clear_entities(delivery),
             _ => delivery.reply(Err(malformed())),

@@ -21,6 +21,7 @@ use crate::calls::delivery::{Answer, Delivery};
 use crate::calls::state_machine::DurableLog;
 use crate::codec;
 use crate::entities::index::changes::IndexChanges;
+use crate::entities::index::functions;
 use crate::entities::store::malformed;
 use crate::table::Table;
 
@@ -36,6 +37,18 @@ struct Replacement {
 type Replaced = SortedMap<String, Replacement>;
 
 impl EntityHost {
+    /// Tries the index functions on the records of a restore or a [`Clear`] first, because the worker must not hang in them.
+    pub(super) fn try_indexes(&self, delivery: Delivery) {
+        let table = self.partition.records.table().clone();
+        let kinds = self.partition.records.kinds().clone();
+        let body = delivery.body.clone();
+        let read = if Clear::is_id(delivery.message) { cleared_records } else { replaced_records };
+        self.reads.prefetch_with(delivery, async move {
+            let records = table.run(move |table| read(table, &body)).await;
+            functions::try_all(&kinds, &records).await;
+        });
+    }
+
     /// Answers a [`Clear`].
     pub(super) fn clear_entities(&mut self, delivery: Delivery) {
         // A running handler could store an entity behind the cursor.
@@ -60,7 +73,7 @@ impl EntityHost {
     }
 
     fn log_parts(&mut self, mut delivery: Delivery, parts: &[Bytes], reply: Bytes) {
-        let announce = |changes: &IndexChanges| self.indexes.handle_changes(changes, &self.alarm);
+        let announce = |changes: &mut IndexChanges| self.indexes.handle_changes(changes, &self.alarm);
         let (changes, replaced) = match restoring(&self.partition, &self.mail, &self.active, parts, announce)
         {
             Ok(restoring) => restoring,
@@ -126,6 +139,25 @@ pub(super) fn prefetch_cleared(table: &Table, body: &[u8]) {
     }
 }
 
+/// The records in an encoded list of parts, and those that they replace.
+fn replaced_records(table: &Table, body: &[u8]) -> Vec<EntityRecord> {
+    let parts: Vec<Bytes> = codec::decode_body(body).unwrap_or_default();
+    let mut records = Vec::new();
+    for part in parts.iter().filter_map(|bytes| ExportPart::decode(bytes)) {
+        let stored = table.entity(part.id()).ok().flatten();
+        if let ExportPart::Record(record) = part {
+            records.extend(stored);
+            records.push(record);
+        }
+    }
+    records
+}
+
+fn cleared_records(table: &Table, body: &[u8]) -> Vec<EntityRecord> {
+    prefetch_cleared(table, body);
+    next_to_clear(table, body).unwrap_or_default()
+}
+
 fn dropping(partition: &Partition, batch: &HandlerBatch) -> Result<Changes, CallError> {
     partition.check_first_entity()?;
     restore_stamp(partition).ok_or_else(|| CallError::Rejected(ONLY_IN_RESTORE.into()))?;
@@ -157,7 +189,7 @@ fn restoring(
     mail: &Mail,
     active: &Activations,
     parts: &[Bytes],
-    announce: impl FnOnce(&IndexChanges),
+    announce: impl FnOnce(&mut IndexChanges),
 ) -> Result<(Changes, Replaced), CallError> {
     partition.check_first_entity()?;
 
@@ -208,8 +240,8 @@ fn restoring(
         }
     }
 
-    let indexes = index_changes(partition, &replaced);
-    announce(&indexes);
+    let mut indexes = index_changes(partition, &replaced);
+    announce(&mut indexes);
     indexes.write(&mut changes)?;
 
     partition.check_room(&changes)?;

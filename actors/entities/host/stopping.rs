@@ -85,6 +85,7 @@ impl EntityHost {
             self.run_batch();
             self.partition.log.flush();
         }
+        self.indexes.finish_samples(&self.partition).await;
     }
 
     pub(super) fn deactivate(&mut self, place: ActivationPlace) {

@@ -1,7 +1,7 @@
 //! Derives the changes of a kind's indexes from an entity's former and next state. It reads no row.
 
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::index::{Progress, VALUE_LEN_MAX, VALUES_MAX, row_of};
+use tumen_core::entities::index::{Progress, UNSAMPLED, VALUE_LEN_MAX, VALUES_MAX, row_of};
 use tumen_core::entities::mail::MARKS;
 use tumen_core::partitions::refusal::{invalid, refused};
 use tumen_core::partitions::request::CallError;
@@ -9,7 +9,10 @@ use tumen_core::partitions::transaction::Transaction;
 use tumen_core::table::collections::ItemChanges;
 use tumen_core::table::{CollectionId, Row};
 
+use super::Index;
+use super::functions::{self, HANGS_AFTER, Lane};
 use crate::entities::kind::{EntityKind, EntityScope};
+use crate::entities::oversight::Oversight;
 use crate::supervision::{Panic, catch_panic};
 
 /// Length of the rows in one entry of a restore, in bytes. Beyond it they might not fit, so their index is rebuilt.
@@ -27,6 +30,9 @@ pub enum IndexError {
     /// The application's code panicked.
     #[error("its function panicked: {0}")]
     Panicked(String),
+    /// The application's code has not returned, for this entity or for too many others.
+    #[error("its function does not return within {HANGS_AFTER:?}")]
+    Hangs,
     /// A value has this many bytes.
     #[error("a value has {0} bytes, and at most {VALUE_LEN_MAX} are allowed")]
     TooLong(usize),
@@ -44,32 +50,38 @@ pub(in crate::entities) struct IndexChanges {
     len: usize,
     /// The indexes whose builds begin again.
     rebuilt: Vec<CollectionId>,
+    /// True if the rows of the former primary may have another meaning than these.
+    pub(in crate::entities) is_unsampled: bool,
 }
 
 impl IndexChanges {
     /// Returns the changes of a handler, or the reason why it fails.
-    pub(in crate::entities) fn of_handler(
-        kind: &EntityKind,
+    pub(in crate::entities) async fn of_handler(
+        oversight: &Oversight,
         scope: &mut EntityScope,
         former: Option<&EntityRecord>,
         record: &EntityRecord,
     ) -> Result<Option<Box<Self>>, CallError> {
-        if kind.indexes.is_empty() || has_same_state(former, record) {
+        let kind = &*oversight.kind;
+        if has_same_state(former, record) {
             return Ok(None);
         }
 
-        let next = values_of(kind, Some(record));
+        let next = values_in_write(oversight, Some(record)).await;
         for (index, values) in kind.indexes.iter().zip(&next) {
             let Err(error) = values else { continue };
             let why =
                 format!("the index {:?} refuses the new state: {error}; the entity is unchanged", index.name);
             return Err(match error {
                 IndexError::TooLong(_) | IndexError::TooMany(_) => invalid(why),
-                IndexError::Unreadable(_) | IndexError::Panicked(_) => refused(why),
+                IndexError::Unreadable(_) | IndexError::Panicked(_) | IndexError::Hangs => refused(why),
             });
         }
 
-        let known = scope.index_values.take().unwrap_or_else(|| values_of(kind, former));
+        let known = match scope.index_values.take() {
+            Some(known) => known,
+            None => values_in_write(oversight, former).await,
+        };
         let mut changes = Self::default();
         if scope.log.has_tables() {
             changes.add(kind, record, &known, &next);
@@ -88,7 +100,8 @@ impl IndexChanges {
         if kind.indexes.is_empty() || has_same_state(former, record) {
             return;
         }
-        if self.len > RESTORED_LEN_MAX {
+        // These records have been tried on another thread, unless the function has hung there.
+        if self.len > RESTORED_LEN_MAX || functions::hangs_in(kind) {
             self.rebuild_all(kind);
         } else {
             self.add(kind, record, &values_of(kind, former), &values_of(kind, Some(record)));
@@ -104,7 +117,7 @@ impl IndexChanges {
     ) {
         let key = record.kind_and_key().1;
         for (index, values) in kind.indexes.iter().zip(former.iter().zip(next)) {
-            let collection = index.collection(kind.state_version);
+            let collection = index.collection();
             match values {
                 (Ok(former), Ok(next)) if former == next => {}
                 (Ok(former), Ok(next)) => {
@@ -125,14 +138,18 @@ impl IndexChanges {
     }
 
     /// Deletes all rows of an index, so that its build begins again.
-    pub(in crate::entities) fn rebuild(&mut self, index: CollectionId) {
+    fn rebuild(&mut self, index: CollectionId) {
         if !self.rebuilt.contains(&index) {
             self.rebuilt.push(index);
         }
     }
 
     pub(in crate::entities) fn rebuild_all(&mut self, kind: &EntityKind) {
-        kind.indexes.iter().for_each(|index| self.rebuild(index.collection(kind.state_version)));
+        kind.indexes.iter().for_each(|index| self.rebuild(index.collection()));
+    }
+
+    pub(in crate::entities) fn has_rows_of(&self, index: &Index) -> bool {
+        self.rows.iter().any(|(rows, _)| rows.id() == index.collection())
     }
 
     pub(in crate::entities) const fn rebuilds(&self) -> bool {
@@ -143,6 +160,9 @@ impl IndexChanges {
         for (rows, growth) in self.rows {
             entry.write_items(rows.into(), growth)?;
         }
+        if self.is_unsampled {
+            entry.write_items(ItemChanges::of(MARKS, [Row::put(UNSAMPLED, &[])]).into(), 0)?;
+        }
         for index in self.rebuilt {
             entry.clear([index])?;
             entry.write_items(ItemChanges::of(MARKS, [Progress::NONE.to_row(index)]).into(), 0)?;
@@ -151,11 +171,28 @@ impl IndexChanges {
     }
 }
 
-/// The sorted values of an entity in each index of its kind.
+/// As [`values_of`], on this thread only if the node can spare it.
+async fn values_in_write(oversight: &Oversight, record: Option<&EntityRecord>) -> Vec<IndexValues> {
+    let kind = &oversight.kind;
+    let Some(record) = record.filter(|record| !record.is_deletion()) else { return values_of(kind, None) };
+    if let Some(_claim) = functions::claim_thread() {
+        return values_of(kind, Some(record));
+    }
+
+    let overseer = Some(oversight.watched.overseer());
+    let values = functions::run(Lane::Writes, overseer, kind, vec![record.clone()]).await;
+    let values = values.ok().and_then(|mut all| all.pop());
+    values.unwrap_or_else(|| vec![Err(IndexError::Hangs); kind.indexes.len()])
+}
+
+/// The sorted values of an entity in each index of its kind. It runs the application's code.
 pub(super) fn values_of(kind: &EntityKind, record: Option<&EntityRecord>) -> Vec<IndexValues> {
     let Some(record) = record.filter(|record| !record.is_deletion()) else {
         return vec![Ok(Vec::new()); kind.indexes.len()];
     };
+    if functions::hangs_for(record) {
+        return vec![Err(IndexError::Hangs); kind.indexes.len()];
+    }
     let why = match catch_panic(|| kind.code.index_values(record)) {
         Ok(Ok(all)) => return all.into_iter().map(|values| within_limits(values?)).collect(),
         Ok(Err(why)) => why.to_string(),
@@ -174,7 +211,7 @@ fn within_limits(mut values: Vec<Vec<u8>>) -> IndexValues {
     }
 }
 
-fn has_same_state(former: Option<&EntityRecord>, record: &EntityRecord) -> bool {
+pub(super) fn has_same_state(former: Option<&EntityRecord>, record: &EntityRecord) -> bool {
     let is_same =
         |former: &EntityRecord| former.version() == record.version() && former.state() == record.state();
     !record.is_deletion() && former.is_some_and(is_same)

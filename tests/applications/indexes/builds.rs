@@ -90,20 +90,22 @@ async fn a_build_names_the_entities_that_stop_it_until_they_are_mended() {
 
 #[tokio::test]
 async fn a_build_continues_after_a_restart_and_a_removed_index_frees_its_space() {
-    thread_local!(static HAS_SEEN_FIRST: Cell<bool> = const { Cell::new(false) });
+    thread_local!(static LIGHT_SEEN: Cell<usize> = const { Cell::new(0) });
     let index = ByWeight::new("up-to", |parcel, values| {
-        HAS_SEEN_FIRST.set(HAS_SEEN_FIRST.get() || parcel.weight == 1);
+        LIGHT_SEEN.set(LIGHT_SEEN.get() + usize::from(parcel.weight == 1));
         values.add(Vec::from_iter(0..parcel.weight));
     });
-    let mut weights = [64; 50];
-    weights[0] = 1;
-    weights[9] = 65;
+    // The first round has the 256 keys up to "59".
+    let mut weights = [1; 300];
+    weights[6..10].fill(2);
+    weights[60..99].fill(2);
+    weights[99] = 65;
     let cluster = one_node(None, &weights).await;
 
     let before = deploy(&cluster, Some(index)).await.admin().indexes().await;
-    assert!(HAS_SEEN_FIRST.take());
+    assert!(before[0].indexed == 256 && LIGHT_SEEN.take() >= 255, "{before:?}");
     assert_eq!(deploy(&cluster, Some(index)).await.admin().indexes().await, before);
-    assert!(!HAS_SEEN_FIRST.get());
+    assert!(LIGHT_SEEN.get() < 128, "only a sample is read again: {}", LIGHT_SEEN.get());
 
     let storage = async || http(&cluster, 0, "GET /cluster/storage", &[], "").await.1;
     assert!(storage().await.contains("tumen.indexes"));
