@@ -125,12 +125,22 @@ pub struct LeaseKeeper {
     on_newer_snapshot: Arc<dyn Fn(Version) + Send + Sync>,
     /// Returns true if the node is stopping permanently.
     is_stopping: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Returns true if a node may be able to grant this node's lease.
-    may_grant: GrantorFilter,
+    asking: GrantorFilter,
 }
 
-/// Returns true if a node may be able to grant this node's lease.
-pub type GrantorFilter = Arc<dyn Fn(&NodeBoot) -> bool + Send + Sync>;
+/// Returns when this node asks a peer for its lease.
+pub type GrantorFilter = Arc<dyn Fn(&NodeBoot) -> Asking + Send + Sync>;
+
+/// When this node asks a peer for its lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Asking {
+    /// Also while it knows no leader.
+    Freely,
+    /// Only if it knows that peer as the leader.
+    IfLeader,
+    /// Not at all.
+    Never,
+}
 
 /// State of the lease keeper.
 #[derive(Debug, Default)]
@@ -154,11 +164,11 @@ impl LeaseKeeper {
         to_self: LocalRequestHandler,
         on_newer_snapshot: Arc<dyn Fn(Version) + Send + Sync>,
         is_stopping: Arc<dyn Fn() -> bool + Send + Sync>,
-        may_grant: GrantorFilter,
+        asking: GrantorFilter,
     ) -> Self {
         let me = transport.local().node.clone();
         let clock = lease_guard.clock();
-        Self { me, lease, lease_guard, clock, transport, to_self, on_newer_snapshot, is_stopping, may_grant }
+        Self { me, lease, lease_guard, clock, transport, to_self, on_newer_snapshot, is_stopping, asking }
     }
 
     fn run_effects(
@@ -219,10 +229,11 @@ impl LeaseKeeper {
             return;
         }
         let mut sessions = self.transport.sessions();
+        sessions.retain(|session| (self.asking)(&session.peer) != Asking::Never);
         // A leader that is gone answers nothing, and there may be no message that names another one.
         let to = to.filter(|to| *to == self.me || sessions.iter().any(|session| session.peer.node == *to));
         let to = to.or_else(|| {
-            sessions.retain(|session| (self.may_grant)(&session.peer));
+            sessions.retain(|session| (self.asking)(&session.peer) == Asking::Freely);
             state.next_node = state.next_node.wrapping_add(1);
             // This node is included, because it may lead a cluster of its own.
             let at = state.next_node % (sessions.len() + 1);

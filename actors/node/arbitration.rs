@@ -10,6 +10,7 @@ mod borrowing;
 mod losses;
 mod peers;
 mod reports;
+mod sharing;
 mod store;
 mod takeover;
 
@@ -24,6 +25,7 @@ use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::snapshot::Snapshot;
 
 pub(super) use self::peers::{admits, ignores};
+pub(super) use self::sharing::{accepts_snapshot, handle_peer_up, may_ask_for_lease};
 use self::store::{Failure, Store};
 pub(super) use self::takeover::release;
 use super::parts::NodeParts;
@@ -31,6 +33,7 @@ use super::recovering;
 use super::settings::Settings;
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
 use crate::opaque::Opaque;
+use crate::transport::Cookies;
 use crate::{clock, upkeep};
 
 /// Interval between checks whether anything is due.
@@ -42,6 +45,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 pub(super) struct Arbitration {
     window: Duration,
     may_lose_data: bool,
+    cookies: Cookies,
     /// Locked from a read until the end of its swap.
     store: tokio::sync::Mutex<Store>,
     state: Mutex<State>,
@@ -61,14 +65,16 @@ struct State {
     is_ordered_to_found: bool,
     /// True while the record lets this node, as the leader, admit outsiders.
     admits_outsiders: bool,
+    /// The last time at which a session opened.
+    peer_up_at: Option<Moment>,
 }
 
 /// Starts the tasks of a node that has an arbiter.
 pub(super) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitration>) {
     let lifecycle = &parts.lifecycle;
     lifecycle.spawn_until_stopping(Arc::clone(arbitration).follow(Arc::clone(parts)));
+    lifecycle.spawn_until_stopping(borrowing::follow(Arc::clone(parts), Arc::clone(arbitration)));
     if !parts.identity.info.is_caller() {
-        lifecycle.spawn_until_stopping(borrowing::follow(Arc::clone(parts), Arc::clone(arbitration)));
         lifecycle.spawn_until_stopping(losses::follow(Arc::clone(parts), Arc::clone(arbitration)));
     }
 }
@@ -85,7 +91,8 @@ impl Arbitration {
             lease: settings.coordinator.lease,
         };
 
-        let store = Store::new(Arc::clone(&arbiter.store), settings.cluster.clone(), window / 4);
+        // With slower answers, one renewal after another would not keep a permit.
+        let store = Store::new(Arc::clone(&arbiter.store), settings.cluster.clone(), window / 2);
         let state = State {
             watch: Watch::new(config),
             failure: None,
@@ -95,8 +102,15 @@ impl Arbitration {
             may_found: false,
             is_ordered_to_found: false,
             admits_outsiders: false,
+            peer_up_at: None,
         };
-        Some(Self { window, may_lose_data: arbiter.may_lose_data, store: store.into(), state: state.into() })
+        Some(Self {
+            window,
+            may_lose_data: arbiter.may_lose_data,
+            cookies: arbiter.cookies.clone(),
+            store: store.into(),
+            state: state.into(),
+        })
     }
 
     async fn follow(self: Arc<Self>, parts: Arc<Opaque<NodeParts>>) {
@@ -117,6 +131,7 @@ impl Arbitration {
                 Ok(Action::TakeOver) => {
                     parts.lifecycle.spawn_until_stopping(Arc::clone(&self).take_over(Arc::clone(&parts)));
                 }
+                Ok(Action::Wait(Obstacle::OtherRecord)) => sharing::end_unless_member(&parts),
                 Ok(Action::Leave) => takeover::leave(&parts).await,
                 Ok(Action::Serve | Action::Renew(_) | Action::Wait(_)) | Err(_) => {}
             }
@@ -156,19 +171,35 @@ impl Arbitration {
     /// Reads the record, and renews it if that is due.
     async fn run_round(&self, parts: &NodeParts) -> Result<Action, Failure> {
         let mut store = self.store.lock().await;
-        self.read(parts, &mut store).await?;
-        if parts.identity.info.is_caller() || parts.runtime.lease_guard.is_leaving() {
-            return Ok(Action::Serve);
+        let (mut own, mut action) = self.decide(parts);
+        // A read would double the time of each renewal, and the swap itself finds out if another node has written.
+        if !store.has_written_last() || !matches!(action, Action::Renew(_)) {
+            self.read(parts, &mut store).await?;
+            (own, action) = self.decide(parts);
         }
 
-        let own = self.own(parts);
-        let action = self.state.lock().watch.decide(&own);
         if let Action::Renew(record) = &action
             && self.swap(parts, &mut store, record).await?
         {
-            self.state.lock().admits_outsiders = own.has_outsiders && matches!(own.role, Role::Leader(..));
+            let leads = matches!(own.role, Role::Leader(..));
+            let mut state = self.state.lock();
+            state.admits_outsiders = own.has_outsiders && leads;
+            if leads {
+                state.watch.handle_written_as_leader();
+            }
         }
         Ok(action)
+    }
+
+    fn decide(&self, parts: &NodeParts) -> (Own, Action) {
+        let own = self.own(parts);
+        let action = self.state.lock().watch.decide(&own);
+        let is_refused = matches!(action, Action::Wait(Obstacle::OtherRecord | Obstacle::Cookie));
+        let only_reads = parts.identity.info.is_caller() || parts.runtime.lease_guard.is_leaving();
+        if only_reads && !is_refused {
+            return (own, Action::Serve);
+        }
+        (own, action)
     }
 
     async fn read(&self, parts: &NodeParts, store: &mut Store) -> Result<(), Failure> {
@@ -192,13 +223,15 @@ impl Arbitration {
         let is_written =
             store.swap(record).await.inspect_err(|_| self.state.lock().watch.handle_failure())?;
         if is_written {
-            self.state.lock().watch.handle_written(parts.clock.now(), record.clone());
+            self.state.lock().watch.handle_written(parts.clock.now(), stamp, record.clone());
             parts
                 .runtime
                 .lease
                 .permit()
                 .handle_renewed(record.holder, stamp + self.window.min(record.window));
             parts.runtime.ports.lease_keeper.cast(LeaseKeeperMsg::Wake);
+        } else {
+            self.state.lock().watch.handle_outrun();
         }
         Ok(is_written)
     }
@@ -215,6 +248,7 @@ impl Arbitration {
         let may_admit = matches!(role, Role::Leader(..) | Role::Empty { .. });
         let has_outsiders = snapshot.is_some_and(arbiter::has_outsiders)
             || (may_admit && peers::reaches_outsider(parts, snapshot));
+        let snapshot_time = snapshot.map(|it| it.computed_at).unwrap_or_default();
         let bind_after = self.window + parts.runtime.lease.config().length;
 
         let mut state = self.state.lock();
@@ -224,7 +258,8 @@ impl Arbitration {
         state.admits_outsiders &= has_outsiders && may_admit;
         Own {
             now,
-            time: parts.clock.unix().max(snapshot.map(|it| it.computed_at).unwrap_or_default()),
+            time: parts.clock.unix().max(snapshot_time),
+            snapshot_time,
             random: clock::random_u64(),
             role,
             permit_left: permit_end.since(now),
@@ -233,6 +268,9 @@ impl Arbitration {
             has_data: info.shows(Mark::Replicates) || snapshot.is_some_and(|it| it.users().spec.replicated),
             may_lose_data: self.may_lose_data || state.is_ordered_to_found,
             addresses: snapshot.map_or_else(|| vec![info.address.clone()], addresses),
+            cookies: self.cookies.digests(),
+            may_ignore_cookie: state.is_ordered_to_found,
+            has_newcomer: state.peer_up_at.is_some_and(|at| now.since(at) < self.window / 5),
         }
     }
 

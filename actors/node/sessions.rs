@@ -151,6 +151,7 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
             lease_setting::handle_peer_up(parts, &peer);
             parts.runtime.replication.cluster_kinds().handle_peer_up(&peer);
             parts.admission.handle_accepted();
+            arbitration::handle_peer_up(parts);
             parts.view.record_session(&node, true);
             parts.identity.record_peer_cluster(&node, peer.member_of.clone());
             parts.transport.remember(&node.node, &peer.info.address);

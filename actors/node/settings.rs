@@ -26,7 +26,7 @@ use crate::names::conflicts::Resolver;
 use crate::replication::Pace;
 use crate::store::{DataDir, SimulatedDisk};
 use crate::transport::network::OpenError;
-use crate::transport::{GreetingFactory, Transport};
+use crate::transport::{Cookies, GreetingFactory, Transport};
 
 pub use crate::cluster::membership::SeedDiscovery;
 
@@ -45,6 +45,8 @@ pub struct ArbiterSettings {
     pub window: Duration,
     /// True if the node may give up entities and replicated state by itself.
     pub may_lose_data: bool,
+    /// The node's cookies. It takes over no record of a cluster that had none of them.
+    pub cookies: Cookies,
 }
 
 /// All settings of one node.

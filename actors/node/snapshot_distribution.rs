@@ -16,7 +16,7 @@ use tumen_core::ids::Version;
 use super::events::Event;
 use super::parts::NodeParts;
 use super::raft_events::{SnapshotFrame, assignments_topic};
-use super::{leader_requests, lease_setting, legacy, lost_members, recovering, side_changes};
+use super::{arbitration, leader_requests, lease_setting, legacy, lost_members, recovering, side_changes};
 use crate::cluster::config_store::ConfigStore;
 use crate::cluster::health_monitor::Health;
 use crate::cluster::pubsub::TopicEvent;
@@ -44,6 +44,9 @@ fn receive_snapshot(parts: &Arc<Opaque<NodeParts>>, snapshot: Arc<Snapshot>) {
 
 fn accept_snapshot(parts: &Arc<Opaque<NodeParts>>, snapshot: Arc<Snapshot>) {
     if parts.identity.is_other_side(snapshot.cluster) || recovering::is_succeeded_by(parts, &snapshot) {
+        return;
+    }
+    if !arbitration::accepts_snapshot(parts, &snapshot) {
         return;
     }
     parts.adopt_cluster(&snapshot);

@@ -19,7 +19,7 @@ use super::snapshot_distribution;
 use crate::calls::KindsByGroup;
 use crate::cluster::assignment_coordinator::{AssignmentCoordinator, AssignmentCoordinatorMsg};
 use crate::cluster::health_monitor::{ChangeListener, HealthMonitor, HealthSource};
-use crate::cluster::lease_keeper::{GrantorFilter, LeaseKeeper, LeaseKeeperMsg};
+use crate::cluster::lease_keeper::{Asking, GrantorFilter, LeaseKeeper, LeaseKeeperMsg};
 use crate::cluster::membership::Membership;
 use crate::cluster::pubsub::PubSub;
 use crate::entities::EntityWorker;
@@ -132,12 +132,14 @@ async fn start_lease_keeper(
     let stopping: Arc<dyn Fn() -> bool + Send + Sync> =
         Arc::new(move || weak_parts.upgrade().is_none_or(|parts| parts.lifecycle.is_stopping()));
     let weak_parts = Arc::downgrade(&parts);
-    let may_grant: GrantorFilter = Arc::new(move |node| {
-        weak_parts.upgrade().is_some_and(|parts| !parts.identity.is_of_other_side(node))
+    let asking: GrantorFilter = Arc::new(move |node| match weak_parts.upgrade() {
+        Some(parts) if !super::arbitration::may_ask_for_lease(&parts, node) => Asking::Never,
+        Some(parts) if !parts.identity.is_of_other_side(node) => Asking::Freely,
+        _ => Asking::IfLeader,
     });
 
     let keeper =
-        LeaseKeeper::new(lease, lease_guard, transport, to_self, on_newer_snapshot, stopping, may_grant);
+        LeaseKeeper::new(lease, lease_guard, transport, to_self, on_newer_snapshot, stopping, asking);
     let keeper = place.spawn(keeper).await?;
     parts.runtime.ports.lease_keeper.attach(keeper.clone());
 

@@ -12,6 +12,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use sha2::{Digest, Sha256};
 
 /// The secret that all nodes of a cluster share. It never crosses the wire and is never printed.
 #[derive(Clone, Default)]
@@ -57,6 +58,15 @@ impl Cookies {
         let cookies = Arc::new(or_none(cookies));
         let before = self.0.swap(Arc::clone(&cookies));
         !before.iter().map(Cookie::as_bytes).eq(cookies.iter().map(Cookie::as_bytes))
+    }
+
+    /// Returns 32 bits for each cookie: enough to tell two clusters apart, and too few to stand in for the cookie.
+    pub(crate) fn digests(&self) -> Vec<u32> {
+        let digest = |cookie: &Cookie| {
+            let hash = Sha256::new().chain_update("tumen arbiter").chain_update(cookie.as_bytes()).finalize();
+            u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
+        };
+        self.0.load().iter().map(digest).collect()
     }
 
     /// Returns all accepted cookies: at least one.

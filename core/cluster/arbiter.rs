@@ -8,12 +8,14 @@
 //! Raft still decides everything within a generation. A node serves while it has both its lease and a [`Permit`].
 
 mod permit;
+mod proof;
 mod record;
 mod watch;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::permit::Permit;
+pub use self::proof::Sharing;
 pub use self::record::{ADDRESSES_MAX, Loss, Record};
 pub use self::watch::{Action, Config, Obstacle, Own, Role, Watch};
 use crate::cluster::mark::Mark;

@@ -37,9 +37,6 @@ const RESPONSE_WITHIN_MIN: Duration = Duration::from_secs(5);
 /// The longest `Retry-After` that is heeded in full, so that one wrong header does not pause the cluster for hours.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
-/// Age up to which a swap builds on the Lease of the last read.
-const READ_AGE_MAX: Duration = Duration::from_secs(1);
-
 /// `kubernetes://LEASE?namespace=…&credentials=…`
 pub(super) struct LeaseUrl {
     name: String,
@@ -103,7 +100,7 @@ fn is_object_name(name: &str) -> bool {
 /// The text is its own version, because a `resourceVersion` can repeat after a restore of etcd.
 struct Lease {
     client: Arc<Client>,
-    /// The result of the last read and its time. With it a swap is one request, and so bears a server that is twice as slow.
+    /// The Lease of the last answer, and its time. With it a swap is one request, and so bears a server that is twice as slow.
     last_read: Mutex<Option<(Instant, Json)>>,
 }
 
@@ -120,8 +117,10 @@ impl Arbiter for Lease {
     fn compare_and_swap<'a>(&'a self, expected: Option<&'a str>, text: &'a str) -> Answer<'a, bool> {
         Box::pin(async move {
             let last_read = self.last_read.lock().take();
+            // That covers the time from one renewal to the next.
+            let age_max = self.client.window / 4;
             let mut lease = match last_read {
-                Some((at, lease)) if at.elapsed() < READ_AGE_MAX && text_of(&lease) == expected => lease,
+                Some((at, lease)) if at.elapsed() < age_max && text_of(&lease) == expected => lease,
                 _ => self.fetch().await?,
             };
             if text_of(&lease) != expected {
@@ -168,7 +167,10 @@ impl Lease {
         let (status, body) = self.request(Some(lease)).await?;
         let lacks_version = body["details"]["causes"][0]["field"] == "metadata.resourceVersion";
         match status {
-            StatusCode::OK | StatusCode::CREATED if text_of(&body) == text_of(lease) => Ok(true),
+            StatusCode::OK | StatusCode::CREATED if text_of(&body) == text_of(lease) => {
+                *self.last_read.lock() = Some((Instant::now(), body));
+                Ok(true)
+            }
             StatusCode::CONFLICT => Ok(false),
             StatusCode::UNPROCESSABLE_ENTITY if lacks_version => Ok(false),
             _ => Err(self.client.describe_refusal(status, &body)),

@@ -127,6 +127,7 @@ pub(super) fn settings(
     addresses: Addresses,
     RuntimeHooks { discover, arbiter, supervisor, .. }: RuntimeHooks,
     connect: TransportFactory,
+    cookies: Cookies,
     strategies: Vec<Arc<dyn Strategy>>,
     HostedCode { replicated, children, placements, resolver }: HostedCode,
 ) -> Settings {
@@ -154,6 +155,7 @@ pub(super) fn settings(
             store,
             window: config.arbiter_window,
             may_lose_data: config.arbiter_may_lose_data,
+            cookies,
         }),
         consistency: config.consistency,
         resolver,

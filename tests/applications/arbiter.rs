@@ -1,5 +1,6 @@
 //! Pods with an arbiter continue after any loss, and never run a singleton twice.
 
+mod records;
 mod storm;
 
 use std::cell::RefCell;

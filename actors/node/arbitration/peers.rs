@@ -1,6 +1,6 @@
 //! Which nodes a node with an arbiter dials, admits and listens to.
 
-use tumen_core::cluster::arbiter::{has_outsiders, is_outsider};
+use tumen_core::cluster::arbiter::{Obstacle, has_outsiders, is_outsider};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 
@@ -12,7 +12,8 @@ impl Arbitration {
     /// Dials the addresses in the record, while this node doesn't serve.
     pub(super) fn dial_holder(&self, parts: &NodeParts, dialled: &mut Vec<String>) {
         let mut wanted = Vec::new();
-        if !parts.runtime.lease_guard.is_open() {
+        let is_foreign = self.state.lock().obstacle == Some(Obstacle::Cookie);
+        if !parts.runtime.lease_guard.is_open() && !is_foreign {
             wanted = self.state.lock().watch.known().map(|it| it.addresses.clone()).unwrap_or_default();
             let fixed = parts.members.seeds().fixed;
             wanted.retain(|address| *address != parts.identity.info.address && !fixed.contains(address));

@@ -35,17 +35,28 @@ pub(super) struct Store {
     within: Duration,
     /// The version that the last read has found.
     version: Option<String>,
+    /// True if that version was the text itself. A swap then knows the version that it writes.
+    is_text_version: bool,
+    /// True if `version` is that of this node's own swap, and no request has followed.
+    has_written_last: bool,
 }
 
 impl Store {
     pub(super) const fn new(arbiter: Arc<dyn Arbiter>, cluster: ClusterName, within: Duration) -> Self {
-        Self { arbiter, cluster, within, version: None }
+        Self { arbiter, cluster, within, version: None, is_text_version: false, has_written_last: false }
+    }
+
+    /// Returns whether the next swap needs no read before it.
+    pub(super) const fn has_written_last(&self) -> bool {
+        self.has_written_last
     }
 
     /// An empty text counts as no record, so that an administrator can create it in advance.
     pub(super) async fn read(&mut self) -> Result<Option<Record>, Failure> {
+        self.has_written_last = false;
         let found = self.ask(Box::pin(async { self.arbiter.read().await })).await?;
         self.version = found.as_ref().map(|it| it.version.clone());
+        self.is_text_version = found.as_ref().is_some_and(|it| it.version == it.text);
         let Some(found) = found.filter(|it| !it.text.is_empty()) else { return Ok(None) };
 
         let record = Record::parse(&found.text).ok_or(Failure::Unreadable)?;
@@ -55,10 +66,11 @@ impl Store {
         Ok(Some(record))
     }
 
-    /// Replaces the record that was read last. Returns false if it has changed since.
+    /// Replaces the record that was read or written last. Returns false if it has changed since.
     pub(super) async fn swap(&mut self, record: &Record) -> Result<bool, Failure> {
         let text = record.to_string();
         let expected = self.version.take();
+        self.has_written_last = false;
         let outcome = self
             .ask(Box::pin(async { self.arbiter.compare_and_swap(expected.as_deref(), &text).await }))
             .await;
@@ -66,6 +78,10 @@ impl Store {
         // A swap whose answer was lost may have happened.
         if outcome.is_err() && self.read().await.is_ok_and(|found| found.as_ref() == Some(record)) {
             return Ok(true);
+        }
+        if outcome == Ok(true) && self.is_text_version {
+            self.version = Some(text);
+            self.has_written_last = true;
         }
         outcome
     }

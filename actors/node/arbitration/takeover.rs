@@ -132,7 +132,8 @@ impl Arbitration {
     pub(in crate::node) fn order_founding(&self, parts: &NodeParts) -> bool {
         let is_empty = recovering::lineage(parts).is_none();
         let mut state = self.state.lock();
-        state.is_ordered_to_found = is_empty && state.obstacle == Some(Obstacle::Data);
+        state.is_ordered_to_found =
+            is_empty && matches!(state.obstacle, Some(Obstacle::Data | Obstacle::Cookie));
         state.is_ordered_to_found
     }
 }

@@ -33,6 +33,8 @@ pub struct Record {
     pub loss: Option<(Loss, UnixMillis)>,
     /// Cluster ports of members.
     pub addresses: Vec<String>,
+    /// Digests of the cookies that the writer accepts. Empty if its release wrote none.
+    pub cookies: Vec<u32>,
     /// Makes the text unique.
     pub nonce: u64,
 }
@@ -106,6 +108,11 @@ impl Record {
                 .take(ADDRESSES_MAX)
                 .map(str::to_owned)
                 .collect(),
+            cookies: field("cookies")
+                .unwrap_or_default()
+                .split_terminator(',')
+                .map(|digest| digest.parse().ok())
+                .collect::<Option<_>>()?,
             nonce: number("nonce")?,
         })
     }
@@ -124,6 +131,7 @@ impl fmt::Display for Record {
             has_data,
             loss,
             addresses,
+            cookies,
             nonce,
         } = self;
         write!(f, "tumen=1 cluster={name} id={} generation={}", holder.cluster, holder.generation.0)?;
@@ -132,6 +140,7 @@ impl fmt::Display for Record {
         if let Some((loss, time)) = loss {
             write!(f, " loss={} loss_time={time}", loss.name())?;
         }
-        write!(f, " members={} nonce={nonce}", addresses.join(","))
+        let cookies: Vec<String> = cookies.iter().map(u32::to_string).collect();
+        write!(f, " members={} cookies={} nonce={nonce}", addresses.join(","), cookies.join(","))
     }
 }

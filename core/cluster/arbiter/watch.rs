@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::proof::{Proof, Sharing};
 use super::record::{Loss, Record};
 use crate::cluster::recovery::Lineage;
 use crate::cluster::{lease, sides};
@@ -65,6 +66,8 @@ pub struct Own {
     pub now: Moment,
     /// The later of its wall clock and its snapshot's time.
     pub time: UnixMillis,
+    /// Its snapshot's time, which is a leader's.
+    pub snapshot_time: UnixMillis,
     /// A new random number.
     pub random: u64,
     /// Its place in a cluster.
@@ -81,6 +84,12 @@ pub struct Own {
     pub may_lose_data: bool,
     /// Cluster ports of members.
     pub addresses: Vec<String>,
+    /// Digests of the cookies that it accepts.
+    pub cookies: Vec<u32>,
+    /// True if an operator lets it take the record of a cluster with another cookie.
+    pub may_ignore_cookie: bool,
+    /// True if a node has just connected, and waits to see a renewal.
+    pub has_newcomer: bool,
 }
 
 /// The next step of a node.
@@ -123,6 +132,23 @@ pub enum Obstacle {
         "another cluster of this name holds the arbiter's record, and this node keeps its data: see `tumen doctor`"
     )]
     Replaced,
+    /// The record is that of a cluster with which the node has no cookie in common.
+    #[error(
+        "this node does not take over, because a cluster with another cookie has written the arbiter's record; if the cookie \
+         has changed, add the former one as a second line of the cookie file; if the store is a copy, delete the record, or \
+         run `tumen cluster found`; if that cluster runs, choose another record or cluster name"
+    )]
+    Cookie,
+    /// The node has no proof that it reads the cluster's record.
+    #[error("this node joins once it has seen the cluster renew the arbiter's record")]
+    Unproven,
+    /// The node reads another record than its peers.
+    #[error(
+        "this node is refused, because the cluster that it reaches renews another record than the one in this node's arbiter; \
+         give all nodes the same `arbiter`; if this store is a copy, as for staging, delete the record from it, and give its \
+         nodes a cookie of their own"
+    )]
+    OtherRecord,
 }
 
 /// One node's reads of the record.
@@ -135,6 +161,11 @@ pub struct Watch {
     known: Option<Record>,
     /// All requests since then have succeeded, and have found `stored`.
     unchanged_since: Option<Moment>,
+    /// The time at which the last successful request returned.
+    answered_at: Option<Moment>,
+    /// `known` was written no earlier than this.
+    written_after: Moment,
+    proof: Proof,
     /// True if the last change was a renewal.
     was_renewed: bool,
     has_written: bool,
@@ -144,12 +175,15 @@ pub struct Watch {
 
 impl Watch {
     /// Creates the watch of a node that has read nothing.
-    pub const fn new(config: Config) -> Self {
+    pub fn new(config: Config) -> Self {
         Self {
             config,
             stored: None,
             known: None,
             unchanged_since: None,
+            answered_at: None,
+            written_after: Moment::ZERO,
+            proof: Proof::default(),
             was_renewed: false,
             has_written: false,
             has_lost_partitions: false,
@@ -158,11 +192,21 @@ impl Watch {
 
     /// A read has returned at `now`. Reads and swaps must not overlap.
     pub fn handle_read(&mut self, now: Moment, record: Option<Record>) {
+        let former_answer = self.answered_at.replace(now);
+        let window = self.window().max(self.config.window);
         if record == self.stored {
-            self.unchanged_since.get_or_insert(now);
+            let since = *self.unchanged_since.get_or_insert(now);
+            self.proof.handle_unchanged(since, window);
             return;
         }
 
+        self.handle_change(now, former_answer.unwrap_or(now), record);
+        if former_answer.is_some() && !self.has_gone_back() {
+            self.proof.handle_changed(now, window);
+        }
+    }
+
+    fn handle_change(&mut self, now: Moment, written_after: Moment, record: Option<Record>) {
         // An older record counts only once somebody writes on top of it.
         let former = self.stored.as_ref().or(self.known.as_ref());
         let is_newer = record.as_ref().map(|it| it.time) >= former.map(|it| it.time);
@@ -170,16 +214,33 @@ impl Watch {
             is_newer && record.as_ref().map(|it| it.holder) == self.stored.as_ref().map(|it| it.holder);
         if is_newer {
             self.known.clone_from(&record);
+            self.written_after = written_after;
         }
         self.stored = record;
         self.unchanged_since = Some(now);
     }
 
-    /// This node's swap has surely succeeded.
-    pub fn handle_written(&mut self, now: Moment, record: Record) {
+    /// This node's swap, which it began at `stamp`, has surely succeeded.
+    pub fn handle_written(&mut self, now: Moment, stamp: Moment, record: Record) {
         self.has_written = true;
         self.has_lost_partitions &= record.loss != Some((Loss::Partitions, record.time));
-        self.handle_read(now, Some(record));
+        self.answered_at = Some(now);
+        self.handle_change(now, stamp, Some(record));
+    }
+
+    /// This node has renewed the record as the leader.
+    pub const fn handle_written_as_leader(&mut self) {
+        self.proof.handle_written_as_leader();
+    }
+
+    /// The store has taken this node's swap, but another node was first. With a slow store the holder nearly always is.
+    pub const fn handle_outrun(&mut self) {
+        self.has_written = true;
+    }
+
+    /// A peer has reported a permit from its own renewal, which lasts at least until `end`.
+    pub fn handle_lent(&mut self, end: Moment) {
+        self.proof.handle_lent(end);
     }
 
     /// A read or a swap has failed. The holder may be unable to renew for the same reason, so the wait begins again.
@@ -197,6 +258,11 @@ impl Watch {
         self.known.as_ref()
     }
 
+    /// Returns whether the record is the one that the cluster renews.
+    pub const fn sharing(&self) -> Sharing {
+        self.proof.sharing()
+    }
+
     /// Returns whether the store has lost that record.
     pub fn has_gone_back(&self) -> bool {
         self.stored != self.known
@@ -209,6 +275,13 @@ impl Watch {
 
     /// Returns the next step. A swap must expect the version of the last read.
     pub fn decide(&self, own: &Own) -> Action {
+        if self.sharing() == Sharing::Disproven {
+            return Action::Wait(Obstacle::OtherRecord);
+        }
+        if self.has_other_cookie(own) {
+            return Action::Wait(Obstacle::Cookie);
+        }
+
         if let Some(ours) = own.role.lineage()
             && own.role.has_majority()
             && self.may_renew(own, ours)
@@ -225,6 +298,11 @@ impl Watch {
                 known.zip(own.role.lineage()).is_some_and(|(it, ours)| it.holder.cluster != ours.cluster);
             if is_replaced && is_binding && self.was_renewed {
                 return if keeps_own_data { Action::Wait(Obstacle::Replaced) } else { Action::Leave };
+            }
+            if self.sharing() == Sharing::Unknown
+                && matches!(own.role, Role::Empty { reaches_member: true, .. })
+            {
+                return Action::Wait(Obstacle::Unproven);
             }
             return Action::Wait(Obstacle::NotExpired);
         }
@@ -289,6 +367,16 @@ impl Watch {
         })
     }
 
+    /// A cluster keeps its own record whatever its cookie is by now.
+    fn has_other_cookie(&self, own: &Own) -> bool {
+        let Some(stored) = &self.stored else { return false };
+        let is_own = own.role.lineage().is_some_and(|ours| ours.cluster == stored.holder.cluster);
+        if is_own || own.may_ignore_cookie || self.has_gone_back() || stored.cookies.is_empty() {
+            return false;
+        }
+        !stored.cookies.iter().any(|digest| own.cookies.contains(digest))
+    }
+
     fn is_held_by(&self, ours: Lineage) -> bool {
         [&self.stored, &self.known].iter().all(|record| record.as_ref().is_some_and(|it| it.holder == ours))
     }
@@ -315,7 +403,11 @@ impl Watch {
     fn renewal(&self, own: &Own, holder: Lineage) -> Record {
         let known = self.known.as_ref();
         let held = known.filter(|it| it.holder == holder);
-        let time = own.time.max(UnixMillis(known.map_or(0, |it| it.time.0.saturating_add(1))));
+
+        // Half of the time has passed on any clock. So a record that is ahead advances, and the clocks catch up with it.
+        let passed = self.unchanged_since.map_or(Duration::ZERO, |since| own.now.since(since) / 2);
+        let earliest = known.map_or(UnixMillis(0), |it| later(it.time, passed.max(Duration::from_millis(1))));
+        let time = self.trusted_time(own).max(earliest);
 
         let mut term = held.map_or(Term::ZERO, |it| it.term);
         let mut is_binding = held.is_some_and(|it| it.is_binding);
@@ -327,8 +419,7 @@ impl Watch {
             is_binding |= own.may_bind;
         }
 
-        // A node with a longer window may still have its permit. Half of the time has passed on any clock.
-        let passed = self.unchanged_since.map_or(Duration::ZERO, |since| own.now.since(since) / 2);
+        // A node with a longer window may still have its permit.
         Record {
             name: self.config.name.clone(),
             holder,
@@ -344,8 +435,20 @@ impl Watch {
                 held.and_then(|it| it.loss)
             },
             addresses: own.addresses.clone(),
+            cookies: own.cookies.clone(),
             nonce: own.random,
         }
+    }
+
+    /// Fencing tokens come from the leader's clock. A follower's may be years ahead, so it only continues the record's time.
+    fn trusted_time(&self, own: &Own) -> UnixMillis {
+        if !matches!(own.role, Role::Follower(_)) {
+            return own.time;
+        }
+
+        let Some(known) = &self.known else { return own.snapshot_time };
+        let latest = later(known.time, own.now.since(self.written_after));
+        own.time.min(latest).max(own.snapshot_time)
     }
 
     /// The leader renews after a fifth of the window. Followers do so only if it has missed a turn.
@@ -361,6 +464,8 @@ impl Watch {
             return own.permit_left < self.config.window * 3 / 5;
         }
         own.permit_left < self.config.window * 4 / 5
+            || own.has_newcomer
+            || stored.cookies != next.cookies
             || stored.term != next.term
             || stored.has_data != next.has_data
             || stored.addresses != next.addresses
@@ -387,6 +492,10 @@ impl Watch {
         let stored = self.stored.as_ref().map_or(self.config.window, |it| it.window);
         self.known.as_ref().map_or(stored, |it| it.window.max(stored))
     }
+}
+
+fn later(time: UnixMillis, by: Duration) -> UnixMillis {
+    UnixMillis(time.0.saturating_add(by.as_millis() as u64))
 }
 
 /// Rounds up to what the text of a record can hold.

@@ -113,6 +113,7 @@ impl World {
             has_data: scenario == Scenario::Data,
             loss: None,
             addresses: vec![config.address.clone()],
+            cookies: vec![7],
             nonce: 0,
         };
 
@@ -229,7 +230,7 @@ impl World {
             node.fence = floor;
         }
         node.permit.handle_renewed(record.holder, stamp + WINDOW);
-        node.watch.handle_written(own.now, record);
+        node.watch.handle_written(own.now, stamp, record);
     }
 
     /// Each node that may serve makes a snapshot, and starts the singleton with its fence.
@@ -260,6 +261,7 @@ impl World {
         Own {
             now,
             time: wall_clock(at, self.ticks).max(node.fence),
+            snapshot_time: node.fence,
             random: 2 + 2 * self.ticks + at as u64,
             role: node.role,
             permit_left: node.role.lineage().map_or(now, |ours| node.permit.end(ours)).since(now),
@@ -268,6 +270,9 @@ impl World {
             has_data: self.scenario == Scenario::Data,
             may_lose_data: false,
             addresses: vec!["node".into()],
+            cookies: vec![7],
+            may_ignore_cookie: false,
+            has_newcomer: false,
         }
     }
 

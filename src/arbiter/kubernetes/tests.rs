@@ -82,17 +82,16 @@ async fn a_swap_that_may_have_happened_is_not_repeated() {
 }
 
 #[tokio::test]
-async fn a_swap_after_a_read_is_one_request() {
+async fn a_swap_after_a_read_or_a_swap_is_one_request() {
     let mock = Mock::start(&[], LONG_WINDOW).await;
     mock.lease.read().await.unwrap();
-    // A busy machine must not age the read.
-    mock.lease.last_read.lock().as_mut().unwrap().0 += LONG_WINDOW;
     assert!(mock.lease.compare_and_swap(Some("old"), "new").await.unwrap());
-    assert_eq!(mock.methods(), [Method::GET, Method::PUT]);
+    assert!(mock.lease.compare_and_swap(Some("new"), "newer").await.unwrap());
+    assert_eq!(mock.methods(), [Method::GET, Method::PUT, Method::PUT]);
 
     mock.lease.read().await.unwrap();
     assert!(!mock.lease.compare_and_swap(Some("other"), "new").await.unwrap());
-    assert_eq!(mock.methods()[2..], [Method::GET, Method::GET]);
+    assert_eq!(mock.methods()[3..], [Method::GET, Method::GET]);
 }
 
 #[test]

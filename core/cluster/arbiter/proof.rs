@@ -1,0 +1,68 @@
+//! Whether a node reads the record that its cluster renews, and not a copy or an empty store.
+//!
+//! ```text
+//!  Unknown ── another node writes it ──▶ Proven ── a peer has a permit that no write here explains ──▶ Disproven
+//! ```
+
+use std::time::Duration;
+
+use crate::time::Moment;
+
+/// What a node knows about its record being the cluster's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Sharing {
+    /// It has seen no other node write the record.
+    #[default]
+    Unknown,
+    /// It has, or it has written the record as the leader.
+    Proven,
+    /// Its peers renew another record.
+    Disproven,
+}
+
+/// The evidence that one node has collected.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub(super) struct Proof {
+    sharing: Sharing,
+    /// The last time at which a read has found another node's write.
+    changed_at: Option<Moment>,
+    /// The latest end of a permit that a peer has reported.
+    lent_until: Moment,
+    /// The same when the last read returned. The next read must find the write behind that permit.
+    lent_before_read: Moment,
+}
+
+impl Proof {
+    pub(super) const fn sharing(&self) -> Sharing {
+        self.sharing
+    }
+
+    /// A read has found another node's write.
+    pub(super) fn handle_changed(&mut self, now: Moment, window: Duration) {
+        // A copy also changes when somebody makes it again, but not twice within a window.
+        let is_repeated = self.changed_at.is_some_and(|at| now.since(at) < window);
+        if self.sharing != Sharing::Disproven || is_repeated {
+            self.sharing = Sharing::Proven;
+        }
+        self.changed_at = Some(now);
+    }
+
+    /// A read has found the record as it has been `since` that time.
+    pub(super) fn handle_unchanged(&mut self, since: Moment, window: Duration) {
+        // No permit outlasts its write by more than a window. The other half forgives a store that has lost a write or two.
+        if self.lent_before_read > since + window * 3 / 2 {
+            self.sharing = Sharing::Disproven;
+        }
+        self.lent_before_read = self.lent_until;
+    }
+
+    /// A peer has reported a permit that its own write gave it.
+    pub(super) fn handle_lent(&mut self, end: Moment) {
+        self.lent_until = self.lent_until.max(end);
+    }
+
+    /// The leader's record is the cluster's.
+    pub(super) const fn handle_written_as_leader(&mut self) {
+        self.sharing = Sharing::Proven;
+    }
+}
