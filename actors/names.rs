@@ -86,7 +86,8 @@ use self::log_follower::LogFollower;
 use self::mailbox::hosted::{Converted, HostedMailbox};
 use self::messenger::Messenger;
 use self::name_monitor::NameMonitor;
-use self::peer_requests::PeerRequests;
+pub(crate) use self::peer_requests::StopStage;
+use self::peer_requests::{PeerReply, PeerRequest, PeerRequests};
 use self::pending_reclaims::PendingReclaims;
 use self::reclaim::Reclaimer;
 use self::registry::{Registry, RegistryActor, RegistryMsg};
@@ -200,6 +201,7 @@ impl Names {
         };
         let peers = PeerRequests {
             running_children: Arc::clone(&running_children),
+            stop_stage: Arc::default(),
             reclaims: Arc::clone(&reclaims),
             me: me.clone(),
             table: table.clone(),
@@ -374,6 +376,20 @@ impl Names {
     /// This node begins to stop. Handlers and hooks of children that stop from now on end before `until`.
     pub(crate) fn stop_children_by(&self, until: tokio::time::Instant) {
         self.parts.supervisor.set_node_deadline(until);
+        *self.parts.peers.stop_stage.lock() = StopStage::Stopping;
+    }
+
+    /// The children, workers and entities of this node have ended.
+    pub(crate) fn handle_hooks_ended(&self) {
+        *self.parts.peers.stop_stage.lock() = StopStage::HooksEnded;
+    }
+
+    /// Asks a node with `Mark::KeepsCopy` how far its stop has come. `None`: it did not answer in time.
+    pub(crate) async fn stop_stage_of(&self, node: &NodeName, within: Duration) -> Option<StopStage> {
+        match tokio::time::timeout(within, self.parts.peers.send(node, &PeerRequest::StopStage)).await {
+            Ok(Some(PeerReply::StopStage(stage))) => Some(stage),
+            _ => None,
+        }
     }
 
     /// Ends the children that run here, because this node stops, and waits for their hooks.

@@ -610,6 +610,17 @@ impl Runtime {
         if !parts.configuration.is_up_to_date(snapshot.cluster) {
             return Err(NotReady::NoConfiguration);
         }
+        let table = parts.runtime.names.table();
+        if table.awaits_copy() {
+            let running =
+                tumen_core::names::directories().filter(|id| !table.directory_awaits_copy(*id)).count();
+            let failing = Some("the others restore their children from the arbiter's copy".to_owned());
+            return Err(NotReady::Starting {
+                running,
+                wanted: tumen_core::names::DIRECTORIES as usize,
+                failing,
+            });
+        }
         if !self.votes_if_required(&snapshot) {
             return Err(NotReady::NotVoting);
         }

@@ -17,6 +17,7 @@
 //! arguments           the stored form of a child's arguments
 //! era                 the time between two losses of a directory
 //! fences              fencing tokens that keep rising through such losses
+//! kept                what the arbiter keeps of a directory, and its restore
 //! balance             the moves that spread children evenly
 //! tree                children that own children, and the orders that end and restart them together
 //! conflict            a name with a holder on each of two sides of the cluster, and which holder keeps it
@@ -52,6 +53,7 @@ pub mod directory;
 pub mod era;
 pub mod fences;
 pub mod given_up;
+pub mod kept;
 pub mod meta;
 pub mod name;
 pub mod placement;

@@ -1,6 +1,7 @@
 //! The store outside the cluster that decides which generation may serve.
 
 use std::error::Error;
+use std::fmt;
 use std::pin::Pin;
 
 /// A store for one small text, which it replaces atomically. Each cluster needs a record of its own.
@@ -15,6 +16,32 @@ pub trait Arbiter: Send + Sync + 'static {
     ///
     /// Returns `false` if the condition did not hold. After an error the text may or may not be stored.
     fn compare_and_swap<'a>(&'a self, expected: Option<&'a str>, text: &'a str) -> Answer<'a, bool>;
+
+    /// Returns a second record, in which the cluster keeps a copy of its children, saved state, schedules, metadata and
+    /// configuration. By default there is none, and these end with the last node.
+    fn copy_store(&self) -> Option<CopyStore> {
+        None
+    }
+}
+
+/// The place for the copy of a cluster's children. See [`Arbiter::copy_store`].
+pub struct CopyStore {
+    pub(crate) store: Box<dyn Arbiter>,
+    pub(crate) len_max: usize,
+}
+
+impl CopyStore {
+    /// Takes another record of the same store, for one line of up to `len_max` bytes of ASCII. Its calls must not delay those
+    /// for the first record. The first 64 bytes of a text are unique, so they will do as its version.
+    pub fn new(store: impl Arbiter, len_max: usize) -> Self {
+        Self { store: Box::new(store), len_max }
+    }
+}
+
+impl fmt::Debug for CopyStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CopyStore").field("len_max", &self.len_max).finish_non_exhaustive()
+    }
 }
 
 /// The answer of an [`Arbiter`]: `Box::pin(async move { … })`. The error appears in logs and health, so it must contain no secret.

@@ -38,7 +38,7 @@ use crate::calls::invariant_monitor::InvariantMonitor;
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::partitions::{Router, WorkerTable};
-use crate::task;
+use crate::{task, upkeep};
 
 /// Number of steps that can wait for the agent. If it falls behind by more, it restarts with the directory's present
 /// contents.
@@ -49,6 +49,8 @@ const STEPS_TOGETHER_MAX: usize = 256;
 const CHANGES_MAX: usize = 256;
 /// Maximum wait until a change is logged.
 const LOG_WITHIN: Duration = Duration::from_secs(5);
+/// Interval between checks whether the arbiter's copy is restored.
+const CHECK_RESTORE_EVERY: Duration = Duration::from_millis(20);
 /// Maximum number of commands in a batch. This many fit into one message even with the longest arguments.
 const BATCH_COMMANDS_MAX: usize = 128;
 
@@ -279,11 +281,16 @@ impl Actor for DirectoryAgent {
         let troubles = ChildTroubles::new(self.context.lease_guard.overseer().clone(), myself.clone());
 
         let roll_call = self.context.roll_call.clone();
+        let table = self.context.table.clone();
         let first_snapshot = Arc::clone(&snapshot);
         let opening = task::spawn(async move {
             // The opening entry of this epoch is in the table, so all entries before it are committed.
             if positions.wait_for(|known| known.epoch >= fence.epoch).await.is_ok() {
                 roll_call.run(&first_snapshot, fence).await;
+                // A start may read the names and the metadata of any directory.
+                while table.awaits_copy() {
+                    upkeep::sleep(CHECK_RESTORE_EVERY).await;
+                }
                 drop(myself.cast(DirectoryAgentMsg::Begin));
             }
         });

@@ -11,9 +11,12 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use tumen_core::SortedMap;
+use tumen_core::cluster::recovery::Lineage;
+use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, PartitionId};
 use tumen_core::names::conflict::Resolution;
 use tumen_core::names::directory::{Change, DirectoryEvent, Refused, TransferCheck};
+use tumen_core::names::kept::Part;
 use tumen_core::names::request::{DirectoryReply, EntryState, Request, TransferredClaim};
 use tumen_core::names::restart_limit::is_same_child;
 use tumen_core::names::{
@@ -257,11 +260,8 @@ impl Primary {
             CallError::Rejected(format!("the request to a directory is malformed: {why}"))
         };
 
-        if !self.is_open {
-            self.open()?;
-        }
-
         if message == log_message() {
+            self.open()?;
             let changes: Vec<Change> = codec::decode_body(body).map_err(unreadable)?;
             let changes: Vec<Change> =
                 changes.into_iter().map(|it| self.directory.respect_termination(it)).collect();
@@ -270,6 +270,12 @@ impl Primary {
         }
 
         let request: Request = codec::decode_body(body).map_err(unreadable)?;
+        if let Request::Restore(part) = &request {
+            self.restore(part)?;
+            return Ok(encode_body(&DirectoryReply::Ok(EntryState { number: None })));
+        }
+
+        self.open()?;
         self.prepare(&request)?;
         let outcome: DirectoryReply = match self.validate(&request) {
             Ok(changes) => {
@@ -291,11 +297,35 @@ impl Primary {
     }
 
     fn open(&mut self) -> Result<(), CallError> {
-        let snapshot = self.context.snapshots.newest().ok_or(CallError::NotReady)?;
-        if let Some(change) = fences::opening(&self.directory, self.id, &snapshot) {
-            self.commit(&change)?;
+        if self.is_open {
+            return Ok(());
         }
+        if self.context.table.primary_awaits_copy(self.id, &self.directory) {
+            return Err(CallError::NotReady);
+        }
+
+        let snapshot = self.context.snapshots.newest().ok_or(CallError::NotReady)?;
+        self.raise_tokens(&snapshot)?;
         self.is_open = true;
+        Ok(())
+    }
+
+    fn raise_tokens(&mut self, snapshot: &Snapshot) -> Result<(), CallError> {
+        fences::opening(&self.directory, self.id, snapshot).map_or(Ok(()), |change| self.commit(&change))
+    }
+
+    /// Logs a part of the arbiter's copy. A late one must not change a directory that serves.
+    fn restore(&mut self, part: &Part) -> Result<(), CallError> {
+        let snapshot = self.context.snapshots.newest().ok_or(CallError::NotReady)?;
+        let awaits_copy = self.context.table.primary_awaits_copy(self.id, &self.directory);
+        if !awaits_copy || part.lineage != Lineage::from(&*snapshot) || !part.is_next(&self.directory) {
+            return Ok(());
+        }
+
+        self.raise_tokens(&snapshot)?;
+        part.changes(&self.directory).iter().try_for_each(|change| self.commit(change))?;
+        // From here on the directory's mark says that it awaits the copy.
+        self.context.table.set_outdated(self.id, false);
         Ok(())
     }
 
@@ -413,7 +443,7 @@ impl Primary {
             Request::Inherit(heir) => declaration::validate_inherit(directory, heir)?,
             Request::Reopen { key, era, vacated } => era::validate_reopen(directory, key, *era, vacated),
             Request::Tree(order) => directory.validate_order(order)?,
-            Request::TransferClaim(_) | Request::InTree { .. } => Vec::new(),
+            Request::TransferClaim(_) | Request::InTree { .. } | Request::Restore(_) => Vec::new(),
             Request::TransferMeta { key, .. } if directory.meta(key).is_some() => Vec::new(),
             Request::TransferMeta { key, value } if saved::is_key(key) => {
                 saved::validate_transfer(directory, key, value)?

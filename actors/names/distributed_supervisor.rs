@@ -110,6 +110,8 @@ pub struct DistributedSupervisorState {
     suspects: BTreeSet<InstanceId>,
     /// Reports that are not sent yet.
     reports: SortedMap<PartitionId, Vec<NodeReport>>,
+    /// True once the node has stopped its children.
+    is_node_stopping: bool,
 }
 
 /// ractor links a child only once it has started. One that is still starting would outlive its supervisor.
@@ -331,7 +333,17 @@ impl DistributedSupervisor {
         Some(running)
     }
 
-    fn handle_commands(&self, myself: &Myself, state: &mut DistributedSupervisorState, batch: CommandBatch) {
+    fn handle_commands(
+        &self,
+        myself: &Myself,
+        state: &mut DistributedSupervisorState,
+        mut batch: CommandBatch,
+    ) {
+        // A child that started now would end without its hooks. It waits for the next node instead.
+        if state.is_node_stopping {
+            batch.commands.retain(|command| !matches!(command, ChildCommand::Start { .. }));
+        }
+
         let stopped = batch.commands.iter().filter_map(|command| match command {
             ChildCommand::Stop { number, .. } => {
                 Some(InstanceId { directory: batch.directory, number: *number })
@@ -577,6 +589,7 @@ impl DistributedSupervisor {
 /// Ends all children, and drops `done` when they have ended. Their directories receive no report: a child that ended in good
 /// order might not be started again, but one whose node has gone is.
 fn stop_unreported(state: &mut DistributedSupervisorState, done: oneshot::Sender<()>) {
+    state.is_node_stopping = true;
     let children: Vec<_> = state.instances.values().map(|running| running.child.clone()).collect();
     // A child that is stopping already still reports the data that it hands over.
     for running in state.instances.values().filter(|running| !running.control.is_stopping()) {
@@ -626,6 +639,7 @@ impl Actor for DistributedSupervisor {
             by_actor: SortedMap::new(),
             agents: SortedMap::new(),
             reports: SortedMap::new(),
+            is_node_stopping: false,
         };
         self.shared.link.agents.clear();
 

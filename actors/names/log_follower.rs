@@ -133,8 +133,11 @@ impl LogFollower {
                     self.table.apply_step(directory, previous, last, step);
                 }
             }
-            PeerReply::NotYet | PeerReply::Reached | PeerReply::ActorEnded(_) | PeerReply::Present { .. } => {
-            }
+            PeerReply::NotYet
+            | PeerReply::Reached
+            | PeerReply::ActorEnded(_)
+            | PeerReply::Present { .. }
+            | PeerReply::StopStage(_) => {}
         }
         None
     }

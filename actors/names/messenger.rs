@@ -174,7 +174,7 @@ impl Messenger {
                 }
             }
             Some(MessageRoute::Queued(queue)) => self.enqueue(name, &queue, None, item(body)),
-            None if self.shared.reclaims.is_pending(name) => self.resend(name, vec![item(body)]).await,
+            None if self.may_return(name) => self.resend(name, vec![item(body)]).await,
             None => return Err(not_registered(name)),
         }
 
@@ -209,7 +209,7 @@ impl Messenger {
         match route {
             Some(MessageRoute::Direct(in_flight, holder)) => self.send_one(name, in_flight, &holder, item),
             Some(MessageRoute::Queued(queue)) => self.enqueue(name, &queue, None, item),
-            None if self.shared.reclaims.is_pending(name) => {
+            None if self.may_return(name) => {
                 let messenger = self.clone();
                 let name = name.clone();
                 task::spawn_on(
@@ -446,9 +446,14 @@ impl Messenger {
         }
     }
 
+    /// Returns whether a name that the table lacks may be on its way back.
+    fn may_return(&self, name: &Name) -> bool {
+        self.shared.reclaims.is_pending(name) || self.shared.table.awaits_copy()
+    }
+
     /// Waits until a name that is being claimed is known in the table, or until the deadline.
     async fn wait_until_reclaimed(&self, name: &Name, deadline: Instant) {
-        while self.shared.reclaims.is_pending(name)
+        while self.may_return(name)
             && self.shared.table.send_target(name).is_none()
             && Instant::now() < deadline
         {

@@ -6,6 +6,7 @@
 //!  Reached{directory, at}      ─▶ this node knows that too    to wait until all nodes see a name
 //!  MonitorActor{actor}         ─▶ reason for its end          to monitor an actor of another node
 //!  RollCall{fence, era}        ─▶ Present                     before a directory starts children after a loss
+//!  StopStage                   ─▶ StopStage                   before the last copy goes to the arbiter
 //! ```
 
 use std::sync::Arc;
@@ -60,6 +61,8 @@ pub(super) enum PeerRequest {
     MonitorActor { boot: Boot, actor: u64 },
     /// Asks whether this boot has ended a directory's instances from before this era. Needs `Feature::Singletons`.
     RollCall { boot: Boot, fence: Fence, era: Era },
+    /// Asks how far that node's stop has come. Needs `Mark::KeepsCopy`.
+    StopStage,
 }
 
 /// The answer to a request.
@@ -77,6 +80,20 @@ pub(super) enum PeerReply {
     ActorEnded(Option<Reason>),
     /// The former instances have ended. `is_vacated`: the node has no others either.
     Present { is_vacated: bool },
+    /// The progress of the node's stop.
+    StopStage(StopStage),
+}
+
+/// The progress of a node's stop.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum StopStage {
+    /// It has not begun.
+    #[default]
+    Running,
+    /// The application's code on the node may still change names and saved state.
+    Stopping,
+    /// Its children, workers and entities have ended.
+    HooksEnded,
 }
 
 /// Sends requests to other nodes, and answers theirs. Cheap to clone.
@@ -87,6 +104,7 @@ pub(super) struct PeerRequests {
     pub(super) actors: LocalActors,
     pub(super) running_children: Arc<Mutex<RunningChildren>>,
     pub(super) reclaims: Arc<PendingReclaims>,
+    pub(super) stop_stage: Arc<Mutex<StopStage>>,
     pub(super) snapshots: Snapshots,
     pub(super) transport: Transport,
     /// True if each side of a network partition keeps serving.
@@ -203,6 +221,7 @@ impl PeerRequests {
                     PeerReply::NotYet
                 }
             }
+            PeerRequest::StopStage => PeerReply::StopStage(*self.stop_stage.lock()),
             PeerRequest::RollCall { boot, .. } if boot != self.me.boot => PeerReply::NotYet,
             PeerRequest::RollCall { fence, era, .. } => self.answer_roll_call(fence, era),
             PeerRequest::MonitorActor { boot, .. } if boot != self.me.boot => {

@@ -10,6 +10,7 @@
 //! than its contents.
 
 mod entry;
+mod kept;
 mod part;
 mod records;
 mod trees;
@@ -106,6 +107,8 @@ struct ShardsAndWatchers {
     keeps_steps: AtomicBool,
     /// True while a member is silent. Otherwise a sender need not lock `peers`.
     has_silent: AtomicBool,
+    /// True once no directory has awaited the arbiter's copy.
+    is_restored: AtomicBool,
 }
 
 struct Shard {
@@ -122,6 +125,10 @@ struct ShardState {
     position: LogPosition,
     /// The decoded record of the offsets.
     fences: Fences,
+    /// True if the arbiter's copy fills the directory while that is empty.
+    expects_copy: bool,
+    /// True if the copy has more of the directory than this node.
+    is_outdated: bool,
     followers: Vec<Follower>,
     /// Node of the last claim. The next claim often belongs to the same node.
     last_peer: Option<Arc<Peer>>,
@@ -177,6 +184,7 @@ impl Default for NameTable {
                 counters: NameCounters::default(),
                 keeps_steps: AtomicBool::new(false),
                 has_silent: AtomicBool::new(false),
+                is_restored: AtomicBool::new(false),
             }),
         }
     }
@@ -506,6 +514,7 @@ impl NameTable {
 
     /// Applies the members of a snapshot. Holders on other nodes can no longer answer.
     pub fn handle_snapshot(&self, snapshot: &Snapshot) {
+        self.expect_copy_by(snapshot);
         let serves = snapshot.members.iter().filter(|member| member.status.may_serve());
         let replicas = DIRECTORY_REPLICAS as usize;
         self.shared.keeps_steps.store(snapshot.members.len() > replicas, Ordering::Relaxed);
@@ -562,6 +571,7 @@ impl NameTable {
             shard.position.send_replace(LogPosition::ZERO);
         }
         *self.shared.peers.lock() = Peers::default();
+        self.shared.is_restored.store(false, Ordering::Relaxed);
     }
 }
 

@@ -7,6 +7,7 @@
 //! ```
 
 mod borrowing;
+mod keeping;
 mod losses;
 mod peers;
 mod reports;
@@ -24,6 +25,8 @@ use tumen_core::cluster::founding::FoundingAction;
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::snapshot::Snapshot;
 
+use self::keeping::Keeper;
+pub(super) use self::keeping::store_last_copy;
 pub(super) use self::peers::{admits, ignores};
 pub(super) use self::sharing::{accepts_snapshot, handle_peer_up, may_ask_for_lease};
 use self::store::{Failure, Store};
@@ -49,6 +52,8 @@ pub(super) struct Arbitration {
     /// Locked from a read until the end of its swap.
     store: tokio::sync::Mutex<Store>,
     state: Mutex<State>,
+    /// `None` for a caller, and if the arbiter keeps no copy of the children.
+    keeper: Option<Keeper>,
 }
 
 struct State {
@@ -76,6 +81,7 @@ pub(super) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitratio
     lifecycle.spawn_until_stopping(borrowing::follow(Arc::clone(parts), Arc::clone(arbitration)));
     if !parts.identity.info.is_caller() {
         lifecycle.spawn_until_stopping(losses::follow(Arc::clone(parts), Arc::clone(arbitration)));
+        keeping::start(parts, arbitration);
     }
 }
 
@@ -104,7 +110,10 @@ impl Arbitration {
             admits_outsiders: false,
             peer_up_at: None,
         };
+        let copy_store = if settings.is_caller { None } else { arbiter.store.copy_store() };
+        let keeper = copy_store.map(|store| Keeper::new(store, window));
         Some(Self {
+            keeper,
             window,
             may_lose_data: arbiter.may_lose_data,
             cookies: arbiter.cookies.clone(),
@@ -269,6 +278,7 @@ impl Arbitration {
             may_lose_data: self.may_lose_data || state.is_ordered_to_found,
             addresses: snapshot.map_or_else(|| vec![info.address.clone()], addresses),
             cookies: self.cookies.digests(),
+            keeps_copy: self.keeps_copy(),
             may_ignore_cookie: state.is_ordered_to_found,
             has_newcomer: state.peer_up_at.is_some_and(|at| now.since(at) < self.window / 5),
         }

@@ -125,7 +125,10 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
     let stored_cluster = founding::stored_cluster(&store, &replicas);
     let was_interrupted = stored_cluster.is_none() && consensus::has_raft_state(&store);
 
-    let node_flags = node_flags(&settings, &kinds.users);
+    let mut node_flags = node_flags(&settings, &kinds.users);
+    if arbitration.as_ref().is_some_and(|it| it.keeps_copy()) {
+        node_flags.push(Mark::KeepsCopy.service());
+    }
     let info = NodeInfo {
         id: id.clone(),
         address: settings.address.clone(),

@@ -90,11 +90,18 @@ pub(super) async fn found_cluster(parts: Arc<Opaque<NodeParts>>) {
         }
     }
 
-    found(&parts, founder, ClusterId(clock::random_u64()), parts.clock.unix()).await;
+    found(&parts, founder, ClusterId(clock::random_u64()), parts.clock.unix(), &Configuration::default())
+        .await;
 }
 
 /// Founds a cluster with this node as its only voter.
-pub(super) async fn found(parts: &NodeParts, founder: &Founder, id: ClusterId, founded_at: UnixMillis) {
+pub(super) async fn found(
+    parts: &NodeParts,
+    founder: &Founder,
+    id: ClusterId,
+    founded_at: UnixMillis,
+    configuration: &Configuration,
+) {
     let founding = control::Founding {
         id,
         name: founder.cluster.clone(),
@@ -106,11 +113,8 @@ pub(super) async fn found(parts: &NodeParts, founder: &Founder, id: ClusterId, f
     parts.identity.record_founded(founding.id, founding.founded_at);
 
     let deadline = parts.clock.now() + FOUNDING_WITHIN;
-    if let Err(error) = parts
-        .raft
-        .consensus()
-        .found_cluster(founding, &Configuration::default(), &BTreeMap::new(), deadline)
-        .await
+    if let Err(error) =
+        parts.raft.consensus().found_cluster(founding, configuration, &BTreeMap::new(), deadline).await
     {
         tracing::error!(%error, "cluster not founded");
     }

@@ -45,7 +45,11 @@ impl Runtime {
             self.names().table().position(*directory) > LogPosition::ZERO
                 && parts.runtime.replication.completeness().has_caught_up_in(&snapshot, *directory)
         };
-        if directories.iter().all(is_loaded) { Ok(()) } else { Err(Uninformed::Loading) }
+        if directories.iter().all(is_loaded) && !self.names().table().awaits_copy() {
+            Ok(())
+        } else {
+            Err(Uninformed::Loading)
+        }
     }
 
     /// Checks that this node has the cluster's configuration. The voters keep that current without the arbiter.

@@ -12,12 +12,15 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use tumen_core::cluster::arbiter::has_outsiders;
 use tumen_core::cluster::coordinator::Departure;
+use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::Status;
 use tumen_core::cluster::requests::ClusterRequest;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::voters;
 use tumen_core::ids::{GroupId, NodeBoot, NodeName};
+use tumen_core::names::directories;
 use tumen_core::partitions::reconcile::local_assignments;
 
 use super::arbitration;
@@ -115,8 +118,42 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     stop_hooks::stop_remaining(table, &parts.runtime.lease_guard, deadlines.hooks).await;
 
     while_others_stay(parts, sleep(time_until(deadlines.all) / 2), names.flush_casts()).await;
+    names.handle_hooks_ended();
     if successors(parts).is_empty() {
+        warn_of_losses(parts);
         let _ = tokio::time::timeout_at(deadlines.handlers, wait_for_stopping_peers(parts)).await;
+    }
+    arbitration::store_last_copy(parts, deadlines.all).await;
+}
+
+/// Names what ends with the last node of a cluster without disks.
+fn warn_of_losses(parts: &NodeParts) {
+    let Some(snapshot) = parts.view.snapshots.newest() else { return };
+    if parts.identity.info.is_caller() || !snapshot.servers().all(|it| it.info.shows(Mark::InMemory)) {
+        return;
+    }
+
+    if parts.identity.info.shows(Mark::KeepsCopy) && !has_outsiders(&snapshot) {
+        if snapshot.users().spec.replicated {
+            tracing::warn!(
+                "last node stops, entities and replicated state are lost: only a data directory keeps them"
+            );
+        }
+        return;
+    }
+
+    // The next cluster starts the declared singletons again.
+    let table = parts.runtime.names.table();
+    let declared = directories().flat_map(|id| table.declarations(id)).filter(|it| it.renamed_to.is_none());
+    let children = table.count(b"", |_, entry| entry.child().is_some()).saturating_sub(declared.count());
+    let has_records = !table.select_meta(b"", 1).is_empty();
+    let configuration = parts.configuration.of(snapshot.cluster);
+    if children > 0 || has_records || configuration.is_some_and(|it| it.of_users("").next().is_some()) {
+        tracing::warn!(
+            children,
+            "last node stops, children, saved state, schedules, metadata and configuration are lost: only a data directory or \
+             an arbiter with a copy keeps them"
+        );
     }
 }
 

@@ -7,6 +7,7 @@
 //!
 //! Raft still decides everything within a generation. A node serves while it has both its lease and a [`Permit`].
 
+mod copy;
 mod permit;
 mod proof;
 mod record;
@@ -14,6 +15,7 @@ mod watch;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::copy::{ClusterCopy, CopyTrouble, Keeping};
 pub use self::permit::Permit;
 pub use self::proof::Sharing;
 pub use self::record::{ADDRESSES_MAX, Loss, Record};
@@ -39,6 +41,10 @@ pub enum ArbiterConcern {
     TakenOver,
     /// This node reaches a majority, but serves nothing until the record is renewed.
     Paused,
+    /// The copy of the children nears the arbiter's limit.
+    CopyLarge,
+    /// The arbiter's copy of the children lacks changes, because it is too large or its store fails.
+    CopyBehind,
 }
 
 impl ArbiterConcern {
@@ -51,6 +57,8 @@ impl ArbiterConcern {
             Self::WentBack => "arbiter_went_back",
             Self::Waiting => "arbiter_waiting",
             Self::TakenOver => "arbiter_takeover",
+            Self::CopyLarge => "arbiter_copy_large",
+            Self::CopyBehind => "arbiter_copy_behind",
         }
     }
 }

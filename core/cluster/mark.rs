@@ -27,6 +27,8 @@ pub enum Mark {
     LeaseUnrecorded,
     /// The node has an arbiter, and serves only with its permit.
     Arbiter,
+    /// Its arbiter keeps a copy of the children, which the node stores and restores.
+    KeepsCopy,
 }
 
 impl Mark {
@@ -39,6 +41,7 @@ impl Mark {
             Self::FoundsOldFormat => "founds-old-format",
             Self::StrongKind => "strong-kind",
             Self::Arbiter => "arbiter",
+            Self::KeepsCopy => "keeps-copy",
             Self::Caller => "caller",
             Self::LeaseRecorded => "lease-recorded",
             Self::LeaseUnrecorded => "lease-unrecorded",

@@ -39,7 +39,7 @@ use crate::time::UnixMillis;
 pub const LEAP: u64 = 1_000_000;
 
 /// The cluster and generation that a node belongs to, or has data of.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lineage {
     /// The cluster.
     pub cluster: ClusterId,

@@ -10,6 +10,7 @@ use crate::names::claim::{ActorAddress, FencingToken, Reason, Spec};
 use crate::names::declaration::Heir;
 use crate::names::directory::Refused;
 use crate::names::era::Era;
+use crate::names::kept::Part;
 use crate::names::name::Name;
 use crate::names::saved::Saved;
 use crate::names::tree::{Order, Record};
@@ -173,6 +174,8 @@ pub enum Request {
         /// The nodes that have no instance of this directory.
         vacated: Vec<NodeBoot>,
     },
+    /// One part of the arbiter's copy. Needs [`Mark::KeepsCopy`](crate::cluster::mark::Mark::KeepsCopy).
+    Restore(Box<Part>),
 }
 
 impl Request {
@@ -190,6 +193,7 @@ impl Request {
         match self {
             Self::InTree { record, .. } => &record.name,
             Self::Inherit(heir) => &heir.name,
+            Self::Restore(part) => &part.key,
             Self::Claim { name, .. }
             | Self::Save { saved: Saved { name, .. }, .. }
             | Self::Respecify { name, .. }

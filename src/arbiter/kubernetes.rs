@@ -1,4 +1,4 @@
-//! The record as an annotation of a Kubernetes Lease, which a pod reaches with its service account.
+//! The record and the copy of the children as two annotations of a Kubernetes Lease, which a pod reaches with its service account.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 
 use super::error::{OpenError, UrlError};
 use super::url::{Location, read_line, split_parameter};
-use super::{Answer, Arbiter, Record};
+use super::{Answer, Arbiter, CopyStore, Record};
 use crate::config::Address;
 use crate::https;
 
@@ -29,7 +29,14 @@ mod tests;
 
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const ANNOTATION: &str = "tumen/record";
+const COPY_ANNOTATION: &str = "tumen/copy";
 const HOLDER: &str = "tumen";
+
+/// The longest copy in bytes. All annotations of an object have 256 KiB together, and the record must always fit.
+const COPY_LEN_MAX: usize = 240 << 10;
+
+/// Number of times that a swap is sent, while only other parts of the Lease change.
+const SWAPS_MAX: usize = 3;
 
 /// The least limit of a request. Its thread continues when the node drops the call.
 const RESPONSE_WITHIN_MIN: Duration = Duration::from_secs(5);
@@ -97,18 +104,19 @@ fn is_object_name(name: &str) -> bool {
     name.len() <= 253 && name.split('.').all(is_label)
 }
 
-/// The text is its own version, because a `resourceVersion` can repeat after a restore of etcd.
+/// One annotation. The text is its own version, because a `resourceVersion` can repeat after a restore of etcd.
 struct Lease {
     client: Arc<Client>,
     /// The Lease of the last answer, and its time. With it a swap is one request, and so bears a server that is twice as slow.
-    last_read: Mutex<Option<(Instant, Json)>>,
+    last_read: Arc<Mutex<Option<(Instant, Json)>>>,
+    annotation: &'static str,
 }
 
 impl Arbiter for Lease {
     fn read(&self) -> Answer<'_, Option<Record>> {
         Box::pin(async move {
             let lease = self.fetch().await?;
-            let record = text_of(&lease).map(|text| Record::new(text, text));
+            let record = self.text_of(&lease).map(|text| Record::new(text, text));
             *self.last_read.lock() = Some((Instant::now(), lease));
             Ok(record)
         })
@@ -116,27 +124,43 @@ impl Arbiter for Lease {
 
     fn compare_and_swap<'a>(&'a self, expected: Option<&'a str>, text: &'a str) -> Answer<'a, bool> {
         Box::pin(async move {
-            let last_read = self.last_read.lock().take();
-            // That covers the time from one renewal to the next.
-            let age_max = self.client.window / 4;
-            let mut lease = match last_read {
-                Some((at, lease)) if at.elapsed() < age_max && text_of(&lease) == expected => lease,
-                _ => self.fetch().await?,
-            };
-            if text_of(&lease) != expected {
-                return Ok(false);
-            }
+            // A write of the other annotation is a conflict for the server too.
+            for _ in 0..SWAPS_MAX {
+                let last_read = self.last_read.lock().take();
+                // That covers the time from one renewal to the next.
+                let age_max = self.client.window / 4;
+                let mut lease = match last_read {
+                    Some((at, lease)) if at.elapsed() < age_max && self.text_of(&lease) == expected => lease,
+                    _ => self.fetch().await?,
+                };
+                if self.text_of(&lease) != expected {
+                    break;
+                }
 
-            lease["metadata"]["annotations"][ANNOTATION] = text.into();
-            lease["spec"]["holderIdentity"] = HOLDER.into();
-            Ok(self.store(&lease).await?)
+                lease["metadata"]["annotations"][self.annotation] = text.into();
+                lease["spec"]["holderIdentity"] = HOLDER.into();
+                if self.store(&lease).await? {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
         })
+    }
+
+    fn copy_store(&self) -> Option<CopyStore> {
+        let client = Arc::clone(&self.client);
+        let copy = Self { client, last_read: Arc::clone(&self.last_read), annotation: COPY_ANNOTATION };
+        Some(CopyStore::new(copy, COPY_LEN_MAX))
     }
 }
 
 impl Lease {
     fn new(client: Client) -> Self {
-        Self { client: Arc::new(client), last_read: Mutex::new(None) }
+        Self { client: Arc::new(client), last_read: Arc::default(), annotation: ANNOTATION }
+    }
+
+    fn text_of<'a>(&self, lease: &'a Json) -> Option<&'a str> {
+        lease["metadata"]["annotations"][self.annotation].as_str()
     }
 
     /// Returns the Lease, or an empty one without a version if there is none.
@@ -167,7 +191,7 @@ impl Lease {
         let (status, body) = self.request(Some(lease)).await?;
         let lacks_version = body["details"]["causes"][0]["field"] == "metadata.resourceVersion";
         match status {
-            StatusCode::OK | StatusCode::CREATED if text_of(&body) == text_of(lease) => {
+            StatusCode::OK | StatusCode::CREATED if self.text_of(&body) == self.text_of(lease) => {
                 *self.last_read.lock() = Some((Instant::now(), body));
                 Ok(true)
             }
@@ -198,10 +222,6 @@ impl Lease {
             }
         }
     }
-}
-
-fn text_of(lease: &Json) -> Option<&str> {
-    lease["metadata"]["annotations"][ANNOTATION].as_str()
 }
 
 /// The blocking requests for one Lease.

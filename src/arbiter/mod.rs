@@ -34,6 +34,8 @@
 //!
 //! let builder = tumen::Node::builder("shop", "node-1").env().own_arbiter(Store::default());
 //! ```
+//!
+//! With [`Arbiter::copy_store`] such a store also keeps the children when all nodes end, as the built-in ones do.
 
 use std::io;
 use std::sync::Arc;
@@ -48,7 +50,7 @@ mod kubernetes;
 mod postgres;
 mod url;
 
-pub use tumen_actors::cluster::arbiter::{Answer, Arbiter, Record};
+pub use tumen_actors::cluster::arbiter::{Answer, Arbiter, CopyStore, Record};
 pub use url::ArbiterUrl;
 
 /// Creates the store that the setting `arbiter` names. It connects at its first call.

@@ -1,4 +1,4 @@
-//! The record as a row of the table `tumen_arbiter`.
+//! The record as a row of the table `tumen_arbiter`, and the copy of the children as another one.
 //!
 //! Each call is one message and one implicit transaction. So it needs no session behind a pooler, and a node that freezes
 //! holds no lock.
@@ -17,7 +17,7 @@ use self::connector::{Connector, Start};
 pub(super) use self::settings::DatabaseUrl;
 use super::error::OpenError;
 use super::url::Location;
-use super::{Answer, Arbiter, Record};
+use super::{Answer, Arbiter, CopyStore, Record};
 use crate::config::Address;
 
 mod certificate;
@@ -38,6 +38,12 @@ const LIMIT_WAITING: &str = "SET LOCAL lock_timeout = '1s'";
 /// A swap must survive a crash of the server, whatever the database's default is.
 const COMMIT_DURABLY: &str = "set_config('synchronous_commit', 'on', true)";
 
+/// Follows the cluster's name in the key of the copy. No name contains a slash.
+const COPY_SUFFIX: &str = "/copy";
+
+/// The longest copy in bytes. Each change writes all of it, also to the server's log.
+const COPY_LEN_MAX: usize = 8 << 20;
+
 impl Location for DatabaseUrl {
     fn server(&self) -> Option<Address> {
         let server = self.servers.first().filter(|server| !server.is_socket())?;
@@ -47,16 +53,18 @@ impl Location for DatabaseUrl {
 
     fn open(&self, cluster: &ClusterName, window: Duration) -> Result<Arc<dyn Arbiter>, OpenError> {
         self.read_credentials()?;
-        let connector = Connector::new(self.clone(), window).into();
-        Ok(Arc::new(Row { connector, cluster: quote(cluster.as_str()), idle: Mutex::new(None) }))
+        Ok(Arc::new(Row::new(self.clone(), window, cluster.to_string(), None)))
     }
 }
 
-/// One cluster's row. The text is its own version, because a counter would repeat after a restore.
+/// One row, with a connection of its own. The text gives the version, because a counter would repeat after a restore.
 struct Row {
+    url: DatabaseUrl,
+    window: Duration,
     connector: tokio::sync::Mutex<Connector>,
-    /// The key, as a literal of SQL.
-    cluster: String,
+    key: String,
+    /// Number of characters that are the version. `None`: all.
+    version_len: Option<usize>,
     /// The connection of the last call. A call that fails or is dropped closes its own.
     idle: Mutex<Option<Connection>>,
 }
@@ -69,19 +77,24 @@ struct Connection {
 impl Arbiter for Row {
     fn read(&self) -> Answer<'_, Option<Record>> {
         Box::pin(async move {
-            let statement = format!("SELECT record FROM tumen_arbiter WHERE cluster = {}", self.cluster);
+            let cluster = quote(&self.key);
+            let statement = format!("SELECT record FROM tumen_arbiter WHERE cluster = {cluster}");
             let Some(row) = self.run(&statement).await? else { return Ok(None) };
-            Ok(row.try_get("record")?.map(|text| Record::new(text, text)))
+            let version_len = self.version_len.unwrap_or(usize::MAX);
+            let version = |text: &str| text.chars().take(version_len).collect::<String>();
+            Ok(row.try_get("record")?.map(|text| Record::new(text, version(text))))
         })
     }
 
     fn compare_and_swap<'a>(&'a self, expected: Option<&'a str>, text: &'a str) -> Answer<'a, bool> {
-        let cluster = &self.cluster;
+        let cluster = quote(&self.key);
+        let version =
+            self.version_len.map_or_else(|| "record".to_owned(), |len| format!("left(record, {len})"));
         let text = quote(text);
         let change = match expected.map(quote) {
             Some(expected) => {
                 format!(
-                    "UPDATE tumen_arbiter SET record = {text} WHERE cluster = {cluster} AND record = {expected}"
+                    "UPDATE tumen_arbiter SET record = {text} WHERE cluster = {cluster} AND {version} = {expected}"
                 )
             }
             None => format!(
@@ -91,9 +104,19 @@ impl Arbiter for Row {
         let statement = format!("{change} RETURNING {COMMIT_DURABLY}");
         Box::pin(async move { Ok(self.run(&statement).await?.is_some()) })
     }
+
+    fn copy_store(&self) -> Option<CopyStore> {
+        let key = format!("{}{COPY_SUFFIX}", self.key);
+        Some(CopyStore::new(Self::new(self.url.clone(), self.window, key, Some(64)), COPY_LEN_MAX))
+    }
 }
 
 impl Row {
+    fn new(url: DatabaseUrl, window: Duration, key: String, version_len: Option<usize>) -> Self {
+        let connector = Connector::new(url.clone(), window).into();
+        Self { url, window, connector, key, version_len, idle: Mutex::new(None) }
+    }
+
     /// Runs a statement, and returns its row once it has committed.
     async fn run(&self, statement: &str) -> Result<Option<SimpleQueryRow>, String> {
         let idle = self.idle.lock().take();

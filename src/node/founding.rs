@@ -6,6 +6,7 @@ impl Admin<'_> {
     /// Founds a new, empty cluster without the missing members of this node's former cluster, and without silent seeds.
     /// [`Node::not_ready`](crate::Node::not_ready) names the members for which the node waits. If the node finds a running
     /// cluster, it joins that instead. Returns `false` if the node was not waiting. Nothing changed then.
+    /// With an [arbiter](crate::arbiter) the cluster begins with its copy of the children, if that is readable and has this cookie.
     ///
     /// Call this only if those members are lost for good. A member that returns with its data still belongs to the old
     /// cluster, and neither cluster gives way to the other.

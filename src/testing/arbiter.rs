@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::arbiter::{Answer, Arbiter, Record};
+use crate::arbiter::{Answer, Arbiter, CopyStore, Record};
 
 /// Time that a request takes to the store, and its answer back.
 const LATENCY: Duration = Duration::from_millis(2);
 
-/// The [arbiter](crate::arbiter) of a [`TestCluster`](super::TestCluster). Clones share the record.
+/// The longest copy of the children in bytes, as in Postgres.
+const COPY_LEN_MAX: usize = 8 << 20;
+
+/// The [arbiter](crate::arbiter) of a [`TestCluster`](super::TestCluster). Clones share the record and the copy of the children.
 ///
 /// Splits and freezes of the cluster's network don't affect it.
 ///
@@ -29,11 +32,14 @@ pub struct TestArbiter {
     store: Arc<Mutex<Store>>,
     /// Number of the node that uses this clone.
     node: Option<usize>,
+    /// True if this clone reads and swaps the copy.
+    is_for_copy: bool,
 }
 
 #[derive(Debug, Default)]
 struct Store {
     text: Option<String>,
+    copy: Option<String>,
     is_down: bool,
     loses_answers: bool,
     cut_off: BTreeSet<usize>,
@@ -58,7 +64,7 @@ impl TestArbiter {
     /// Ends all faults.
     pub fn heal(&self) {
         let mut store = self.store.lock();
-        *store = Store { text: store.text.take(), ..Store::default() };
+        *store = Store { text: store.text.take(), copy: store.copy.take(), ..Store::default() };
     }
 
     /// Returns the text of the record.
@@ -69,6 +75,16 @@ impl TestArbiter {
     /// Replaces or deletes the record, as a store does that loses writes.
     pub fn set_record(&self, text: Option<String>) {
         self.store.lock().text = text;
+    }
+
+    /// Returns the text of the copy of the children. It changes with each write.
+    pub fn copy(&self) -> Option<String> {
+        self.store.lock().copy.clone()
+    }
+
+    /// Replaces or deletes that copy. Without it and the record, the next cluster begins empty.
+    pub fn set_copy(&self, text: Option<String>) {
+        self.store.lock().copy = text;
     }
 
     pub(super) fn has_outage(&self) -> bool {
@@ -91,9 +107,10 @@ impl TestArbiter {
 
     fn swap(&self, expected: Option<&str>, text: &str) -> Result<bool, &'static str> {
         let mut store = self.store.lock();
-        let is_expected = store.text.as_deref() == expected;
+        let stored = if self.is_for_copy { &mut store.copy } else { &mut store.text };
+        let is_expected = stored.as_deref() == expected;
         if is_expected {
-            store.text = Some(text.to_owned());
+            *stored = Some(text.to_owned());
         }
         if store.loses_answers { Err("its answer was lost") } else { Ok(is_expected) }
     }
@@ -103,7 +120,8 @@ impl Arbiter for TestArbiter {
     fn read(&self) -> Answer<'_, Option<Record>> {
         Box::pin(async {
             self.travel().await?;
-            let record = self.record().map(|text| Record::new(&text, &text));
+            let text = if self.is_for_copy { self.copy() } else { self.record() };
+            let record = text.map(|text| Record::new(&text, &text));
             self.travel().await?;
             Ok(record)
         })
@@ -116,5 +134,9 @@ impl Arbiter for TestArbiter {
             self.travel().await?;
             Ok(is_swapped)
         })
+    }
+
+    fn copy_store(&self) -> Option<CopyStore> {
+        Some(CopyStore::new(Self { is_for_copy: true, ..self.clone() }, COPY_LEN_MAX))
     }
 }

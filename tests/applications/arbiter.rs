@@ -1,5 +1,6 @@
 //! Pods with an arbiter continue after any loss, and never run a singleton twice.
 
+mod keeping;
 mod records;
 mod storm;
 
@@ -172,7 +173,7 @@ async fn a_new_pod_replaces_pods_behind_a_cut_and_they_join_it_later() {
     sleep(2 * SECOND).await;
     cluster.settle().await;
     runs_within(&cluster, 2 * SECOND).await;
-    assert_reason(&cluster, 0, "arbiter_takeover", "empty cluster");
+    assert_reason(&cluster, 0, "arbiter_takeover", "last few seconds");
     cluster.assert_invariants();
 }
 

@@ -177,10 +177,16 @@ class Pod(Process):
         program = Path(os.environ["TARGET_DIR"], "debug/examples/fleet")
         super().__init__(name, ["unshare", "--uts", "--mount", "sh", "-c", script, program], own | variables)
 
-    def get(self, path):
+    def put(self, path, value):
+        return self.get(path, json.dumps(value).encode(), "PUT")
+
+    def get(self, path, body=None, method="GET"):
+        request = urllib.request.Request(
+            f"http://{self.http}{path}", body, {"content-type": "application/json"}, method=method
+        )
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         try:
-            with opener.open(f"http://{self.http}{path}", timeout=5) as response:
+            with opener.open(request, timeout=5) as response:
                 return json.load(response)
         except urllib.error.HTTPError as error:
             raise OSError(error.read().decode()) from None

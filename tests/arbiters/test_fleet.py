@@ -73,6 +73,24 @@ class Fleet:
         self.start_pod()
         self.report("both pods were stopped and replaced")
 
+    def test_metadata_outlives_all_pods(self):
+        pods = [self.join(), self.join()]
+        pods[0].put("/meta/cursor", 1)
+        for pod in pods:
+            pod.process.terminate()
+        for pod in pods:
+            pod.process.wait()
+        pod = self.join()
+        self.assertEqual(pod.get("/meta/cursor")["value"], 1)
+        self.wait_for_health()
+
+        pod.put("/meta/cursor", 2)
+        time.sleep(3)
+        pod.kill()
+        pod = self.join()
+        self.assertEqual(pod.get("/meta/cursor")["value"], 2)
+        pod.wait_for_log("the last few seconds")
+
     def test_the_singleton_pauses_while_the_arbiter_is_down(self):
         pod = self.join()
         self.join()
@@ -178,6 +196,7 @@ class Row(Fleet, unittest.TestCase):
         self.server.sql("GRANT SELECT, INSERT, UPDATE ON tumen_arbiter TO certified")
         self.join(TUMEN_ARBITER=url)
         self.wait_for_renewal()
+        wait_for("a copy", lambda: "copy=true" in self.record())
 
     def test_a_locked_table_ties_up_no_connections(self):
         pod = self.join()
@@ -188,7 +207,7 @@ class Row(Fleet, unittest.TestCase):
 
     def record(self):
         exists = self.server.sql("SELECT to_regclass('tumen_arbiter')")
-        return exists and self.server.sql("SELECT record FROM tumen_arbiter")
+        return exists and self.server.sql("SELECT record FROM tumen_arbiter WHERE cluster = 'shop'")
 
     def delete_record(self):
         self.server.sql("DROP TABLE IF EXISTS tumen_arbiter")

@@ -4,7 +4,7 @@ use tumen_core::cluster::arbiter::{Obstacle, has_outsiders, is_outsider};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 
-use super::Arbitration;
+use super::{Arbitration, keeping};
 use crate::node::parts::NodeParts;
 use crate::node::recovering;
 
@@ -40,6 +40,9 @@ pub(super) fn reaches_outsider(parts: &NodeParts, snapshot: Option<&Snapshot>) -
 /// nobody may take over.
 pub(in crate::node) fn admits(parts: &NodeParts, peer: &NodeBoot) -> bool {
     let Some(arbitration) = &parts.arbitration else { return true };
+    if keeping::holds_back(parts, arbitration, peer) {
+        return false;
+    }
     if parts.view.snapshots.newest().is_some_and(|it| it.names(peer) || has_outsiders(&it)) {
         return true;
     }

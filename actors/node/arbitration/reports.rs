@@ -58,6 +58,11 @@ impl Arbitration {
                 add(ArbiterConcern::TakenOver, loss.to_string());
             }
         }
+        if let Some((concern, details)) =
+            self.keeper.as_ref().and_then(|it| it.concern(parts, state.watch.keeping()))
+        {
+            add(concern, details);
+        }
         drop(state);
         parts.view.health.report_arbiter(reasons);
     }
@@ -70,6 +75,7 @@ impl Arbitration {
             .as_ref()
             .map(Failure::to_string)
             .or_else(|| state.obstacle.as_ref().map(Obstacle::to_string))
+            .or_else(|| self.keeper.as_ref()?.obstacle())
     }
 
     /// Returns why the last round failed.

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tumen_core::cluster::arbiter::{Action, Obstacle, Record};
+use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::Status;
 use tumen_core::cluster::recovery::{LEAP, Lineage};
 use tumen_core::ids::{PartitionId, Version};
 
 use super::store::Failure;
-use super::{Arbitration, losses};
+use super::{Arbitration, Keeper, keeping, losses};
 use crate::node::parts::NodeParts;
 use crate::node::recovering::{self, NotRecovered};
 use crate::node::{founding, raft_events};
@@ -46,11 +47,14 @@ impl Arbitration {
 
     /// Returns the partitions that may have gone back. That is all of them: the lost nodes may have written without this one.
     async fn recover(&self, parts: &Arc<Opaque<NodeParts>>) -> Result<BTreeSet<PartitionId>, NotRecovered> {
-        let (survey, held, stored) = recovering::survey_remains(parts, self.window / 10).await?;
+        let (survey, held, mut stored) = recovering::survey_remains(parts, self.window / 10).await?;
         if survey.better.is_some() {
             upkeep::sleep(self.window / 10).await;
         }
-        let claim = self.claim(parts, Some(survey.lineage), Claimant::Node).await?;
+        let (claim, configuration) = self.claim(parts, Some(survey.lineage), Claimant::Node).await?;
+        if let Some(configuration) = configuration {
+            stored.state.configuration = Arc::new(configuration);
+        }
 
         tracing::warn!(missing = ?survey.missing, "arbiter's record has expired, this node takes over with its data");
         recovering::begin_generation(parts, &survey, &held, stored, Some(&claim)).await?;
@@ -62,7 +66,10 @@ impl Arbitration {
 
     async fn found(&self, parts: &Arc<Opaque<NodeParts>>) -> Result<(), NotRecovered> {
         let Some(founder) = &parts.admission.founder else { return Ok(()) };
-        let claim = self.claim(parts, None, Claimant::Node).await?;
+        let (claim, configuration) = self.claim(parts, None, Claimant::Node).await?;
+        if let Some((loss, _)) = claim.loss {
+            tracing::warn!(%loss, "former cluster has ended with a loss");
+        }
 
         // The record decides which cluster stays, so this one must not yield to an older one.
         let _ = parts.runtime.lease_guard.mark_relied_on();
@@ -83,7 +90,8 @@ impl Arbitration {
             return Err(NotRecovered::Failed(error.to_string()));
         }
         parts.view.forget_leader();
-        founding::found(parts, founder, claim.holder.cluster, claim.time).await;
+        founding::found(parts, founder, claim.holder.cluster, claim.time, &configuration.unwrap_or_default())
+            .await;
         Ok(())
     }
 
@@ -93,21 +101,23 @@ impl Arbitration {
         parts: &NodeParts,
         ours: Lineage,
     ) -> Result<Record, NotRecovered> {
-        self.claim(parts, Some(ours), Claimant::Operator).await
+        Ok(self.claim(parts, Some(ours), Claimant::Operator).await?.0)
     }
 
+    /// Also returns the configuration of the arbiter's copy, if that is newer than this node's.
     async fn claim(
         &self,
         parts: &NodeParts,
         ours: Option<Lineage>,
         claimant: Claimant,
-    ) -> Result<Record, NotRecovered> {
+    ) -> Result<(Record, Option<Configuration>), NotRecovered> {
         let failed = |why: Failure| NotRecovered::Unable(why.to_string());
         let is_unchanged = || {
             recovering::lineage(parts) == ours
                 && !parts.runtime.lease_guard.is_leaving()
                 && !parts.lifecycle.is_stopping()
         };
+        let found = self.read_copy(ours).await?;
         let mut store = self.store.lock().await;
         self.read(parts, &mut store).await.map_err(failed)?;
 
@@ -117,10 +127,15 @@ impl Arbitration {
         if is_wanted
             && is_unchanged()
             && let Some(claim) = watch.claim(&own)
+            && let Some(claim) = keeping::amend_claim(claim, watch.known(), found.as_ref(), ours.is_none())
             && self.swap(parts, &mut store, &claim).await.map_err(failed)?
             && is_unchanged()
         {
-            return Ok(claim);
+            drop(store);
+            let configuration = self.adopt_copy(parts, ours, &claim, found).await?;
+            if is_unchanged() {
+                return Ok((claim, configuration));
+            }
         }
         Err(NotRecovered::NotNeeded(format!(
             "the arbiter's record has not expired, so other nodes may still serve; retry {:?} after they have stopped",
@@ -132,8 +147,9 @@ impl Arbitration {
     pub(in crate::node) fn order_founding(&self, parts: &NodeParts) -> bool {
         let is_empty = recovering::lineage(parts).is_none();
         let mut state = self.state.lock();
-        state.is_ordered_to_found =
-            is_empty && matches!(state.obstacle, Some(Obstacle::Data | Obstacle::Cookie));
+        let is_waiting = matches!(state.obstacle, Some(Obstacle::Data | Obstacle::Cookie))
+            || self.keeper.as_ref().is_some_and(Keeper::is_unreadable);
+        state.is_ordered_to_found = is_empty && is_waiting;
         state.is_ordered_to_found
     }
 }
@@ -169,6 +185,8 @@ pub(super) async fn leave(parts: &Arc<Opaque<NodeParts>>) {
 /// Releases the record, if the cluster ends with this node. Call it once the node's actors and its Raft node have stopped.
 pub(in crate::node) async fn release(parts: &NodeParts, was_only_voter: bool) {
     let Some(arbitration) = &parts.arbitration else { return };
+    keeping::store_late_changes(parts, arbitration).await;
+
     let Some(snapshot) = parts.raft.consensus().state().borrow().state.snapshot.clone() else { return };
     let is_last = snapshot.servers().all(|member| {
         member.info.shows(Mark::InMemory) && (*member.id() == parts.id || member.status == Status::Away)

@@ -32,7 +32,7 @@ pub(super) enum ClusterCommand {
     /// Make a node that waits for members of its former cluster found a new, empty cluster without them.
     ///
     /// Use this only if those members are gone for good; `tumen status` lists them. The node refuses if it waits for no
-    /// members.
+    /// members. With an arbiter the cluster begins with its copy of the children, if that is readable and has this cookie.
     Found(CommonArgs),
     /// Make a node leave its cluster and join the other cluster of the same name that it has detected.
     ///

@@ -21,7 +21,7 @@ pub(super) struct RejoinArgs {
 pub(super) fn found_cluster(client: &Client, json: bool) -> Result<(), CliError> {
     let response = client.post("/cluster/found", &serde_json::json!({}))?;
     show(&response, json, |_: &GivenUp| {
-        "the node no longer waits for the missing members; it founds a new, empty cluster, or joins an existing one that it finds".to_owned()
+        "the node no longer waits for the missing members; it founds a new cluster, or joins an existing one that it finds".to_owned()
     })
 }
 

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::copy::Keeping;
 use crate::cluster::recovery::Lineage;
 use crate::ids::{ClusterId, ClusterName, Generation, Term};
 use crate::time::UnixMillis;
@@ -31,6 +32,8 @@ pub struct Record {
     pub has_data: bool,
     /// The last loss, with its `time`.
     pub loss: Option<(Loss, UnixMillis)>,
+    /// The state of the copy of the children.
+    pub keeping: Keeping,
     /// Cluster ports of members.
     pub addresses: Vec<String>,
     /// Digests of the cookies that the writer accepts. Empty if its release wrote none.
@@ -48,6 +51,12 @@ pub enum Loss {
     Cluster,
     /// The leader accepted the loss of partitions.
     Partitions,
+    /// A new node founded a cluster from the copy, after a crash.
+    LastChanges,
+    /// It did so from a copy that the former cluster had not kept up.
+    CopyBehind,
+    /// It founded an empty cluster, because the record did not vouch for the copy.
+    CopyUnused,
 }
 
 impl Loss {
@@ -57,6 +66,9 @@ impl Loss {
             Self::Majority => "majority",
             Self::Cluster => "cluster",
             Self::Partitions => "partitions",
+            Self::LastChanges => "last-changes",
+            Self::CopyBehind => "copy-behind",
+            Self::CopyUnused => "copy-unused",
         }
     }
 }
@@ -76,6 +88,19 @@ impl fmt::Display for Loss {
                 "the leader accepted the loss of partitions, which its log names: their children restarted, and their last \
                  changes may have gone back, also those of saved state and schedules"
             }
+            Self::LastChanges => {
+                "a new node took over with the arbiter's copy: children, saved state, schedules, metadata and configuration may \
+                 lack the changes of the last few seconds, and any replicated data is gone"
+            }
+            Self::CopyBehind => {
+                "a new node took over with an old copy: children, saved state, schedules, metadata and configuration lack all \
+                 changes since the former cluster began to report `arbiter_copy_behind`, and any replicated data is gone"
+            }
+            Self::CopyUnused => {
+                "a new node took over with an empty cluster, and children, saved state, schedules, metadata, configuration and \
+                 replicated data are gone; it did not restore the arbiter's copy, because nodes that keep none have run since, \
+                 the record was deleted, or an operator founded the cluster"
+            }
         })
     }
 }
@@ -90,7 +115,14 @@ impl Record {
             return None;
         }
 
-        let losses = [Loss::Majority, Loss::Cluster, Loss::Partitions];
+        let losses = [
+            Loss::Majority,
+            Loss::Cluster,
+            Loss::Partitions,
+            Loss::LastChanges,
+            Loss::CopyBehind,
+            Loss::CopyUnused,
+        ];
         let loss = losses.into_iter().find(|loss| field("loss") == Some(loss.name()));
         let cluster = ClusterId(u64::from_str_radix(field("id")?, 16).ok()?);
         Some(Self {
@@ -103,6 +135,7 @@ impl Record {
             term: Term(number("term")?),
             has_data: field("data")?.parse().ok()?,
             loss: loss.zip(number("loss_time").map(UnixMillis)),
+            keeping: Keeping::parse(field("copy"), field("copy_trouble")),
             addresses: field("members")?
                 .split_terminator(',')
                 .take(ADDRESSES_MAX)
@@ -130,6 +163,7 @@ impl fmt::Display for Record {
             term,
             has_data,
             loss,
+            keeping,
             addresses,
             cookies,
             nonce,
@@ -140,6 +174,7 @@ impl fmt::Display for Record {
         if let Some((loss, time)) = loss {
             write!(f, " loss={} loss_time={time}", loss.name())?;
         }
+        f.write_str(&keeping.text())?;
         let cookies: Vec<String> = cookies.iter().map(u32::to_string).collect();
         write!(f, " members={} cookies={} nonce={nonce}", addresses.join(","), cookies.join(","))
     }

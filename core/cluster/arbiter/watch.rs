@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::copy::Keeping;
 use super::proof::{Proof, Sharing};
 use super::record::{Loss, Record};
 use crate::cluster::recovery::Lineage;
@@ -90,6 +91,8 @@ pub struct Own {
     pub may_ignore_cookie: bool,
     /// True if a node has just connected, and waits to see a renewal.
     pub has_newcomer: bool,
+    /// True if its arbiter keeps a copy of the children.
+    pub keeps_copy: bool,
 }
 
 /// The next step of a node.
@@ -263,6 +266,11 @@ impl Watch {
         self.proof.sharing()
     }
 
+    /// What the stored record says about the copy. If that record has gone back, so has the copy.
+    pub fn keeping(&self) -> Keeping {
+        self.stored.as_ref().map(|it| it.keeping).unwrap_or_default()
+    }
+
     /// Returns whether the store has lost that record.
     pub fn has_gone_back(&self) -> bool {
         self.stored != self.known
@@ -356,6 +364,12 @@ impl Watch {
         })
     }
 
+    /// Returns a renewal that is not due yet. `None`: this node may not renew the record.
+    pub fn early_renewal(&self, own: &Own) -> Option<Record> {
+        let ours = own.role.lineage().filter(|ours| self.is_held_by(*ours))?;
+        matches!(self.decide(own), Action::Serve | Action::Renew(_)).then(|| self.renewal(own, ours))
+    }
+
     /// Returns the record with which the last node ends its cluster, so that the next one need not wait.
     pub fn release(&self, own: &Own) -> Option<Record> {
         let ours = own.role.lineage().filter(|ours| self.is_held_by(*ours))?;
@@ -434,6 +448,8 @@ impl Watch {
             } else {
                 held.and_then(|it| it.loss)
             },
+            // Outsiders may continue the cluster without keeping the copy up.
+            keeping: if own.keeps_copy && !own.has_outsiders { self.keeping() } else { Keeping::default() },
             addresses: own.addresses.clone(),
             cookies: own.cookies.clone(),
             nonce: own.random,

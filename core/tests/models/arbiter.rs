@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::hash::BuildHasher;
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{Action, Config, Own, Permit, Record, Role, Watch};
+use tumen_core::cluster::arbiter::{Action, Config, Keeping, Own, Permit, Record, Role, Watch};
 use tumen_core::cluster::lease;
 use tumen_core::cluster::recovery::Lineage;
 use tumen_core::ids::{ClusterId, Generation, Term};
@@ -112,6 +112,7 @@ impl World {
             term: Term(1),
             has_data: scenario == Scenario::Data,
             loss: None,
+            keeping: Keeping::default(),
             addresses: vec![config.address.clone()],
             cookies: vec![7],
             nonce: 0,
@@ -273,6 +274,7 @@ impl World {
             cookies: vec![7],
             may_ignore_cookie: false,
             has_newcomer: false,
+            keeps_copy: false,
         }
     }
 

@@ -19,6 +19,8 @@ const ADVICE = {
   arbiter_waiting: "Check that the nodes reach each other.",
   arbiter_off: "Finish the deploy that adds or removes the arbiter.",
   arbiter_went_back: "Keep the record from deletion, and replicate its store synchronously.",
+  arbiter_copy_behind: "Keep a node running until the copy is stored again. The leader's log has the reason.",
+  arbiter_copy_large: "Remove children or metadata that you no longer need, before the copy stops fitting.",
   arbiter_takeover: "Check what your application changed last. This notice ends after 10 minutes.",
   disk_slow: "Check the disk of this node. Elections and failovers take longer meanwhile.",
   disk_stalled: "Check the disk of this node. If it stays stalled, kill the node and replace the disk.",

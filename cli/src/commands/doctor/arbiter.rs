@@ -22,6 +22,14 @@ const ADVICE: &[(&str, &str)] = &[
         "arbiter_went_back",
         "The cluster writes the record again. Keep it from deletion, and replicate its store synchronously.",
     ),
+    (
+        "arbiter_copy_behind",
+        "Keep a node running until the copy is stored again. The leader's log has the reason.",
+    ),
+    (
+        "arbiter_copy_large",
+        "Remove children or metadata that you no longer need, before the copy stops fitting.",
+    ),
     ("arbiter_takeover", "Check what your application changed last. This notice ends after 10 minutes."),
 ];
 

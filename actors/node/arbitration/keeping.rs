@@ -1,0 +1,290 @@
+//! Keeps [a copy](ClusterCopy) of the children in the arbiter, so that they outlive all nodes.
+//!
+//! ```text
+//!  table, configuration ─ changed ─▶ read ─ merge ─ swap ─▶ copy ─ takeover ─▶ restoring
+//!                                     ▲               └─▶ the record vouches for it
+//!  ending: all hooks have run ────────┘
+//! ```
+//!
+//! The node that renews the record also stores the copy. It has a task and a store of its own for that, so it delays no renewal.
+
+mod ending;
+mod restoring;
+mod store;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tumen_core::cluster::arbiter::{ArbiterConcern, ClusterCopy, CopyTrouble, Keeping, has_outsiders};
+use tumen_core::cluster::mark::Mark;
+use tumen_core::cluster::recovery::Lineage;
+use tumen_core::names::directories;
+use tumen_core::names::era::Era;
+
+pub(in crate::node) use self::ending::store_last_copy;
+pub(super) use self::ending::store_late_changes;
+pub(super) use self::restoring::{amend_claim, holds_back};
+use self::store::{CopyFailure, Store};
+use super::Arbitration;
+use crate::cluster::arbiter::CopyStore;
+use crate::node::parts::NodeParts;
+use crate::opaque::Opaque;
+use crate::{task, upkeep};
+
+/// The least time between two copies.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The longest one, while the copy fits.
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+/// Between those two, the pause keeps the writes below this many bytes a second.
+const BYTES_PER_SECOND: u32 = 256 << 10;
+/// Pause after a copy that was too large.
+const PAUSE_IF_OUTGROWN: Duration = Duration::from_secs(10);
+
+/// A node's use of the arbiter's copy.
+pub(super) struct Keeper {
+    store: Store,
+    /// Why the copy kept this node from its last takeover.
+    obstacle: Mutex<Option<CopyFailure>>,
+    /// What this node had when its cluster ended.
+    last: Mutex<Option<ClusterCopy>>,
+}
+
+/// How a node that stores the copy expects its cluster to go on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outlook {
+    Continues,
+    /// The node stops, and may lack changes that others have.
+    Unknown,
+    /// All nodes have stopped their children, and this one has all changes.
+    Ends,
+}
+
+/// Starts the tasks of a node whose arbiter keeps a copy.
+pub(super) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitration>) {
+    parts.lifecycle.spawn_until_stopping(follow(Arc::clone(parts), Arc::clone(arbitration)));
+    parts.lifecycle.spawn_until_stopping(restoring::follow(Arc::clone(parts), Arc::clone(arbitration)));
+}
+
+/// Stores a copy whenever something has changed.
+async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
+    let Some(keeper) = &arbitration.keeper else { return };
+    let mut own: Option<ClusterCopy> = None;
+    let mut is_stored = false;
+    let mut stored_at = parts.clock.now();
+    let mut went_back_at = None;
+    let mut pause = PAUSE_MIN;
+    loop {
+        upkeep::pause(std::mem::replace(&mut pause, PAUSE_MIN)).await;
+        let Some(ours) = renewed_lineage(&parts) else {
+            own = None;
+            stored_at = parts.clock.now();
+            continue;
+        };
+
+        let former = own.take().filter(|it| it.holder == ours).unwrap_or_else(|| ClusterCopy::new(ours));
+        let (current, has_changed) = refresh(&parts, former).await;
+        let current = own.insert(current);
+
+        // A store that has lost the record may have lost the copy too.
+        let last_gone_back = arbitration.state.lock().went_back_at;
+        is_stored &= std::mem::replace(&mut went_back_at, last_gone_back) == last_gone_back;
+        let keeping = arbitration.keeping();
+        is_stored &= !has_changed && keeping.has_copy && !keeping.is_behind();
+        if is_stored {
+            stored_at = parts.clock.now();
+            continue;
+        }
+
+        let outlook = if parts.lifecycle.is_stopping() { Outlook::Unknown } else { Outlook::Continues };
+        let outcome = keeper.store(&parts, current, outlook).await;
+        match &outcome {
+            Ok(len) => {
+                is_stored = true;
+                stored_at = parts.clock.now();
+                let size = u32::try_from(*len).unwrap_or(u32::MAX);
+                pause = (Duration::from_secs(1) * size / BYTES_PER_SECOND).clamp(PAUSE_MIN, PAUSE_MAX);
+            }
+            Err(CopyFailure::TooLarge { .. }) => pause = PAUSE_IF_OUTGROWN,
+            Err(why) if parts.clock.now().since(stored_at) < arbitration.window / 2 => {
+                tracing::debug!(%why, "copy of the children not stored, retrying");
+                continue;
+            }
+            Err(_) => {}
+        }
+        is_stored &= arbitration.record_outcome(&parts, keeper, ours, &outcome).await;
+    }
+}
+
+/// Returns this node's generation, if the node serves in it and has lately renewed its record.
+fn renewed_lineage(parts: &NodeParts) -> Option<Lineage> {
+    let snapshot = parts.view.snapshots.newest()?;
+    let ours = Lineage::from(&*snapshot);
+    let has_renewed = parts.runtime.lease.permit().own_end(ours) > parts.clock.now();
+    (has_renewed && serves_in(parts, ours)).then_some(ours)
+}
+
+/// Returns whether this node serves in a generation, under its permit. Then no successor exists.
+fn serves_in(parts: &NodeParts, ours: Lineage) -> bool {
+    let snapshot = parts.view.snapshots.newest();
+    snapshot.is_some_and(|it| Lineage::from(&*it) == ours && !has_outsiders(&it))
+        && parts.runtime.lease_guard.is_open()
+}
+
+/// Adds what this node has of a generation to a copy of it. Also returns whether that has changed its contents.
+async fn refresh(parts: &NodeParts, mut copy: ClusterCopy) -> (ClusterCopy, bool) {
+    let ours = copy.holder;
+    let current = || parts.view.snapshots.newest().filter(|it| Lineage::from(&**it) == ours);
+    let Some(snapshot) = current() else { return (copy, false) };
+
+    let table = parts.runtime.names.table().clone();
+    let moved: Vec<_> = directories().filter(|id| table.position(*id) > copy.position(*id)).collect();
+    let mut captured = Vec::new();
+    if !moved.is_empty() {
+        let capture = move |id| Some((id, table.contents(id, Era::of(&snapshot, id))?));
+        let capturing = task::spawn_blocking(move || moved.into_iter().filter_map(capture).collect());
+        captured = capturing.await.unwrap_or_default();
+    }
+
+    // The table may be that of another cluster by now.
+    let configuration = parts.configuration.of(ours.cluster);
+    let Some(snapshot) = current() else { return (copy, false) };
+    let mut has_changed = false;
+    if parts.configuration.is_up_to_date(snapshot.cluster)
+        && let Some(configuration) = configuration
+    {
+        has_changed = copy.update_configuration(&configuration);
+    }
+    for (id, (position, contents)) in captured {
+        has_changed |= copy.update_directory(id, position, Arc::new(contents));
+    }
+    (copy, has_changed)
+}
+
+impl Keeper {
+    pub(super) fn new(user: CopyStore, window: Duration) -> Self {
+        Self { store: Store { user, within: window }, obstacle: Mutex::new(None), last: Mutex::new(None) }
+    }
+
+    /// Brings the stored copy up to `own`, and returns its length.
+    async fn store(
+        &self,
+        parts: &NodeParts,
+        own: &ClusterCopy,
+        outlook: Outlook,
+    ) -> Result<usize, CopyFailure> {
+        if !own.is_complete() {
+            return Err(CopyFailure::Incomplete);
+        }
+
+        let mut found = self.store.read().await?;
+        let (mut next, is_news) = match found.copy.take() {
+            Some(mut stored) if stored.holder == own.holder => {
+                let is_news = stored.merge(own);
+                (stored, is_news)
+            }
+            // The permit is checked after the read. So that copy is no successor's, and a later one makes the swap fail.
+            _ if serves_in(parts, own.holder) => (own.clone(), true),
+            _ => return Err(CopyFailure::Incomplete),
+        };
+
+        let was_final = next.is_final;
+        next.is_final = outlook == Outlook::Ends || (outlook == Outlook::Unknown && was_final);
+        if !is_news && next.is_final == was_final {
+            return Ok(found.len);
+        }
+        self.store.swap(&found, next).await
+    }
+
+    /// Returns why the copy keeps this node from taking over.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        let why = self.obstacle.lock().clone()?;
+        Some(format!("this node does not take over until it has the arbiter's copy of the children: {why}"))
+    }
+
+    /// Returns whether an operator has to let this node begin without the copy.
+    pub(super) fn is_unreadable(&self) -> bool {
+        *self.obstacle.lock() == Some(CopyFailure::Unreadable)
+    }
+
+    /// Returns what health says about the copy. A cluster with disks doesn't depend on it.
+    pub(super) fn concern(&self, parts: &NodeParts, keeping: Keeping) -> Option<(ArbiterConcern, String)> {
+        if parts.runtime.lease_guard.is_open() {
+            *self.obstacle.lock() = None;
+        }
+        if let Some(obstacle) = self.obstacle() {
+            return Some((ArbiterConcern::Waiting, obstacle));
+        }
+        if !parts.identity.info.shows(Mark::InMemory) {
+            return None;
+        }
+
+        let len_max = self.store.user.len_max;
+        let advice = "keep fewer children or less in them, or use an arbiter with more room";
+        Some(match keeping.trouble? {
+            CopyTrouble::Large => (
+                ArbiterConcern::CopyLarge,
+                format!("the copy of the children takes over 75 % of the arbiter's {len_max} bytes; {advice}"),
+            ),
+            CopyTrouble::Outgrown => (
+                ArbiterConcern::CopyBehind,
+                format!(
+                    "the copy of the children exceeds the arbiter's {len_max} bytes, so changes are lost if all nodes end; {advice}"
+                ),
+            ),
+            CopyTrouble::Failing => (
+                ArbiterConcern::CopyBehind,
+                "the copy of the children is not stored, so changes are lost if all nodes end; the leader's log has the reason"
+                    .to_owned(),
+            ),
+        })
+    }
+}
+
+impl Arbitration {
+    /// Returns whether this node's arbiter keeps a copy.
+    pub(in crate::node) const fn keeps_copy(&self) -> bool {
+        self.keeper.is_some()
+    }
+
+    /// Returns what the record says about the copy.
+    fn keeping(&self) -> Keeping {
+        self.state.lock().watch.keeping()
+    }
+
+    /// Lets the record say how an attempt to store the copy has ended. Returns false if it doesn't yet.
+    async fn record_outcome(
+        &self,
+        parts: &NodeParts,
+        keeper: &Keeper,
+        ours: Lineage,
+        outcome: &Result<usize, CopyFailure>,
+    ) -> bool {
+        let trouble = match outcome {
+            Ok(len) if *len > keeper.store.user.len_max / 4 * 3 => Some(CopyTrouble::Large),
+            Ok(_) => None,
+            Err(CopyFailure::TooLarge { .. }) => Some(CopyTrouble::Outgrown),
+            Err(_) => Some(CopyTrouble::Failing),
+        };
+        let after = |before: Keeping| Keeping { has_copy: before.has_copy || outcome.is_ok(), trouble };
+        let before = self.keeping();
+        if after(before) == before {
+            return true;
+        }
+        if let Err(why) = outcome {
+            tracing::warn!(%why, "copy of the children not stored, changes are lost if all nodes end");
+        }
+
+        let mut store = self.store.lock().await;
+        if self.read(parts, &mut store).await.is_err() {
+            return false;
+        }
+        let own = self.own(parts);
+        let renewal = self.state.lock().watch.early_renewal(&own);
+        let Some(mut record) = renewal.filter(|it| it.holder == ours && !own.has_outsiders) else {
+            return false;
+        };
+        record.keeping = after(record.keeping);
+        self.swap(parts, &mut store, &record).await == Ok(true)
+    }
+}
