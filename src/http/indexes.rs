@@ -84,7 +84,7 @@ async fn page_with_replies(
     if let Some(hook) = hook {
         match hook.retain_admitted(&mut request, route, &mut found.rows).await {
             Ok(count) => refused = count,
-            Err(undecided) => return Ok(undecided),
+            Err(undecided) => return Ok(*undecided),
         }
     }
 

@@ -21,7 +21,7 @@ use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::lookup::Request;
-use super::{Cursor, json};
+use super::{Cursor, split_value};
 use crate::error::{Error, Result};
 use crate::node::{is_unknown_type, with_message_name};
 
@@ -72,9 +72,7 @@ impl Request {
     pub(crate) async fn found_rows(&self) -> Result<FoundRows> {
         let (rows, next) = self.rows().await?;
         let with_key = |row: Bytes| {
-            let mut rest = &row[..];
-            json::read_value(self.index.parts, &mut rest)?;
-            let key = std::str::from_utf8(rest).ok()?.to_owned();
+            let key = split_value(self.index.parts, &row)?.1.to_owned();
             Some(FoundRow { row, key, identity: None })
         };
         let rows: Option<_> = rows.into_iter().map(with_key).collect();
@@ -110,7 +108,7 @@ impl Request {
                 }
             }
         }
-        Ok(Replies { rows, next: found.next.clone() })
+        Ok(Replies { rows, next: found.next })
     }
 
     /// Returns an error if the query could not run. That fails the page.

@@ -138,7 +138,7 @@ pub(crate) fn split_value<'a>(parts: &[PartType], row: &'a [u8]) -> Option<(&'a 
     Some((&row[..row.len() - key.len()], std::str::from_utf8(key).ok()?))
 }
 
-pub(super) fn read_value(parts: &[PartType], from: &mut &[u8]) -> Option<Value> {
+fn read_value(parts: &[PartType], from: &mut &[u8]) -> Option<Value> {
     match parts {
         [part] => read_part(*part, from),
         _ => parts.iter().map(|part| read_part(*part, from)).collect(),

@@ -32,7 +32,7 @@ impl AdmittedByHook {
         request: &mut Request,
         route: &JsonRoute,
         rows: &mut Vec<FoundRow>,
-    ) -> Result<usize, Response> {
+    ) -> Result<usize, Box<Response>> {
         let asked: Vec<_> = rows.iter_mut().map(|row| self.decide(route, row)).collect();
         let mut decided = stream::iter(asked).buffered(CONCURRENCY);
         let mut decisions = Vec::new();
@@ -55,7 +55,7 @@ impl AdmittedByHook {
             return Ok(0);
         }
         if let Some(why) = failure {
-            return Err(undecided(why));
+            return Err(Box::new(undecided(why)));
         }
 
         let mut decisions = decisions.into_iter();

@@ -63,6 +63,24 @@ impl EntityQuery<Unregistered> for Ticket {
     }
 }
 
+/// The primary can't read it, as a primary before 0.1.8 can read no query of a lookup.
+#[derive(Serialize, Deserialize)]
+struct Unreadable(#[serde(deserialize_with = "refuse")] u32);
+
+fn refuse<'de, D: serde::Deserializer<'de>>(_: D) -> Result<u32, D::Error> {
+    Err(serde::de::Error::custom("it is unknown"))
+}
+
+impl Message for Unreadable {
+    type Reply = u32;
+}
+
+impl EntityQuery<Unreadable> for Ticket {
+    fn query(&self, Unreadable(number): Unreadable) -> Result<u32> {
+        Ok(number)
+    }
+}
+
 #[derive(Default, Serialize, Deserialize)]
 struct Agent;
 
@@ -74,7 +92,7 @@ impl Agent {
 }
 
 fn desk(node: Builder) -> Builder {
-    node.partitions(6).register::<Ticket>()
+    node.partitions(6).entity::<Ticket>(|e| e.queries::<Unreadable>())
 }
 
 async fn start(tickets: u32) -> TestCluster {
@@ -88,11 +106,14 @@ async fn start(tickets: u32) -> TestCluster {
 #[tokio::test]
 async fn a_page_has_its_replies_after_two_round_trips_and_no_activation() {
     let cluster = start(60).await;
+    cluster.kill_all().await;
     cluster.restart_all().await;
     cluster.wait_for_indexes().await;
     let activations = cluster.inject(Injection::panic().kind("ticket").hook(Hook::Start));
 
     let lookup = cluster.node(1).find::<Ticket>().by_rank(5..).descending();
+    // A node's first lookup also takes samples.
+    lookup.clone().await.unwrap();
     let latency = Duration::from_millis(20);
     cluster.set_latency(latency);
     let begun = tokio::time::Instant::now();
@@ -197,4 +218,5 @@ async fn a_query_that_fails_spoils_only_its_result_and_one_that_cannot_run_fails
 
     assert_fails(lookup.clone().query::<Agent>().view().await, "belongs to agent");
     assert_fails(lookup.clone().query_with::<Ticket, _>(Unregistered).await, "does not accept messages");
+    assert_fails(lookup.query_with::<Ticket, _>(Unreadable(1)).await, "0.1.8 or later");
 }

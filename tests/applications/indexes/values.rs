@@ -239,6 +239,38 @@ async fn a_deploy_may_reorder_and_add_variants() {
     assert_fails(FORMER.find(&node, ..).await, "such as a new variant");
 }
 
+#[tokio::test]
+async fn an_index_of_an_earlier_release_keeps_its_fingerprint_rows_and_cursors() {
+    /// What 0.1.7 returns for this index and entity.
+    const CURSOR: &str = "c181f3ea1544dfd47361636d650000736167656e742d30000070000000006b49d20061636d653a6e30";
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Former {
+        tenant: String,
+        assignee: Option<String>,
+        due: u64,
+    }
+
+    #[tumen::entity("ticket")]
+    impl Former {
+        fn open(&mut self) {
+            *self = Self { tenant: "acme".into(), assignee: Some("agent-0".into()), due: 1_800_000_000 };
+        }
+
+        #[index]
+        fn assignee(&self) -> (&str, &str, u64) {
+            (&self.tenant, self.assignee.as_deref().unwrap_or(""), self.due)
+        }
+    }
+
+    let cluster = TestCluster::new(1).seed(3).start(|node| node.partitions(2).register::<Former>()).await;
+    for key in ["acme:n0", "acme:n1"] {
+        cluster.node(0).entity::<Former>(key).open().await.unwrap();
+    }
+    let page = cluster.node(0).find::<Former>().by_assignee(..).limit(1).await.unwrap();
+    assert_eq!(page.next.unwrap().to_string(), CURSOR);
+}
+
 fn encoded(value: &impl IndexValues) -> Vec<u8> {
     let mut values = Vec::new();
     value.write_values(&mut values);
