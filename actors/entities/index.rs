@@ -139,8 +139,8 @@ impl Index {
             Wanted::Rows { limit, is_descending } => {
                 // The row behind a page shows that another page follows.
                 let limit = (limit as usize).min(PAGE_LEN_MAX + 1);
-                for row in table.items(self.collection(), bounds, is_descending).take(limit) {
-                    findings.rows.push(Bytes::copy_from_slice(row?.key()));
+                for row in table.first_items(self.collection(), bounds, is_descending, limit)? {
+                    findings.rows.push(Bytes::copy_from_slice(row.key()));
                 }
             }
             Wanted::Count => {

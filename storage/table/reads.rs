@@ -129,6 +129,17 @@ impl Table {
         Scan::new(self, id, bounds, is_descending)
     }
 
+    /// The first `count` of those items. It reads few further ones from the files.
+    pub fn first_items(
+        &self,
+        id: CollectionId,
+        bounds: Bounds<'_>,
+        is_descending: bool,
+        count: usize,
+    ) -> Result<Vec<Row>> {
+        Scan::new(self, id, bounds, is_descending).expecting(count).take(count).collect()
+    }
+
     /// All items of a collection, in order.
     pub fn all_items(&self, id: CollectionId) -> impl Iterator<Item = Result<Row>> + Send + use<> {
         self.items(id, (Unbounded, Unbounded), false)

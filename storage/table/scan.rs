@@ -55,6 +55,8 @@ pub(super) struct Scan<K: Keyspace> {
     bounds: Option<OwnedBounds>,
     is_descending: bool,
     step: usize,
+    /// Factor by which each step is longer than the one before.
+    growth: usize,
     ready: std::vec::IntoIter<K::Row>,
     in_files: Option<InFiles<K::Row>>,
 }
@@ -80,7 +82,12 @@ impl<K: Keyspace> Scan<K> {
         let bounds = Some(OwnedBounds { low: low.map(Key::from_slice), high: high.map(Key::from_slice) });
         let table = table.clone();
         let ready = Vec::new().into_iter();
-        Self { table, space, bounds, is_descending, step: 1, ready, in_files: None }
+        Self { table, space, bounds, is_descending, step: 1, growth: 8, ready, in_files: None }
+    }
+
+    /// Sizes the steps for a caller that wants this many rows.
+    pub(super) fn expecting(self, count: usize) -> Self {
+        Self { step: count.clamp(1, STEP_MAX), growth: 2, ..self }
     }
 
     fn run_step(&mut self) -> Result<()> {
@@ -135,7 +142,7 @@ impl<K: Keyspace> Scan<K> {
 
         self.ready = rows.into_iter();
         // Steps begin small, because many scans want only the first row.
-        self.step = STEP_MAX.min(8 * self.step);
+        self.step = STEP_MAX.min(self.growth * self.step);
         Ok(())
     }
 
