@@ -159,7 +159,7 @@ async fn a_store_that_takes_two_fifths_of_the_window_pauses_nothing() {
     for step in 0..150 {
         sleep(WINDOW / 30).await;
         assert!(is_running(), "step {step}");
-        assert_eq!([cluster.node(0).not_ready(), cluster.node(1).not_ready()], [None, None], "step {step}");
+        assert!((0..2).all(|old| cluster.node(old).runtime().lease_guard().is_open()), "step {step}");
     }
     assert_eq!(cluster.node(pod).not_ready(), None);
 }
