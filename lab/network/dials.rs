@@ -45,8 +45,8 @@ impl State {
         for dial in self.nodes[node].dial_schedule.take_due_dials(now) {
             let within = self.nodes[node].settings.handshake_within;
             let (found, after) = self.probe(node, &dial.address, self.nodes[node].settings.dial_within);
-            match (found, self.addresses.get(&dial.address)) {
-                (Probe::Accepted, Some(other)) if self.nodes[*other].frozen => {
+            match (found, self.node_at(&dial.address)) {
+                (Probe::Accepted, Some(other)) if self.nodes[other].frozen => {
                     self.schedule_after(within, ScheduledEvent::DialFailed { node, dial, probe: found });
                 }
                 (Probe::Accepted, _) => {
@@ -61,10 +61,20 @@ impl State {
         self.schedule_dials(node);
     }
 
+    /// Returns the node that listens at an address, or did. A search replaces a name by its addresses only if it has several.
+    fn node_at(&self, address: &str) -> Option<usize> {
+        if address != super::ALL_NODES {
+            return self.addresses.get(address).copied();
+        }
+        let mut running = (0..self.nodes.len()).filter(|node| self.nodes[*node].alive);
+        let first = running.next();
+        if running.next().is_none() { first } else { None }
+    }
+
     /// Returns what a dial by `node` would find, and after what time.
     pub(super) fn probe(&mut self, node: usize, address: &str, within: Duration) -> (Probe, Duration) {
         let round_trip = (self.latency() + self.latency()).min(within);
-        let Some(other) = self.addresses.get(address).copied() else { return (Probe::Refused, round_trip) };
+        let Some(other) = self.node_at(address) else { return (Probe::Refused, round_trip) };
         if !self.can_reach(node, other) || !self.can_reach(other, node) {
             (Probe::Silent, within)
         } else if self.nodes[other].alive {
@@ -90,7 +100,7 @@ impl State {
     }
 
     pub(super) fn handshake(&mut self, node: usize, dial: Dial) {
-        let other = self.addresses.get(&dial.address).copied();
+        let other = self.node_at(&dial.address);
         let reached = |other: &usize| self.can_reach(node, *other) && self.can_reach(*other, node);
         let responds = |other: &usize| self.nodes[*other].alive && self.nodes[*other].started;
         let Some(other) = other.filter(reached).filter(responds).filter(|other| !self.nodes[*other].frozen)

@@ -79,11 +79,16 @@ fn pods_join_through_seeds_whose_lookup_takes_five_seconds() {
         return;
     }
     let (mut cluster, names) = prepare(3, "pods.test:7100");
-    cluster.node_mut(2).forget_flags(&["--join", "--bootstrap-expect"]);
+    cluster.node_mut(2).forget_flags(&["--join"]);
     cluster.node_mut(2).flag(&["--join", "http://pods.test:8080"]);
     names.list([0]);
     names.delay(Duration::from_secs(5));
 
-    cluster.start_all();
+    for pod in [0, 1] {
+        cluster.launch(pod);
+    }
+    cluster.wait_until_settled();
+
+    cluster.launch(2);
     cluster.wait_until_settled();
 }
