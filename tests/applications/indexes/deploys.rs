@@ -178,7 +178,7 @@ impl Desk {
                     let number = self.cluster.random(TICKETS as usize) as u64;
                     drop(put(self.cluster.any_node(), number, self.cluster.random(1000) as u64).await);
                 }
-                sleep(SECOND / 20).await;
+                sleep(SECOND / 8).await;
             }
             refusals
         };
