@@ -132,14 +132,19 @@ fn each_reason_is_shown_also_an_unknown_one_that_only_another_node_has() {
     let codes: Vec<&str> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
     assert!(codes.len() > 40, "{codes:?}");
 
-    for (nth, code) in codes.into_iter().chain(["of_a_newer_release"; 2]).enumerate() {
-        let node = (nth % 2 == 0).then_some("node-1");
-        let reason = json!({ "code": code, "status": "degraded", "message": "the cause", "node": node, "numbers": {} });
-        *reasons.lock().unwrap() = json!([reason]);
+    for codes in [&codes[..], &["of_a_newer_release"]] {
+        for node in [None, Some("node-1")] {
+            let message = |code: &str| format!("the cause of {code} here");
+            let reason = |code: &&str| json!({ "code": code, "status": "degraded", "message": message(code), "node": node, "numbers": {} });
+            *reasons.lock().unwrap() = codes.iter().map(reason).collect();
 
-        let output = doctor();
-        let printed = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.code() == Some(1) && printed.contains("the cause"), "{code}: {output:?}");
+            let output = doctor();
+            let printed = String::from_utf8_lossy(&output.stdout);
+            assert_eq!(output.status.code(), Some(1), "{output:?}");
+            for code in codes {
+                assert!(printed.contains(&message(code)), "{code}: {printed}");
+            }
+        }
     }
 }
 
