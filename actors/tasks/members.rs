@@ -136,7 +136,10 @@ impl Alive {
 
         // A handler that waits for the signal would otherwise delay the restart.
         self.tasks.signal().request();
-        if let Err(error) = exit {
+        // The drop itself is logged, with a limit.
+        if let Err(error) = exit
+            && error != Interrupted::LeaseLost
+        {
             tracing::warn!(%actor, name, %error, "linked {noun} failed");
         }
     }

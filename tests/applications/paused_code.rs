@@ -424,25 +424,45 @@ async fn each_kind_of_code_is_dropped_and_runs_again() {
     let (_, metrics) = HttpClient::of(&cluster).send("GET /metrics", "").await;
     let drops: Vec<_> =
         metrics.lines().filter(|it| it.starts_with("tumen_actor_lease_drops_total")).collect();
-    assert!(drops.contains(&r#"tumen_actor_lease_drops_total{role="worker",kind="cache"} 2"#), "{drops:?}");
+    assert!(drops.contains(&r#"tumen_actor_lease_drops_total{role="entity",kind="order"} 6"#), "{drops:?}");
     cluster.assert_invariants();
 }
 
 #[tokio::test]
-async fn the_default_outlasts_a_longer_grace_and_a_frozen_process() {
+async fn the_default_outlasts_a_longer_grace() {
     let setup =
         |node: Builder| node.partitions(1).arbiter_window(WINDOW).silence_grace(8 * SECOND).register::<Job>();
     let cluster = TestCluster::new(1).seed(1).arbiter().start(setup).await;
     cluster.node(0).start_child::<Job>("task", ()).await.unwrap();
-    sleep(SECOND).await;
 
-    tokio::time::advance(60 * SECOND).await;
-    cluster.settle().await;
     end_lease(&cluster).await;
     sleep(9 * SECOND).await;
     assert_eq!(holders(), ["child task"]);
     sleep(2 * SECOND).await;
     assert!(holders().is_empty());
+}
+
+async fn outlasts_a_freeze(cluster: &TestCluster) {
+    cluster.node(0).start_child::<Job>("task", ()).await.unwrap();
+    let mut monitor = cluster.node(0).monitor("task").unwrap();
+    sleep(SECOND).await;
+
+    tokio::time::advance(60 * SECOND).await;
+    let ended = tokio::time::timeout(2 * LIMIT, monitor.next()).await;
+    assert!(ended.is_err(), "{ended:?} {:?}", cluster.node(0).health().reasons);
+    assert_eq!(holders(), ["child task"]);
+}
+
+#[tokio::test]
+async fn the_time_of_a_frozen_process_does_not_count() {
+    let setup = |node: Builder| node.partitions(1).register::<Job>();
+    outlasts_a_freeze(&TestCluster::new(1).seed(1).start(setup).await).await;
+}
+
+#[tokio::test]
+async fn the_time_of_a_frozen_process_does_not_count_with_an_arbiter() {
+    let setup = |node: Builder| node.partitions(1).arbiter_window(WINDOW).register::<Job>();
+    outlasts_a_freeze(&TestCluster::new(1).seed(1).arbiter().start(setup).await).await;
 }
 
 #[tokio::test]
