@@ -10,13 +10,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tumen_core::SortedMap;
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
-use tumen_core::ids::{ClusterId, Generation, GroupId, Kind, NodeName, PartitionId};
+use tumen_core::ids::{ClusterId, Generation, GroupId, Kind, NodeBoot, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replica_set::ReplicaId;
 use tumen_core::partitions::replication::{AckPolicy, Config};
 use tumen_core::sorting::CollectOrdered;
 
 use super::leadership::kinds::{ReplicatedKind, ReplicatedKindsByGroup};
+use super::local_node::LocalNode;
 use super::replica::{self, LocalReplica};
 use crate::clock::{self, Clock};
 
@@ -41,6 +42,8 @@ pub(crate) struct ReplicaTable {
     cluster: Mutex<Option<ClusterId>>,
     /// Generation of the cluster to which this node belongs; see [`Self::is_of_this_side`].
     generation: AtomicU64,
+    /// True once this node has left a cluster, whose other members may still send to it.
+    has_left_cluster: AtomicBool,
     /// True once a snapshot has confirmed the cluster. Until then, replicas that were read from disk answer nothing.
     is_confirmed: AtomicBool,
 }
@@ -66,6 +69,7 @@ impl ReplicaTable {
             sorted: Mutex::default(),
             modes: RwLock::default(),
             cluster: Mutex::new(cluster),
+            has_left_cluster: AtomicBool::new(false),
             generation: AtomicU64::new(ANY_GENERATION),
             is_confirmed: AtomicBool::new(cluster.is_none()),
         }
@@ -172,6 +176,14 @@ impl ReplicaTable {
     /// This node left its cluster.
     pub(super) fn handle_generation_left(&self) {
         self.generation.store(NO_GENERATION, Ordering::SeqCst);
+        self.has_left_cluster.store(true, Ordering::SeqCst);
+    }
+
+    /// Returns whether a sender may still be in a cluster that this node has left. Its fences don't show that, because each
+    /// cluster begins with the same generation.
+    pub(super) fn may_be_of_former_cluster(&self, local: &LocalNode, sender: &NodeBoot) -> bool {
+        self.has_left_cluster.load(Ordering::SeqCst)
+            && local.newest_snapshot().is_none_or(|it| !it.names(sender))
     }
 
     /// Returns whether this fence comes from this node's side of the cluster. Each side has a generation of its own.

@@ -83,7 +83,9 @@ impl FrameReceiver {
         let mut awaited = Vec::new();
         changed.reserve(requests.len());
         for request in requests {
-            if !self.replicas.is_of_this_side(request.fence()) {
+            if !self.replicas.is_of_this_side(request.fence())
+                || self.replicas.may_be_of_former_cluster(&self.local, from)
+            {
                 // The primary repeats its request, and both may be on the same side by then.
                 continue;
             }
