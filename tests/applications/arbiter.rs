@@ -162,6 +162,8 @@ async fn the_survivor_of_two_pods_continues_with_children_saved_state_and_schedu
 #[tokio::test]
 async fn a_new_pod_replaces_pods_behind_a_cut_and_they_join_it_later() {
     let cluster = start(2, |node| setup(node).arbiter_window(10 * SECOND)).await;
+    // The first copy of the children takes a second.
+    sleep(2 * SECOND).await;
     let new = cluster.add_node().await;
     cluster.set_clock(new, UNIX_EPOCH + 1000 * SECOND);
     cluster.split(&[0, 1]);

@@ -200,6 +200,7 @@ async fn founders_that_die_during_the_restore_leave_the_copy_whole() {
         }
         sleep(BEAT / 5).await;
     };
+    cluster.settle().await;
     assert_eq!([drawn, draw(&cluster, "job").await], [2, 2]);
 }
 
@@ -224,9 +225,9 @@ async fn a_stale_leader_neither_overwrites_the_copy_nor_continues_without_it() {
 
         if does_stop {
             cluster.stop(nodes[0]).await;
-            cluster.heal();
             cluster.add_node().await;
         }
+        cluster.heal();
         replaced_within(&cluster, trace("job").fence, 3 * WINDOW).await;
         sleep(SECOND).await;
         assert_eq!([draw(&cluster, "job").await, draw(&cluster, "late").await], [3, 1], "{does_stop}");
