@@ -261,6 +261,7 @@ async fn a_copy_that_cannot_be_read_delays_the_founding() {
     assert!(cluster.node(2).admin().found_without_missing());
     replaced_within(&cluster, trace("job").fence, WINDOW).await;
     assert_eq!(draw(&cluster, "job").await, 1);
+    cluster.settle().await;
     assert_reason(&cluster, 2, "arbiter_takeover", "did not restore");
 }
 
