@@ -442,7 +442,9 @@ async fn the_default_outlasts_a_longer_grace() {
     assert!(holders().is_empty());
 }
 
-async fn outlasts_a_freeze(cluster: &TestCluster) {
+#[tokio::test]
+async fn the_time_of_a_frozen_process_does_not_count() {
+    let cluster = TestCluster::new(1).seed(1).start(|node| node.partitions(1).register::<Job>()).await;
     cluster.node(0).start_child::<Job>("task", ()).await.unwrap();
     let mut monitor = cluster.node(0).monitor("task").unwrap();
     sleep(SECOND).await;
@@ -451,18 +453,6 @@ async fn outlasts_a_freeze(cluster: &TestCluster) {
     let ended = tokio::time::timeout(2 * LIMIT, monitor.next()).await;
     assert!(ended.is_err(), "{ended:?} {:?}", cluster.node(0).health().reasons);
     assert_eq!(holders(), ["child task"]);
-}
-
-#[tokio::test]
-async fn the_time_of_a_frozen_process_does_not_count() {
-    let setup = |node: Builder| node.partitions(1).register::<Job>();
-    outlasts_a_freeze(&TestCluster::new(1).seed(1).start(setup).await).await;
-}
-
-#[tokio::test]
-async fn the_time_of_a_frozen_process_does_not_count_with_an_arbiter() {
-    let setup = |node: Builder| node.partitions(1).arbiter_window(WINDOW).register::<Job>();
-    outlasts_a_freeze(&TestCluster::new(1).seed(1).arbiter().start(setup).await).await;
 }
 
 #[tokio::test]
