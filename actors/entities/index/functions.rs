@@ -167,9 +167,6 @@ pub(in crate::entities) async fn try_all(kinds: &EntityKinds, records: &[EntityR
 impl Job {
     /// Refuses the job if it would only lose another thread.
     fn check_hanging(&self, lane: Lane) -> Result<(), RoundError> {
-        if let Some(record) = self.records.iter().find(|record| hangs_for(record)) {
-            return Err(hangs(record));
-        }
         if hanging_in(&self.kind) >= lane.hanging_max() {
             let why = "an index function hangs in too many threads of a node; `tumen actors` names the entities; \
                 change or delete them and restart that node, or deploy a version whose function returns";

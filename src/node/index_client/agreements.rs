@@ -3,6 +3,7 @@
 //! A fingerprint misses a changed helper or a reordered enum, and each primary's rows agree with its own program. So a caller
 //! compares a sample of each boot's rows with its own function, before it returns the first answer of that boot.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,6 +41,8 @@ const ENOUGH: usize = 48;
 const TRUSTED_FOR_EACH: Duration = Duration::from_millis(250);
 /// Time after which a boot that differs is sampled again. It may have rebuilt the index.
 const DISTRUSTED_FOR: Duration = Duration::from_secs(1);
+/// Maximum duration of a sample. It continues after its lookup has given up, because it takes about 25 round trips.
+const SAMPLE_WITHIN: Duration = Duration::from_secs(30);
 /// Time for which health reports a lookup that was refused here.
 const REPORTED_FOR: Duration = Duration::from_secs(10);
 
@@ -54,7 +57,7 @@ struct Agreement {
     index: Index,
     verdicts: Mutex<SortedMap<NodeBoot, Verdict>>,
     /// Locked during samples, so that concurrent lookups share them.
-    turn: tokio::sync::Mutex<()>,
+    turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Clone)]
@@ -76,8 +79,7 @@ struct Remote<'a> {
 
 impl Agreements {
     pub(super) fn new(partitions: PartitionClient, own_name: NodeName, kinds: &EntityKinds) -> Self {
-        let agreement =
-            |index| Agreement { index, verdicts: Mutex::default(), turn: tokio::sync::Mutex::default() };
+        let agreement = |index| Agreement { index, verdicts: Mutex::default(), turn: Arc::default() };
         Self { partitions, own_name, all: Index::all(kinds).map(agreement).collect() }
     }
 
@@ -99,34 +101,37 @@ impl Agreements {
     /// Returns the reason if a primary of this snapshot has other values than this program. A node that doesn't register the
     /// index can't tell.
     pub(super) async fn difference(
-        &self,
+        self: &Arc<Self>,
         fingerprint: u64,
-        snapshot: &Snapshot,
+        snapshot: &Arc<Snapshot>,
         deadline: Instant,
     ) -> Result<Option<String>, RoundError> {
         let Some(agreement) = self.find(fingerprint) else { return Ok(None) };
         let answered_at = Instant::now();
-        let mut boots = primaries(snapshot);
-        boots.retain(|boot| boot.node != self.own_name);
+        let boots = self.other_primaries(snapshot);
 
-        let mut verdicts: Vec<_> =
+        let known: Option<Vec<_>> =
             boots.iter().map(|boot| agreement.verdict(boot, answered_at).map(Ok)).collect();
-        if verdicts.iter().any(Option::is_none) {
-            let turn = tokio::time::timeout_at(deadline, agreement.turn.lock()).await;
-            let _turn = turn.map_err(|_| CallError::NotReady)?;
-            agreement.verdicts.lock().retain(|boot, _| snapshot.names(boot));
-            let judge = |boot| async move {
-                match agreement.verdict(boot, answered_at) {
-                    Some(verdict) => Some(Ok(verdict)),
-                    None => Some(self.judge(agreement, snapshot, boot, deadline).await),
-                }
-            };
-            let judging: Vec<_> = boots.iter().copied().map(judge).collect();
-            verdicts = task::join_all(judging).await;
-        }
+        let verdicts = match known {
+            Some(verdicts) => verdicts,
+            None => {
+                let waiting = async {
+                    let turn = Arc::clone(&agreement.turn).lock_owned().await;
+                    let agreements = Arc::clone(self);
+                    let snapshot = Arc::clone(snapshot);
+                    let judging = task::spawn(async move {
+                        let _turn = turn;
+                        agreements.judge_all(fingerprint, &snapshot, answered_at).await
+                    });
+                    judging.await.ok()
+                };
+                let verdicts = tokio::time::timeout_at(deadline, waiting).await;
+                verdicts.ok().flatten().ok_or(CallError::NotReady)?
+            }
+        };
 
         let mut result = Ok(None);
-        for (boot, verdict) in boots.iter().zip(verdicts.into_iter().flatten()) {
+        for (boot, verdict) in boots.iter().zip(verdicts) {
             match verdict {
                 Ok(Verdict { wrong: Some(key), .. }) => {
                     *agreement.index.kind.counters.disputed_until.lock() = Some(answered_at + REPORTED_FOR);
@@ -141,6 +146,35 @@ impl Agreements {
 
     fn find(&self, fingerprint: u64) -> Option<&Agreement> {
         self.all.iter().find(|agreement| agreement.index.info().fingerprint == fingerprint)
+    }
+
+    fn other_primaries<'a>(&self, snapshot: &'a Snapshot) -> Vec<&'a NodeBoot> {
+        let mut boots = primaries(snapshot);
+        boots.retain(|boot| boot.node != self.own_name);
+        boots
+    }
+
+    /// Returns the verdicts in the order of [`Self::other_primaries`].
+    async fn judge_all(
+        &self,
+        fingerprint: u64,
+        snapshot: &Snapshot,
+        answered_at: Instant,
+    ) -> Vec<Result<Verdict, RoundError>> {
+        let Some(agreement) = self.find(fingerprint) else { return Vec::new() };
+        agreement.verdicts.lock().retain(|boot, _| snapshot.names(boot));
+
+        let deadline = Instant::now() + SAMPLE_WITHIN;
+        let mut judging = Vec::new();
+        for boot in self.other_primaries(snapshot) {
+            judging.push(async move {
+                match agreement.verdict(boot, answered_at) {
+                    Some(verdict) => Ok(verdict),
+                    None => self.judge(agreement, snapshot, boot, deadline).await,
+                }
+            });
+        }
+        task::join_all(judging).await
     }
 
     /// Takes a sample of the partitions that a boot leads.

@@ -240,6 +240,14 @@ async fn reordered_variants_give_no_wrong_count_in_a_canary_its_rollback_or_a_de
 }
 
 #[tokio::test]
+async fn a_sample_on_slow_links_outlasts_the_request_that_began_it() {
+    let desk = Desk::start(7).await;
+    desk.cluster.set_latency(SECOND / 16);
+    desk.cluster.wait_for_indexes().await;
+    assert_eq!(first::count(&desk.cluster.node(0)).await.unwrap(), OPEN);
+}
+
+#[tokio::test]
 async fn a_caller_that_leads_nothing_notices_its_other_meaning() {
     let desk = Desk::start(3).await;
     desk.cluster.deploy(|node| reordered::setup(node).caller(true));

@@ -29,9 +29,9 @@ const BUILD_PAUSE: Duration = Duration::from_millis(1);
 /// Pause between two rounds of its checks.
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
 /// Number of rows in the samples of all partitions together, unless that exceeds a limit below.
-const SAMPLED_ROWS: usize = 1024;
+const SAMPLED_ROWS: usize = 512;
 const PARTITION_SAMPLE_MIN: usize = 8;
-const PARTITION_SAMPLE_MAX: usize = 64;
+const PARTITION_SAMPLE_MAX: usize = 32;
 
 pub(super) struct Maintained {
     pub(super) index: Index,
