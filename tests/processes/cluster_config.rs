@@ -24,7 +24,8 @@ fn read(cluster: &Cluster, number: usize, key: &str) -> Option<String> {
     let answer = cluster.http.get(&cluster.node(number).http, &format!("/config/{key}")).unwrap();
     match answer.status {
         200 => Some(answer.text()),
-        404 => None,
+        // A node without a majority doesn't say whether a key is missing.
+        404 | 503 => None,
         _ => panic!("{}", answer.text()),
     }
 }
