@@ -52,12 +52,12 @@ pub(in crate::node) async fn store_last_copy(parts: &NodeParts, deadline: Instan
     let outcome = store_until(parts, arbitration, keeper, &own, outlook, deadline).await;
     match &outcome {
         Ok(len) => {
-            tracing::info!(children = own.child_count(), len, "copy of the children stored in the arbiter")
+            tracing::info!(children = own.child_count(), len, "copy of the children stored in the arbiter");
         }
         // The cluster has continued without this node, or has not finished its restore.
         Err(CopyFailure::Incomplete) => return,
         Err(why) => {
-            tracing::error!(%why, "last copy of the children not stored, their latest changes may be lost")
+            tracing::error!(%why, "last copy of the children not stored, their latest changes may be lost");
         }
     }
     let _ = timeout_at(deadline, arbitration.record_outcome(parts, keeper, ours, &outcome)).await;
