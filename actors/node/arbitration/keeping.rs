@@ -121,7 +121,9 @@ fn renewed_lineage(parts: &NodeParts) -> Option<Lineage> {
     let snapshot = parts.view.snapshots.newest()?;
     let ours = Lineage::from(&*snapshot);
     let has_renewed = parts.runtime.lease.permit().own_end(ours) > parts.clock.now();
-    (has_renewed && serves_in(parts, ours)).then_some(ours)
+    // A restore that takes long doesn't make the copy fall behind.
+    let is_restored = !parts.runtime.names.table().awaits_copy();
+    (has_renewed && is_restored && serves_in(parts, ours)).then_some(ours)
 }
 
 /// Returns whether this node serves in a generation, under its permit. Then no successor exists.

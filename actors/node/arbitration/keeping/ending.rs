@@ -42,11 +42,13 @@ pub(in crate::node) async fn store_last_copy(parts: &NodeParts, deadline: Instan
         Err(_) => false,
     };
 
-    let within = CATCH_UP_WITHIN.min(deadline.saturating_duration_since(Instant::now()) / 2);
-    let answers = task::join_all(directories().map(|id| parts.runtime.names.catch_up(id, within))).await;
+    let answers =
+        task::join_all(directories().map(|id| parts.runtime.names.catch_up(id, CATCH_UP_WITHIN))).await;
     let (own, _) = refresh(parts, ClusterCopy::new(ours)).await;
     *keeper.last.lock() = Some(own.clone());
 
+    // Many children may have used up the time of the stop. A late end costs less than their last saves.
+    let deadline = deadline.max(Instant::now() + arbitration.window / 2);
     let has_all = have_ended && answers.iter().all(Result::is_ok);
     let outlook = if has_all { Outlook::Ends } else { Outlook::Unknown };
     let outcome = store_until(parts, arbitration, keeper, &own, outlook, deadline).await;
