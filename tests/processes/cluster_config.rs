@@ -102,7 +102,8 @@ fn three_of_five_nodes_commit_configuration_and_two_return_the_true_outcome() {
     wait_until_all_agree(&cluster);
     for (key, surely) in refused {
         if surely {
-            assert_eq!(read(&cluster, 0, &key), None, "{key}: nothing changed, and nothing did later");
+            let answer = cluster.http.get(&cluster.node(0).http, &format!("/config/{key}")).unwrap();
+            assert_eq!(answer.status, 404, "{key}: nothing changed, and nothing did later");
         }
     }
 }
