@@ -198,6 +198,26 @@ class Row(Fleet, unittest.TestCase):
         self.wait_for_renewal()
         wait_for("a copy", lambda: "copy=true" in self.record())
 
+    def test_pods_with_a_copy_of_the_database_stay_out(self):
+        production = self.join()
+        self.server.sql("CREATE SCHEMA staging AUTHORIZATION shop")
+        self.server.sql("CREATE TABLE staging.tumen_arbiter AS TABLE tumen_arbiter")
+        self.server.sql("ALTER TABLE staging.tumen_arbiter OWNER TO shop, ADD PRIMARY KEY (cluster)")
+        copied = self.server.sql("TABLE staging.tumen_arbiter")
+        url = f"{self.URL}&options=-csearch_path%3Dstaging"
+
+        stranger = self.start_pod(TUMEN_ARBITER=url, TUMEN_COOKIE="the cookie of the pods for staging")
+        twin = self.start_pod(TUMEN_ARBITER=url)
+        twin.wait_for_log("renews another record")
+        self.assertNotEqual(twin.process.wait(timeout=30), 0)
+        time.sleep(WINDOW_SECONDS)
+        with self.assertRaisesRegex(OSError, "another cookie"):
+            stranger.get("/ready")
+
+        self.assertEqual(self.server.sql("TABLE staging.tumen_arbiter"), copied)
+        self.assertEqual(self.database.sql("SELECT DISTINCT node FROM writes"), production.name)
+        self.assertEqual(production.get("/health/cluster")["status"], "healthy")
+
     def test_a_locked_table_ties_up_no_connections(self):
         pod = self.join()
         waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted"
