@@ -41,6 +41,9 @@ const BYTES_PER_SECOND: u32 = 256 << 10;
 /// Pause after a copy that was too large.
 const PAUSE_IF_OUTGROWN: Duration = Duration::from_secs(10);
 
+/// Number of lost races in a row that are no trouble. The winner has stored a copy too, unless the store only reports conflicts.
+const OUTRUN_MAX: u32 = 3;
+
 /// A node's use of the arbiter's copy.
 pub(super) struct Keeper {
     store: Store,
@@ -74,6 +77,7 @@ async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
     let mut stored_at = parts.clock.now();
     let mut went_back_at = None;
     let mut pause = PAUSE_MIN;
+    let mut outrun = 0;
     loop {
         upkeep::pause(std::mem::replace(&mut pause, PAUSE_MIN)).await;
         let Some(ours) = renewed_lineage(&parts) else {
@@ -98,6 +102,7 @@ async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
 
         let outlook = if parts.lifecycle.is_stopping() { Outlook::Unknown } else { Outlook::Continues };
         let outcome = keeper.store(&parts, current, outlook).await;
+        outrun = if outcome == Err(CopyFailure::Outrun) { outrun + 1 } else { 0 };
         match &outcome {
             Ok(len) => {
                 is_stored = true;
@@ -106,6 +111,7 @@ async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
                 pause = (Duration::from_secs(1) * size / BYTES_PER_SECOND).clamp(PAUSE_MIN, PAUSE_MAX);
             }
             Err(CopyFailure::TooLarge { .. }) => pause = PAUSE_IF_OUTGROWN,
+            Err(CopyFailure::Outrun) if outrun <= OUTRUN_MAX => continue,
             Err(why) if parts.clock.now().since(stored_at) < arbitration.window / 2 => {
                 tracing::debug!(%why, "copy of the children not stored, retrying");
                 continue;
