@@ -372,6 +372,8 @@ fn the_command_lists_lost_name_directories() {
     cluster.start_all();
     cluster.wait_until_settled();
     cluster.wait_for_voters(5);
+    let started = tumen(&cluster, 0, &["children", "start", "known"]);
+    assert!(started.status.success(), "{started:?}");
 
     [1, 2].into_iter().for_each(|number| cluster.freeze(number));
     [1, 2].into_iter().for_each(|number| cluster.kill9(number));
@@ -383,4 +385,8 @@ fn the_command_lists_lost_name_directories() {
         let listed = tumen(&cluster, 0, &["children"]);
         check(text(&listed.stderr).contains("name directories are lost"), || format!("{listed:?}"))
     });
+
+    // An empty list would claim that there are no such children.
+    let none = tumen(&cluster, 0, &["children", "--prefix", "other"]);
+    assert!(!none.status.success() && text(&none.stderr).contains("is lost"), "{none:?}");
 }
