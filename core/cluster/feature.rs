@@ -60,11 +60,13 @@ pub enum Feature {
     Grace,
     /// The node names an index by its address, and takes samples of indexes.
     IndexSamples,
+    /// The node reads casts to a plain worker in runs.
+    CastRuns,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -89,6 +91,7 @@ impl Feature {
         Self::Batches,
         Self::Grace,
         Self::IndexSamples,
+        Self::CastRuns,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -118,6 +121,7 @@ impl Feature {
             Self::Batches => "batches",
             Self::Grace => "grace",
             Self::IndexSamples => "index-samples",
+            Self::CastRuns => "cast-runs",
         }
     }
 
