@@ -188,7 +188,7 @@ fn an_upgrade_of_all_nodes_at_once_keeps_the_former_default() {
 }
 
 #[test]
-#[ignore = "needs the command of a version from 0.1.2 to 0.1.5 in TUMEN_OLD_PROGRAM"]
+#[ignore = "needs the command of 0.1.2 in TUMEN_OLD_PROGRAM"]
 fn an_automatic_lease_has_the_former_default_beside_an_older_node() {
     let Some(old) = old_program() else { return };
     under_load(&mut Cluster::start(3, options()), |cluster| {

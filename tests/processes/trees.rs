@@ -155,7 +155,7 @@ fn a_large_tree_ends_with_its_owner() {
 }
 
 #[test]
-#[ignore = "needs the command of a version before 0.1.5 in TUMEN_OLD_PROGRAM"]
+#[ignore = "needs the command of a version before 0.1.6 in TUMEN_OLD_PROGRAM"]
 fn owned_children_are_refused_beside_an_older_node_and_stored_ones_are_kept() {
     let Ok(old) = std::env::var("TUMEN_OLD_PROGRAM").or_else(|_| std::env::var("NODE_ID")) else {
         return eprintln!("skipped: TUMEN_OLD_PROGRAM is not set");
