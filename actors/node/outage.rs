@@ -109,9 +109,8 @@ impl Runtime {
     /// Returns whether this node would be ready if its arbiter worked, and sees no sign that others serve without it.
     pub fn waits_only_for_arbiter(&self) -> bool {
         let parts = &self.parts;
-        let (Some(arbitration), Some(snapshot)) = (&parts.arbitration, parts.view.snapshots.newest()) else {
-            return false;
-        };
+        let Some(arbitration) = &parts.arbitration else { return false };
+        let Some(snapshot) = parts.view.snapshots.newest() else { return false };
 
         let replication = &parts.runtime.replication;
         is_paused(parts)

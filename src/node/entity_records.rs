@@ -203,15 +203,7 @@ impl EntityClient {
 
     fn entity_partitions(&self, kind: &str) -> Result<Vec<PartitionId>> {
         self.entity_kinds().get(kind)?;
-        let count = self
-            .partitions
-            .snapshot()
-            .ok_or(RouteError::NoPlan)
-            .explained(self.partitions.runtime())?
-            .users()
-            .spec
-            .partitions;
-        Ok((0..count).map(PartitionId::user).collect())
+        self.partitions_with_entities()
     }
 
     async fn read_entities<R: DeserializeOwned>(

@@ -61,7 +61,8 @@ impl Arbitration {
         claim: &Record,
         found: Option<Found>,
     ) -> Result<Option<Configuration>, NotRecovered> {
-        let (Some(keeper), Some(found)) = (&self.keeper, found) else { return Ok(None) };
+        let Some(keeper) = &self.keeper else { return Ok(None) };
+        let Some(found) = found else { return Ok(None) };
         *keeper.obstacle.lock() = None;
         if !claim.keeping.has_copy {
             return Ok(None);
