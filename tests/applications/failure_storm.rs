@@ -1,8 +1,8 @@
 //! A storm in which the application's code panics, fails, hangs and is slow in every hook and handler, beside faults of nodes.
 //! While calls keep failing, health names their kind. Afterwards every actor runs exactly once, without an operator.
 //!
-//! A seed aims at each hook of each kind, and four consecutive ones do so with each effect. `TUMEN_FAILURE_SEEDS` and
-//! `TUMEN_FAILURE_FIRST_SEED` select the seeds.
+//! A seed aims at each hook of each kind, and four consecutive ones do so with each effect. `TUMEN_SEEDS` and
+//! `TUMEN_FIRST_SEED` select the seeds.
 
 mod application;
 
@@ -53,8 +53,6 @@ struct Storm<const LIMITED: bool> {
 #[test]
 #[ignore = "slow: .ci/system-tests runs it"]
 fn health_explains_failing_calls_and_everything_runs_once_afterwards() {
-    let variable = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
-    let first = variable("TUMEN_FAILURE_FIRST_SEED", 0);
     let logs = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::from_default_env())
         .without_time()
@@ -68,7 +66,7 @@ fn health_explains_failing_calls_and_everything_runs_once_afterwards() {
         };
         std::panic::catch_unwind(AssertUnwindSafe(run)).is_err()
     };
-    let failed: Vec<u64> = (first..first + variable("TUMEN_FAILURE_SEEDS", 1)).filter(fails).collect();
+    let failed: Vec<u64> = tumen_harness::storm_seeds(0, 20).filter(fails).collect();
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
 }
 

@@ -91,6 +91,17 @@ pub fn quick_or_long<T>(quick: T, long: T) -> T {
     if std::env::var_os("TUMEN_LONG").is_some() { long } else { quick }
 }
 
+/// Returns the seeds of a storm: one from `first` on, or `long` many with `TUMEN_LONG`. `TUMEN_FIRST_SEED` and `TUMEN_SEEDS`
+/// replace the first one and their number.
+pub fn storm_seeds(first: u64, long: u64) -> std::ops::Range<u64> {
+    let number = |name, default: u64| {
+        let parse = |text: String| text.parse().unwrap_or_else(|_| panic!("{name} must be a number"));
+        std::env::var(name).map_or(default, parse)
+    };
+    let first = number("TUMEN_FIRST_SEED", first);
+    first..first + number("TUMEN_SEEDS", quick_or_long(1, long))
+}
+
 /// Chooses `shallow` in `cargo test`, and `deep` with `TUMEN_DEEP`. `.ci/system-tests` sets that for the tests in its list.
 pub fn shallow_or_deep<T>(shallow: T, deep: T) -> T {
     if std::env::var_os("TUMEN_DEEP").is_some() { deep } else { shallow }

@@ -2,7 +2,7 @@
 //! advises. A row that is intact on some replica is served again, no wrong value is served, and whatever is lost is named.
 //!
 //! A seed decides the size of the cluster, the writes and the faults. The bytes that a fault meets also depend on timing.
-//! `TUMEN_DAMAGE_SEEDS` sets the number of seeds, and `TUMEN_DAMAGE_FIRST_SEED` the first one.
+//! `TUMEN_SEEDS` sets the number of seeds, and `TUMEN_FIRST_SEED` the first one.
 
 mod faults;
 mod operator;
@@ -42,9 +42,7 @@ struct Storm {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
 fn the_advice_of_doctor_saves_each_intact_row_and_names_each_lost_one() {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
-    let first = number("TUMEN_DAMAGE_FIRST_SEED", 2);
-    for seed in first..first + number("TUMEN_DAMAGE_SEEDS", 1) {
+    for seed in tumen_harness::storm_seeds(2, 30) {
         let mut storm = Storm::new(seed);
         for round in 0..quick_or_long(1, 3) {
             eprintln!("seed {seed}, round {round}, {} nodes", storm.cluster.len());

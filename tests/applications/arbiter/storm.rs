@@ -155,9 +155,7 @@ async fn run(seed: u64) {
 #[tokio::test]
 #[ignore = "slow: .ci/system-tests runs it"]
 async fn no_singleton_runs_twice_and_all_pods_continue_without_an_operator() {
-    let number = |variable| std::env::var(variable).map_or(1, |text| text.parse::<u64>().unwrap());
-    let first = number("TUMEN_ARBITER_FIRST_SEED");
-    for seed in first..first + number("TUMEN_ARBITER_SEEDS") {
+    for seed in tumen_harness::storm_seeds(1, 30) {
         run(seed).await;
     }
 }

@@ -76,10 +76,8 @@ struct Storm {
 #[tokio::test]
 #[ignore = "slow: .ci/system-tests runs it"]
 async fn lookups_equal_a_full_scan_or_are_refused() {
-    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    let first: u64 = number("TUMEN_INDEX_FIRST_SEED", 1);
     let backup = back_up().await;
-    for seed in first..first + number("TUMEN_INDEX_SEEDS", 1) {
+    for seed in tumen_harness::storm_seeds(1, 20) {
         storm(seed, &backup).await;
     }
 }

@@ -124,10 +124,12 @@ async fn run(seed: u64, steps_max: usize) {
 #[tokio::test]
 #[ignore = "slow: .ci/system-tests runs it"]
 async fn no_singleton_runs_twice_and_no_fence_or_saved_value_falls() {
-    let number = |variable| std::env::var(variable).map_or(1, |text| text.parse::<u64>().unwrap());
-    let first = number("TUMEN_SINGLETON_FIRST_SEED");
-    let steps_max = if std::env::var("TUMEN_SINGLETON_SEEDS").is_ok() { usize::MAX } else { 3 };
-    for seed in first..first + number("TUMEN_SINGLETON_SEEDS") {
+    let steps_max = if std::env::var("TUMEN_SEEDS").is_ok() {
+        usize::MAX
+    } else {
+        tumen_harness::quick_or_long(3, usize::MAX)
+    };
+    for seed in tumen_harness::storm_seeds(1, 10) {
         run(seed, steps_max).await;
     }
 }

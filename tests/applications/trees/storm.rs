@@ -106,12 +106,10 @@ async fn run(seed: u64) {
 #[test]
 #[ignore = "slow: .ci/system-tests runs it"]
 fn no_orphan_and_no_double_instance_remains() {
-    let variable = |name, default| std::env::var(name).map_or(default, |it| it.parse::<u64>().unwrap());
-    let first = variable("TUMEN_TREE_FIRST_SEED", 0);
     let fails = |&seed: &u64| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         std::panic::catch_unwind(AssertUnwindSafe(|| runtime.block_on(Box::pin(run(seed))))).is_err()
     };
-    let failed: Vec<u64> = (first..first + variable("TUMEN_TREE_SEEDS", 1)).filter(fails).collect();
+    let failed: Vec<u64> = tumen_harness::storm_seeds(0, 20).filter(fails).collect();
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
 }
