@@ -842,6 +842,24 @@ impl Names {
     pub fn hosts_of(&self, kind: &Kind) -> Vec<NodeName> {
         self.parts.children.hosts_of(kind)
     }
+
+    /// The members that accept a child, have its required labels, and meet most of its preferences.
+    pub fn fitting_hosts(&self, spec: &Spec) -> Vec<NodeName> {
+        self.parts.children.fitting_hosts(spec)
+    }
+
+    /// Says for people which node a child waits for, if it requires labels and no member accepts it.
+    pub fn missing_labels(&self, spec: &Spec) -> Option<String> {
+        self.parts.children.missing_labels(spec)
+    }
+
+    /// Checks that all members would respect a child's labels and zone.
+    ///
+    /// # Errors
+    /// It has some, and a member's version knows none.
+    pub fn check_needs(&self, spec: &Spec) -> Result<(), NameFailure> {
+        self.parts.children.check_needs(spec)
+    }
 }
 
 impl fmt::Debug for Names {

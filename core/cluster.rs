@@ -13,6 +13,7 @@
 //! loopback           what a refused dial of a node's address proves
 //! settings           settings that a running cluster can change, and how a node's own compare with them
 //! mark               facts about how a node was started that others need
+//! labels             words by which an operator describes a node
 //! founding           when a node founds a cluster, and its record of the former one
 //! draft              derives the next snapshot: promotions, epochs, handovers
 //! snapshot           one committed snapshot: members, epochs, replicas
@@ -61,6 +62,7 @@ pub mod founding;
 pub mod greeting;
 pub mod health;
 pub mod kinds;
+pub mod labels;
 pub mod lease;
 pub mod local_view;
 pub mod loopback;

@@ -21,6 +21,7 @@
 //! balance             the moves that spread children evenly
 //! tree                children that own children, and the orders that end and restart them together
 //! conflict            a name with a holder on each of two sides of the cluster, and which holder keeps it
+//! needs               the labels and the zone that a child asks of its node
 //! placement           selection of a node for a child
 //! placement_registry  placements that a node offers: the built-in ones and the user's own
 //! request             requests to a directory, and its replies
@@ -56,6 +57,7 @@ pub mod given_up;
 pub mod kept;
 pub mod meta;
 pub mod name;
+pub mod needs;
 pub mod placement;
 pub mod placement_registry;
 pub mod queue;

@@ -57,6 +57,7 @@ pub use secret_file::tokens_to_try;
 pub use setting::Setting;
 pub use size::Size;
 pub use tumen_actors::transport::tls::TlsMode;
+pub use tumen_core::cluster::labels::{InvalidLabels, Labels};
 pub use value::{HttpTls, LogFormat, Secret, Value};
 pub use warning::Warning;
 
@@ -312,6 +313,9 @@ settings_table! {
         /// partition moves when it comes or goes. It calls workers, entities and children without registering them. It
         /// needs `join` or `known_nodes`, and tumen 0.1.6 or later on all nodes.
         plain caller: bool = "false";
+        /// Words that describe the node, such as `gpu`. A child can require or prefer them. A node has up to 16 labels, each of
+        /// up to 32 letters, digits and `._-@:`.
+        plain labels: Labels = "";
     }
     "Arbiter" {
         /// Store outside the cluster with which any one node continues after the loss of a majority. Write

@@ -84,6 +84,10 @@ pub enum Error {
     /// The start of a worker or child fails or hangs, or it waits for a restart. The text names kind, node and error. Nothing changed.
     #[error("{0}")]
     NotRunning(String),
+    /// A started child requires labels that no node has at present. The cluster keeps the child, and runs it when such a node
+    /// joins. Its code is that of [`NameFailure::StartTimeout`].
+    #[error("{0}")]
+    ChildWaits(String),
     /// A handler could not read stored data, because a file is damaged or the disk refuses the read. If the handler returns this
     /// error, its caller receives the contained one, and an idempotency key stays unused.
     #[error(transparent)]
@@ -321,7 +325,7 @@ impl Error {
                 None
             }
             Self::NoAnswer | Self::NotRecovered(NotRecovered::Failed(_)) => None,
-            Self::NotRecovered(NotRecovered::Slow) => Some(true),
+            Self::NotRecovered(NotRecovered::Slow) | Self::ChildWaits(_) => Some(true),
             Self::Name(NameFailure::StartTimeout | NameFailure::NotVisible)
             | Self::ClusterConfig(ConfigFailure::NotVisible(_)) => Some(true),
             _ => Some(false),
@@ -332,7 +336,8 @@ impl Error {
     pub const fn is_safe_to_retry(&self) -> bool {
         match self {
             // Starting a name that is already started returns the existing child.
-            Self::Name(NameFailure::StartTimeout | NameFailure::Refused(Refused::NoMember(_))) => true,
+            Self::Name(NameFailure::StartTimeout | NameFailure::Refused(Refused::NoMember(_)))
+            | Self::ChildWaits(_) => true,
             // The message was certainly not delivered.
             Self::Name(NameFailure::QueueFull(_) | NameFailure::Overtaken(_)) => true,
             Self::Call(failure)
@@ -404,7 +409,7 @@ impl Error {
             Self::ReplyLater => "reply_later",
             Self::Name(NameFailure::QueueFull(_)) => "queue_full",
             Self::Name(NameFailure::Overtaken(_)) => "overtaken",
-            Self::Name(NameFailure::StartTimeout) => "start_timeout",
+            Self::Name(NameFailure::StartTimeout) | Self::ChildWaits(_) => "start_timeout",
             Self::Name(NameFailure::NotVisible) => "not_visible",
             Self::Name(NameFailure::NoSuchActor) => "no_such_actor",
             Self::NotRecovered(NotRecovered::NotNeeded(_)) => "not_needed",

@@ -48,9 +48,11 @@ pub use tumen_actors::names::child::{START_WITHIN, STOP_WITHIN};
 pub use tumen_actors::names::conflicts::NameLost;
 /// Maximum number of messages that wait on one node for all names together, and the maximum number of their bytes.
 pub use tumen_actors::names::{WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
+pub use tumen_core::cluster::labels::NodeTraits;
 pub use tumen_core::names::conflict::{Claimant, Conflict, ConflictPolicy, Resolution};
 pub use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
 pub use tumen_core::names::name::NAME_LEN_MAX;
+pub use tumen_core::names::needs::Needs;
 pub use tumen_core::names::placement::{Candidate, Placement, PlacementRequest, PlacementStrategy};
 pub use tumen_core::names::queue::{WAITING_BYTES_MAX, WAITING_MAX};
 pub use tumen_core::names::tree::DEPTH_MAX;

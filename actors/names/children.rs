@@ -10,6 +10,7 @@ use tumen_core::cluster::release::Release;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
 use tumen_core::names::arguments::Arguments;
 use tumen_core::names::balance::Balance;
+use tumen_core::names::commands::{fitting_hosts, missing_labels};
 use tumen_core::names::request::Request;
 use tumen_core::names::restart_limit::is_same_child;
 use tumen_core::names::tree::Record;
@@ -39,7 +40,7 @@ pub(super) struct Children {
 
 impl Children {
     /// Starts a child under a name on some node, and waits until it runs. The limit for the directory's answer is
-    /// `request_within`.
+    /// `request_within`. If no member has the child's labels, the child stays and `StartTimeout` returns at once.
     pub(super) async fn start(
         &self,
         name: &Name,
@@ -60,10 +61,17 @@ impl Children {
         let mut watch = self.table.watch(name);
         // An older primary recognises a child only by exactly its stored specification.
         let stored = self.table.claim(name).and_then(|claim| Some(Arc::clone(&claim.child()?.spec)));
-        let spec = stored
-            .filter(|stored| is_same_child(stored, &spec))
-            .unwrap_or_else(|| self.for_all_members(spec));
-        let request = Request::Start { name: name.clone(), spec, value }.in_tree(record);
+        let spec = match stored.filter(|stored| is_same_child(stored, &spec)) {
+            Some(stored) => stored,
+            None => self.for_all_members(spec)?,
+        };
+        let request = if self.missing_labels(&spec).is_some() {
+            // No caller waits when a node with the labels joins, so a failed first start must not end the child.
+            Request::KeepRunning { name: name.clone(), spec: Arc::clone(&spec), value, from: self.me.clone() }
+        } else {
+            Request::Start { name: name.clone(), spec: Arc::clone(&spec), value }
+        };
+        let request = request.in_tree(record);
 
         let request_deadline = deadline.min(Instant::now() + request_within);
         let mut left_count = self.directories.reclaims.left_count();
@@ -88,6 +96,9 @@ impl Children {
                     None => NameFailure::StartFailed("it ended immediately".to_owned()),
                 });
             }
+            if self.missing_labels(&spec).is_some() {
+                return Err(NameFailure::StartTimeout);
+            }
 
             match tokio::time::timeout_at(deadline, wait_for_change(&mut watch)).await {
                 Ok(()) => {}
@@ -107,7 +118,7 @@ impl Children {
             &self.snapshots,
             self.me.clone(),
             name.clone(),
-            self.for_all_members(spec),
+            self.for_all_members(spec)?,
             Bytes::new(),
         );
         self.directories.send(&request, Instant::now() + within).await.map(drop)
@@ -120,6 +131,7 @@ impl Children {
         spec: &Spec,
         deadline: Instant,
     ) -> Result<(), NameFailure> {
+        self.check_needs(spec)?;
         let request =
             Request::Respecify { name: name.clone(), spec: Arc::new(spec.clone()), from: self.me.clone() };
         let mut watch = self.table.watch(name);
@@ -143,11 +155,44 @@ impl Children {
     }
 
     /// An older node recognises a child only by the bytes that it would write itself.
-    fn for_all_members(&self, mut spec: Spec) -> Arc<Spec> {
+    fn for_all_members(&self, mut spec: Spec) -> Result<Arc<Spec>, NameFailure> {
+        self.check_needs(&spec)?;
         if !self.is_upgraded() {
             spec.args = Bytes::copy_from_slice(Arguments::read(&spec.args).positional);
         }
-        Arc::new(spec)
+        Ok(Arc::new(spec))
+    }
+
+    /// Refuses labels and zones beside an older node, which would ignore them as a directory's primary.
+    pub(super) fn check_needs(&self, spec: &Spec) -> Result<(), NameFailure> {
+        if spec.needs().is_empty() {
+            return Ok(());
+        }
+        let Some(snapshot) = self.snapshots.newest() else { return Ok(()) };
+        let Some(older) = snapshot.members.iter().find(|member| !member.info.has(Feature::Shards)) else {
+            return Ok(());
+        };
+        Err(NameFailure::StartFailed(format!(
+            "labels and preferred zones need tumen 0.1.8 on all nodes, and {} has an older version; nothing changed; \
+             retry after the upgrade",
+            older.name()
+        )))
+    }
+
+    /// Says for people which node a child waits for, if it requires labels and no member accepts it.
+    pub(super) fn missing_labels(&self, spec: &Spec) -> Option<String> {
+        if spec.needs().requires.is_empty() {
+            return None;
+        }
+        let snapshot = self.snapshots.newest()?;
+        missing_labels(&member_facts(&snapshot), spec)
+    }
+
+    /// The members that suit a child best.
+    pub(super) fn fitting_hosts(&self, spec: &Spec) -> Vec<NodeName> {
+        let Some(snapshot) = self.snapshots.newest() else { return Vec::new() };
+        let members = member_facts(&snapshot);
+        fitting_hosts(&members, spec).into_iter().map(|member| member.node.node.clone()).collect()
     }
 
     pub(super) fn balance(&self) -> Balance {

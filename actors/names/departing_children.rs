@@ -2,7 +2,7 @@
 
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{NodeBoot, NodeName};
-use tumen_core::names::commands::{MemberFacts, possible_hosts};
+use tumen_core::names::commands::{MemberFacts, allowed_hosts};
 use tumen_core::names::{Child, ChildStatus, Claim, Name};
 
 use super::directory_agent::member_facts;
@@ -52,5 +52,5 @@ pub fn has_children_for_others(table: &NameTable, snapshot: &Snapshot, node: &No
 
 fn moves(members: &[MemberFacts], child: &Child, from: &NodeName) -> bool {
     matches!(child.status, ChildStatus::Stopping { .. })
-        || possible_hosts(members, &child.spec.kind).any(|host| host.node.node != *from)
+        || allowed_hosts(members, &child.spec).iter().any(|host| host.node.node != *from)
 }

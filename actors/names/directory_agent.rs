@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::Moment;
+use tumen_core::cluster::labels::NodeTraits;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot};
 use tumen_core::names::Directory;
@@ -256,6 +257,7 @@ pub(super) fn member_facts(snapshot: &Snapshot) -> Vec<MemberFacts> {
             node: member.id().clone(),
             weight: member.info.weight,
             kinds,
+            traits: NodeTraits::from(&member.info),
             serves: member.status.may_serve(),
             accepts_children: member.status.may_lead(),
         }

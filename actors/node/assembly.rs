@@ -9,6 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::format::Format;
 use tumen_core::cluster::founding::FoundingDecision;
+use tumen_core::cluster::labels::labels_service;
 use tumen_core::cluster::lease::own_lease_service;
 use tumen_core::cluster::loopback::Loopback;
 use tumen_core::cluster::mark::Mark;
@@ -428,6 +429,7 @@ fn node_flags(settings: &Settings, kinds: &Kinds) -> Vec<String> {
     shown
         .chain(settings.listens_on.map(Loopback::service))
         .chain(settings.own_lease.map(own_lease_service))
+        .chain(labels_service(&settings.labels))
         .collect()
 }
 

@@ -10,6 +10,7 @@ use tumen_core::ClusterName;
 use tumen_core::assignment::Strategy;
 use tumen_core::cluster::coordinator;
 use tumen_core::cluster::health;
+use tumen_core::cluster::labels::Labels;
 use tumen_core::cluster::loopback::Loopback;
 use tumen_core::cluster::member::Zone;
 use tumen_core::cluster::membership;
@@ -64,6 +65,8 @@ pub struct Settings {
     pub http: Option<String>,
     /// Failure domain of the node.
     pub zone: Option<Zone>,
+    /// Labels of the node, which children can require or prefer.
+    pub labels: Labels,
     /// Weight of the node in the assignment of partitions.
     pub weight: u32,
     /// True if the node only calls. It then ignores the settings for data, founding and children.

@@ -62,11 +62,13 @@ pub enum Feature {
     IndexSamples,
     /// The node reads casts to a plain worker in runs.
     CastRuns,
+    /// The node knows labels and sets of shards.
+    Shards,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -92,6 +94,7 @@ impl Feature {
         Self::Grace,
         Self::IndexSamples,
         Self::CastRuns,
+        Self::Shards,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -122,6 +125,7 @@ impl Feature {
             Self::Grace => "grace",
             Self::IndexSamples => "index-samples",
             Self::CastRuns => "cast-runs",
+            Self::Shards => "shards",
         }
     }
 

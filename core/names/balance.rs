@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::ids::NodeName;
-use crate::names::commands::{MemberFacts, possible_hosts};
+use crate::names::commands::{MemberFacts, fitting_hosts};
 use crate::names::placement::{Candidate, Placement, PlacementRequest, PlacementStrategy};
 use crate::names::{Claim, Name, Spec};
 use crate::supervision::Restart;
@@ -34,7 +34,8 @@ impl Balance {
         let mut moves = Vec::new();
         for (name, claim) in children {
             let (Some(child), Some(holder)) = (claim.child(), claim.holder()) else { continue };
-            let candidates: Vec<Candidate<'_>> = possible_hosts(members, &child.spec.kind)
+            let candidates: Vec<Candidate<'_>> = fitting_hosts(members, &child.spec)
+                .into_iter()
                 .map(|member| Candidate {
                     node: &member.node,
                     weight: member.weight.max(1),
@@ -60,7 +61,7 @@ fn pick_target<'a>(name: &Name, spec: &Spec, candidates: &'a [Candidate<'a>]) ->
     if spec.restart == Restart::Temporary {
         return None;
     }
-    let placing = match spec.placing {
+    let placing = match spec.strategy() {
         PlacementStrategy::Uniform | PlacementStrategy::UniformActive | PlacementStrategy::UniformQuorum => {
             PlacementStrategy::Uniform
         }

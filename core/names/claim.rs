@@ -62,7 +62,8 @@ pub struct Spec {
     pub restarts_max: u32,
     /// Time window for `restarts_max`. Default 30 s.
     pub window: Duration,
-    /// Placement that selects the child's node.
+    /// Placement that selects the child's node. It also holds the child's labels: read it with [`Self::strategy`] and
+    /// [`Self::needs`].
     pub placing: PlacementStrategy,
 }
 

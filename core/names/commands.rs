@@ -31,10 +31,11 @@ use bytes::Bytes;
 
 use self::given_up_children::GivenUpChildren;
 use self::history::History;
-pub use self::node_selection::possible_hosts;
+pub use self::node_selection::{allowed_hosts, fitting_hosts, missing_labels};
 pub(crate) use self::reports::FAILURE_LEN_MAX;
 pub use self::restarts::ChildTrouble;
 use crate::SortedMap;
+use crate::cluster::labels::NodeTraits;
 use crate::ids::{Epoch, Kind, NodeBoot, PartitionId, Version};
 use crate::names::claim::{Child, ChildStatus, FencingToken, Owner, Reason};
 use crate::names::directory::{Change, Directory, restarts_without_node};
@@ -88,6 +89,8 @@ pub struct MemberFacts {
     pub weight: u32,
     /// Kinds of children for which the node has factories, sorted.
     pub kinds: Vec<Kind>,
+    /// Its labels and its zone.
+    pub traits: NodeTraits,
     /// True if the node may hold names and children.
     pub serves: bool,
     /// True if the node may receive more of them.
@@ -419,13 +422,17 @@ impl StartCommands {
     }
 
     /// Moves children with [`PlacementStrategy::UniformActive`] to the node that the placement selects among the current
-    /// members.
+    /// members. Also takes children from nodes without their required labels, where a primary of an older version put them.
     fn redistribute(&mut self, directory: &Directory) -> Vec<Effect> {
         let mut effects = Vec::new();
         for (name, claim) in directory.iter() {
-            let movable =
-                claim.child().filter(|child| child.spec.placing == PlacementStrategy::UniformActive);
-            if let Some(node) = movable.and_then(|child| child.status.node()) {
+            let Some(child) = claim.child() else { continue };
+            let Some(node) = child.status.node() else { continue };
+            if self.lacks_labels(node, &child.spec) {
+                if let Some(change) = directory.validate_move(name) {
+                    effects.extend(self.commit_change(name.clone(), claim.number, change));
+                }
+            } else if child.spec.strategy() == PlacementStrategy::UniformActive {
                 effects.extend(self.move_away(directory, name, |wanted| wanted != node));
             }
         }
@@ -482,7 +489,7 @@ impl StartCommands {
                     self.changed_troubles.insert(name.clone());
                 }
             },
-            ChildStatus::Starting { node } if serves => {
+            ChildStatus::Starting { node } if serves && !self.lacks_labels(node, &child.spec) => {
                 let spec = child.spec.clone();
                 let handed = child.handed.clone();
                 let command = ChildCommand::Start { name: name.clone(), number, spec, handed };
@@ -494,7 +501,7 @@ impl StartCommands {
                 let command = ChildCommand::Stop { name: name.clone(), number, moves };
                 batches.entry(node.clone()).or_default().push(command);
             }
-            // The node was removed, and the change that records it is on its way to the log.
+            // The node was removed or lacks a label, and the change that follows from it is on its way to the log.
             ChildStatus::Starting { .. } | ChildStatus::Stopping { .. } => {}
             ChildStatus::Running { .. } => return self.drop_task(name),
         }

@@ -9,6 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::cluster::labels::NodeTraits;
 use crate::ids::{NameError, NodeBoot, PlacementName};
 use crate::names::name::Name;
 use crate::wire::StableHasher;
@@ -100,8 +101,8 @@ pub struct PlacementRequest<'a> {
     pub name: &'a Name,
     /// Number of the start, usable as a seed for a random selection.
     pub number: u64,
-    /// Available nodes that have a factory for the child's kind, sorted by name. Nodes where the child has failed
-    /// or moved away from are excluded as long as there are others.
+    /// Available nodes that have a factory for the child's kind and its required labels, sorted by name. Nodes where the
+    /// child has failed or moved away from, and those that it does not prefer, are excluded as long as there are others.
     pub candidates: &'a [Candidate<'a>],
     /// Number of members that are available.
     pub there: usize,
@@ -114,10 +115,20 @@ pub struct PlacementRequest<'a> {
 /// The node that leads the directory of the child's name calls the placement. Any node may become that leader, so all
 /// nodes should have the placement and select alike. The call blocks the directory, so it must neither wait nor take
 /// long.
+///
+/// Implement [`Self::pick`], or [`Self::pick_by_traits`] to see the nodes' labels and zones.
 pub trait Placement: Send + Sync + 'static {
     /// Index of the selected node in [`PlacementRequest::candidates`]. `None`: no node should run the child at present, and
-    /// the directory asks again later.
-    fn pick(&self, request: &PlacementRequest<'_>) -> Option<usize>;
+    /// the directory asks again later. The default selects by the child's name.
+    fn pick(&self, request: &PlacementRequest<'_>) -> Option<usize> {
+        PlacementStrategy::Uniform.pick(request)
+    }
+
+    /// As [`Self::pick`], which the default calls. `traits` has the labels and the zone of each candidate, in their order.
+    fn pick_by_traits(&self, request: &PlacementRequest<'_>, traits: &[&NodeTraits]) -> Option<usize> {
+        let _ = traits;
+        self.pick(request)
+    }
 }
 
 /// The built-in placements. For [`PlacementStrategy::Own`] this implementation selects no node: see

@@ -13,6 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crate::SortedMap;
+use crate::cluster::labels::NodeTraits;
 use crate::ids::PlacementName;
 use crate::names::placement::{Placement, PlacementRequest, PlacementStrategy};
 
@@ -97,6 +98,7 @@ impl PlacementRegistry {
         &self,
         placing: &PlacementStrategy,
         request: &PlacementRequest<'_>,
+        traits: &[&NodeTraits],
     ) -> Result<Option<usize>, PlacementError> {
         let PlacementStrategy::Own(name) = placing else { return Ok(placing.pick(request)) };
         let Some(own) = self.own.get(name) else {
@@ -105,7 +107,7 @@ impl PlacementRegistry {
                 known: self.own.keys().cloned().collect(),
             });
         };
-        let selected = catch_unwind(AssertUnwindSafe(|| own.pick(request)));
+        let selected = catch_unwind(AssertUnwindSafe(|| own.pick_by_traits(request, traits)));
         let selected = selected
             .map_err(|panic| PlacementError::Panicked { name: name.clone(), why: panic_message(&*panic) })?;
         let count = request.candidates.len();
@@ -171,7 +173,7 @@ mod tests {
             PlacementRequest { name: &name, number: 1, candidates: &candidates, there: 2, members: 2 };
         let placements =
             own(&[("last", Some(1)), ("none", None), ("far", Some(2)), ("wild", Some(99))]).unwrap();
-        let pick = |name: &str| placements.pick(&name.parse().unwrap(), &request);
+        let pick = |name: &str| placements.pick(&name.parse().unwrap(), &request, &[]);
         assert_eq!((pick("last"), pick("none")), (Ok(Some(1)), Ok(None)));
         assert!(matches!(pick("uniform"), Ok(Some(_))));
         assert_eq!(pick("far"), Err(PlacementError::OutOfRange { name: named("far"), at: 2, count: 2 }));

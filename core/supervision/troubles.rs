@@ -46,6 +46,8 @@ pub enum Trouble {
     CrashesNode,
     /// It is the singleton of a builder, and no member declares it any more.
     Undeclared,
+    /// It requires labels, and no node that could run it has them.
+    WaitsForNode,
 }
 
 impl Trouble {
@@ -66,6 +68,7 @@ impl Trouble {
             Self::LacksKind => "actor_lacks_kind",
             Self::CrashesNode => "actor_crashes_node",
             Self::Undeclared => "actor_undeclared",
+            Self::WaitsForNode => "actor_waits_for_node",
         }
     }
 }
@@ -83,6 +86,7 @@ impl fmt::Display for Trouble {
             Self::LacksKind => "is not registered",
             Self::CrashesNode => "crashes its node",
             Self::Undeclared => "is declared by no member",
+            Self::WaitsForNode => "waits for a node",
         })
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::Value as Json;
 use tumen_actors::transport::tls::TlsMode;
 use tumen_core::cluster::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
+use tumen_core::cluster::labels::Labels;
 use tumen_core::cluster::member::Zone;
 use tumen_core::cluster::sides::SplitPolicy;
 use tumen_core::cluster::snapshot::Mode;
@@ -207,6 +208,27 @@ impl Value for Zone {
 
     fn show(&self) -> String {
         self.to_string()
+    }
+}
+
+impl Value for Labels {
+    const SHAPE: &'static str = "NAME";
+    const LIST: bool = true;
+
+    fn parse(text: &str) -> Result<Self, String> {
+        Self::parse_all(&[text.to_owned()])
+    }
+
+    fn parse_all(texts: &[String]) -> Result<Self, String> {
+        Self::new(Value::parse_all(texts)?).map_err(|why| format!("is invalid: {why}"))
+    }
+
+    fn show(&self) -> String {
+        self.to_string()
+    }
+
+    fn json(&self) -> Json {
+        self.as_slice().iter().map(Value::json).collect()
     }
 }
 

@@ -8,10 +8,11 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tumen_actors::names::NameFailure;
 use tumen_core::Kind;
+use tumen_core::names::needs::Needs;
 use tumen_core::names::restart_limit::RestartLimit;
 use tumen_core::names::{ChildStatus, Name, Spec};
 use tumen_core::supervision::Restart;
@@ -29,6 +30,31 @@ use crate::text::text_of;
 
 /// Maximum length, in bytes, of a text that is sent to an echo.
 const TEXT_LEN_MAX: usize = 64 << 10;
+
+/// A child with its labels and zone. The released [`shapes::Child`] can't gain a field.
+#[derive(Serialize)]
+pub(super) struct ChildResponse {
+    #[serde(flatten)]
+    child: shapes::Child,
+    #[serde(flatten)]
+    needs: Needs,
+}
+
+/// As [`shapes::Children`].
+#[derive(Serialize)]
+struct ChildrenResponse {
+    children: Vec<ChildResponse>,
+    count: usize,
+    more: bool,
+}
+
+/// The body of a start.
+struct StartRequest {
+    child: shapes::StartChild,
+    needs: Needs,
+    /// The arguments as they were written, with all digits of their numbers.
+    args: String,
+}
 
 pub(super) async fn list(
     State(app): State<AppState>,
@@ -60,13 +86,13 @@ fn respond_with_list(
 
     let more = found.len() > limit;
     let children: Vec<_> = found.iter().take(limit).map(child_shape).collect();
-    Ok(tagged_by_content(headers, &shapes::Children { count: children.len(), children, more }))
+    Ok(tagged_by_content(headers, &ChildrenResponse { count: children.len(), children, more }))
 }
 
 pub(super) async fn show(
     State(app): State<AppState>,
     uri: Uri,
-) -> Result<Json<shapes::Child>, ErrorResponse> {
+) -> Result<Json<ChildResponse>, ErrorResponse> {
     let name = name_in_path(&uri)?;
     let Some(found) = app.node.name_client().child_info(&name) else {
         knowledge::check_name(app.node.runtime(), &name)?;
@@ -78,35 +104,36 @@ pub(super) async fn show(
 pub(super) async fn start(
     State(app): State<AppState>,
     body: Body,
-) -> Result<(StatusCode, Json<shapes::Child>), ErrorResponse> {
-    let (request, args) = read_request(&app, body).await?;
-    start_child(&app, request, &args).await
+) -> Result<(StatusCode, Json<ChildResponse>), ErrorResponse> {
+    let request = read_request(&app, body).await?;
+    start_child(&app, request).await
 }
 
 pub(super) async fn start_singleton(
     State(app): State<AppState>,
     body: Body,
-) -> Result<(StatusCode, Json<shapes::Child>), ErrorResponse> {
-    let (request, args) = read_request(&app, body).await?;
-    if request.restart.is_some_and(|restart| restart != Restart::Permanent) {
+) -> Result<(StatusCode, Json<ChildResponse>), ErrorResponse> {
+    let request = read_request(&app, body).await?;
+    if request.child.restart.is_some_and(|restart| restart != Restart::Permanent) {
         return Err(ErrorResponse::bad_request(
             "a singleton is always restarted; for another restart policy use POST /children",
         ));
     }
-    start_child(&app, request, &args).await
+    start_child(&app, request).await
 }
 
-/// Returns the request, and its arguments as they were written, with all digits of their numbers.
-async fn read_request(app: &AppState, body: Body) -> Result<(shapes::StartChild, String), ErrorResponse> {
+async fn read_request(app: &AppState, body: Body) -> Result<StartRequest, ErrorResponse> {
     #[derive(Deserialize)]
     struct Written {
         args: Box<RawValue>,
     }
     let order = json_body::read_order(app, body).await?;
-    let request: shapes::StartChild = order.parse(r#"{"name":"a","kind":"echo","args":""}"#)?;
+    let child: shapes::StartChild = order.parse(r#"{"name":"a","kind":"echo","args":""}"#)?;
+    let needs = order
+        .parse(r#"{"name":"a","kind":"echo","requires":["gpu"],"prefers":["ssd"],"prefers_zone":"a"}"#)?;
     let args = serde_json::from_slice::<Written>(&order.json)
-        .map_or_else(|_| request.args.to_string(), |written| written.args.to_string());
-    Ok((request, args))
+        .map_or_else(|_| child.args.to_string(), |written| written.args.to_string());
+    Ok(StartRequest { child, needs, args })
 }
 
 pub(super) async fn balance(State(app): State<AppState>) -> Json<ChildBalance> {
@@ -119,11 +146,10 @@ pub(super) async fn rebalance(State(app): State<AppState>) -> Result<Json<ChildB
 
 async fn start_child(
     app: &AppState,
-    request: shapes::StartChild,
-    args: &str,
-) -> Result<(StatusCode, Json<shapes::Child>), ErrorResponse> {
-    let name = Name::new(&request.name).map_err(Error::from)?;
-    let (spec, value) = spec(app, request, args)?;
+    request: StartRequest,
+) -> Result<(StatusCode, Json<ChildResponse>), ErrorResponse> {
+    let name = Name::new(&request.child.name).map_err(Error::from)?;
+    let (spec, value) = spec(app, request)?;
     let before = app.node.lookup(name.as_bytes());
     let found = app.node.name_client().start(&name, spec, value.into()).await?;
     let was_running = before.is_some_and(|before| before.fence == found.fence);
@@ -133,15 +159,16 @@ async fn start_child(
 }
 
 /// Reads the specification of a child and its public value.
-fn spec(app: &AppState, request: shapes::StartChild, args: &str) -> Result<(Spec, String), ErrorResponse> {
-    let shapes::StartChild { kind, restart, restarts_max, window_ms, placing, value, .. } = request;
+fn spec(app: &AppState, request: StartRequest) -> Result<(Spec, String), ErrorResponse> {
+    let shapes::StartChild { kind, restart, restarts_max, window_ms, placing, value, .. } = request.child;
     let kind = Kind::new(&kind)
         .map_err(|why| ErrorResponse::bad_request(format!("the kind {kind:?} is invalid: {why}")))?;
     let value = value.unwrap_or_default();
-    let args = read_args(app, &kind, args)?;
+    let args = read_args(app, &kind, &request.args)?;
     let mut spec = ChildSpec::new()
         .restart(restart.unwrap_or_default())
         .placing(placing.unwrap_or_default())
+        .with_needs(request.needs)
         .value(value.clone());
     if let Some(restarts_max) = restarts_max {
         spec = spec.restarts_max(restarts_max);
@@ -205,7 +232,7 @@ pub(super) async fn echo(
     Ok(Json(app.node.call_name(name.as_bytes(), Say { text }).await?))
 }
 
-fn child_shape(child: &ChildInfo) -> shapes::Child {
+fn child_shape(child: &ChildInfo) -> ChildResponse {
     let ChildInfo { name, fence, stage, spec, restarts, value } = child;
     let state = match stage {
         ChildStatus::Waiting => "waiting",
@@ -214,7 +241,7 @@ fn child_shape(child: &ChildInfo) -> shapes::Child {
         ChildStatus::Stopping { moves: true, .. } => "moving",
         ChildStatus::Stopping { moves: false, .. } => "stopping",
     };
-    shapes::Child {
+    let child = shapes::Child {
         name: text_of(name.as_bytes()),
         kind: spec.kind.to_string(),
         state: state.to_owned(),
@@ -225,9 +252,10 @@ fn child_shape(child: &ChildInfo) -> shapes::Child {
         restart: spec.restart,
         restarts_max: RestartLimit::of(spec).map_or(u32::MAX, |limit| limit.restarts_max),
         window_ms: u64::try_from(spec.window.as_millis()).unwrap_or(u64::MAX),
-        placing: spec.placing.clone(),
+        placing: spec.strategy(),
         value: text_of(value),
-    }
+    };
+    ChildResponse { child, needs: spec.needs() }
 }
 
 fn no_child(name: &Name) -> ErrorResponse {

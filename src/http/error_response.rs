@@ -168,7 +168,9 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::ReplyLater
         | Error::Ignore => StatusCode::UNPROCESSABLE_ENTITY,
         Error::Name(NameFailure::QueueFull(_) | NameFailure::Overtaken(_)) => StatusCode::SERVICE_UNAVAILABLE,
-        Error::Name(NameFailure::StartTimeout | NameFailure::NotVisible) => StatusCode::GATEWAY_TIMEOUT,
+        Error::Name(NameFailure::StartTimeout | NameFailure::NotVisible) | Error::ChildWaits(_) => {
+            StatusCode::GATEWAY_TIMEOUT
+        }
         Error::Refused(AskError::TooFewNodes { .. } | AskError::NotLost { .. } | AskError::OlderNodes(_)) => {
             StatusCode::CONFLICT
         }

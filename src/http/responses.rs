@@ -12,7 +12,7 @@ use tumen_core::cluster::local_view::LocalView;
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::NodeInfo;
 use tumen_core::cluster::requests::AcceptLossOutcome;
-use tumen_core::cluster::snapshot::{Assignment, Mode};
+use tumen_core::cluster::snapshot::{Assignment, Mode, Snapshot};
 use tumen_core::partitioner::Partitioner;
 use tumen_core::partitions::replication::{CopyReport, CopyState, LogPosition, ReplicaId, Report, State};
 use tumen_core::sorting::{CollectOrdered, SharedSort};
@@ -236,6 +236,26 @@ pub(super) fn node(info: &NodeInfo, state: &str, votes: bool) -> shapes::Node {
         weight: info.weight,
         services: info.hosted().cloned().chain(info.is_caller().then(|| Mark::Caller.service())).collect(),
     }
+}
+
+/// Returns the labels of the cluster's nodes. A member's committed description has precedence, as in [`cluster`].
+pub(super) fn labels(
+    cluster: &shapes::Cluster,
+    snapshot: Option<&Snapshot>,
+    reachable: &[NodeInfo],
+) -> shapes::NodeLabels {
+    let members = snapshot.iter().flat_map(|snapshot| &snapshot.members).map(|member| &member.info);
+    let infos: Vec<&NodeInfo> = members.chain(reachable).collect();
+
+    let mut shape = shapes::NodeLabels::default();
+    for node in &cluster.nodes {
+        let info = infos.iter().find(|info| info.name().as_str() == node.name);
+        let labels = info.map(|info| info.labels()).unwrap_or_default();
+        if !labels.as_slice().is_empty() {
+            shape.labels.insert(node.name.clone(), labels.as_slice().to_vec());
+        }
+    }
+    shape
 }
 
 pub(super) fn plan(preview: Preview, partitioner: &Partitioner, partitions: u32) -> shapes::Plan {

@@ -264,13 +264,16 @@ async fn cluster(State(app): State<AppState>, headers: HeaderMap) -> Response {
         cluster: shapes::Cluster,
         #[serde(flatten)]
         departed: shapes::Departed,
+        #[serde(flatten)]
+        labels: shapes::NodeLabels,
     }
     let known = app.node.cluster().view();
     let view = known.as_ref().map(|known| known.view());
     let (cluster, left) = draining::cluster_and_departed(&app.node, view);
     let snapshot = view.map(|view| view.snapshot());
     let departed = draining::departed_shape(&app.node, snapshot, &left).await;
-    tagged_by_content(&headers, &ClusterResponse { cluster, departed })
+    let labels = responses::labels(&cluster, snapshot, &app.node.cluster().live_node_infos());
+    tagged_by_content(&headers, &ClusterResponse { cluster, departed, labels })
 }
 
 async fn plan(

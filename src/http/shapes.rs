@@ -253,6 +253,15 @@ pub struct Node {
     pub services: Vec<String>,
 }
 
+/// Part of the response to `GET /cluster`, beside the fields of [`Cluster`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeLabels {
+    /// The labels of each node that has any, by its name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, Vec<String>>,
+}
+
 /// Response to `POST /partitions`. The request is idempotent, even if several nodes receive it at the same time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Created {

@@ -7,6 +7,7 @@ use tumen_core::Kind;
 use tumen_core::ids::NameError;
 use tumen_core::names::Spec;
 use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
+use tumen_core::names::needs::{Needs, stored_placing};
 use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::restart_limit::RestartLimit;
 use tumen_core::names::tree::Rules;
@@ -36,6 +37,7 @@ pub struct ChildSpec {
     restarts_max: Option<u32>,
     window: Option<Duration>,
     placing: Result<PlacementStrategy, NameError>,
+    needs: Needs,
     value: Bytes,
     rules: Rules,
 }
@@ -59,6 +61,7 @@ impl ChildSpec {
             restarts_max: None,
             window: None,
             placing: Ok(PlacementStrategy::Uniform),
+            needs: Needs::NONE,
             value: Bytes::new(),
             rules: Rules { escalates: false, all_for_one: false },
         }
@@ -106,6 +109,32 @@ impl ChildSpec {
         self
     }
 
+    /// Runs the child only on nodes with this [label](crate::Builder::labels). Each call adds one. While no such node is there,
+    /// the child waits, health reports it, and its start returns [`Error::ChildWaits`]. An invalid label causes an error when
+    /// the child is started.
+    ///
+    /// ```
+    /// let spec = tumen::ChildSpec::new().requires("gpu").prefers("ssd").prefers_zone("eu-1");
+    /// ```
+    pub fn requires(mut self, label: impl Into<String>) -> Self {
+        self.needs.requires.push(label.into());
+        self
+    }
+
+    /// Starts the child on a node with this label, if there is one. Each call adds one, and the nodes that meet most
+    /// preferences win. A child that runs elsewhere stays there until
+    /// [`rebalance_children`](crate::Admin::rebalance_children), unless its placement is [`PlacementStrategy::UniformActive`].
+    pub fn prefers(mut self, label: impl Into<String>) -> Self {
+        self.needs.prefers.push(label.into());
+        self
+    }
+
+    /// As [`Self::prefers`], for a [zone](crate::Builder::zone). A later call replaces the zone.
+    pub fn prefers_zone(mut self, zone: impl Into<String>) -> Self {
+        self.needs.prefers_zone = Some(zone.into());
+        self
+    }
+
     /// Sets the public value of the child, which every lookup of its name returns. It has at most [`VALUE_LEN_MAX`] bytes.
     /// Default: empty. The value is ignored if the child is running already.
     pub fn value(mut self, value: impl Into<Bytes>) -> Self {
@@ -142,6 +171,16 @@ impl ChildSpec {
         self
     }
 
+    /// Replaces the labels and the zone.
+    pub(crate) fn with_needs(self, needs: Needs) -> Self {
+        Self { needs, ..self }
+    }
+
+    /// Returns whether it sets nothing but the choice of the node.
+    pub(crate) fn only_places(&self) -> bool {
+        *self == Self { placing: self.placing.clone(), needs: self.needs.clone(), ..Self::new() }
+    }
+
     /// Removes the settings that the link to an owner stores.
     pub(super) fn take_rules(&mut self) -> Rules {
         if self.rules.escalates && self.window.is_none() {
@@ -152,7 +191,7 @@ impl ChildSpec {
 
     /// Returns the runtime's specification with a kind and its arguments, and the public value.
     pub(crate) fn of(self, kind: Kind, args: Bytes) -> Result<(Spec, Bytes)> {
-        let Self { restart, restarts_max, window, placing, value, rules } = self;
+        let Self { restart, restarts_max, window, placing, needs, value, rules } = self;
         if rules != Rules::default() {
             return Err(Error::refused(
                 "`escalate` and `all_for_one` need an owner; nothing changed; start the child with `cx.start_child_with`",
@@ -161,6 +200,8 @@ impl ChildSpec {
         let RestartLimit { restarts_max, window } = RestartLimit::stored(restarts_max, window);
         let placing =
             placing.map_err(|why| Error::refused(format!("the child's placement is invalid: {why}")))?;
+        let placing = stored_placing(needs, placing)
+            .map_err(|why| Error::invalid(format!("the child's needs are invalid: {why}")))?;
         for len in [args.len(), value.len()] {
             if len > VALUE_LEN_MAX {
                 return Err(Error::Name(Refused::TooLong(len).into()));

@@ -49,7 +49,8 @@ impl<C> ChildContext<C> {
             let mut wanted = WantedChild { name: name?, spec, value };
             keep_stored_args(&node, &wanted.name, &mut wanted.spec, rewrite::<K>);
             let within = node.config().start_deadline;
-            node.names().trees().start(&owner, &wanted, rules, within).await.map_err(tree_error)?;
+            let started = node.names().trees().start(&owner, &wanted, rules, within).await;
+            started.map_err(|failure| node.name_client().explain_start(&wanted.name, tree_error(failure)))?;
             Ok(ChildRef::of(wanted.name))
         })
     }

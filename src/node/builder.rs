@@ -185,6 +185,15 @@ impl Builder {
         self.set_text("zone", zone.into())
     }
 
+    /// Sets the labels of the node, which a child can [require](ChildSpec::requires) or prefer. See [`Config::labels`].
+    ///
+    /// ```
+    /// let builder = tumen::Node::builder("shop", "node-1").labels(["gpu"]);
+    /// ```
+    pub fn labels<S: Into<String>>(self, labels: impl IntoIterator<Item = S>) -> Self {
+        self.set_texts("labels", labels)
+    }
+
     /// Selects a built-in strategy: `balanced`, `rotation`, `consistent-hash` or `rendezvous`. See [`Config::strategy`].
     pub fn strategy(self, name: impl Into<String>) -> Self {
         self.set_text("strategy", name.into())
@@ -513,13 +522,36 @@ impl<C> Builder<C> {
     /// let builder = builder.register::<Billing>().singleton::<Billing>("billing", "EUR".into());
     /// # Ok(()) }
     /// ```
+    pub fn singleton<K: Child>(self, name: impl AsRef<[u8]>, args: K::Args) -> Self {
+        self.singleton_with::<K>(name, args, ChildSpec::new())
+    }
+
+    /// As [`Self::singleton`], with labels, a zone or a placement. A deploy changes them as it does the arguments.
+    /// [`Builder::start`] refuses the other settings of a [`ChildSpec`].
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f<Trainer: Child<Args = ()>>(builder: tumen::Builder) -> Result<()> {
+    /// let builder = builder.singleton_with::<Trainer>("trainer", (), tumen::ChildSpec::new().requires("gpu"));
+    /// # Ok(()) }
+    /// ```
     #[expect(
         clippy::needless_pass_by_value,
         reason = "what a child is started with is given away, as to a node"
     )]
-    pub fn singleton<K: Child>(mut self, name: impl AsRef<[u8]>, args: K::Args) -> Self {
+    pub fn singleton_with<K: Child>(
+        mut self,
+        name: impl AsRef<[u8]>,
+        args: K::Args,
+        spec: ChildSpec,
+    ) -> Self {
         let singleton = Name::new(name).map_err(Error::from).and_then(|name| {
-            let (spec, _) = ChildSpec::new().of_child::<K>(&args)?;
+            if !spec.only_places() {
+                return Err(Error::Registration(format!(
+                    "the singleton {name} is always restarted and has no value; give it only labels, a zone and a placement"
+                )));
+            }
+            let (spec, _) = spec.of_child::<K>(&args)?;
             Ok(Singleton { name, spec, former_names: Vec::new() })
         });
         self.children.singletons.push(singleton);

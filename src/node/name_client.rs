@@ -107,7 +107,21 @@ impl NameClient {
         if matches!(started, Err(NameFailure::NoSuchKind { .. })) {
             knowledge::check_members(self.runtime())?;
         }
-        Ok(registration(name.clone(), started.explained(self.runtime())?))
+        let found = started.explained(self.runtime()).map_err(|error| self.explain_start(name, error))?;
+        Ok(registration(name.clone(), found))
+    }
+
+    /// Names the missing labels in place of the timeout of a start.
+    pub(crate) fn explain_start(&self, name: &Name, error: Error) -> Error {
+        if matches!(error, Error::Name(NameFailure::StartTimeout))
+            && let Some(child) = self.child_info(name)
+            && let Some(why) = self.names().missing_labels(&child.spec)
+        {
+            return Error::ChildWaits(format!(
+                "the child {name} waits for a node: {why}; it starts when one joins; terminate it if it should not run"
+            ));
+        }
+        error
     }
 
     /// Returns the child with this name.
@@ -243,6 +257,12 @@ impl NameClient {
             ChildStatus::Starting { node } => format!("is still starting on {}", node.node),
             ChildStatus::Stopping { node, .. } => format!("is still stopping on {}", node.node),
         };
+        // A report names only some of the children that wait.
+        if child.stage == ChildStatus::Waiting
+            && let Some(why) = self.names().missing_labels(&child.spec)
+        {
+            return Some(format!("{} {}: {why}", actor_name(name, &child.spec), Trouble::WaitsForNode));
+        }
         let state = self.trouble_of(name).map_or(stage, |(trouble, detail)| format!("{trouble}: {detail}"));
         Some(format!("{} {state}", actor_name(name, &child.spec)))
     }

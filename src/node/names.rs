@@ -59,7 +59,7 @@ impl Node {
     /// [`Error::BadName`]: the name is invalid. [`Error::Name`]: the name is in use, no node can start the child, the start
     /// failed, or the child is not to run ([`NameFailure::Ignored`]). Nothing is tracked then. The start has to finish
     /// within [`Config::start_deadline`](crate::config::Config). After a [`NameFailure::StartTimeout`] the cluster still
-    /// tries to start the child.
+    /// tries to start the child, as it does after [`Error::ChildWaits`].
     pub async fn start_child<C: Child>(&self, name: impl AsRef<[u8]>, args: C::Args) -> Result<ChildRef<C>> {
         self.start_child_with(name, args, ChildSpec::new()).await
     }

@@ -144,6 +144,7 @@ pub(super) fn settings(
         listens_on: addresses.listens_on,
         http: addresses.http,
         zone: config.zone.clone(),
+        labels: config.labels.clone(),
         weight: config.weight,
         is_caller: config.caller,
         supervisor,

@@ -175,7 +175,10 @@ async fn request(node: &Node, name: &Name, spec: &Spec) -> Result<FencingToken, 
     audit::record_program_call(node.name(), &format!("start singleton {name}"), &started);
     match started {
         Ok(found) => Ok(found.fence),
-        Err(why @ Error::Name(NameFailure::StartFailed(_) | NameFailure::StartTimeout)) => {
+        Err(
+            why @ (Error::Name(NameFailure::StartFailed(_) | NameFailure::StartTimeout)
+            | Error::ChildWaits(_)),
+        ) => {
             node.names().keep_running(name, spec.clone(), node.config().call_deadline).await?;
             kept().ok_or(why)
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use tumen_actors::supervision::{Overseer, Panic, catch_panic};
 use tumen_core::assignment::{AssignError, Layout, Problem, Strategy};
+use tumen_core::cluster::labels::NodeTraits;
 use tumen_core::names::placement::{Placement, PlacementRequest};
 use tumen_core::supervision::{ActorName, Role};
 
@@ -54,10 +55,10 @@ impl Strategy for Guarded<dyn Strategy> {
 }
 
 impl Placement for Guarded<dyn Placement> {
-    fn pick(&self, request: &PlacementRequest<'_>) -> Option<usize> {
+    fn pick_by_traits(&self, request: &PlacementRequest<'_>, traits: &[&NodeTraits]) -> Option<usize> {
         // The registry of placements turns the panic into the error of the child's start.
         self.guard
-            .call(&self.actor, || self.callback.pick(request))
+            .call(&self.actor, || self.callback.pick_by_traits(request, traits))
             .unwrap_or_else(|Panic(why)| resume_unwind(Box::new(why)))
     }
 }

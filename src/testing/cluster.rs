@@ -8,6 +8,7 @@ mod random_faults;
 mod time;
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +46,9 @@ thread_local! {
 /// Registers the application on a node.
 type Setup = Arc<dyn Fn(Builder) -> Builder + Send + Sync>;
 
+/// Settings of single nodes, by the node's number and the setting's name.
+type OwnSettings = BTreeMap<(usize, &'static str), String>;
+
 /// Options of a [`TestCluster`].
 #[derive(Debug)]
 #[must_use = "a cluster does nothing until it is started"]
@@ -56,6 +60,7 @@ pub struct TestClusterBuilder {
     has_arbiter: bool,
     is_fleet: bool,
     initial_format: Format,
+    own_settings: OwnSettings,
 }
 
 /// Nodes in one process, on a simulated network and virtual time. See the [module](crate::testing) for an example.
@@ -85,6 +90,7 @@ impl std::panic::RefUnwindSafe for TestCluster {}
 
 struct State {
     setup: Setup,
+    own_settings: OwnSettings,
     members: Vec<Member>,
     /// Boots that were replaced.
     former: Vec<Node>,
@@ -142,6 +148,27 @@ impl TestClusterBuilder {
         self
     }
 
+    /// Gives one node these labels, in place of those that the application sets.
+    ///
+    /// ```no_run
+    /// # use {tumen::prelude::*, tumen::testing::TestCluster};
+    /// # async fn f(application: fn(tumen::Builder) -> tumen::Builder) -> Result<()> {
+    /// let cluster = TestCluster::new(3).labels(2, &["gpu"]).zone(2, "eu-1").start(application).await;
+    /// cluster.set_labels(2, &[]);
+    /// cluster.restart(2).await; // it returns without the label
+    /// # Ok(()) }
+    /// ```
+    pub fn labels(mut self, number: usize, labels: &[&str]) -> Self {
+        self.own_settings.insert((number, "labels"), labels.join(","));
+        self
+    }
+
+    /// Puts one node into this zone.
+    pub fn zone(mut self, number: usize, zone: &str) -> Self {
+        self.own_settings.insert((number, "zone"), zone.to_owned());
+        self
+    }
+
     /// Gives all nodes one [`TestArbiter`], in place of the arbiter in their settings. They find each other through it.
     pub const fn arbiter(mut self) -> Self {
         self.has_arbiter = true;
@@ -195,6 +222,7 @@ impl TestClusterBuilder {
 
         let state = State {
             setup: Arc::new(setup),
+            own_settings: self.own_settings,
             members: Vec::new(),
             former: Vec::new(),
             faults: Vec::new(),
@@ -250,6 +278,7 @@ impl TestCluster {
             has_arbiter: false,
             is_fleet: false,
             initial_format: Format::NEWEST,
+            own_settings: BTreeMap::new(),
         }
     }
 
@@ -383,6 +412,12 @@ impl TestCluster {
         self.lock().setup = Arc::new(setup);
     }
 
+    /// Replaces the [labels](TestClusterBuilder::labels) of a node, from its next start on. The node may be one that
+    /// [`Self::add_node`] has yet to start.
+    pub fn set_labels(&self, number: usize, labels: &[&str]) {
+        self.lock().own_settings.insert((number, "labels"), labels.join(","));
+    }
+
     /// Switches the cluster to the newest data format, and waits until all serving nodes use it.
     ///
     /// # Panics
@@ -492,10 +527,15 @@ impl TestCluster {
             .initial_format(self.initial_format.number())
             .running_handlers_twice(self.runs_handlers_twice);
 
-        let builder = match &self.arbiter {
+        let mut builder = match &self.arbiter {
             Some(arbiter) => setup(builder.min_nodes(1)).own_arbiter(arbiter.for_node(number)),
             None => setup(builder),
         };
+        for ((node, setting), value) in &self.lock().own_settings {
+            if *node == number {
+                builder = builder.set(setting, value);
+            }
+        }
 
         let node = builder.simulated(simulation).start().await;
         let node = node.unwrap_or_else(|why| panic!("node-{number} did not start: {why}"));

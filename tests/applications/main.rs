@@ -56,6 +56,7 @@ mod identities;
 mod indexes;
 mod kinds;
 mod kinds_on_disk;
+mod labels;
 mod large_tables;
 mod later_replies;
 mod lease_changes;

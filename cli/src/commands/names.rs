@@ -10,6 +10,7 @@ use tumen::config::Value;
 use tumen::http::shapes::{
     AllMeta, Child, Children, Echoed, Meta, Moving, Registered, Registry, StartChild, Workers,
 };
+use tumen_core::names::needs::Needs;
 use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::supervision::Restart;
 
@@ -157,6 +158,15 @@ pub(super) struct StartArgs {
     /// a custom strategy of the nodes' program. Default: uniform.
     #[arg(long, value_parser = named::<PlacementStrategy>)]
     placing: Option<PlacementStrategy>,
+    /// Run the child only on nodes with this label. It waits while there is none. May be repeated.
+    #[arg(long, value_name = "LABEL", value_delimiter = ',')]
+    requires: Vec<String>,
+    /// Prefer nodes with this label. May be repeated.
+    #[arg(long, value_name = "LABEL", value_delimiter = ',')]
+    prefers: Vec<String>,
+    /// Prefer nodes in this zone.
+    #[arg(long, value_name = "ZONE")]
+    prefers_zone: Option<String>,
     /// Text to publish with the name in the registry.
     #[arg(long, value_name = "TEXT")]
     value: Option<String>,
@@ -311,6 +321,8 @@ impl StartArgs {
         struct Request {
             #[serde(flatten)]
             fields: Json,
+            #[serde(flatten)]
+            needs: Needs,
             #[serde(skip_serializing_if = "Option::is_none")]
             args: Option<Box<RawValue>>,
         }
@@ -318,7 +330,15 @@ impl StartArgs {
         if let (Some(fields), Some(_)) = (fields.as_object_mut(), &self.args_json) {
             fields.remove("args");
         }
-        Request { fields, args: self.args_json.clone() }
+        Request { fields, needs: self.needs(), args: self.args_json.clone() }
+    }
+
+    fn needs(&self) -> Needs {
+        let mut needs = Needs::NONE;
+        needs.requires.clone_from(&self.requires);
+        needs.prefers.clone_from(&self.prefers);
+        needs.prefers_zone.clone_from(&self.prefers_zone);
+        needs
     }
 
     fn with_text_args(&self) -> StartChild {

@@ -6,7 +6,9 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use tumen::http::shapes::{Cluster, Departed, Node, Partition, PartitionStats, Partitions, Plan, Rebalanced};
+use tumen::http::shapes::{
+    Cluster, Departed, Node, NodeLabels, Partition, PartitionStats, Partitions, Plan, Rebalanced,
+};
 
 use super::client::{CliError, Client, CommonArgs, ParsedResponse, encoded};
 use super::doctor::{count, lost_partitions, name_list, not_ready_reason, violations};
@@ -515,9 +517,13 @@ fn voter_list(nodes: &[Node]) -> String {
 fn nodes(client: &Client, json: bool) -> Result<(), CliError> {
     let response = client.get::<Cluster>("/cluster")?;
     let nodes = all_nodes(&response);
+    let NodeLabels { labels, .. } = serde_json::from_str(&response.raw).unwrap_or_default();
     let cluster = response.value;
     if json {
-        let all = serde_json::json!({ "nodes": cluster.nodes, "count": cluster.nodes.len() });
+        let mut all = serde_json::json!({ "nodes": cluster.nodes, "count": cluster.nodes.len() });
+        if !labels.is_empty() {
+            all["labels"] = serde_json::json!(labels);
+        }
         return Ok(print_line(all)?);
     }
 
@@ -539,6 +545,7 @@ fn nodes(client: &Client, json: bool) -> Result<(), CliError> {
             node.weight.to_string(),
             node.services.join(","),
             node.boot.clone(),
+            labels.get(&node.name).map_or_else(|| "-".into(), |labels| labels.join(",")),
         ]
     });
 
@@ -554,6 +561,7 @@ fn nodes(client: &Client, json: bool) -> Result<(), CliError> {
         "WEIGHT",
         "SERVICES",
         "BOOT",
+        "LABELS",
     ];
     Ok(print_line(table(headings, rows))?)
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  failed on a node, and may stay ─▶ that node
+//!  no node has its required labels ─▶ it waits
 //!  otherwise its placement ─┬▶ a node
 //!                           ├▶ no node ─▶ first start: refused after `choose_within`; a later start waits
 //!                           └▶ a fault ─▶ first start: refused immediately; a later start uses the placement by name
@@ -9,7 +10,7 @@
 
 use super::{Effect, MemberFacts, StartCommands, Task};
 use crate::ids::{Kind, NodeBoot};
-use crate::names::claim::{Child, Reason};
+use crate::names::claim::{Child, Reason, Spec};
 use crate::names::directory::{Change, Directory};
 use crate::names::name::Name;
 use crate::names::placement::{Candidate, PlacementRequest, PlacementStrategy};
@@ -27,15 +28,48 @@ enum Selection {
     PlacementFailed(PlacementError),
 }
 
-/// Returns the members that accept children of a kind. Those of weight 0 do so only if no other member has the kind, so that
-/// a restart of the other nodes leaves no children on a witness.
-pub fn possible_hosts<'a>(
-    members: &'a [MemberFacts],
-    kind: &'a Kind,
-) -> impl Iterator<Item = &'a MemberFacts> {
-    let with_kind = members.iter().filter(move |member| member.kinds.binary_search(kind).is_ok());
-    let is_pinned = with_kind.clone().all(|member| member.weight == 0);
-    with_kind.filter(move |member| member.accepts_children && (member.weight > 0 || is_pinned))
+/// Returns the members that accept a child: they have its kind and its required labels. Those of weight 0 do so only if no
+/// other member has both, so that a restart of the other nodes leaves no children on a witness.
+pub fn allowed_hosts<'a>(members: &'a [MemberFacts], spec: &Spec) -> Vec<&'a MemberFacts> {
+    let needs = spec.needs();
+    let mut hosts: Vec<_> =
+        members.iter().filter(|member| member.has_kind(&spec.kind) && needs.allows(&member.traits)).collect();
+    let is_pinned = hosts.iter().all(|member| member.weight == 0);
+    hosts.retain(|member| member.accepts_children && (member.weight > 0 || is_pinned));
+    hosts
+}
+
+/// Returns those of the [`allowed_hosts`] that meet most of the child's preferences.
+pub fn fitting_hosts<'a>(members: &'a [MemberFacts], spec: &Spec) -> Vec<&'a MemberFacts> {
+    let mut hosts = allowed_hosts(members, spec);
+    keep_preferred(&mut hosts, spec);
+    hosts
+}
+
+/// Says for people which node a child waits for, if it requires labels and no member accepts it.
+pub fn missing_labels(members: &[MemberFacts], spec: &Spec) -> Option<String> {
+    let required = spec.needs().requires;
+    if required.is_empty() || !allowed_hosts(members, spec).is_empty() {
+        return None;
+    }
+    let noun = if required.len() == 1 { "label" } else { "labels" };
+    Some(format!(
+        "no member with the {noun} {} and a factory for {} accepts children at present",
+        required.join(", "),
+        spec.kind
+    ))
+}
+
+fn keep_preferred(hosts: &mut Vec<&MemberFacts>, spec: &Spec) {
+    let needs = spec.needs();
+    let best = hosts.iter().map(|host| needs.score(&host.traits)).max();
+    hosts.retain(|host| Some(needs.score(&host.traits)) == best);
+}
+
+impl MemberFacts {
+    fn has_kind(&self, kind: &Kind) -> bool {
+        self.kinds.binary_search(kind).is_ok()
+    }
 }
 
 impl StartCommands {
@@ -61,7 +95,7 @@ impl StartCommands {
         };
 
         let is_first = self.is_first_start(name, child);
-        match self.pick_node(directory, name, child, &child.spec.placing) {
+        match self.pick_node(directory, name, child, &child.spec.strategy()) {
             Selection::Node(node) => Ok(assigned(node)),
             // The caller still waits for the first start. It receives the error, and the name becomes free.
             Selection::PlacementFailed(fault) if is_first => Ok(refused(fault.to_string())),
@@ -71,12 +105,14 @@ impl StartCommands {
                 effects.push(Effect::DefaultPlacementUsed { name: name.clone(), why: fault });
                 Ok(assigned(node))
             }
+            // A node with the labels may join at any time, so even a first start waits.
+            Selection::NoNode(_) if missing_labels(&self.members, &child.spec).is_some() => Err(Moment::MAX),
             Selection::NoNode(why) if is_first && now >= task.since + self.config.choose_within => {
                 Ok(refused(format!("no node was selected: {why}")))
             }
             Selection::NoNode(_) if is_first => Err(task.since + self.config.choose_within),
             // A user's placement may depend on more than the members, so it is asked again after a while.
-            Selection::NoNode(_) if matches!(child.spec.placing, PlacementStrategy::Own(_)) => {
+            Selection::NoNode(_) if matches!(child.spec.strategy(), PlacementStrategy::Own(_)) => {
                 Err(now + self.config.choose_within)
             }
             // The next attempt follows when a member joins that can run the child.
@@ -95,7 +131,7 @@ impl StartCommands {
             return (None, Vec::new());
         };
 
-        match self.pick_node(directory, name, child, &child.spec.placing) {
+        match self.pick_node(directory, name, child, &child.spec.strategy()) {
             Selection::Node(node) => (Some(node), Vec::new()),
             Selection::NoNode(_) => (None, Vec::new()),
             Selection::PlacementFailed(why) => {
@@ -111,7 +147,7 @@ impl StartCommands {
 
     /// Returns why no node is selected for a child.
     pub(super) fn why_unplaced(&self, directory: &Directory, name: &Name, child: &Child) -> Option<String> {
-        match self.pick_node(directory, name, child, &child.spec.placing) {
+        match self.pick_node(directory, name, child, &child.spec.strategy()) {
             Selection::Node(_) => None,
             Selection::NoNode(why) => Some(why),
             Selection::PlacementFailed(fault) => Some(fault.to_string()),
@@ -128,37 +164,33 @@ impl StartCommands {
     ) -> Selection {
         let history = self.histories.get(name);
         let kind = &child.spec.kind;
-        let is_fit = |member: &&MemberFacts| {
+        let mut all = allowed_hosts(&self.members, &child.spec);
+        all.retain(|member| {
             self.serves(&member.node) && history.is_none_or(|it| !it.unfit_nodes.contains(&member.node))
-        };
-        let all: Vec<Candidate<'_>> = (possible_hosts(&self.members, kind).filter(is_fit))
-            .map(|member| Candidate {
-                node: &member.node,
-                weight: member.weight.max(1),
-                children: directory.count_on(&member.node),
-            })
-            .collect();
+        });
         if all.is_empty() {
             return Selection::NoNode(format!(
                 "no member with a factory for {kind} accepts children at present"
             ));
         }
 
-        let Some(history) = history else { return self.ask_placement(directory, name, placing, &all) };
-        if let Some(node) = history.stays_on(self.config.local_restarts)
-            && all.iter().any(|it| it.node == node)
+        if let Some(node) = history.and_then(|it| it.stays_on(self.config.local_restarts))
+            && all.iter().any(|it| it.node == *node)
         {
             return Selection::Node(node.clone());
         }
 
+        // Failures count first, so that a child does not keep failing on the only node that it prefers.
         let mut preferred = all.clone();
-        for node in history.avoided_nodes() {
+        for node in history.into_iter().flat_map(|it| it.avoided_nodes()) {
             if preferred.len() > 1 {
-                preferred.retain(|it| it.node != node);
+                preferred.retain(|it| it.node != *node);
             }
         }
+        keep_preferred(&mut preferred, &child.spec);
+
         match self.ask_placement(directory, name, placing, &preferred) {
-            // A user's placement may accept only a node on which the child has failed.
+            // A user's placement may accept only a node on which the child has failed, or which it does not prefer.
             Selection::NoNode(_) if preferred.len() < all.len() => {
                 self.ask_placement(directory, name, placing, &all)
             }
@@ -171,14 +203,23 @@ impl StartCommands {
         directory: &Directory,
         name: &Name,
         placing: &PlacementStrategy,
-        candidates: &[Candidate<'_>],
+        hosts: &[&MemberFacts],
     ) -> Selection {
+        let traits: Vec<_> = hosts.iter().map(|member| &member.traits).collect();
+        let candidates: Vec<Candidate<'_>> = (hosts.iter())
+            .map(|member| Candidate {
+                node: &member.node,
+                weight: member.weight.max(1),
+                children: directory.count_on(&member.node),
+            })
+            .collect();
+
         let there = self.members.iter().filter(|member| member.serves).count();
         let number = directory.get(name).map_or(0, |claim| claim.number.0);
         let members = self.members.len();
-        let request = PlacementRequest { name, number, candidates, there, members };
+        let request = PlacementRequest { name, number, candidates: &candidates, there, members };
 
-        match self.placements.pick(placing, &request) {
+        match self.placements.pick(placing, &request, &traits) {
             Ok(Some(at)) => match candidates.get(at) {
                 Some(candidate) => Selection::Node(candidate.node.clone()),
                 None => Selection::NoNode(format!("placement {placing} returned no present node")),
@@ -191,6 +232,14 @@ impl StartCommands {
             }
             Err(fault) => Selection::PlacementFailed(fault),
         }
+    }
+
+    /// True if this member lacks a label that the child requires.
+    pub(super) fn lacks_labels(&self, node: &NodeBoot, spec: &Spec) -> bool {
+        let needs = spec.needs();
+        !needs.requires.is_empty()
+            && self.serves(node)
+            && self.members.iter().any(|member| member.node == *node && !needs.allows(&member.traits))
     }
 
     /// True if the node may receive commands. A returning node receives none while the log still has to record its

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::history::Failure;
-use super::{Effect, StartCommands};
+use super::{Effect, StartCommands, missing_labels};
 use crate::names::claim::{Child, ChildStatus, Reason, Spec};
 use crate::names::directory::{Change, Directory};
 use crate::names::given_up::GivenUp;
@@ -76,7 +76,14 @@ impl StartCommands {
 
         let child = claim.child()?;
         let spec = Arc::clone(&child.spec);
-        if self.tasks.get(name)?.is_unplaced && !self.is_first_start(name, child) {
+        let is_unplaced = self.tasks.get(name)?.is_unplaced;
+        if is_unplaced && let Some(detail) = missing_labels(&self.members, &spec) {
+            // An older node drops a whole report if it doesn't know one of its troubles.
+            let has_older = self.members.iter().any(|member| member.traits.is_older);
+            let trouble = if has_older { Trouble::LacksKind } else { Trouble::WaitsForNode };
+            return Some(ChildTrouble { spec, trouble, detail, can_restart: false });
+        }
+        if is_unplaced && !self.is_first_start(name, child) {
             let detail = self.why_unplaced(directory, name, child)?;
             return Some(ChildTrouble { spec, trouble: Trouble::LacksKind, detail, can_restart: false });
         }

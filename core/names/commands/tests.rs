@@ -79,6 +79,7 @@ impl TestPrimary {
             node: node(number),
             weight: 100,
             kinds: vec![Kind::new("child").unwrap()],
+            traits: Default::default(),
             serves: number <= available,
             accepts_children: number <= available.min(accepting),
         });

@@ -264,6 +264,8 @@ async fn restore_child(
         return Err(NameFailure::NoSuchKind { kind: spec.kind, known }.into());
     }
 
+    node.names().check_needs(&spec)?;
+
     // A builder decides the arguments of its singleton.
     let is_declared = node.names().table().declaration(&name).is_some();
     let present = match node.name_client().child_info(&name) {
@@ -286,15 +288,20 @@ async fn restore_child(
 
     // A child that stays needs its link again, because the restore may replace its owner.
     let stays = matches!(present, PresentValue::Same) && existing != Existing::Count;
-    match link {
+    let started = match link {
         Some(link) if written || stays => {
             let wanted = WantedChild { name: name.clone(), spec, value };
-            trees.restore(&wanted, link, node.config().start_deadline).await.map_err(tree_error)?;
+            let restored = trees.restore(&wanted, link, node.config().start_deadline).await;
+            restored.map_err(|failure| node.name_client().explain_start(&name, tree_error(failure)))
         }
-        None if written => drop(node.name_client().start(&name, spec, value).await?),
-        _ => {}
+        None if written => node.name_client().start(&name, spec, value).await.map(drop),
+        _ => Ok(()),
+    };
+    match started {
+        // The nodes with the child's labels may join after the restore.
+        Ok(()) | Err(Error::ChildWaits(_)) => Ok((text_of(name.as_bytes()), present, written)),
+        Err(error) => Err(error),
     }
-    Ok((text_of(name.as_bytes()), present, written))
 }
 
 /// The child's saved state is that of the backup already.

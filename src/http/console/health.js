@@ -55,6 +55,7 @@ const ADVICE = {
   actor_given_up: "Mend the cause and run `tumen actors restart kind KIND`, or dismiss it with `tumen children stop NAME`.",
   actor_undeclared: "Declare it again, or delete it and its saved state with `tumen singletons stop NAME`.",
   actor_lacks_kind: "Register the kind on that node, or drain the node.",
+  actor_waits_for_node: "Start a node with these labels, or end the child with `tumen children stop NAME`.",
   actor_crashes_node: "Deploy a fix. `tumen actors restart kind KIND` lets the code run again.",
   unknown_data: "Deploy a version that knows the data. The log names its kind.",
   replicas_damaged: "Wait: the node repairs them by itself. Check its disk if damage recurs.",

@@ -2,7 +2,7 @@
 
 import { byId, byName, element, number, showTable } from "./dom.js";
 
-const HEADINGS = ["Node", "State", "Role", "Zone", "Primaries", "Replicas", "Requests/s", "Waiting", "Lag", "CPU %", "Memory MB", "Stored MB", "Files MB", "Free disk MB", "Cache hits %"];
+const HEADINGS = ["Node", "State", "Role", "Zone", "Primaries", "Replicas", "Requests/s", "Waiting", "Lag", "CPU %", "Memory MB", "Stored MB", "Files MB", "Free disk MB", "Cache hits %", "Labels"];
 /** Number of kinds and of partitions in the table of stored data. */
 const LARGEST_SHOWN = 5;
 
@@ -20,7 +20,7 @@ export function showNodes({ cluster, map, loads, rates }) {
     const sizes = [load?.resident_bytes, load?.storage?.stored_bytes, load?.storage?.file_bytes, load?.storage?.resources.disk?.free_bytes];
     const hitRate = load?.storage?.cache_hits / (load?.storage?.cache_hits + load?.storage?.cache_misses);
     const figures = [primary, replica, rate?.requests, load?.waiting, load?.lag, 100 * rate?.cpu, ...sizes.map(megabytes), 100 * hitRate];
-    return [name, element("span", { class: state }, state), role, zone, ...figures.map(number)];
+    return [name, element("span", { class: state }, state), role, zone, ...figures.map(number), cluster.labels?.[name]?.join?.(", ")];
   });
   showTable("nodes", HEADINGS, rows);
   showStored(Object.values(loads).flatMap((load) => load.storage ?? []));

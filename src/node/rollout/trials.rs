@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tumen_actors::names::child::actor_name;
 use tumen_core::cluster::member::Member;
 use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::names::needs::Needs;
 use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::restart_limit::RestartLimit;
 use tumen_core::names::{Child, Name, Spec};
@@ -81,19 +82,20 @@ impl Trials {
 
 impl Trial {
     async fn check(&mut self, node: &Node, snapshot: &Snapshot) -> Option<Obstacle> {
-        let first = self.subject.find(node, |_| true)?;
-        let hosts = hosts_of(node, snapshot, &first.spec.kind);
+        let first = self.subject.find(node, None, |_| true)?;
+        let needs = first.spec.needs();
+        let hosts = hosts_of(node, snapshot, &first.spec);
         let eldest_host = eldest(hosts.iter().copied())?;
         if !hosts.iter().any(|host| host.id() == node.id()) {
             return None;
         }
 
         let is_new = |host: &NodeBoot| host != eldest_host || host == node.id();
-        if self.subject.find(node, |host| host.is_some_and(is_new)).is_some() {
+        if self.subject.find(node, Some(&needs), |host| host.is_some_and(is_new)).is_some() {
             return None;
         }
 
-        let Some(running) = self.subject.find(node, |host| host.is_some()) else {
+        let Some(running) = self.subject.find(node, Some(&needs), |host| host.is_some()) else {
             // A child that fails to start tries all its hosts in turn.
             let since = *self.down_since_start.get_or_insert(first.restarts);
             let fails_on_eldest =
@@ -129,10 +131,19 @@ impl Trial {
 }
 
 impl Subject {
-    /// Returns a child for whose node `is_wanted` holds. One that doesn't run has no node.
-    fn find(&self, node: &Node, is_wanted: impl Fn(Option<&NodeBoot>) -> bool) -> Option<ChildInfo> {
-        let fits =
-            |child: &Child| can_be_tried(&child.spec) && is_wanted(child.status.holder().map(|it| &it.node));
+    /// Returns a child for whose node `is_wanted` holds. One that doesn't run has no node. Children with other `needs`
+    /// have other hosts, and don't count.
+    fn find(
+        &self,
+        node: &Node,
+        needs: Option<&Needs>,
+        is_wanted: impl Fn(Option<&NodeBoot>) -> bool,
+    ) -> Option<ChildInfo> {
+        let fits = |child: &Child| {
+            can_be_tried(&child.spec)
+                && needs.is_none_or(|needs| child.spec.needs() == *needs)
+                && is_wanted(child.status.holder().map(|it| &it.node))
+        };
         let table = node.names().table();
         let (name, claim) = match self {
             Self::Singleton(name) => {
@@ -152,13 +163,15 @@ impl Subject {
 fn can_be_tried(spec: &Spec) -> bool {
     spec.restart != Restart::Temporary
         && RestartLimit::of(spec).is_none()
-        && !matches!(spec.placing, PlacementStrategy::Own(_))
+        && !matches!(spec.strategy(), PlacementStrategy::Own(_))
 }
 
-/// Returns the members that accept children of a kind. Those of weight 0 do so only if no other has the kind.
-fn hosts_of<'a>(node: &Node, snapshot: &'a Snapshot, kind: &Kind) -> Vec<&'a Member> {
-    let with_kind = node.names().hosts_of(kind);
-    let mut hosts: Vec<_> = up_members(snapshot).filter(|member| with_kind.contains(member.name())).collect();
+/// Returns the members that suit a child. Those of weight 0 do so only if no other does.
+fn hosts_of<'a>(node: &Node, snapshot: &'a Snapshot, spec: &Spec) -> Vec<&'a Member> {
+    let names = node.names();
+    let suitable =
+        if spec.needs().is_empty() { names.hosts_of(&spec.kind) } else { names.fitting_hosts(spec) };
+    let mut hosts: Vec<_> = up_members(snapshot).filter(|member| suitable.contains(member.name())).collect();
     if hosts.iter().any(|host| host.info.weight > 0) {
         hosts.retain(|host| host.info.weight > 0);
     }

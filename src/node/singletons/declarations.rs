@@ -12,6 +12,7 @@ use tumen_actors::upkeep;
 use tumen_core::NodeBoot;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::names::arguments::Arguments;
+use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::{Name, Spec, directories};
 use tumen_core::supervision::Trouble;
 use tumen_core::wire::{StableHasher, stable_hash};
@@ -32,7 +33,7 @@ pub(crate) struct Declarations {
     others: Mutex<BTreeMap<NodeBoot, Arc<Declared>>>,
 }
 
-/// The singletons of one boot, each with a hash of its kind and arguments.
+/// The singletons of one boot, each with a hash of its kind, arguments and placement.
 #[derive(Serialize, Deserialize)]
 struct Declared {
     by: NodeBoot,
@@ -104,6 +105,10 @@ fn hash_of(spec: &Spec) -> u64 {
     let mut hash = StableHasher::new();
     hash.write_str(spec.kind.as_str());
     hash.write_u64(args.fingerprint.unwrap_or_else(|| stable_hash(args.positional)));
+    // Older nodes declare only the default, and must have the same hash for it.
+    if spec.placing != PlacementStrategy::Uniform {
+        hash.write_str(spec.placing.as_str());
+    }
     hash.finish()
 }
 

@@ -61,6 +61,7 @@ impl<'a> Deploys<'a> {
             return Ok(true);
         }
 
+        self.node.names().check_needs(spec)?;
         for other in &others {
             self.node.names().catch_up(directory_of(other), self.node.config().call_deadline).await?;
             if !self.may_retire(other).await {

@@ -97,6 +97,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         listens_on: Some(loopback),
         http: None,
         zone: None,
+        labels: Default::default(),
         weight: 100,
         is_caller: false,
         supervisor: None,

@@ -7,7 +7,7 @@ use tumen::supervision::Trouble;
 use super::Finding;
 use super::survey::Survey;
 
-const ADVICE: [(Trouble, &str); 9] = [
+const ADVICE: [(Trouble, &str); 10] = [
     (
         Trouble::Blocking,
         "Move blocking work to `spawn_blocking`. If the handler never returns, restart its node.",
@@ -34,6 +34,10 @@ const ADVICE: [(Trouble, &str); 9] = [
         "Declare it again, or delete it and its saved state with `tumen singletons stop NAME`.",
     ),
     (Trouble::LacksKind, "Register the kind on that node, or drain the node."),
+    (
+        Trouble::WaitsForNode,
+        "Start a node with these labels, or end the child with `tumen children stop NAME`.",
+    ),
     (Trouble::CrashesNode, "Deploy a fix. `tumen actors restart kind KIND` lets the code run again."),
 ];
 

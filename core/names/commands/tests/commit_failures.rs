@@ -15,6 +15,7 @@ fn facts(nodes: &[u64], leaving: Option<u64>) -> Vec<MemberFacts> {
         node: node(*n),
         weight: 100,
         kinds: vec![Kind::new("echo").unwrap()],
+        traits: Default::default(),
         serves: true,
         accepts_children: leaving != Some(*n),
     });

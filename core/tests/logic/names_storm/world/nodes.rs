@@ -185,6 +185,7 @@ impl World {
             node: node.clone(),
             weight: 100,
             kinds: vec![kind()],
+            traits: Default::default(),
             serves: *serves,
             accepts_children: *serves && !leaves(snapshot, node),
         };

@@ -1,0 +1,117 @@
+//! Labels: words by which an operator describes a node, such as `gpu`.
+//!
+//! A node lists them in one of the services of its [`NodeInfo`], which every version stores and forwards.
+
+use std::fmt;
+
+use super::feature::Feature;
+use super::member::{NodeInfo, Zone};
+use crate::ids::NodeName;
+
+/// Prefix of the service that lists a node's labels.
+const SERVICE_PREFIX: &str = "+labels=";
+/// Separates the labels in that list. No label contains it.
+const SEPARATOR: &str = ",";
+
+/// The labels of a node, sorted and without repetitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Labels(Vec<String>);
+
+/// Why labels are refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidLabels {
+    /// A label is empty or too long, or has a character that is not allowed.
+    #[error(
+        "a label has 1 to {} letters, digits, '.', '_', '-', '@' and ':', unlike {label:?}",
+        Labels::LEN_MAX
+    )]
+    Malformed {
+        /// The label.
+        label: String,
+    },
+    /// There are too many.
+    #[error("there are {count} labels, and the limit is {}", Labels::COUNT_MAX)]
+    TooMany {
+        /// Their number.
+        count: usize,
+    },
+}
+
+impl Labels {
+    /// Maximum number of labels of a node. Gossip limits the size of a node's description.
+    pub const COUNT_MAX: usize = 16;
+    /// Maximum length of a label, in bytes.
+    pub const LEN_MAX: usize = 32;
+
+    /// Checks the labels.
+    ///
+    /// # Errors
+    /// One is malformed, or there are too many.
+    pub fn new(mut labels: Vec<String>) -> Result<Self, InvalidLabels> {
+        let is_malformed = |label: &&String| label.len() > Self::LEN_MAX || NodeName::new(label).is_err();
+        if let Some(label) = labels.iter().find(is_malformed) {
+            return Err(InvalidLabels::Malformed { label: label.clone() });
+        }
+
+        labels.sort();
+        labels.dedup();
+        if labels.len() > Self::COUNT_MAX {
+            return Err(InvalidLabels::TooMany { count: labels.len() });
+        }
+        Ok(Self(labels))
+    }
+
+    /// Returns whether this label is among them. Case matters.
+    pub fn contains(&self, label: &str) -> bool {
+        self.0.iter().any(|it| it == label)
+    }
+
+    /// The labels.
+    pub fn as_slice(&self) -> &[String] {
+        &self.0
+    }
+}
+
+impl fmt::Display for Labels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0.join(SEPARATOR))
+    }
+}
+
+/// Returns the service that announces a node's labels, if it has any.
+pub fn labels_service(labels: &Labels) -> Option<String> {
+    (!labels.0.is_empty()).then(|| format!("{SERVICE_PREFIX}{labels}"))
+}
+
+impl NodeInfo {
+    /// The node's labels.
+    pub fn labels(&self) -> Labels {
+        let list = self.services.iter().find_map(|service| service.strip_prefix(SERVICE_PREFIX));
+        Labels(list.into_iter().flat_map(|list| list.split(SEPARATOR)).map(str::to_owned).collect())
+    }
+}
+
+/// The labels and the zone of a node, as a placement sees them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeTraits {
+    /// Its labels.
+    pub labels: Labels,
+    /// Its zone, if it has one.
+    pub zone: Option<Zone>,
+    /// True if the node's version knows no labels.
+    pub(crate) is_older: bool,
+}
+
+impl NodeTraits {
+    /// Returns whether the node is in this zone.
+    pub fn is_in(&self, zone: &str) -> bool {
+        self.zone.as_ref().is_some_and(|own| *own.0 == *zone)
+    }
+}
+
+impl From<&NodeInfo> for NodeTraits {
+    fn from(info: &NodeInfo) -> Self {
+        Self { labels: info.labels(), zone: info.zone.clone(), is_older: !info.has(Feature::Shards) }
+    }
+}
