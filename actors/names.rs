@@ -69,6 +69,7 @@ use tumen_core::names::placement_registry::PlacementRegistry;
 use tumen_core::names::request::Request;
 use tumen_core::names::{ActorAddress, Claim, FencingToken, Meta, Name, Reason, Spec};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::ActorName;
 
 use self::aliases::Aliases;
 use self::child::ChildKinds;
@@ -97,6 +98,7 @@ pub use self::table::{NameEntry, NameHolder, NameTable};
 use self::trees::Trees;
 use crate::actor_port::ActorPort;
 use crate::calls::delivery::Delivery;
+use crate::calls::drop_reason::DropReason;
 use crate::calls::invariant_monitor::InvariantMonitor;
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
@@ -721,6 +723,11 @@ impl Names {
         within: Duration,
     ) -> Result<(), CallError> {
         self.parts.messenger.cast_actor(holder, message, body, within)
+    }
+
+    /// Counts a cast that was sent as a call, and has failed.
+    pub fn count_dropped_cast(&self, receiver: &ActorName, failure: &CallError) {
+        DropReason::of(failure).count(&self.parts.overseer, receiver);
     }
 
     /// Number of this node's messages that wait for the next holders of their names.

@@ -13,6 +13,7 @@
 //! schedules           the record of a child's schedules, and when their runs begin
 //! saved               the record of a child's saved state
 //! declaration         the record of a builder's singleton, and its rename
+//! shards              the record of a set of shards, its resize, and its even distribution
 //! records             what these records have in common
 //! arguments           the stored form of a child's arguments
 //! era                 the time between two losses of a directory
@@ -67,6 +68,7 @@ pub mod restart_limit;
 pub mod running_children;
 pub mod saved;
 pub mod schedules;
+pub mod shards;
 pub mod tree;
 
 pub use claim::{ActorAddress, Child, ChildStatus, Claim, FencingToken, Owner, Reason, Spec};

@@ -97,6 +97,7 @@ mod old_names;
 pub mod partitions;
 pub mod prelude;
 mod replies;
+pub mod shards;
 pub mod state;
 pub mod supervision;
 pub mod tasks;

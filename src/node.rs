@@ -68,6 +68,7 @@ mod round_trips;
 mod secrets;
 mod set_aside;
 mod settings;
+mod shards;
 mod signals;
 #[cfg(feature = "testing")]
 mod simulation;

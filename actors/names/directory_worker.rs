@@ -6,6 +6,8 @@
 //!  agent ──── Log ─────▶        commit
 //! ```
 
+mod shards;
+
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -276,6 +278,10 @@ impl Primary {
         }
 
         self.open()?;
+        if let Request::Shards { set, order, from } = &request {
+            return Ok(encode_body(&self.handle_order(set, order, from)?));
+        }
+
         self.prepare(&request)?;
         let outcome: DirectoryReply = match self.validate(&request) {
             Ok(changes) => {
@@ -334,6 +340,7 @@ impl Primary {
         match request {
             Request::Inherit(heir) => fences::raise(&self.directory, self.id, heir.last_token)
                 .map_or(Ok(()), |change| self.commit(&change)),
+            Request::Terminate { name } => self.check_not_shard(name),
             Request::Respecify { name, spec, from } => {
                 self.next_specs.remove(name);
                 if let Some(claim) = self.directory.get(name)
@@ -363,6 +370,9 @@ impl Primary {
 
     /// Returns the changes for a request. A refused request can have changes too.
     fn validate(&self, request: &Request) -> Result<Vec<Change>, (Vec<Change>, Refused)> {
+        if let Some(result) = tumen_core::names::shards::validate_request(&self.directory, request) {
+            return result.map_err(|refused| (Vec::new(), refused));
+        }
         match request {
             Request::TransferClaim(transferred) => self.validate_transfer(transferred),
             Request::InTree { record, request } => {
@@ -443,7 +453,10 @@ impl Primary {
             Request::Inherit(heir) => declaration::validate_inherit(directory, heir)?,
             Request::Reopen { key, era, vacated } => era::validate_reopen(directory, key, *era, vacated),
             Request::Tree(order) => directory.validate_order(order)?,
-            Request::TransferClaim(_) | Request::InTree { .. } | Request::Restore(_) => Vec::new(),
+            Request::TransferClaim(_)
+            | Request::InTree { .. }
+            | Request::Restore(_)
+            | Request::Shards { .. } => Vec::new(),
             Request::TransferMeta { key, .. } if directory.meta(key).is_some() => Vec::new(),
             Request::TransferMeta { key, value } if saved::is_key(key) => {
                 saved::validate_transfer(directory, key, value)?

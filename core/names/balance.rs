@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::ids::NodeName;
 use crate::names::commands::{MemberFacts, fitting_hosts};
 use crate::names::placement::{Candidate, Placement, PlacementRequest, PlacementStrategy};
-use crate::names::{Claim, Name, Spec};
+use crate::names::{Claim, Name, Spec, shards};
 use crate::supervision::Restart;
 
 /// The distribution of the running children.
@@ -57,8 +57,8 @@ impl Balance {
 
 /// Returns the node to which a move would probably take the child. `None`: the child stays.
 fn pick_target<'a>(name: &Name, spec: &Spec, candidates: &'a [Candidate<'a>]) -> Option<&'a Candidate<'a>> {
-    // It is meant to run only once.
-    if spec.restart == Restart::Temporary {
+    // A temporary child is meant to run only once, and a set keeps its shards even by itself.
+    if spec.restart == Restart::Temporary || shards::parse(name).is_some() {
         return None;
     }
     let placing = match spec.strategy() {

@@ -20,6 +20,7 @@ mod history;
 mod node_selection;
 mod reports;
 mod restarts;
+mod shard_placement;
 #[cfg(test)]
 mod tests;
 
@@ -34,6 +35,7 @@ use self::history::History;
 pub use self::node_selection::{allowed_hosts, fitting_hosts, missing_labels};
 pub(crate) use self::reports::FAILURE_LEN_MAX;
 pub use self::restarts::ChildTrouble;
+use self::shard_placement::SetState;
 use crate::SortedMap;
 use crate::cluster::labels::NodeTraits;
 use crate::ids::{Epoch, Kind, NodeBoot, PartitionId, Version};
@@ -164,6 +166,7 @@ pub struct StartCommands {
     /// Pauses of the kinds, as their nodes have reported them.
     policies: SortedMap<Kind, Supervision>,
     given_up: GivenUpChildren,
+    sets: SortedMap<Name, SetState>,
     changed_troubles: BTreeSet<Name>,
     audits: SortedMap<NodeBoot, Audit>,
     /// Nodes whose removal is on its way to the log.
@@ -201,6 +204,7 @@ impl StartCommands {
             policies: SortedMap::new(),
             changed_troubles: given_up.names().cloned().collect(),
             given_up,
+            sets: SortedMap::new(),
             audits: SortedMap::new(),
             removing: BTreeSet::new(),
             paused_until: Moment::ZERO,
@@ -234,6 +238,7 @@ impl StartCommands {
         }
 
         self.snapshot_version = version;
+        self.review_sets(now, directory, self.members != members);
         self.members = members;
 
         // Children that wait for a node may find one now, and nodes that were unfit may have changed.
@@ -257,6 +262,7 @@ impl StartCommands {
     /// changes sends each node one batch for all of them.
     pub fn record_applied(&mut self, now: Moment, directory: &Directory, change: &Change) {
         self.changed_troubles.extend(self.given_up.handle_applied(directory, change));
+        self.note_for_sets(now, directory, change);
 
         match change {
             Change::NodeRemoved { node } => {
@@ -311,6 +317,7 @@ impl StartCommands {
         let retry_at = now + self.config.commit_retry_after;
         self.paused_until = retry_at;
         self.redistribution_due |= matches!(change, Change::Stopping { moves: true, .. });
+        self.check_sets_again(retry_at);
 
         match change {
             Change::NodeRemoved { node } => {
@@ -352,11 +359,14 @@ impl StartCommands {
         for name in due {
             self.advance_child(now, directory, &name, &mut batches, &mut effects);
         }
+        if now >= self.paused_until {
+            effects.extend(self.check_sets(now, directory));
+        }
         self.audit(now, directory, &mut batches);
         effects.extend(self.send_batches(batches));
         let next =
             self.due.first().map(|(due, _)| *due).into_iter().chain(self.audits.values().map(|it| it.due));
-        let next = next.chain([self.paused_until]);
+        let next = next.chain([self.paused_until]).chain(self.next_check_of_sets());
         let next = next.filter(|due| *due > now && *due < Moment::MAX);
         effects.extend(next.min().map(Effect::WakeAt));
         effects
@@ -364,7 +374,9 @@ impl StartCommands {
 
     /// Returns whether the next wake-up is only for an audit.
     pub fn awaits_only_audits(&self, now: Moment) -> bool {
-        self.due.first().is_none_or(|(due, _)| *due == Moment::MAX) && self.paused_until <= now
+        self.due.first().is_none_or(|(due, _)| *due == Moment::MAX)
+            && self.paused_until <= now
+            && self.next_check_of_sets().is_none()
     }
 
     /// Removes nodes that are no longer members, which frees their names.
@@ -473,11 +485,14 @@ impl StartCommands {
         };
 
         let serves = child.status.node().is_some_and(|node| self.serves(node));
+        let is_left_to_set =
+            child.status == ChildStatus::Waiting && self.leave_to_set(now, directory, name, &child.spec);
         let mut next = Task { due: now + self.config.retry_every, is_unplaced: false, ..task };
         match &child.status {
             ChildStatus::Waiting if directory.tree_record(name).is_some_and(|it| it.phase.delays_start()) => {
                 next.due = Moment::MAX;
             }
+            ChildStatus::Waiting if is_left_to_set => next.due = Moment::MAX,
             ChildStatus::Waiting => match self.place_child(now, directory, name, task, effects) {
                 Ok(change) => {
                     next.has_pending_change = true;

@@ -495,11 +495,15 @@ impl Directory {
 
     /// True if a key of the metadata has this prefix.
     pub fn has_meta_under(&self, prefix: &str) -> bool {
+        self.meta_under(prefix).next().is_some()
+    }
+
+    /// The metadata whose keys have this prefix, in order.
+    pub fn meta_under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Name, &'a Meta)> {
         let from = (Bound::Included(prefix.as_bytes()), Bound::Unbounded);
         self.meta
             .range::<[u8], _>(from)
-            .next()
-            .is_some_and(|(key, _)| key.as_bytes().starts_with(prefix.as_bytes()))
+            .take_while(move |(key, _)| key.as_bytes().starts_with(prefix.as_bytes()))
     }
 
     /// All metadata, in the order of the keys.

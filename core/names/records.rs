@@ -9,7 +9,7 @@ use crate::names::directory::{Change, Refused};
 use crate::names::name::NAME_LEN_MAX;
 use crate::names::{
     Directory, FencingToken, Meta, Name, Reason, declaration, directory_of, era, fences, given_up, saved,
-    schedules, tree,
+    schedules, shards, tree,
 };
 use crate::wire::stable_hash;
 
@@ -29,6 +29,11 @@ pub fn is_internal(key: &[u8]) -> bool {
 pub fn after_release(directory: &Directory, child: &Name, reason: &Reason) -> Vec<Change> {
     // A child that won a conflict keeps the records of its name, and a renamed one passes them on.
     if directory.get(child).is_some() || declaration::is_renamed(directory, child) {
+        return Vec::new();
+    }
+
+    // A shard may return with the next resize. Only an operator deletes its records.
+    if shards::parse(child).is_some() {
         return Vec::new();
     }
 

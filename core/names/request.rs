@@ -13,6 +13,7 @@ use crate::names::era::Era;
 use crate::names::kept::Part;
 use crate::names::name::Name;
 use crate::names::saved::Saved;
+use crate::names::shards;
 use crate::names::tree::{Order, Record};
 use crate::time::UnixMillis;
 
@@ -176,6 +177,15 @@ pub enum Request {
     },
     /// One part of the arbiter's copy. Needs [`Mark::KeepsCopy`](crate::cluster::mark::Mark::KeepsCopy).
     Restore(Box<Part>),
+    /// Changes a set of shards. Needs `Feature::Shards`.
+    Shards {
+        /// Name of the set.
+        set: Name,
+        /// The change.
+        order: shards::Order,
+        /// The requesting node.
+        from: NodeBoot,
+    },
 }
 
 impl Request {
@@ -200,6 +210,7 @@ impl Request {
             | Self::Declare { name }
             | Self::Retire { name, .. }
             | Self::Reopen { key: name, .. }
+            | Self::Shards { set: name, .. }
             | Self::Tree(Order { name, .. })
             | Self::Release { name, .. }
             | Self::Update { name, .. }

@@ -16,6 +16,7 @@ use crate::error::Result;
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
 use crate::node::{Node, PreparedCall, ReplyBody, read_reply};
+use crate::shards::Address;
 use crate::worker::Message;
 
 /// A reference to a child or singleton of the kind `C`, with the child's [methods](macro@crate::child) as its own. It reaches
@@ -23,6 +24,8 @@ use crate::worker::Message;
 pub struct ChildClient<C> {
     node: Node,
     name: Result<Name, NameLenError>,
+    /// Set if `name` is that of a set of shards.
+    shard: Option<Address>,
     options: CallOptions,
     child: PhantomData<fn() -> C>,
 }
@@ -53,7 +56,12 @@ impl<C: Child> ChildRef<C> {
 
 impl<C: Child> ChildClient<C> {
     fn new(node: &Node, name: Result<Name, NameLenError>) -> Self {
-        Self { node: node.clone(), name, options: node.call_options(), child: PhantomData }
+        Self { node: node.clone(), name, shard: None, options: node.call_options(), child: PhantomData }
+    }
+
+    pub(crate) fn of_shard(node: &Node, address: Address) -> Self {
+        let name = address.set.clone();
+        Self { shard: Some(address), ..Self::new(node, name) }
     }
 
     /// Sends a hand-written message and waits for the reply.
@@ -118,6 +126,9 @@ impl<M: Message, C: Receive<M>> Deliver<M> for &ChildClient<C> {
     type Output = Result<()>;
 
     fn deliver(self, message: M) -> Result<()> {
+        if let Some(address) = &self.shard {
+            return self.node.shard_client().cast(address, self.node.name_client().prepare(&message));
+        }
         self.node.name_client().cast(name_of(self)?, message)
     }
 }
@@ -127,6 +138,10 @@ impl<'a, M: Message, C: Receive<M>> Deliver<M> for CastWithin<'a, ChildClient<C>
 
     fn deliver(self, message: M) -> Self::Output {
         let Self { receiver, within } = self;
+        if let Some(address) = &receiver.shard {
+            let prepared = receiver.node.name_client().prepare(&message);
+            return Box::pin(receiver.node.shard_client().cast_within(address, prepared, within));
+        }
         Box::pin(
             async move { receiver.node.name_client().cast_within(name_of(receiver)?, message, within).await },
         )
@@ -135,7 +150,7 @@ impl<'a, M: Message, C: Receive<M>> Deliver<M> for CastWithin<'a, ChildClient<C>
 
 impl<C> Clone for ChildClient<C> {
     fn clone(&self) -> Self {
-        Self { node: self.node.clone(), name: self.name.clone(), ..*self }
+        Self { node: self.node.clone(), name: self.name.clone(), shard: self.shard.clone(), ..*self }
     }
 }
 
@@ -158,19 +173,23 @@ impl<'a, C> ChildCalls<'a, C> {
     where
         C: Receive<M>,
     {
-        let ChildClient { node, name, options, .. } = self.0;
+        let ChildClient { node, name, shard, options, .. } = self.0;
         let prepared = node.name_client().prepare(&message);
         drop(message);
-        call_prepared(node, name, prepared, *options).map(read_reply::<M::Reply>)
+        call_prepared(node, name, shard.as_ref(), prepared, *options).map(read_reply::<M::Reply>)
     }
 }
 
 async fn call_prepared(
     node: &Node,
     name: &Result<Name, NameLenError>,
+    shard: Option<&Address>,
     prepared: PreparedCall,
     options: CallOptions,
 ) -> Result<ReplyBody> {
+    if let Some(address) = shard {
+        return Box::pin(node.shard_client().call_prepared(address, prepared, options)).await;
+    }
     let name = name.as_ref().map_err(|why| *why)?;
     node.name_client().call_prepared(name, prepared, options).await
 }

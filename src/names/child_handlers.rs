@@ -153,6 +153,7 @@ async fn start_child<C: Child>(
     let args = arguments::read::<C>(&info.args)
         .map_err(|why| FactoryError::Failed(format!("the arguments cannot be read: {why}")))?;
     let mut cx = ChildContext::new(info, node.wait().await);
+    cx.shard = cx.node_handle().shard_client().shard_of(cx.name()).map_err(FactoryError::Failed)?;
     let child = C::start(args, &mut cx).await.map_err(|why| match why {
         Error::Ignore => FactoryError::Ignored,
         why => FactoryError::Failed(why.to_string()),

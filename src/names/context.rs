@@ -23,6 +23,7 @@ use crate::error::Result;
 use crate::methods::AnyHandler;
 use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, failure_of};
+use crate::shards::Shard;
 use crate::tasks::{link_methods, task_methods};
 use crate::timers::{Checkpoint, Schedule, Timers, timer_methods};
 use crate::worker::{Message, decode_message};
@@ -34,6 +35,7 @@ pub(super) type RunHandler<C> =
 /// Context of an instance of a child. It stays the same from the start to the end of the instance.
 pub struct ChildContext<C> {
     pub(super) info: ChildStartInfo,
+    pub(super) shard: Option<Shard>,
     requested_end: Option<Result<(), Failure>>,
     pub(super) node: OwnNode,
     pub(super) spawner: Spawner,
@@ -51,6 +53,7 @@ impl<C> ChildContext<C> {
         Self {
             info,
             spawner,
+            shard: None,
             requested_end: None,
             node,
             timers: Timers::new(),
@@ -113,6 +116,18 @@ impl<C> ChildContext<C> {
     /// ```
     pub const fn name(&self) -> &Name {
         &self.info.name
+    }
+
+    /// Returns the index of this child and the count of its set, if it is a [shard](crate::shards).
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut ChildContext<impl Child>) -> Result<()> {
+    /// let subject = cx.shard().map(|shard| format!("orders.{}", shard.index()));
+    /// # Ok(()) }
+    /// ```
+    pub fn shard(&self) -> Option<Shard> {
+        self.shard.clone()
     }
 
     /// Returns the fencing token of this instance. Each later start under this name has a larger one. Send it with every

@@ -25,6 +25,7 @@ use super::cluster_event::ClusterEvent;
 use super::events::record::EventRecord;
 use super::handle::Node;
 use super::settings::{ChildRegistrations, RuntimeHooks};
+use super::shards::DeclaredSet;
 use super::singletons::{Singleton, add_former_name};
 use crate::arbiter::Arbiter;
 use crate::config::{Config, Layer, Source, Value};
@@ -575,6 +576,41 @@ impl<C> Builder<C> {
         if let Err(why) = add_former_name(&mut self.children.singletons, from.as_ref(), to.as_ref()) {
             self.children.singletons.push(Err(why));
         }
+        self
+    }
+
+    /// Keeps a [set of shards](crate::shards) running: `count` children of the kind `K` with the same arguments, spread evenly
+    /// over the nodes. Each reads its index and the count from [`ChildContext::shard`](crate::ChildContext::shard).
+    ///
+    /// Once all nodes that declare the set have the same new count or arguments, it restarts with them in good order.
+    /// [`Admin::resize`](crate::Admin::resize) changes the count without a deploy.
+    ///
+    /// The name has 1 to 128 letters, digits and `._-@:`. [`Builder::start`] reports an invalid name, one that the builder uses
+    /// twice, and a count above [`COUNT_MAX`](crate::shards::COUNT_MAX).
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f<Consumer: Child<Args = ()> + tumen::methods::Register>(builder: tumen::Builder) -> Result<()> {
+    /// let builder = builder.register::<Consumer>().shards::<Consumer>("orders", 12, ());
+    /// # Ok(()) }
+    /// ```
+    pub fn shards<K: Child>(self, name: impl AsRef<str>, count: u32, args: K::Args) -> Self {
+        self.shards_with::<K>(name, count, args, ChildSpec::new())
+    }
+
+    /// As [`Self::shards`], with labels, a zone or a limit of restarts for each shard. The set is even over the nodes that fit.
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "what a child is started with is given away, as to a node"
+    )]
+    pub fn shards_with<K: Child>(
+        mut self,
+        name: impl AsRef<str>,
+        count: u32,
+        args: K::Args,
+        spec: ChildSpec,
+    ) -> Self {
+        self.children.sets.push(DeclaredSet::new(name.as_ref(), count, spec.of_child::<K>(&args)));
         self
     }
 

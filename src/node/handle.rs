@@ -37,6 +37,7 @@ use super::resources::Resources;
 use super::restores::Restores;
 use super::round_trips::RoundTrips;
 use super::secrets::{Secrets, SecretsReloaded};
+use super::shards::ShardClient;
 use super::topic::ExchangeGate;
 use crate::config::{Config, Reading};
 use crate::error::{Error, Result};
@@ -69,6 +70,7 @@ pub(super) struct Inner {
     pub(super) round_trips: Arc<RoundTrips>,
     pub(super) worker_client: WorkerClient,
     pub(super) name_client: Arc<NameClient>,
+    pub(super) shard_client: Arc<ShardClient>,
     pub(super) exchange: ExchangeGate,
     pub(super) kv_data: KvData,
     pub(super) partition_client: PartitionClient,
@@ -119,6 +121,11 @@ impl Node {
     #[inline]
     pub(crate) fn readiness(&self) -> &Readiness {
         &self.inner.readiness
+    }
+
+    #[inline]
+    pub(crate) fn shard_client(&self) -> &Arc<ShardClient> {
+        &self.inner.shard_client
     }
 
     #[inline]
@@ -340,6 +347,7 @@ impl Node {
         }
 
         let begun = Instant::now();
+        self.shard_client().flush_casts(self.config().stop_deadline / 4).await;
         self.inner.stopping.cancel();
         // The HTTP interface keeps running meanwhile. `GET /ready` reports that the node is not ready; workers on other
         // nodes answer all other requests.

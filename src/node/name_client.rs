@@ -186,14 +186,6 @@ impl NameClient {
         body: Bytes,
         options: CallOptions,
     ) -> BoxFuture<'a, Result<Reply>> {
-        fn outcome(result: &Result<Reply>) -> Outcome {
-            match result {
-                Ok(reply) => Outcome::of(reply.as_ref().err()),
-                Err(error) if error.is_safe_to_retry() => Outcome::Unavailable,
-                Err(_) => Outcome::Rejected,
-            }
-        }
-
         let call = async move {
             let begun = Instant::now();
             self.partitions.check_not_restoring()?;
@@ -281,7 +273,12 @@ impl NameClient {
     }
 
     /// Rejects a call to a child that waits for it. Any other call from a handler gets its chain, if there is room for it.
-    fn with_call_chain(&self, name: &Name, id: MessageId, body: Bytes) -> Result<(MessageId, Bytes)> {
+    pub(super) fn with_call_chain(
+        &self,
+        name: &Name,
+        id: MessageId,
+        body: Bytes,
+    ) -> Result<(MessageId, Bytes)> {
         let callers = call_chain::current();
         if !callers.is_empty() {
             callers.check(&child_label(name))?;
@@ -339,6 +336,14 @@ impl NameClient {
     #[inline]
     fn names(&self) -> &Names {
         self.partitions.runtime().names()
+    }
+}
+
+pub(super) fn outcome(result: &Result<Reply>) -> Outcome {
+    match result {
+        Ok(reply) => Outcome::of(reply.as_ref().err()),
+        Err(error) if error.is_safe_to_retry() => Outcome::Unavailable,
+        Err(_) => Outcome::Rejected,
     }
 }
 

@@ -25,6 +25,7 @@ use tumen_core::names::placement::Placement;
 use tumen_core::names::placement_registry::PlacementRegistry;
 
 use super::events::delivery::Callbacks;
+use super::shards::DeclaredSet;
 use super::singletons::Singleton;
 use crate::arbiter::Arbiter;
 use crate::config::{Config, Value};
@@ -41,6 +42,7 @@ const CLUSTER_SETTINGS: [&str; 5] = ["partitions", "replication", "strategy", "m
 pub(super) struct ChildRegistrations {
     pub(super) kinds: Vec<Result<ChildKind, ChildError>>,
     pub(super) singletons: Vec<Result<Singleton>>,
+    pub(super) sets: Vec<Result<DeclaredSet>>,
     pub(super) placements: Placements,
     pub(super) resolver: Option<Resolver>,
 }
@@ -59,6 +61,7 @@ impl ChildRegistrations {
     pub(super) const NONE: Self = Self {
         kinds: Vec::new(),
         singletons: Vec::new(),
+        sets: Vec::new(),
         placements: Placements(Vec::new()),
         resolver: None,
     };

@@ -53,6 +53,7 @@ use super::settings::{
     Addresses, ChildRegistrations, HostedCode, Placements, Ports, RuntimeHooks, Surroundings, connect,
     settings,
 };
+use super::shards::{self, Sets, ShardClient};
 use super::singletons;
 use super::subscription::{AssignmentsUpdated, Subscription};
 use super::topic::ExchangeGate;
@@ -129,11 +130,13 @@ async fn start_node(
 
     let child_types = children.kinds.into_iter().collect::<Result<Vec<_>, _>>()?;
     let singletons = children.singletons.into_iter().collect::<Result<Vec<_>>>()?;
+    let sets = children.sets.into_iter().collect::<Result<Vec<_>>>()?;
+    shards::check_names(&sets, &singletons)?;
     let read_args: BTreeMap<_, _> =
         child_types.iter().map(|one| (one.kind.clone(), one.read_args)).collect_map();
     let policies = child_types.iter().map(|one| (one.kind.clone(), one.supervision)).collect_map();
-    let factories =
-        child_types.iter().map(|one| (one.kind.clone(), singletons::factory_of(one, &singletons))).collect();
+    let factory_of = |kind| shards::factory_of(kind, &sets, singletons::factory_of(kind, &singletons));
+    let factories = child_types.iter().map(|one| (one.kind.clone(), factory_of(one))).collect();
     let child_kinds = ChildKinds::new(factories).map_err(ChildError::from)?.with_policies(policies);
 
     let callback_guard = CallbackGuard::default();
@@ -197,11 +200,15 @@ async fn start_node(
         views: Views::new(cluster.clone(), Arc::clone(&readiness)),
         indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
         purges: Purges::new(cluster.clone(), partitions.clone()),
-        declarations: singletons::Declarations::new(cluster.clone(), &singletons),
+        declarations: singletons::Declarations::new(cluster.clone(), &singletons, &sets),
         set_aside: SetAsideData::new(cluster.clone()),
         trees: Trees::new(cluster.clone(), Arc::clone(&names)),
         restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
     });
+
+    let sets = Sets::new(runtime.clone(), sets, config.call_deadline);
+    let shard_client =
+        ShardClient::new(sets, partitions.clone(), Arc::clone(&message_sender), Arc::clone(&names));
 
     let inner = Inner {
         config_client: ConfigClient::new(runtime.clone(), config.call_deadline),
@@ -221,6 +228,7 @@ async fn start_node(
         backups,
         worker_client: workers,
         name_client: names,
+        shard_client: Arc::new(shard_client),
         partition_client: partitions,
         entity_copies,
         entity_client: entities,
@@ -246,6 +254,7 @@ async fn start_node(
     let rollout = super::rollout::follow(node.clone(), singletons.iter().map(|it| it.name.clone()).collect());
     task::spawn(stopping.clone().run_until_cancelled_owned(rollout));
     task::spawn(stopping.clone().run_until_cancelled_owned(singletons::report_undeclared(node.clone())));
+    task::spawn(stopping.clone().run_until_cancelled_owned(shards::keep_sets(node.clone())));
     for singleton in singletons {
         let keeping = singletons::keep_running(node.clone(), singleton);
         task::spawn(stopping.clone().run_until_cancelled_owned(keeping));

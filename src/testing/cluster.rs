@@ -5,6 +5,7 @@ mod injection;
 mod network;
 mod nodes;
 mod random_faults;
+mod shards;
 mod time;
 
 use std::cell::Cell;

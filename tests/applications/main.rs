@@ -81,6 +81,7 @@ mod rollouts;
 mod schedule_logs;
 mod schedules;
 mod sending;
+mod shards;
 mod singletons;
 mod slow_handlers;
 mod slow_links;

@@ -179,13 +179,13 @@ async fn request_json(cluster: &TestCluster, line: &str, body: &str) -> Value {
     serde_json::from_str(&request(cluster, line, body).await).unwrap()
 }
 
-struct Backup {
+pub(crate) struct Backup {
     meta: String,
     children: String,
 }
 
 impl Backup {
-    async fn take(cluster: &TestCluster) -> Self {
+    pub(crate) async fn take(cluster: &TestCluster) -> Self {
         sleep(SECOND / 4).await;
         let records = |text: String| {
             text.lines().filter(|line| !line.starts_with(r#"{"end""#)).collect::<Vec<_>>().join("\n")
@@ -194,7 +194,7 @@ impl Backup {
         Self { meta, children: records(request(cluster, "GET /backup/children", "").await) }
     }
 
-    async fn restore(&self, cluster: &TestCluster) {
+    pub(crate) async fn restore(&self, cluster: &TestCluster) {
         let id = request_json(cluster, "POST /restore", r#"{"backup": "b", "overwrite": true}"#).await["id"]
             .take();
         request(cluster, &format!("POST /backup/meta?restore={id}&existing=replace"), &self.meta).await;

@@ -8,7 +8,7 @@ use tumen_core::names::declaration::{self, Declaration};
 use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::fences::Fences;
 use tumen_core::names::saved::{self, Saved};
-use tumen_core::names::{FencingToken, Name, directory_of};
+use tumen_core::names::{ActorAddress, FencingToken, Name, directory_of};
 
 use super::NameTable;
 
@@ -42,6 +42,12 @@ impl NameTable {
         self.read(directory, |shard| {
             (shard.entries.get(name)?.number == number).then(|| shard.fences.token(number))
         })?
+    }
+
+    /// Returns the holder of a name, unless its node is silent or no longer a member.
+    pub fn reachable_holder(&self, name: &Name) -> Option<ActorAddress> {
+        let holder = self.read(directory_of(name), |shard| shard.entries.get(name)?.reachable_holder())??;
+        (!self.is_silent(&holder.node)).then_some(holder)
     }
 
     /// Returns the state that a child has saved.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::tree::{Link, Record, Rules};
-use tumen_core::names::{ChildStatus, Claim, Name, Owner, Spec};
+use tumen_core::names::{ChildStatus, Claim, Name, Owner, Spec, shards};
 use tumen_core::supervision::Restart;
 use tumen_core::{GroupId, Kind, PartitionId};
 
@@ -96,10 +96,12 @@ struct NameRecord {
 }
 
 impl ChildRecord {
-    /// Returns `None` if the name is not held by a child, or if the child is being terminated.
+    /// Returns `None` if the name is not held by a child, or if the child is being terminated. A shard
+    /// follows from the record of its set, which is metadata.
     pub(super) fn of(name: &Name, claim: &Claim, in_tree: Option<Record>) -> Option<Self> {
         let Owner::Child(child) = &claim.owner else { return None };
-        if matches!(child.status, ChildStatus::Stopping { moves: false, .. }) {
+        if matches!(child.status, ChildStatus::Stopping { moves: false, .. }) || shards::parse(name).is_some()
+        {
             return None;
         }
         let Spec { kind, args, restart, restarts_max, window, placing } = &*child.spec;

@@ -9,7 +9,7 @@ use tumen_core::cluster::configuration::{ExpectedVersion, Json};
 use tumen_core::names::records::is_internal;
 use tumen_core::names::restart_limit::is_same_child;
 use tumen_core::names::saved::{self, Saved};
-use tumen_core::names::{Name, directory_of, schedules};
+use tumen_core::names::{Name, directory_of, schedules, shards};
 
 use super::super::shapes::Restored;
 use super::records::{ChildRecord, Subject, ValueRecord};
@@ -222,6 +222,7 @@ async fn restore_meta(
     let present = match node.names().meta(&key) {
         None => PresentValue::Nothing,
         Some(found) if content(&found.value) == content(&value) => PresentValue::Same,
+        Some(found) if shards::is_key(&key) => compare_sets(&key, &found.value, &value),
         // A singleton of the new cluster has begun a wait of its own.
         Some(_) if schedules::is_key(&key) => PresentValue::Nothing,
         Some(_) => PresentValue::Other,
@@ -231,6 +232,16 @@ async fn restore_meta(
         node.names().put_meta(&key, value, node.config().call_deadline).await?;
     }
     Ok((text_of(key.as_bytes()), present, written))
+}
+
+/// Only the count of a set is data. One that no command has changed gives way.
+fn compare_sets(key: &Name, present: &[u8], restored: &[u8]) -> PresentValue {
+    let counts = |value| shards::Record::decode(key, value).map(|it| (it.declared, it.wanted));
+    match counts(present) {
+        same if same == counts(restored) => PresentValue::Same,
+        Some((declared, wanted)) if declared != wanted => PresentValue::Other,
+        _ => PresentValue::Nothing,
+    }
 }
 
 async fn restore_child(

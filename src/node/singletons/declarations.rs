@@ -13,11 +13,12 @@ use tumen_core::NodeBoot;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::names::arguments::Arguments;
 use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::{Name, Spec, directories};
+use tumen_core::names::{Name, Spec, directories, shards};
 use tumen_core::supervision::Trouble;
 use tumen_core::wire::{StableHasher, stable_hash};
 
 use super::Singleton;
+use crate::node::shards::DeclaredSet;
 use crate::node::{ClusterClient, Node};
 
 /// Body of a request for a node's declarations.
@@ -47,9 +48,16 @@ impl Declared {
 }
 
 impl Declarations {
-    pub(in crate::node) fn new(cluster: ClusterClient, singletons: &[Singleton]) -> Self {
+    pub(in crate::node) fn new(
+        cluster: ClusterClient,
+        singletons: &[Singleton],
+        sets: &[DeclaredSet],
+    ) -> Self {
         let by = cluster.runtime().id().clone();
-        let singletons = singletons.iter().map(|it| (it.name.clone(), hash_of(&it.spec))).collect();
+        let singletons = singletons.iter().map(|it| (it.name.clone(), hash_of(&it.spec)));
+        // A set goes by the key of its record, so that it is no singleton for any version.
+        let sets = sets.iter().map(|it| (shards::key_of(&it.name), hash_of_set(it)));
+        let singletons = singletons.chain(sets).collect();
         Self { cluster, own: Arc::new(Declared { by, singletons }), others: Mutex::default() }
     }
 
@@ -61,15 +69,15 @@ impl Declarations {
         self.own.hash_of(name).is_some()
     }
 
-    /// Returns whether it is certain that no member declares this singleton in another way.
-    pub(super) async fn all_agree(&self, singleton: &Singleton) -> bool {
+    /// Returns whether it is certain that no member declares this name in another way than this node.
+    pub(in crate::node) async fn all_agree_on(&self, name: &Name) -> bool {
         let Some(members) = self.of_members().await else { return false };
-        let own = hash_of(&singleton.spec);
-        members.iter().all(|member| member.hash_of(&singleton.name).is_none_or(|hash| hash == own))
+        let own = self.own.hash_of(name);
+        members.iter().all(|member| member.hash_of(name).is_none_or(|hash| Some(hash) == own))
     }
 
     /// Returns whether it is certain that no member declares this name.
-    pub(super) async fn none_declares(&self, name: &Name) -> bool {
+    pub(in crate::node) async fn none_declares(&self, name: &Name) -> bool {
         let Some(members) = self.of_members().await else { return false };
         members.iter().all(|member| member.hash_of(name).is_none())
     }
@@ -109,6 +117,15 @@ fn hash_of(spec: &Spec) -> u64 {
     if spec.placing != PlacementStrategy::Uniform {
         hash.write_str(spec.placing.as_str());
     }
+    hash.finish()
+}
+
+fn hash_of_set(set: &DeclaredSet) -> u64 {
+    let mut hash = StableHasher::new();
+    hash.write_u64(hash_of(&set.spec));
+    hash.write_u64(set.count.into());
+    hash.write_u64(set.spec.restarts_max.into());
+    hash.write_u64(set.spec.window.as_nanos() as u64);
     hash.finish()
 }
 

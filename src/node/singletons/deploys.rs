@@ -137,7 +137,7 @@ impl<'a> Deploys<'a> {
             }
         }
 
-        if *is_outdated && self.declarations.all_agree(self.singleton).await {
+        if *is_outdated && self.declarations.all_agree_on(name).await {
             tracing::info!(%name, "singleton restarts with the arguments that all nodes declare");
             self.node.names().respecify(name, spec, self.node.config().start_deadline).await?;
             *is_outdated = false;

@@ -349,3 +349,19 @@ async fn a_cluster_begins_empty_and_healthy_once_record_and_copy_are_deleted() {
     assert_eq!(draw(&cluster, "job").await, 1);
     assert_eq!(reason(&cluster, pod, "arbiter_takeover"), None);
 }
+
+#[tokio::test]
+async fn a_resized_set_returns_with_its_count_and_its_saved_state() {
+    use crate::shards::{Consumer, add_to_all};
+
+    let with_set = |node| setup(node).register::<Consumer>().shards::<Consumer>("orders", 3, String::new());
+    let cluster = start(2, with_set).await;
+    cluster.node(0).admin().resize("orders", 6).await.unwrap();
+    assert_eq!(add_to_all(&cluster).await, [1; 6]);
+    cluster.node(0).admin().resize("orders", 5).await.unwrap();
+    join_all((0..2).map(|pod| cluster.stop(pod))).await;
+
+    start_again(&cluster).await;
+    assert_eq!(cluster.wait_for_shards().await[0].removed_with_state, [5]);
+    assert_eq!(add_to_all(&cluster).await, [2; 5]);
+}

@@ -1,0 +1,145 @@
+//! Sets of shards: numbered children that share one [record](super::records), and one directory with it.
+//!
+//! ```text
+//!  wanted ≠ count ─▶ all instances end, and none starts ─▶ count = wanted ─▶ shards are removed and added ─▶ all start
+//! ```
+//!
+//! An instance reads the count from the record when it starts. The count changes only while no shard has a node, so instances
+//! with different counts never run together.
+
+mod orders;
+mod spread;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+pub use self::orders::{Order, Step, next_steps, validate_order, validate_request};
+pub(super) use self::spread::spread;
+use crate::cluster::feature::Feature;
+use crate::cluster::snapshot::Snapshot;
+use crate::encoding;
+use crate::ids::NodeName;
+use crate::names::restart_limit::is_same_child;
+use crate::names::{Claim, Directory, Name, Spec, directory_of_bytes, records, saved, tree};
+
+/// Prefix of the records' keys.
+pub const KEY_PREFIX: &str = "tumen:shards/";
+/// Maximum number of shards in one set.
+pub const COUNT_MAX: u32 = 1024;
+/// Stands between the name of a set and an index.
+const INFIX: &str = "/shard-";
+
+/// One set of shards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    /// Name of the set.
+    pub name: Name,
+    /// Specification of each shard.
+    pub spec: Arc<Spec>,
+    /// The count on which the builders have agreed last.
+    pub declared: u32,
+    /// The count of the last deploy or command.
+    pub wanted: u32,
+    /// The count of all instances that run.
+    pub count: u32,
+    /// True while a member doesn't know sets. As a primary it would run the shards as ordinary children, so there are none.
+    pub awaits_upgrade: bool,
+}
+
+impl Record {
+    /// Reads an entry of the metadata, if it is such a record.
+    pub fn decode(key: &Name, value: &[u8]) -> Option<Self> {
+        let record: Self = is_key(key).then(|| encoding::decode(value).ok())??;
+        (record.wanted.max(record.count) <= COUNT_MAX && key_of(&record.name) == *key).then_some(record)
+    }
+
+    /// Reads the record of a set from its directory.
+    pub fn read(directory: &Directory, set: &Name) -> Option<Self> {
+        // Most directories have no set, and the search for a key takes some time.
+        if !directory.has_meta_under(KEY_PREFIX) {
+            return None;
+        }
+        let key = key_of(set);
+        Self::decode(&key, &directory.meta(&key)?.value)
+    }
+
+    /// Returns whether the instances are to get another count.
+    pub const fn is_resizing(&self) -> bool {
+        self.count != self.next_count()
+    }
+
+    /// Returns whether a shard with this specification has to end, and may not start.
+    pub fn bars(&self, index: u32, spec: &Spec) -> bool {
+        self.is_resizing() || index >= self.count || !is_same_child(spec, &self.spec)
+    }
+
+    const fn next_count(&self) -> u32 {
+        if self.awaits_upgrade { 0 } else { self.wanted }
+    }
+
+    fn encode(&self) -> Bytes {
+        encoding::encode(self).expect("plain data").into()
+    }
+}
+
+/// Returns the index of the shard that owns the keys with this [hash](crate::wire::stable_hash). It never changes.
+pub const fn index_of_hash(hash: u64, count: u32) -> u32 {
+    ((hash as u128 * count as u128) >> 64) as u32
+}
+
+/// Returns the key of a set's record.
+pub fn key_of(set: &Name) -> Name {
+    records::key_of(KEY_PREFIX, set)
+}
+
+/// Returns whether a key of the metadata is reserved for these records.
+pub fn is_key(key: &Name) -> bool {
+    key.as_bytes().starts_with(KEY_PREFIX.as_bytes())
+}
+
+/// Returns the name of a shard, such as `orders/shard-3~17`. The last number makes it belong to the directory of its set.
+pub fn name_of(set: &Name, index: u32) -> Name {
+    tree::key_in(directory_of_bytes(set.as_bytes()), format!("{set}{INFIX}{index}~"))
+}
+
+/// Returns the set and the index, if this is the name of a shard.
+pub fn parse(name: &Name) -> Option<(&str, u32)> {
+    let (stem, _) = std::str::from_utf8(name.as_bytes()).ok()?.rsplit_once('~')?;
+    let (set, index) = stem.rsplit_once(INFIX)?;
+    let index = index.parse().ok()?;
+    let is_set = crate::ids::Kind::new(set).is_ok();
+    (is_set && name_of(&Name::new(set).ok()?, index) == *name).then_some((set, index))
+}
+
+/// As [`parse`], with the set as a name.
+pub fn set_of(name: &Name) -> Option<(Name, u32)> {
+    let (set, index) = parse(name)?;
+    Some((Name::new(set).ok()?, index))
+}
+
+/// Returns how the keys of the states begin that the shards of a set have saved.
+pub fn saved_prefix(set: &Name) -> String {
+    format!("{}{set}{INFIX}", saved::KEY_PREFIX)
+}
+
+/// Returns the index of the shard whose saved state or schedules are under this key.
+pub fn index_in_key(key: &Name) -> Option<u32> {
+    let (_, rest) = std::str::from_utf8(key.as_bytes()).ok()?.split_once('/')?;
+    let (name, _) = rest.rsplit_once('/')?;
+    parse(&Name::new(name).ok()?).map(|(_, index)| index)
+}
+
+/// Returns a member that doesn't know sets, and could lead a directory.
+pub fn older_member(snapshot: &Snapshot) -> Option<&NodeName> {
+    let older = snapshot.servers().find(|it| it.status.may_serve() && !it.info.has(Feature::Shards))?;
+    Some(older.name())
+}
+
+/// Returns the shards that a directory has of a set, each with its index.
+pub(super) fn shards_in(directory: &Directory, set: &Name) -> Vec<(u32, Name, Claim)> {
+    let prefix = format!("{set}{INFIX}");
+    let children = directory.with_prefix(prefix.as_bytes()).filter(|(_, claim)| claim.child().is_some());
+    children.filter_map(|(name, claim)| Some((parse(name)?.1, name.clone(), claim.clone()))).collect()
+}

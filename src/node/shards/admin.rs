@@ -1,0 +1,152 @@
+//! Lists, resizes and removes sets.
+
+use std::sync::Arc;
+
+use tokio::time::{Instant, sleep};
+use tumen_core::names::Name;
+use tumen_core::names::shards::{COUNT_MAX, Order};
+
+use super::Sets;
+use super::keeper::FOLLOW_EVERY;
+use super::sets::{KnownSet, Progress};
+use crate::audit;
+use crate::error::{Error, Result};
+use crate::node::Admin;
+use crate::shards::ShardSet;
+
+impl Admin<'_> {
+    /// Returns all [sets of shards](crate::shards), sorted by name. This is a local read.
+    pub fn shard_sets(&self) -> Vec<ShardSet> {
+        self.sets().names().iter().filter_map(|set| self.sets().describe(set)).collect()
+    }
+
+    /// Returns the set of shards with this name. This is a local read.
+    pub fn shard_set(&self, set: impl AsRef<str>) -> Option<ShardSet> {
+        self.sets().describe(&Name::new(set.as_ref()).ok()?)
+    }
+
+    /// Gives a set another number of shards, and waits until they run. All instances end in good order first, and messages wait
+    /// meanwhile. A count of 0 pauses the set. Saved state stays with its index, also that of removed shards.
+    ///
+    /// The count holds until a deploy changes the declared one. A shard's own call returns without waiting for the restart.
+    ///
+    /// ```no_run
+    /// # async fn f(node: tumen::Node) -> tumen::Result<()> {
+    /// node.admin().resize("orders", 16).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Nothing changed if there is no such set, the count exceeds [`COUNT_MAX`], or a member has an older version. If the shards
+    /// don't run within the start deadline, the cluster keeps trying.
+    pub async fn resize(&self, set: impl AsRef<str>, count: u32) -> Result<ShardSet> {
+        let set = Name::new(set.as_ref())?;
+        let resized = self.resize_set(&set, count).await;
+        audit::record_program_call(self.node.name(), &format!("resize {set} to {count} shards"), &resized);
+        resized
+    }
+
+    /// Deletes the saved state and the schedules of the shards that a resize has removed. For a paused set, these are all
+    /// shards. Returns the indexes that had a state.
+    ///
+    /// # Errors
+    /// There is no such set, it is resizing, or its directory does not answer.
+    pub async fn purge_shards(&self, set: impl AsRef<str>) -> Result<Vec<u32>> {
+        let set = Name::new(set.as_ref())?;
+        let known = self.changeable(&set).await?;
+        if known.record.is_resizing() {
+            return Err(Error::refused(format!("the set {set} is resizing; nothing changed; retry later")));
+        }
+
+        let indexes = self.sets().indexes_with_state(&set, known.record.wanted);
+        let purged = self.sets().send(&set, Order::Purge).await;
+        audit::record_program_call(self.node.name(), &format!("purge the removed shards of {set}"), &purged);
+        purged.map(|()| indexes)
+    }
+
+    /// Ends a set that no member declares any more, and deletes it with all its saved state and schedules.
+    ///
+    /// # Errors
+    /// There is no such set, or a member may declare it. After other errors the set may be paused; repeat the call.
+    pub async fn remove_shard_set(&self, set: impl AsRef<str>) -> Result<()> {
+        let set = Name::new(set.as_ref())?;
+        let known = self.changeable(&set).await?;
+        if !self.node.inquiries().declarations.none_declares(&known.key).await {
+            return Err(Error::refused(format!(
+                "a member declares the set {set}, or does not answer; nothing changed; deploy without it first"
+            )));
+        }
+
+        self.resize_set(&set, 0).await?;
+        let removed = self.sets().send(&set, Order::Remove).await;
+        audit::record_program_call(self.node.name(), &format!("remove the set {set}"), &removed);
+        removed?;
+        match self.sets().get(&set) {
+            Some(_) => {
+                Err(Error::refused(format!("the set {set} was resized or declared meanwhile, and stays")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    async fn resize_set(&self, set: &Name, count: u32) -> Result<ShardSet> {
+        if count > COUNT_MAX {
+            return Err(Error::invalid(format!(
+                "a set has at most {COUNT_MAX} shards, and {count} is more; nothing changed"
+            )));
+        }
+        let sets = self.sets();
+        let is_own = self.changeable(set).await?.is_caller();
+        sets.send(set, Order::Resize(count)).await?;
+
+        let within = self.node.config().start_deadline;
+        let begun = Instant::now();
+        loop {
+            let known = sets.get(set).filter(|known| known.record.wanted == count).ok_or_else(|| {
+                Error::failed(format!("the set {set} was changed again before it ran with {count} shards"))
+            })?;
+            let progress = sets.progress(&known);
+            let down = known.names.iter().find(|name| sets.table().reachable_holder(name).is_none());
+            if is_own || (progress == Progress::Complete && down.is_none()) {
+                return sets.describe(set).ok_or_else(|| sets.not_found(set));
+            }
+
+            if begun.elapsed() >= within || self.node.runtime().is_ending() {
+                let why = down.and_then(|it| self.node.name_client().why_not_running(it));
+                let why = sets.obstacle(set).or(why).unwrap_or_else(|| "see `tumen doctor`".to_owned());
+                return Err(Error::failed(format!(
+                    "the set {set} has the count {count} now, but not all its shards run yet; the cluster keeps trying: {why}"
+                )));
+            }
+            if progress == Progress::Due {
+                // The count is stored, so a failure only delays the resize.
+                drop(sets.send(set, Order::Advance).await);
+            }
+            sleep(FOLLOW_EVERY).await;
+        }
+    }
+
+    /// Returns the newest record of a set that an operator may change now.
+    async fn changeable(&self, set: &Name) -> Result<Arc<KnownSet>> {
+        let sets = self.sets();
+        self.node.partition_client().check_not_restoring()?;
+        if let Some(why) = sets.obstacle(set) {
+            return Err(Error::refused(format!("the set {set} was not changed: {why}")));
+        }
+
+        sets.catch_up(set, self.node.config().call_deadline).await?;
+        // This node has only just become ready.
+        if sets.get(set).is_none()
+            && let Some(declared) = sets.declaration(set)
+        {
+            let order =
+                Order::Declare { spec: Arc::clone(&declared.spec), count: declared.count, is_agreed: false };
+            sets.send(set, order).await?;
+        }
+        sets.get(set).ok_or_else(|| sets.not_found(set))
+    }
+
+    fn sets(&self) -> &Sets {
+        &self.node.shard_client().sets
+    }
+}

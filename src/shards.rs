@@ -1,0 +1,178 @@
+//! Sets of shards: a number of children of one kind that divide keys or queues between them. The cluster keeps each set even
+//! over the nodes, and can change its count while it runs.
+//!
+//! ```no_run
+//! # use tumen::prelude::*;
+//! #[derive(Default)]
+//! struct Consumer;
+//!
+//! #[tumen::child("consumer")]
+//! impl Consumer {
+//!     fn index(&self, cx: &mut ChildContext<Self>) -> Option<u32> {
+//!         cx.shard().map(|shard| shard.index())
+//!     }
+//! }
+//!
+//! # async fn f(builder: tumen::Builder) -> Result<()> {
+//! let node = builder.register::<Consumer>().shards::<Consumer>("orders", 12, ()).start().await?;
+//! let index = node.shard::<Consumer>("orders", "ann").index().await?;
+//! node.admin().resize("orders", 16).await?;
+//! # Ok(()) }
+//! ```
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+pub use tumen_core::names::shards::COUNT_MAX;
+use tumen_core::names::shards::index_of_hash;
+use tumen_core::names::{Name, NameLenError};
+use tumen_core::wire::stable_hash;
+
+/// Returns the index of the shard that owns a key in a set of `count` shards, or `None` for a count of 0. The result is the same
+/// on every platform and in every version, so a producer can use it to pick a queue.
+///
+/// ```
+/// assert_eq!(tumen::shards::index_of("ann", 1), Some(0));
+/// ```
+pub fn index_of(key: impl AsRef<[u8]>, count: u32) -> Option<u32> {
+    (count > 0).then(|| index_of_hash(stable_hash(key.as_ref()), count))
+}
+
+/// The place of one instance in its set, from [`ChildContext::shard`](crate::ChildContext::shard). It never changes, because
+/// a resize ends the instance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shard {
+    pub(crate) set: Arc<str>,
+    pub(crate) index: u32,
+    pub(crate) count: u32,
+}
+
+impl Shard {
+    /// Returns the name of the set.
+    pub fn set(&self) -> &str {
+        &self.set
+    }
+
+    /// Returns the index of this shard, which is less than [`Self::count`].
+    pub const fn index(&self) -> u32 {
+        self.index
+    }
+
+    /// Returns the number of shards in the set.
+    pub const fn count(&self) -> u32 {
+        self.count
+    }
+
+    /// Returns whether [`Node::shard`](crate::Node::shard) leads this key to this shard.
+    pub fn owns(&self, key: impl AsRef<[u8]>) -> bool {
+        index_of(key, self.count) == Some(self.index)
+    }
+}
+
+/// The state of a set, as one node knows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ShardSet {
+    /// Name of the set.
+    pub name: String,
+    /// Kind of its children.
+    pub kind: String,
+    /// Number of shards by the last deploy or command. With 0 the set is paused.
+    pub count: u32,
+    /// The count on which the builders have agreed last.
+    pub declared: u32,
+    /// True while instances with the former count are ending.
+    pub is_resizing: bool,
+    /// The reason why no shard can run, such as an older node.
+    pub waits_for: Option<String>,
+    /// The shards, by index.
+    pub shards: Vec<ShardInfo>,
+    /// Indexes from `count` on that still have a saved state. See [`Admin::purge_shards`](crate::Admin::purge_shards).
+    pub removed_with_state: Vec<u32>,
+}
+
+impl ShardSet {
+    /// Returns whether all shards run with the set's count.
+    pub fn is_running(&self) -> bool {
+        !self.is_resizing && self.shards.iter().all(|shard| shard.status == ShardStatus::Running)
+    }
+}
+
+/// The state of one shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ShardInfo {
+    /// Its index.
+    pub index: u32,
+    /// Its name as a child.
+    pub name: String,
+    /// The node of its instance, unless it waits.
+    pub node: Option<String>,
+    /// Its stage.
+    pub status: ShardStatus,
+}
+
+/// The stage of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ShardStatus {
+    /// It has no node.
+    Waiting,
+    /// Its node is starting it.
+    Starting,
+    /// It takes messages.
+    Running,
+    /// Its node is ending it.
+    Stopping,
+}
+
+impl fmt::Display for ShardStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Waiting => "waiting",
+            Self::Starting => "starting",
+            Self::Running => "running",
+            Self::Stopping => "stopping",
+        })
+    }
+}
+
+/// The receiver of a message to a set. Each delivery finds the shard anew.
+#[derive(Clone, Debug)]
+pub(crate) struct Address {
+    pub(crate) set: Result<Name, NameLenError>,
+    pub(crate) target: Target,
+}
+
+/// Selects one shard of a set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Target {
+    Index(u32),
+    /// The hash of a key.
+    Key(u64),
+}
+
+impl Address {
+    pub(crate) fn key(set: &str, key: &[u8]) -> Self {
+        Self { set: Name::new(set), target: Target::Key(stable_hash(key)) }
+    }
+
+    pub(crate) fn index(set: &str, index: u32) -> Self {
+        Self { set: Name::new(set), target: Target::Index(index) }
+    }
+
+    pub(crate) fn set(&self) -> Result<&Name, NameLenError> {
+        self.set.as_ref().map_err(|why| *why)
+    }
+}
+
+impl Target {
+    pub(crate) const fn index(self, count: u32) -> u32 {
+        match self {
+            Self::Index(index) => index,
+            Self::Key(hash) => index_of_hash(hash, count),
+        }
+    }
+}
