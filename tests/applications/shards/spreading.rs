@@ -2,9 +2,10 @@
 
 use tokio::time::sleep;
 use tumen::testing::TestCluster;
+use tumen::{Builder, ChildSpec};
 
-use super::{Version, assert_at_rest, loads, orders, seen};
-use crate::SECOND;
+use super::{Consumer, Version, assert_at_rest, loads, orders, seen};
+use crate::{SECOND, assert_fails};
 
 /// Returns the number of moves of each shard of a set since the last call.
 fn take_moves(set: &str) -> Vec<usize> {
@@ -72,4 +73,23 @@ async fn a_single_shard_can_be_moved() {
     cluster.node(0).admin().move_child(&before.name).await.unwrap();
     assert_at_rest(&cluster).await;
     assert_ne!(orders(&cluster).shards[0].node, before.node);
+}
+
+#[tokio::test]
+async fn a_set_is_even_over_the_nodes_with_its_label() {
+    let setup = |node: Builder| {
+        let spec = ChildSpec::new().requires("gpu");
+        node.partitions(1).register::<Consumer>().shards_with::<Consumer>("orders", 4, String::new(), spec)
+    };
+    let cluster = TestCluster::new(3).seed(1).start(setup).await;
+    sleep(SECOND).await;
+    assert_fails(cluster.node(0).shard::<Consumer>("orders", "ann").url().await, "gpu");
+
+    for number in [1, 2] {
+        cluster.set_labels(number, &["gpu"]);
+        cluster.restart(number).await;
+        cluster.wait_for_shards().await;
+    }
+    assert_eq!(loads(&orders(&cluster)), [("node-1".to_owned(), 2), ("node-2".to_owned(), 2)].into());
+    assert_ne!(cluster.owner_of("orders", "ann"), 0);
 }
