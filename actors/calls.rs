@@ -3,13 +3,16 @@
 pub(crate) mod call_details;
 pub mod call_durations;
 pub(crate) mod cast_order;
+pub(crate) mod cast_run;
 pub mod cluster_kinds;
 pub mod delivery;
 pub(crate) mod drop_reason;
 mod errors;
 pub(crate) mod export_parts;
+pub mod inbox;
 pub mod invariant_monitor;
 pub mod kept_reply;
+pub(crate) mod local_reply;
 pub(crate) mod mailbox;
 pub mod merging;
 pub mod request_counters;

@@ -23,11 +23,30 @@ pub(crate) fn expand(attribute: TokenStream, input: TokenStream) -> TokenStream 
         {
             block::expand(Actor::ReplicatedWorker, kind.clone().into(), input, expand_block)
         }
+        [kind, TokenTree::Punct(comma), TokenTree::Ident(word)]
+            if comma.as_char() == ',' && word == "stream_casts" =>
+        {
+            block::expand(Actor::Worker, kind.clone().into(), input, expand_streaming_block)
+        }
         _ => block::expand(Actor::Worker, attribute, input, expand_block),
     }
 }
 
-fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -> TokenStream {
+fn expand_block(target: &Target, block: ItemImpl, mistakes: &mut Mistakes) -> TokenStream {
+    expand_with(target, block, &TokenStream::new(), mistakes)
+}
+
+fn expand_streaming_block(target: &Target, block: ItemImpl, mistakes: &mut Mistakes) -> TokenStream {
+    expand_with(target, block, &quote! { const STREAM_CASTS: bool = true; }, mistakes)
+}
+
+/// `options` has the items of `Worker` that the attribute sets.
+fn expand_with(
+    target: &Target,
+    mut block: ItemImpl,
+    options: &TokenStream,
+    mistakes: &mut Mistakes,
+) -> TokenStream {
     let is_replicated = target.actor == Actor::ReplicatedWorker;
     let warnings = is_replicated.then(|| warn_of_kept_replies(&mut block));
     let mut items = Items::default();
@@ -57,6 +76,7 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
         impl ::tumen::Worker for #ty {
             const KIND: &'static str = #kind;
 
+            #options
             #(#of_worker)*
 
             fn register_worker_methods(handlers: ::tumen::WorkerHandlers<Self>) -> ::tumen::WorkerHandlers<Self> {

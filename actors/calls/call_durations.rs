@@ -38,6 +38,11 @@ impl CallDurations {
         self.0[outcome as usize].record(duration);
     }
 
+    /// Counts several calls of one duration.
+    pub(crate) fn record_times(&self, outcome: Outcome, duration: Duration, times: u64) {
+        self.0[outcome as usize].record_times(duration, times);
+    }
+
     /// Counts a call that ends now. A burst is sampled, because the clock is a large part of a call's cost. A call that is
     /// much slower than those that end around it began earlier, so it is always measured.
     pub(crate) fn record_ended(&self, outcome: Outcome, deadline: Deadline) {

@@ -11,8 +11,8 @@ use tumen_core::{Moment, SortedMap};
 /// Type of a message that contains a [`BatchPlace`], and then a cast with its details. The value must never change.
 pub(crate) const IN_BATCH: MessageId = MessageId(0x7475_6d65_6e2e_6962);
 
-/// Time after which a worker refuses the rest of a batch, so that slow casts don't hold up its other messages.
-const BATCH_WITHIN: Duration = Duration::from_millis(10);
+/// Time after which a worker refuses the rest of a batch or a run, so that slow casts don't hold up its other messages.
+pub(crate) const BATCH_WITHIN: Duration = Duration::from_millis(10);
 
 /// The place of a cast in its batch.
 #[derive(Clone, Copy, Debug)]

@@ -25,6 +25,7 @@ use tumen_core::partitions::session::keys::{KeyNote, WITH_NOTE};
 
 use super::call_details::{CallDetails, WITH_DETAILS};
 use super::cast_order::{BatchPlace, IN_BATCH};
+use super::cast_run::{CAST_RUN, CastRun, RunCast};
 use super::mailbox::MailboxPlace;
 use super::request_counters::PartitionCounters;
 use crate::codec;
@@ -135,6 +136,8 @@ pub struct Delivery {
     pub(crate) key: Option<Box<Bytes>>,
     /// Set for a cast that travels in a batch.
     pub(crate) batch_place: Option<Box<BatchPlace>>,
+    /// The casts that follow this one in its run.
+    run: Option<Box<CastRun>>,
     /// True if the runtime refused the message. An idempotency key stays unused then.
     pub(crate) is_refused: bool,
     /// Its place in the mailbox of a child or a hosted actor, until its handler begins.
@@ -189,6 +192,7 @@ impl Delivery {
             key_note: None,
             key: None,
             batch_place: None,
+            run: None,
             is_refused: false,
             place: None,
             is_cast: false,
@@ -224,6 +228,14 @@ impl Delivery {
         let mut delivery = Self::with_callback(message, body, Instant::now() + CAST_WITHIN, callback);
         delivery.is_cast = true;
         delivery
+    }
+
+    /// Makes this message the first cast of a run, with this key and these further casts.
+    pub(crate) fn into_run(mut self, key: Bytes, packed: Bytes) -> Self {
+        self.set_key(key);
+        self.is_cast = true;
+        self.run = Some(Box::new(CastRun::new(packed)));
+        self
     }
 
     /// Creates a message from another node.
@@ -269,6 +281,9 @@ impl Delivery {
     /// Unpacks a message that carries its key, or the mark of a cast. A malformed one keeps a type that no actor handles.
     #[inline]
     pub(crate) fn unwrap_details(&mut self) {
+        if self.message == CAST_RUN {
+            self.unwrap_run();
+        }
         if self.message == IN_BATCH
             && let Some(place) = BatchPlace::unwrap(&mut self.body)
         {
@@ -279,9 +294,47 @@ impl Delivery {
             && let Some(CallDetails { message, key, is_cast }) = CallDetails::unwrap(&mut self.body)
         {
             self.message = message;
-            self.key = (!key.is_empty()).then(|| Box::new(key));
+            self.set_key(key);
             self.is_cast = is_cast;
         }
+    }
+
+    fn unwrap_run(&mut self) {
+        let mut run = CastRun::new(std::mem::take(&mut self.body));
+        if let Some(first) = run.take_next(|_| true) {
+            self.set_cast(first);
+            self.is_cast = true;
+            self.run = Some(Box::new(run));
+        }
+    }
+
+    /// Returns whether this is a cast of a run.
+    #[inline]
+    pub(crate) const fn is_run(&self) -> bool {
+        self.run.is_some()
+    }
+
+    /// This cast has succeeded: becomes the next one of its run, if there is one whose type `is_wanted` accepts.
+    #[inline]
+    pub(crate) fn continue_run(&mut self, is_wanted: impl FnOnce(MessageId) -> bool) -> bool {
+        let Some(run) = &mut self.run else { return false };
+        let Some(next) = run.take_next(is_wanted) else { return false };
+        run.succeeded += 1;
+        self.set_cast(next);
+        true
+    }
+
+    #[inline]
+    fn set_cast(&mut self, RunCast { message, key, body }: RunCast) {
+        self.message = message;
+        self.body = body;
+        self.set_key(key);
+        self.is_begun = false;
+    }
+
+    #[inline]
+    fn set_key(&mut self, key: Bytes) {
+        self.key = (!key.is_empty()).then(|| Box::new(key));
     }
 
     /// Moves a delivery out of its batch, and leaves one without a caller.
@@ -342,13 +395,17 @@ impl Delivery {
     /// Like [`Self::send_outcome`], for a delivery that stays in its batch.
     #[inline]
     pub(crate) fn send_outcome_in_place(&mut self, outcome: AttemptOutcome) {
+        self.place = None;
         if let Some(counters) = self.counters.take() {
             counters.record_ended(outcome.ending());
         }
         self.send_once(outcome);
     }
 
-    fn send_once(&mut self, outcome: AttemptOutcome) {
+    fn send_once(&mut self, mut outcome: AttemptOutcome) {
+        if let Some(run) = self.run.take() {
+            outcome = AttemptOutcome::Reply(Ok(run.report(outcome.into_reply())));
+        }
         match self.reply_target.take() {
             // A caller that stopped waiting has closed the channel.
             Some(ReplyTarget::Local(to)) => drop(to.send(outcome)),

@@ -120,10 +120,15 @@ impl KeptReply {
         self.over.cancelled().await;
     }
 
+    /// The handler of a cast has returned. No caller waits for a later reply.
+    pub(crate) fn end_cast(&self) -> Reply {
+        self.withdraw().unwrap_or(Ok(Bytes::new()))
+    }
+
     /// The handler has returned, and left this call to the holder.
     pub(crate) fn attach(self: Arc<Self>, delivery: Delivery, watched: &Watched, lease_guard: &LeaseGuard) {
         if delivery.is_cast() {
-            return delivery.reply(self.withdraw().unwrap_or(Ok(Bytes::new())));
+            return delivery.reply(self.end_cast());
         }
 
         let deadline = delivery.deadline;

@@ -42,13 +42,31 @@ impl Mailbox {
         deadline: Option<Instant>,
         overseer: &Overseer,
     ) -> Option<MailboxPlace> {
-        let grow = |len| (len < MAILBOX_LEN_MAX).then_some(len + 1);
-        let Ok(ahead) = self.len.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow) else {
+        let Some(ahead) = self.take_place() else {
             self.record_overload(overseer);
             return None;
         };
         let is_sampled = ahead > 0 && deadline.is_some_and(|deadline| self.sample(deadline, overseer));
         Some(MailboxPlace { mailbox: self, is_sampled })
+    }
+
+    /// Counts a cast that carries no [`MailboxPlace`]. `false`: the mailbox is full.
+    #[inline]
+    pub(crate) fn grow(&self) -> bool {
+        self.take_place().is_some()
+    }
+
+    /// Frees the places of such casts.
+    #[inline]
+    pub(crate) fn shrink(&self, count: usize) {
+        self.len.fetch_sub(count, Ordering::Relaxed);
+    }
+
+    /// Returns the number of messages ahead.
+    #[inline]
+    fn take_place(&self) -> Option<usize> {
+        let grow = |len| (len < MAILBOX_LEN_MAX).then_some(len + 1);
+        self.len.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).ok()
     }
 
     /// The actor, if it is watched.
@@ -82,6 +100,6 @@ impl Drop for MailboxPlace {
         if self.is_sampled {
             *self.mailbox.sampled_deadline.lock() = None;
         }
-        self.mailbox.len.fetch_sub(1, Ordering::Relaxed);
+        self.mailbox.shrink(1);
     }
 }

@@ -114,6 +114,12 @@ impl BatchCounters {
         Self { counters, open: count as u64, ended: [0; Ending::COUNT], is_handling: false }
     }
 
+    /// Adds one message to the batch.
+    pub(crate) fn accept_one(&mut self) {
+        self.counters.sent.fetch_add(1, Ordering::Relaxed);
+        self.open += 1;
+    }
+
     /// Records that the handler of a message has started.
     pub const fn record_started(&mut self) {
         self.is_handling = true;

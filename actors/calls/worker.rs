@@ -144,6 +144,8 @@ pub struct WorkerKind {
     /// True if a state from another cluster can be merged into this one's ([`RunningWorker::changes_to_merge`]). Only replicated kinds
     /// can merge.
     pub can_merge: bool,
+    /// True if casts from other nodes travel in runs, even if they can't be repeated. Only for a plain kind.
+    pub streams_casts: bool,
     /// Pauses and time limits of its workers.
     pub supervision: Supervision,
     /// Creates the workers of this kind.

@@ -57,7 +57,16 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
     };
     let name = Kind::new(WORKER_KIND).expect("the name is valid");
     let factory = WorkerFactory::Replicated(Arc::new(create));
-    WorkerKind { name, messages, queries, mode: None, can_merge: false, supervision, factory }
+    WorkerKind {
+        name,
+        messages,
+        queries,
+        mode: None,
+        can_merge: false,
+        streams_casts: false,
+        supervision,
+        factory,
+    }
 }
 
 /// Returns the kinds of entity that one of these workers runs.

@@ -76,7 +76,7 @@ impl Actor for EntityWorker {
                 let alarm = Alarm::new(myself, || PartitionWorkerMsg::Alarm);
                 *host = Some(EntityHost::new(partition, Arc::clone(&self.waiting), alarm));
             }
-            (PartitionWorkerMsg::Deliver(batch), Some(host)) => host.handle_batch(batch),
+            (PartitionWorkerMsg::Deliver(ticket), Some(host)) => host.handle_batch(ticket.take()),
             (PartitionWorkerMsg::Alarm, Some(host)) => host.handle_alarm(),
             (PartitionWorkerMsg::Finish(done), Some(host)) => host.handle_finish(done),
             // No `on_deactivate` runs during a restore, because it could overwrite restored data.

@@ -17,7 +17,7 @@ use tumen_core::names::{FencingToken, Name, Spec};
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::supervision::{ActorName, Restart, Supervision};
 
-pub(super) use self::actor::{ChildActor, ChildMsg};
+pub(super) use self::actor::{Arrival, ChildActor, ChildInbox, ChildMsg};
 pub(super) use self::control::{ChildControl, NodeDeadline, Outcome};
 use crate::calls::kept_reply::KeptReply;
 use crate::supervision::{Failure, StopSignal};

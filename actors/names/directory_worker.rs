@@ -81,6 +81,7 @@ pub(crate) fn worker_kind(
         queries: Vec::new(),
         mode: None,
         can_merge: false,
+        streams_casts: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     }

@@ -41,7 +41,7 @@ use super::local_actors::{LocalActor, LocalActors};
 use super::pending_reclaims::PendingReclaims;
 use super::supervision_link::{DirectoryAgentMsg, DistributedSupervisorMsg, SupervisionLink};
 use crate::actor_port::ActorPort;
-use crate::calls::delivery::Delivery;
+use crate::calls::inbox::Inbox;
 use crate::supervision::StopSignal;
 use crate::task;
 use crate::tasks::Tasks;
@@ -303,10 +303,8 @@ impl DistributedSupervisor {
                 let woken = child.clone();
                 control.watched.on_restart(move |_| drop(woken.cast(ChildMsg::Alarm)));
 
-                let receiver = child.clone();
-                // A child that just stopped drops the delivery, which then answers.
-                let deliver = move |delivery: Delivery| drop(receiver.cast(ChildMsg::Deliver(delivery)));
-                let local = LocalActor::new(Arc::new(deliver), self.shared.context.clock.unix());
+                let inbox = Inbox::new(child.clone(), ChildMsg::Deliver);
+                let local = LocalActor::of_child(inbox, self.shared.context.clock.unix());
                 self.shared.actors.add(actor, local.watched_by(&control.watched));
                 drop(before_start);
 

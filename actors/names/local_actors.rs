@@ -20,6 +20,7 @@ use tumen_core::names::{Name, Reason};
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::ActorName;
 
+use super::child::{Arrival, ChildInbox};
 use super::conflicts::NameLost;
 use crate::calls::delivery::Delivery;
 use crate::calls::mailbox::{Mailbox, MailboxPlace};
@@ -39,10 +40,17 @@ const LOST_NAMES_MAX: usize = 1024;
 /// Delivers a message to an actor, or answers it.
 type Deliver = Arc<dyn Fn(Delivery) + Send + Sync>;
 
+/// The way into an actor's mailbox.
+#[derive(Clone)]
+enum Entrance {
+    Child(Arc<ChildInbox>),
+    Hosted(Deliver),
+}
+
 /// One actor of this node.
 #[derive(Clone)]
 pub(super) struct LocalActor {
-    deliver: Deliver,
+    entrance: Entrance,
     mailbox: Arc<Mailbox>,
     /// Names that it holds or is claiming.
     names: Arc<Mutex<ClaimedNames>>,
@@ -57,9 +65,17 @@ pub(super) struct LocalActor {
 }
 
 impl LocalActor {
-    pub(super) fn new(deliver: Deliver, since: UnixMillis) -> Self {
+    pub(super) fn hosted(deliver: Deliver, since: UnixMillis) -> Self {
+        Self::new(Entrance::Hosted(deliver), since)
+    }
+
+    pub(super) fn of_child(inbox: ChildInbox, since: UnixMillis) -> Self {
+        Self::new(Entrance::Child(Arc::new(inbox)), since)
+    }
+
+    fn new(entrance: Entrance, since: UnixMillis) -> Self {
         Self {
-            deliver,
+            entrance,
             mailbox: Arc::default(),
             names: Arc::default(),
             ended: Arc::default(),
@@ -86,7 +102,7 @@ impl LocalActor {
 
 /// The right to put one message into an actor's mailbox.
 pub(super) struct Admission {
-    deliver: Deliver,
+    entrance: Entrance,
     place: MailboxPlace,
 }
 
@@ -94,7 +110,11 @@ impl Admission {
     pub(super) fn deliver(self, mut delivery: Delivery) {
         delivery.unwrap_chain();
         delivery.place = Some(self.place);
-        (self.deliver)(delivery);
+        match self.entrance {
+            // A child that just stopped drops the delivery, which then answers.
+            Entrance::Child(inbox) => drop(inbox.put_with(|_| Some(Arrival::Delivery(delivery)))),
+            Entrance::Hosted(deliver) => deliver(delivery),
+        }
     }
 
     pub(super) fn mailbox(&self) -> Arc<Mailbox> {
@@ -109,7 +129,7 @@ pub(super) struct LocalActors {
 }
 
 struct ActorsAndClaims {
-    actors: DashMap<u64, LocalActor>,
+    actors: DashMap<u64, LocalActor, foldhash::fast::RandomState>,
     last_number: AtomicU64,
     /// Reasons for the end of the actors that ended last.
     exit_reasons: Mutex<VecDeque<(u64, Reason)>>,
@@ -135,7 +155,7 @@ impl Default for LocalActors {
     fn default() -> Self {
         Self {
             shared: Arc::new(ActorsAndClaims {
-                actors: DashMap::new(),
+                actors: DashMap::default(),
                 last_number: AtomicU64::new(0),
                 exit_reasons: Mutex::default(),
                 may_claim: AtomicBool::new(false),
@@ -263,11 +283,23 @@ impl LocalActors {
             return Err(lease_guard.refusal());
         }
         let local = self.shared.actors.get(&actor).ok_or(CallError::Fenced { changed: false })?;
-        let deliver = Arc::clone(&local.deliver);
+        let entrance = local.entrance.clone();
         let mailbox = Arc::clone(&local.mailbox);
         drop(local);
         let place = mailbox.reserve(deadline, lease_guard.overseer()).ok_or(CallError::Overloaded)?;
-        Ok(Admission { deliver, place })
+        Ok(Admission { entrance, place })
+    }
+
+    /// Lends the inbox of a child, and its count. No actor begins or ends meanwhile.
+    #[inline]
+    pub(super) fn with_inbox<T>(
+        &self,
+        actor: u64,
+        put: impl FnOnce(&ChildInbox, &Arc<Mailbox>) -> Option<T>,
+    ) -> Option<T> {
+        let local = self.shared.actors.get(&actor)?;
+        let Entrance::Child(inbox) = &local.entrance else { return None };
+        put(inbox, &local.mailbox)
     }
 
     pub(super) fn set_may_claim(&self, may_claim: bool) {

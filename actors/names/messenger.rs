@@ -6,14 +6,16 @@
 //!                           └─ it moves or is starting ─▶ NameQueue: waits for the next holder, in order
 //! ```
 //!
-//! A call to another node is one request. Casts travel in batches over [`links`].
+//! A call to another node is one request. Casts travel in batches over [`links`], and as [`local_casts`] to children of this node.
 
 mod arrivals;
 pub(super) mod dropped;
 mod frames;
 mod links;
+mod local_casts;
 mod queue_task;
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +34,7 @@ use self::arrivals::Arrivals;
 use self::dropped::{CastReceipt, DropReason, hosted_receiver};
 use self::frames::LINK_ACTOR;
 use self::links::{Link, Links};
+pub(super) use self::local_casts::LocalCasts;
 use self::queue_task::run_queue;
 use super::failure::NameFailure;
 use super::local_actors::LocalActors;
@@ -41,6 +44,7 @@ use super::queue::{
 };
 use super::table::{NameTable, SendTarget};
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
+use crate::calls::local_reply::{LocalReply, SharedTimer};
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::opaque::Opaque;
@@ -74,6 +78,7 @@ struct MessengerParts {
     clock: Clock,
     links: Links,
     arrivals: Arrivals,
+    timer: SharedTimer,
     queue_usage: Arc<QueueUsage>,
     /// Notified about each new snapshot. `true`: this node stops, so nothing waits for a name any longer.
     wakeups: watch::Sender<bool>,
@@ -94,6 +99,7 @@ impl Messenger {
         let shared = MessengerParts {
             links: Links::new(transport.clone(), clock),
             arrivals: Arrivals::new(table.clone(), actors.clone(), lease_guard.clone()),
+            timer: SharedTimer::new(transport.control_runtime()),
             me,
             table,
             actors,
@@ -155,31 +161,51 @@ impl Messenger {
         options: CallOptions,
     ) -> Result<Bytes, NameFailure> {
         let deadline = Deadline::after(options.within);
-        let (to, result) = oneshot::channel();
-        let item = |body| NameMessage::new(message, body, deadline.instant(), &options, Sender::Call(to));
         check_len(&body)?;
 
-        match self.route(name) {
+        let waiting = match self.route(name) {
             Some(MessageRoute::Direct(in_flight, holder)) => {
-                let reply = self.call_actor(&holder, message, body.clone(), deadline).await;
+                let reply =
+                    self.try_call(&holder, message, body.clone(), deadline, Some(&self.shared.timer)).await;
                 match self.check_retry(reply, || options.idempotent && Instant::now() < deadline.instant()) {
-                    Ok(retry) => {
-                        let queue = Arc::clone(in_flight.queue());
-                        self.enqueue(name, &queue, Some(in_flight), item(body).with_retry(retry));
-                    }
+                    Ok(retry) => Waiting::Returned(in_flight, retry),
                     Err(reply) => {
                         in_flight.complete(&reply);
                         return Ok(reply?);
                     }
                 }
             }
-            Some(MessageRoute::Queued(queue)) => self.enqueue(name, &queue, None, item(body)),
-            None if self.may_return(name) => self.resend(name, vec![item(body)]).await,
+            Some(MessageRoute::Queued(queue)) => Waiting::InQueue(queue),
+            None if self.may_return(name) => Waiting::ForName,
             None => return Err(not_registered(name)),
+        };
+
+        // The box keeps the future of all other calls small.
+        Box::pin(self.call_next_holder(name, waiting, message, body, deadline.instant(), &options)).await
+    }
+
+    async fn call_next_holder(
+        &self,
+        name: &Name,
+        waiting: Waiting,
+        message: MessageId,
+        body: Bytes,
+        deadline: Instant,
+        options: &CallOptions,
+    ) -> Result<Bytes, NameFailure> {
+        let (to, result) = oneshot::channel();
+        let item = NameMessage::new(message, body, deadline, options, Sender::Call(to));
+        match waiting {
+            Waiting::Returned(in_flight, retry) => {
+                let queue = Arc::clone(in_flight.queue());
+                self.enqueue(name, &queue, Some(in_flight), item.with_retry(retry));
+            }
+            Waiting::InQueue(queue) => self.enqueue(name, &queue, None, item),
+            Waiting::ForName => self.resend(name, vec![item]).await,
         }
 
         // The task of the queue answers a message after its deadline.
-        match tokio::time::timeout_at(deadline.instant() + REPLY_GRACE, result).await {
+        match tokio::time::timeout_at(deadline + REPLY_GRACE, result).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) | Err(_) => Err(CallError::Timeout { maybe_applied: true }.into()),
         }
@@ -193,9 +219,10 @@ impl Messenger {
         body: Bytes,
         options: CallOptions,
     ) -> Result<(), NameFailure> {
-        let deadline = Deadline::after(options.within).instant();
         check_len(&body)?;
+        let Err(body) = self.cast_here(name, message, body, &options) else { return Ok(()) };
 
+        let deadline = Deadline::after(options.within).instant();
         let route = self.route(name);
         let find = || self.receiver_of(name);
         let receiver = match &route {
@@ -312,23 +339,32 @@ impl Messenger {
         body: Bytes,
         deadline: Deadline,
     ) -> Reply {
+        self.try_call(holder, message, body, deadline, None).await
+    }
+
+    /// Only a call whose deadline has just been set may pass the shared timer.
+    async fn try_call(
+        &self,
+        holder: &ActorAddress,
+        message: MessageId,
+        body: Bytes,
+        deadline: Deadline,
+        timer: Option<&SharedTimer>,
+    ) -> Reply {
         check_len(&body)?;
         if holder.node == self.shared.me {
             let (to, outcome) = oneshot::channel();
-            let delivery = Delivery::local(message, body, deadline.instant(), None, to);
-            self.deliver(holder.actor, delivery);
-            return match tokio::time::timeout_at(deadline.instant(), outcome).await {
-                Ok(Ok(outcome)) => outcome.into_reply(),
-                Ok(Err(_)) => Err(CallError::NotReady),
-                Err(_) => Err(CallError::Timeout { maybe_applied: true }),
-            };
+            self.deliver(holder.actor, Delivery::local(message, body, deadline.instant(), None, to));
+            let mut reply = LocalReply::new(outcome);
+            return poll_fn(|cx| reply.poll(timer, deadline, cx)).await.into_reply();
         }
 
         if let Some(link) = self.shared.links.for_call(holder) {
             let (to, reply) = oneshot::channel();
             let parcel = Parcel { message, body, deadline: deadline.instant(), is_cast: false };
             link.send(holder.actor, parcel, Box::new(|ending: Ending| drop(to.send(ending.reply))));
-            let reply = tokio::time::timeout_at(deadline.instant(), reply).await.ok().and_then(Result::ok);
+            let reply = Box::pin(tokio::time::timeout_at(deadline.instant(), reply));
+            let reply = reply.await.ok().and_then(Result::ok);
             return reply.unwrap_or(Err(CallError::Timeout { maybe_applied: true }));
         }
 
@@ -565,6 +601,14 @@ impl Ending {
 enum MessageRoute {
     Direct(InFlight, ActorAddress),
     Queued(Arc<NameQueue>),
+}
+
+/// The reason why a call waits for the next holder of its name.
+enum Waiting {
+    Returned(InFlight, Retry),
+    InQueue(Arc<NameQueue>),
+    /// The name may be on its way back.
+    ForName,
 }
 
 fn check_len(body: &Bytes) -> Result<(), CallError> {

@@ -60,6 +60,16 @@ struct QueueState {
 }
 
 impl QueueState {
+    #[inline]
+    fn try_send(&mut self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
+        let is_new_instance = self.messages.last_instance() != number;
+        let permit = self.messages.try_send(number)?;
+        if is_new_instance {
+            self.record_target(holder);
+        }
+        Some(permit)
+    }
+
     /// Records the destination of a message.
     fn record_target(&mut self, holder: &ActorAddress) {
         if self.last_node.as_ref() != Some(&holder.node) {
@@ -102,14 +112,31 @@ impl NameQueue {
 
     /// Lets a message pass immediately if none waits.
     pub(super) fn enter(self: &Arc<Self>, number: FencingToken, holder: &ActorAddress) -> Option<InFlight> {
+        let permit = self.lock().try_send(number, holder)?;
+        Some(InFlight::new(Arc::clone(self), permit))
+    }
+
+    /// The same for a cast. Return the permit with [`Self::complete_casts`] or through [`InFlight::of_cast`].
+    #[inline]
+    pub(super) fn enter_cast(&self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
         let mut inner = self.lock();
-        let is_new_instance = inner.messages.last_instance() != number;
-        let permit = inner.messages.try_send(number)?;
-        if is_new_instance {
-            inner.record_target(holder);
+        let permit = inner.try_send(number, holder)?;
+        inner.casts_in_flight += 1;
+        Some(permit)
+    }
+
+    /// These casts have been handled.
+    pub(super) fn complete_casts(&self, permits: impl Iterator<Item = SendPermit>) {
+        let mut inner = self.lock();
+        let mut has_task = false;
+        for permit in permits {
+            inner.casts_in_flight -= 1;
+            has_task = inner.messages.complete(permit, true);
         }
         drop(inner);
-        Some(InFlight::new(Arc::clone(self), permit))
+        if has_task {
+            self.wake();
+        }
     }
 
     /// Adds a message. `in_flight` is its last try, if it has returned from one.
@@ -217,6 +244,11 @@ pub(super) struct InFlight {
 impl InFlight {
     pub(super) const fn new(queue: Arc<NameQueue>, permit: SendPermit) -> Self {
         Self { queue, permit: Some(permit), is_cast: false }
+    }
+
+    /// For a permit of [`NameQueue::enter_cast`].
+    pub(super) const fn of_cast(queue: Arc<NameQueue>, permit: SendPermit) -> Self {
+        Self { queue, permit: Some(permit), is_cast: true }
     }
 
     pub(super) fn mark_cast(&mut self) {

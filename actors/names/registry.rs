@@ -118,7 +118,7 @@ impl Registry {
         let guarded = move |delivery: Delivery| {
             deliver(if delivery.is_cast() { delivery } else { guard_reply(delivery, lease_guard.clone()) });
         };
-        let local = LocalActor::new(Arc::new(guarded), self.shared.clock.unix());
+        let local = LocalActor::hosted(Arc::new(guarded), self.shared.clock.unix());
         self.shared.actors.add(actor, local.with_mailbox(mailbox));
         self.address(actor)
     }

@@ -228,6 +228,22 @@ impl NameTable {
         })?
     }
 
+    /// Lends the parts of a [`SendTarget`] if the name's child runs on `node`. The table is locked meanwhile.
+    #[inline]
+    pub(super) fn with_running_child<T>(
+        &self,
+        name: &Name,
+        node: &NodeBoot,
+        send: impl FnOnce(FencingToken, &ActorAddress, &Arc<NameQueue>) -> Option<T>,
+    ) -> Option<T> {
+        self.read(directory_of(name), |shard| {
+            let entry = shard.entries.get(name)?;
+            let holder =
+                entry.reachable_child().filter(|holder| holder.node == *node && !self.is_silent(node))?;
+            send(entry.number, holder, entry.queue())
+        })?
+    }
+
     /// Returns the claim of a name, even if it has no holder at present.
     pub fn claim(&self, name: &Name) -> Option<Claim> {
         self.read(directory_of(name), |shard| shard.entries.get(name).map(NameEntry::claim))?

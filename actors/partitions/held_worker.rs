@@ -43,7 +43,8 @@ impl Actor for HeldWorker {
                 slot.handle_started(None);
                 *state = Some(slot);
             }
-            PartitionWorkerMsg::Deliver(batch) => {
+            PartitionWorkerMsg::Deliver(ticket) => {
+                let batch = ticket.take();
                 self.waiting.fetch_sub(batch.len(), Ordering::Relaxed);
                 let Some(slot) = state else { return Ok(()) };
 

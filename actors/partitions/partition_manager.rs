@@ -34,6 +34,7 @@ use super::partition_worker::{PartitionWorker, PartitionWorkerMsg};
 use super::promotions::Promotions;
 use super::stop_hooks;
 use super::worker_table::{Mailbox, WorkerSlot, WorkerTable};
+use crate::calls::inbox::Inbox;
 use crate::calls::merging;
 use crate::calls::worker::{KindsByGroup, WorkerInfo, WorkerKind};
 use crate::clock::random_u64;
@@ -313,6 +314,7 @@ impl PartitionManager {
                     state.by_actor.insert(actor.get_id(), partition);
                     mailboxes.push(Mailbox {
                         kind: kind.name.clone(),
+                        inbox: Inbox::new(actor.clone(), PartitionWorkerMsg::Deliver),
                         actor,
                         waiting,
                         watched,

@@ -26,6 +26,7 @@ use crate::alarm::{Alarm, is_timer_due};
 use crate::call_chain;
 use crate::calls::cast_order::CastOrder;
 use crate::calls::delivery::Delivery;
+use crate::calls::inbox::Ticket;
 use crate::calls::merging::MergeCounters;
 use crate::calls::state_machine::ChangeBuffer;
 use crate::calls::worker::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
@@ -41,8 +42,8 @@ const SUSPENDED_TIMER_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Messages of a worker's actor.
 #[derive(Debug)]
 pub enum PartitionWorkerMsg {
-    /// Messages that arrived together. Each receives exactly one answer.
-    Deliver(Vec<Delivery>),
+    /// The next batch of messages. Each receives exactly one answer.
+    Deliver(Ticket<Delivery>),
     /// The worker slot under which the worker replies. This is always the first message.
     AssignSlot(Arc<WorkerSlot>),
     /// The partition is about to stop, and the stop signal is raised. The worker drops the channel once its running handlers
@@ -122,9 +123,9 @@ impl PartitionWorker {
                 slot.set_log(state.log.as_ref());
                 state.slot = Some(slot);
             }
-            PartitionWorkerMsg::Deliver(batch) => match state.life {
-                Life::Running { .. } | Life::Restoring => handled = self.serve(state, batch).await,
-                Life::Pausing { .. } | Life::Starting { .. } | Life::Ended => self.hold(state, batch),
+            PartitionWorkerMsg::Deliver(ticket) => match state.life {
+                Life::Running { .. } | Life::Restoring => handled = self.serve(state, ticket.take()).await,
+                Life::Pausing { .. } | Life::Starting { .. } | Life::Ended => self.hold(state, ticket.take()),
             },
             PartitionWorkerMsg::Alarm => handled = Box::pin(self.handle_alarm(state)).await,
             PartitionWorkerMsg::Finish(done) => {

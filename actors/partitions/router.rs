@@ -56,6 +56,7 @@ use self::state_transfer::StateTransfers;
 use self::unregistered::Unregistered;
 use super::worker_table::WorkerTable;
 use crate::calls::call_durations::CallDurations;
+use crate::calls::local_reply::SharedTimer;
 use crate::calls::worker::{Kinds, KindsByGroup};
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::opaque::Opaque;
@@ -96,6 +97,7 @@ struct RouterParts {
     state_transfers: StateTransfers,
     casts: Casts,
     durations: CallDurations,
+    timer: SharedTimer,
     unregistered: Unregistered,
 }
 
@@ -112,6 +114,7 @@ impl Router {
     ) -> Self {
         let shared = RouterParts {
             me,
+            timer: SharedTimer::new(transport.control_runtime()),
             routing_table: ArcSwap::default(),
             is_without_old_nodes: RoutingTable::default().all_know_movable_ids().into(),
             version: watch::Sender::new(Version::ZERO),

@@ -22,6 +22,7 @@ use tumen_core::partitions::request::CallError;
 use super::partition_worker::PartitionWorkerMsg;
 use super::promotions::Promotions;
 use crate::calls::delivery::Delivery;
+use crate::calls::inbox::Inbox;
 use crate::calls::invariant_monitor::InvariantMonitor;
 use crate::calls::merging::{self, MergeCounters};
 use crate::calls::request_counters::{PartitionCounters, RequestCounters};
@@ -61,6 +62,7 @@ pub struct Mailbox {
     /// Kind of the worker: the `id` of `<partition, epoch, id>`.
     pub kind: Kind,
     pub(super) actor: ActorRef<PartitionWorkerMsg>,
+    pub(super) inbox: Inbox<Delivery, PartitionWorkerMsg>,
     /// Shared with the worker, which subtracts the messages that it takes out.
     pub(super) waiting: Arc<AtomicUsize>,
     pub(super) watched: Watched,
@@ -95,7 +97,7 @@ impl Mailbox {
         if !batch.is_empty() {
             self.waiting.fetch_add(batch.len(), Ordering::Relaxed);
             // A worker that just stopped drops the batch, and each dropped delivery answers its caller.
-            drop(self.actor.cast(PartitionWorkerMsg::Deliver(batch)));
+            drop(self.inbox.put(batch));
         }
         refused
     }

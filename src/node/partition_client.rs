@@ -18,7 +18,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, MessageId, Reply, after_doubt};
 use tumen_core::partitions::routing::RouteError;
-use tumen_core::{ConfigVersion, Epoch, Kind, PartitionId};
+use tumen_core::{ConfigVersion, Epoch, GroupId, Kind, PartitionId};
 
 use super::knowledge::{self, Explained};
 use super::message_names::is_unknown_type;
@@ -60,6 +60,11 @@ impl PartitionClient {
 
     pub(crate) fn partition_of(&self, key: &[u8]) -> Result<PartitionId> {
         check_key(key)?;
+        if let Ok(partition) = self.runtime.router().routing_table().partition_of(GroupId::Users, key) {
+            return Ok(partition);
+        }
+
+        // The snapshot may be newer than the routing table, and it explains a failure.
         let snapshot = self.snapshot().ok_or(RouteError::NoPlan).explained(&self.runtime)?;
         Ok(Partition::for_key(&*snapshot, key)?.id)
     }

@@ -18,8 +18,9 @@ impl Node {
     /// and before this node's later calls.
     ///
     /// After `Ok` this node keeps the message in memory until the worker has handled it, also through moves and restarts.
-    /// A replicated worker applies it once. If a plain worker's node is lost, the one cast on its way is repeated only if that
-    /// does no harm ([`Message::IDEMPOTENT`]). Casts that fail are counted in `tumen_actor_dropped_casts_total`.
+    /// A replicated worker applies it once. If a plain worker's node is lost, the casts on their way are repeated only if that
+    /// does no harm ([`Message::IDEMPOTENT`]). Of other casts only one is on its way to another node, unless the kind
+    /// [streams](crate::Worker::STREAM_CASTS). Casts that fail are counted in `tumen_actor_dropped_casts_total`.
     ///
     /// # Errors
     /// The message was not sent. [`Error::Call`] with [`CallError::Overloaded`](crate::CallError::Overloaded): 16,384 casts
@@ -29,7 +30,7 @@ impl Node {
         let key = key.as_ref();
         let cast = prepare(self, self.partition_client().partition_of(key)?, key, &message)?;
         drop(message);
-        cast()
+        offer(self, cast)
     }
 
     /// Like [`Node::cast`], but waits up to `within` for room. If the future is dropped before it completes, nothing was sent.
@@ -45,7 +46,7 @@ impl Node {
         let key = key.as_ref();
         let cast = prepare(self, self.partition_client().partition_of(key)?, key, &message)?;
         drop(message);
-        wait_for_room(within, cast).await
+        wait_for_room(within, || offer(self, cast.clone())).await
     }
 
     /// Like [`Node::cast`], for the worker of a partition.
@@ -53,9 +54,9 @@ impl Node {
     /// # Errors
     /// As [`Node::cast`]. [`Error::NotFound`]: the partition does not exist.
     pub fn cast_partition<M: Message>(&self, partition: PartitionId, message: M) -> Result<()> {
-        let cast = prepare(self, partition, &[], &message)?;
+        let cast = prepare_for_partition(self, partition, &message)?;
         drop(message);
-        cast()
+        offer(self, cast)
     }
 
     /// Like [`Node::cast_within`], for the worker of a partition.
@@ -68,38 +69,30 @@ impl Node {
         message: M,
         within: Duration,
     ) -> Result<()> {
-        let cast = prepare(self, partition, &[], &message)?;
+        let cast = prepare_for_partition(self, partition, &message)?;
         drop(message);
-        wait_for_room(within, cast).await
+        wait_for_room(within, || offer(self, cast.clone())).await
     }
 }
 
-/// Encodes a message, and returns the function that offers it to the router.
-fn prepare<'a>(
-    node: &'a Node,
-    partition: PartitionId,
-    key: &[u8],
-    message: &dyn AnyMessage,
-) -> Result<impl Fn() -> Result<()> + Send + use<'a>> {
+fn prepare_for_partition(node: &Node, partition: PartitionId, message: &dyn AnyMessage) -> Result<Cast> {
     if partition.group != GroupId::Users {
         return Err(Error::NotFound(format!(
             "the partition {partition} runs none of the application's workers"
         )));
     }
     node.partition_client().check_partition(partition)?;
+    prepare(node, partition, &[], message)
+}
 
+/// Encodes a message.
+fn prepare(node: &Node, partition: PartitionId, key: &[u8], message: &dyn AnyMessage) -> Result<Cast> {
     let EncodedMessage { id, body, message_type, .. } = EncodedMessage::new(node.message_sender(), message)?;
     let key = if message_type.has_key { Bytes::copy_from_slice(key) } else { Bytes::new() };
+    Ok(Cast { partition, key, message: id, body, is_idempotent: message_type.is_idempotent })
+}
 
-    Ok(move || -> Result<()> {
-        node.partition_client().check_served(|| Ok(partition))?;
-        let cast = Cast {
-            partition,
-            key: key.clone(),
-            message: id,
-            body: body.clone(),
-            is_idempotent: message_type.is_idempotent,
-        };
-        node.runtime().router().cast(cast).explained(node.runtime())
-    })
+fn offer(node: &Node, cast: Cast) -> Result<()> {
+    node.partition_client().check_served(|| Ok(cast.partition))?;
+    node.runtime().router().cast(cast).explained(node.runtime())
 }

@@ -26,6 +26,11 @@ pub trait Worker: Sized + Send + 'static {
     /// is never given up.
     const SUPERVISION: Supervision = Supervision::new();
 
+    /// `true` if casts from other nodes travel up to 1,024 at a time, which is many times as fast. If the worker's node or the
+    /// connection is lost, all of those are counted as dropped, in place of one. `#[tumen::worker("kind", stream_casts)]` sets it.
+    /// A replicated worker doesn't need it: its casts travel together, and none is lost.
+    const STREAM_CASTS: bool = false;
+
     /// Registers the messages that are methods. Only for the macro.
     #[doc(hidden)]
     fn register_worker_methods(handlers: WorkerHandlers<Self>) -> WorkerHandlers<Self> {

@@ -176,6 +176,7 @@ where
         queries,
         mode: None,
         can_merge: false,
+        streams_casts: W::STREAM_CASTS,
         supervision: W::SUPERVISION,
         factory: begin,
     })

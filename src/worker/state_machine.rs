@@ -58,6 +58,7 @@ pub(crate) fn replicated_kind<W: Replicated>(
         queries,
         mode: W::MODE,
         can_merge: merge.is_some(),
+        streams_casts: false,
         supervision: W::SUPERVISION,
         factory: begin,
     })

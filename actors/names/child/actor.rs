@@ -7,6 +7,7 @@
 //!
 //! An instance whose handler was interrupted may be half changed. It ends without its hooks.
 
+mod batches;
 mod tasks;
 
 use std::sync::Arc;
@@ -15,10 +16,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::call_chain::{ActorLabel, CallChain, child_label};
-use tumen_core::crashes::fingerprint;
 use tumen_core::ids::Epoch;
 use tumen_core::names::Name;
 use tumen_core::names::directory::VALUE_LEN_MAX;
@@ -29,8 +28,10 @@ use tumen_core::supervision::Activity;
 use super::{ChildControl, ChildFactory, ChildHost, ChildStartInfo, FactoryError};
 use crate::alarm::{Alarm, is_timer_due};
 use crate::calls::delivery::Delivery;
+use crate::calls::inbox::{Inbox, Ticket};
 use crate::cluster::LeaseGuard;
-use crate::names::{NameTable, mailbox};
+use crate::names::NameTable;
+use crate::names::messenger::LocalCasts;
 use crate::supervision::{Failure, Interrupted};
 use crate::tasks::{Owner, Tasks};
 use crate::{call_chain, task};
@@ -40,10 +41,9 @@ const CHECK_AGAIN_EVERY: Duration = Duration::from_secs(1);
 
 /// Messages of a child's actor.
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant, reason = "nearly all messages are deliveries")]
 pub(in crate::names) enum ChildMsg {
-    /// A message. It receives exactly one answer.
-    Deliver(Delivery),
+    /// The next batch of messages.
+    Deliver(Ticket<Arrival>),
     /// A timer may be due, or an operator wants a restart.
     Alarm,
     /// The child must end. If it `moves`, it continues on another node.
@@ -51,6 +51,27 @@ pub(in crate::names) enum ChildMsg {
 }
 
 impl ractor::Message for ChildMsg {}
+
+/// The way into a child's mailbox.
+pub(in crate::names) type ChildInbox = Inbox<Arrival, ChildMsg>;
+
+/// An entry of a child's inbox.
+pub(in crate::names) enum Arrival {
+    /// A message. It receives exactly one answer.
+    Delivery(Delivery),
+    /// Casts of this node that followed each other.
+    Casts(LocalCasts),
+}
+
+/// What an instance does after a message or a timer.
+enum Next {
+    Continue,
+    /// An operator wants the next instance.
+    Restart,
+    /// A handler or a task has requested this end.
+    Exit(Result<(), Failure>),
+    Interrupted(Interrupted),
+}
 
 /// One running child.
 pub(in crate::names) struct ChildActor {
@@ -129,68 +150,114 @@ impl Actor for ChildActor {
         message: ChildMsg,
         state: &mut ChildState,
     ) -> Result<(), ActorProcessingErr> {
-        // A cast is never refused, because its sender would not learn of it.
-        if matches!(&message, ChildMsg::Deliver(delivery) if delivery.is_cast()) && self.refusal().is_some() {
-            state.returns_messages |= !Box::pin(self.wait_until_allowed()).await;
-        }
-        let may_start = || !self.lease_guard.restore_pause().blocks_calls() && !self.control.is_stopping();
-        if state.deferred.is_some()
-            && may_start()
-            && let Some(deferred) = state.deferred.take()
-        {
-            match Box::pin(self.start(&state.label, deferred.start_info)).await {
-                Ok(started) => {
-                    state.host = started;
-                    state.host.handle_started(state.alarm.context().waker().clone());
-                }
-                Err(ChildStartError::Ignored) => myself.stop(None),
-                Err(why) => return Err(why.into()),
+        // The futures are boxed, because ractor copies this one for each message, and an idle child's task has room for it.
+        let next = match message {
+            ChildMsg::Deliver(ticket) => {
+                let label = state.label.clone();
+                let batch = Box::pin(self.handle_batch(&myself, state, ticket.take()));
+                call_chain::scope(label, CallChain::EMPTY, batch).await?
             }
-        }
-        let label = state.label.clone();
-        let handled = match message {
-            ChildMsg::Deliver(_) if state.returns_messages || !self.control.may_begin_handler() => {
-                // The dropped delivery answers.
-                state.returns_messages = true;
-                Ok(())
+            ChildMsg::Alarm => {
+                let label = state.label.clone();
+                call_chain::scope(label, CallChain::EMPTY, Box::pin(self.wake_up(&myself, state))).await?
             }
-            ChildMsg::Deliver(delivery) => {
-                call_chain::scope(label, CallChain::EMPTY, self.handle_delivery(state, delivery)).await
-            }
-            ChildMsg::Alarm => call_chain::scope(label, CallChain::EMPTY, self.handle_alarm(state)).await,
             ChildMsg::Stop { moves } => {
                 Box::pin(self.stop(state, moves)).await?;
                 myself.stop(None);
                 return Ok(());
             }
         };
-        let mut exit = handled.map(|()| state.host.exit_request());
-        if matches!(exit, Ok(None)) && self.tasks.has_news() {
-            exit = Box::pin(self.serve_tasks(state)).await;
+
+        if matches!(next, Next::Continue) {
+            return Ok(());
         }
-        if !matches!(exit, Ok(None)) {
-            Box::pin(self.end_tasks()).await;
-        }
-        let watched = &self.control.watched;
-        match exit.map_err(|why| self.end_with(&why))? {
-            Some(Ok(())) => myself.stop(None),
-            Some(Err(Failure(why))) => {
-                watched.overseer().record_failure(watched.actor(), &why);
-                return Err(why.into());
-            }
-            None if self.control.is_stopping() => {}
-            None if watched.take_restart() => {
-                watched.request_stop();
-                Box::pin(self.run_hooks(&mut *state.host, false)).await;
-                return Err(self.end_with(&Interrupted::Restarted));
-            }
-            None => self.set_alarm(state),
-        }
-        Ok(())
+        Box::pin(self.end(&myself, state, next)).await
     }
 }
 
 impl ChildActor {
+    async fn wake_up(
+        &self,
+        myself: &ActorRef<ChildMsg>,
+        state: &mut ChildState,
+    ) -> Result<Next, ActorProcessingErr> {
+        self.start_if_deferred(myself, state).await?;
+        let handled = self.handle_alarm(state).await;
+        Ok(self.end_turn(state, handled).await)
+    }
+
+    /// Gives the tasks their turn after a message or a timer.
+    async fn end_turn(&self, state: &mut ChildState, handled: Result<(), Interrupted>) -> Next {
+        let mut exit = handled.map(|()| state.host.exit_request());
+        if matches!(exit, Ok(None)) && self.tasks.has_news() {
+            exit = Box::pin(self.serve_tasks(state)).await;
+        }
+
+        match exit {
+            Err(why) => Next::Interrupted(why),
+            Ok(Some(result)) => Next::Exit(result),
+            Ok(None) if self.control.is_stopping() => Next::Continue,
+            Ok(None) if self.control.watched.take_restart() => Next::Restart,
+            Ok(None) => {
+                self.set_alarm(state);
+                Next::Continue
+            }
+        }
+    }
+
+    async fn end(
+        &self,
+        myself: &ActorRef<ChildMsg>,
+        state: &mut ChildState,
+        next: Next,
+    ) -> Result<(), ActorProcessingErr> {
+        let watched = &self.control.watched;
+        match next {
+            Next::Continue => Ok(()),
+            Next::Restart => {
+                watched.request_stop();
+                self.run_hooks(&mut *state.host, false).await;
+                Err(self.end_with(&Interrupted::Restarted))
+            }
+            Next::Exit(Ok(())) => {
+                self.end_tasks().await;
+                myself.stop(None);
+                Ok(())
+            }
+            Next::Exit(Err(Failure(why))) => {
+                self.end_tasks().await;
+                watched.overseer().record_failure(watched.actor(), &why);
+                Err(why.into())
+            }
+            Next::Interrupted(why) => {
+                self.end_tasks().await;
+                Err(self.end_with(&why))
+            }
+        }
+    }
+
+    /// Runs a start that has waited for the end of a restore. Returns whether there was one.
+    async fn start_if_deferred(
+        &self,
+        myself: &ActorRef<ChildMsg>,
+        state: &mut ChildState,
+    ) -> Result<bool, ActorProcessingErr> {
+        if self.lease_guard.restore_pause().blocks_calls() || self.control.is_stopping() {
+            return Ok(false);
+        }
+        let Some(deferred) = state.deferred.take() else { return Ok(false) };
+
+        match Box::pin(self.start(&state.label, deferred.start_info)).await {
+            Ok(started) => {
+                state.host = started;
+                state.host.handle_started(state.alarm.context().waker().clone());
+            }
+            Err(ChildStartError::Ignored) => myself.stop(None),
+            Err(why) => return Err(why.into()),
+        }
+        Ok(true)
+    }
+
     async fn start(
         &self,
         label: &ActorLabel,
@@ -237,76 +304,6 @@ impl ChildActor {
             }
         });
         Box::new(DeferredStart { start_info, _waker: AbortOnDropHandle::new(waker) })
-    }
-
-    /// Reason why no handler may begin on this node now.
-    fn refusal(&self) -> Option<CallError> {
-        if !self.lease_guard.is_open() {
-            return Some(self.lease_guard.refusal());
-        }
-        self.lease_guard.restore_pause().blocks_calls().then_some(CallError::NotReady)
-    }
-
-    /// Waits until a handler may begin. Returns false if the child has to stop before that.
-    async fn wait_until_allowed(&self) -> bool {
-        let stopping = self.control.watched.stop_signal().stopping();
-        tokio::select! {
-            biased;
-            () = stopping => false,
-            () = mailbox::wait_until_allowed(&self.lease_guard) => true,
-        }
-    }
-
-    async fn handle_delivery(
-        &self,
-        state: &mut ChildState,
-        mut delivery: Delivery,
-    ) -> Result<(), Interrupted> {
-        let watched = &self.control.watched;
-        let now = Instant::now();
-        if now >= delivery.deadline {
-            watched.record_overload();
-            delivery.reply(Err(CallError::Timeout { maybe_applied: false }));
-            return Ok(());
-        }
-        if !delivery.is_cast()
-            && let Some(refusal) = self.refusal()
-        {
-            delivery.reply(Err(refusal));
-            return Ok(());
-        }
-        let message = delivery.message;
-        let body = delivery.take_body();
-        let content = if watched.overseer().crashes().is_alert() { fingerprint(&body) } else { 0 };
-        let handler = call_chain::called_by(&delivery.callers, state.host.handle(message, body));
-        let handler = watched.run(Activity::Message(message), handler).content(content);
-        let reply = match handler.answering_by(delivery.deadline).await {
-            Ok(reply) => reply,
-            Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
-            Err(why) => {
-                delivery.reply(Err(why.call_error()));
-                return Err(why);
-            }
-        };
-        if let Err(failure) = &reply {
-            if let Some(kept) = state.host.take_kept_reply() {
-                kept.attach(delivery, watched, &self.lease_guard);
-                self.stop_if_requested(&mut *state.host).await;
-                return Ok(());
-            }
-            if *failure == CallError::Overloaded {
-                watched.record_overload();
-            }
-        }
-        self.stop_if_requested(&mut *state.host).await;
-        // The value is taken first, and the lease is checked afterwards.
-        if self.lease_guard.is_open() {
-            delivery.reply(reply);
-        } else {
-            let maybe_applied = reply.as_ref().map_or_else(CallError::maybe_changed, |_| true);
-            delivery.reply(Err(CallError::Timeout { maybe_applied }));
-        }
-        Ok(())
     }
 
     async fn handle_alarm(&self, state: &mut ChildState) -> Result<(), Interrupted> {

@@ -32,6 +32,11 @@ impl CastReceipt {
         Arc::new(Self { overseer, receiver, stage: Mutex::new(Stage::Offered) })
     }
 
+    /// For a cast whose sender has received `Ok`.
+    pub(super) fn accepted(overseer: Overseer, receiver: Arc<ActorName>) -> Arc<Self> {
+        Arc::new(Self { overseer, receiver, stage: Mutex::new(Stage::Accepted) })
+    }
+
     /// Returns the result for the sender. Later failures are counted.
     pub(super) fn accept(&self) -> Result<(), NameFailure> {
         match std::mem::replace(&mut *self.stage.lock(), Stage::Accepted) {

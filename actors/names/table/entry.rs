@@ -146,6 +146,15 @@ impl NameEntry {
         }
     }
 
+    /// As [`Self::reachable_holder`], only for a child.
+    #[inline]
+    pub(super) fn reachable_child(&self) -> Option<&ActorAddress> {
+        match &self.owner {
+            EntryOwner::Child { child, .. } if self.serves() => child.status.holder(),
+            EntryOwner::Child { .. } | EntryOwner::Plain { .. } => None,
+        }
+    }
+
     #[inline]
     fn serves(&self) -> bool {
         let peer = match &self.owner {

@@ -11,6 +11,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use tokio::task::coop;
 use tokio::time::Instant;
 use tumen_core::Moment;
 use tumen_core::call_chain::CallChain;
@@ -22,7 +23,7 @@ use tumen_core::supervision::Activity;
 use super::life::Life;
 use super::{PartitionWorker, PartitionWorkerState};
 use crate::call_chain;
-use crate::calls::cast_order::CastOrder;
+use crate::calls::cast_order::{BATCH_WITHIN, CastOrder};
 use crate::calls::delivery::Delivery;
 use crate::calls::request_counters::BatchCounters;
 use crate::calls::{ChangeBuffer, RunningWorker};
@@ -40,6 +41,26 @@ pub(super) struct ReadyReply {
     reply: Reply,
 }
 
+/// Whether the replies that are ready may leave.
+#[derive(Clone, Copy)]
+enum Permission {
+    Granted,
+    Fenced,
+    NoLease,
+}
+
+impl Permission {
+    #[inline]
+    fn apply(self, reply: Reply) -> Reply {
+        let has_changed = || reply.as_ref().map_or_else(CallError::maybe_changed, |_| true);
+        match self {
+            Self::Granted => reply,
+            Self::Fenced => Err(CallError::Fenced { changed: has_changed() }),
+            Self::NoLease => Err(CallError::Timeout { maybe_applied: has_changed() }),
+        }
+    }
+}
+
 impl PartitionWorker {
     /// Handles messages that arrived together. An error ends the instance.
     pub(super) async fn serve(
@@ -54,14 +75,7 @@ impl PartitionWorker {
 
         let Some(log) = &state.log else {
             return self
-                .handle_batch(
-                    &mut state.worker,
-                    slot,
-                    &mut batch,
-                    &mut state.ready,
-                    &mut state.cast_order,
-                    &mut context,
-                )
+                .handle_batch(&mut state.worker, slot, &mut batch, &mut state.ready, &mut context)
                 .await;
         };
 
@@ -84,14 +98,16 @@ impl PartitionWorker {
         slot: &WorkerSlot,
         batch: &mut [Delivery],
         ready: &mut Vec<ReadyReply>,
-        cast_order: &mut CastOrder,
         context: &mut BatchContext,
     ) -> Result<(), Interrupted> {
         // The places of an abandoned batch would name other callers.
         ready.clear();
-        for group in batch.chunks_mut(REPLIES_TOGETHER_MAX) {
+        for (number, group) in batch.chunks_mut(REPLIES_TOGETHER_MAX).enumerate() {
+            if number > 0 {
+                context.share_thread(&self.lease_guard).await;
+            }
             self.waiting.fetch_sub(group.len(), Ordering::Relaxed);
-            self.handle_group(worker, slot, group, ready, cast_order, context).await;
+            self.handle_group(worker, slot, group, ready, context).await;
             self.send_ready_replies(slot, group, ready, context);
         }
         context.failure.take().map_or(Ok(()), Err)
@@ -108,20 +124,21 @@ impl PartitionWorker {
         slot: &WorkerSlot,
         group: &mut [Delivery],
         ready: &mut Vec<ReadyReply>,
-        cast_order: &mut CastOrder,
         context: &mut BatchContext,
     ) {
         for at in 0..group.len() {
+            if group[at].is_run() {
+                self.send_ready_replies(slot, group, ready, context);
+                Box::pin(self.handle_run(worker, slot, &mut group[at], context)).await;
+                continue;
+            }
             if let Err(refusal) = self.admit(slot, &group[at], context) {
                 context.reply(&mut group[at], Err(refusal));
                 continue;
             }
 
-            // With an identity, the sender takes this kind for a replicated one. It then sends the cast again, alone.
-            let batch_place = group[at].batch_place.as_deref().copied();
-            if batch_place
-                .is_some_and(|place| group[at].identity.is_some() || !cast_order.admit(context.now, place))
-            {
+            // The sender takes this kind for a replicated one. It then sends the cast again, alone.
+            if group[at].batch_place.is_some() {
                 context.reply(&mut group[at], Err(CallError::NotReady));
                 continue;
             }
@@ -172,17 +189,65 @@ impl PartitionWorker {
             }
 
             let reply = handled.unwrap_or_else(|why| Err(context.handle_interrupted(why)));
-            let is_ok = reply.is_ok();
             ready.push(ReadyReply { at, reply });
-
-            // A cast whose reply is withheld may be repeated, so the next one must not have run.
-            if let Some(place) = batch_place
-                && self.send_ready_replies(slot, group, ready, context)
-                && is_ok
-            {
-                cast_order.handle_succeeded(place);
-            }
         }
+    }
+
+    /// Handles the casts of a run, until one doesn't succeed or the run has had its time. One reading of the clock ends a cast
+    /// and admits the next.
+    async fn handle_run(
+        &self,
+        worker: &mut Box<dyn RunningWorker>,
+        slot: &WorkerSlot,
+        run: &mut Delivery,
+        context: &mut BatchContext,
+    ) {
+        let begun_at = context.now;
+        loop {
+            if let Err(refusal) = self.admit(slot, run, context) {
+                return context.reply(run, Err(refusal));
+            }
+
+            context.counters.record_started();
+            let message = run.message;
+            let body = run.take_body();
+            let content = self.content_of(&body);
+            let key = run.key.take();
+            let handled = {
+                let handler =
+                    pin!(async { begin_handler(&mut **worker, &CallChain::EMPTY, message, key, body).await });
+                self.watched.run(Activity::Message(message), handler).content(content).await
+            };
+
+            let reply = match handled {
+                Ok(Err(failure)) => self.handle_failed_cast(&mut **worker, failure),
+                Ok(reply) => reply,
+                Err(why) => Err(context.handle_interrupted(why)),
+            };
+            context.now = self.lease_guard.now();
+            let reply = self.permission_to_reply(slot, context.now).apply(reply);
+
+            // In the sender's version of the program, a message may belong to another kind.
+            let is_own = |next| next == message || self.kind.messages.iter().any(|(own, _)| *own == next);
+            if reply.is_err() || context.now.since(begun_at) >= BATCH_WITHIN || !run.continue_run(is_own) {
+                return context.reply(run, reply);
+            }
+            context.counters.record_ended(Ending::Answered);
+            context.counters.accept_one();
+            context.share_thread(&self.lease_guard).await;
+        }
+    }
+
+    /// The error of a handler that has kept its reply is void.
+    #[cold]
+    fn handle_failed_cast(&self, worker: &mut dyn RunningWorker, failure: CallError) -> Reply {
+        if let Some(kept) = worker.take_kept_reply() {
+            return kept.end_cast();
+        }
+        if failure == CallError::Overloaded {
+            self.watched.record_overload();
+        }
+        Err(failure)
     }
 
     /// Tells a message that crashes the process from others of its type. That is needed only after a crash.
@@ -216,33 +281,35 @@ impl PartitionWorker {
         }
     }
 
-    /// Sends the replies that are ready, if slot and lease still allow it. `false`: the callers have received errors instead.
+    /// Sends the replies that are ready if slot and lease still allow it, and otherwise errors.
     fn send_ready_replies(
         &self,
         slot: &WorkerSlot,
         deliveries: &mut [Delivery],
         ready: &mut Vec<ReadyReply>,
         context: &mut BatchContext,
-    ) -> bool {
+    ) {
         if ready.is_empty() {
-            return true;
+            return;
         }
 
         context.now = self.lease_guard.now();
-        let may_reply = slot.may_reply();
-        let has_lease =
-            self.lease_guard.is_open_at(context.now) && (!may_reply || self.lease_guard.mark_relied_on());
-
+        let permission = self.permission_to_reply(slot, context.now);
         for ReadyReply { at, reply } in ready.drain(..) {
-            let changed = reply.as_ref().map_or_else(CallError::maybe_changed, |_| true);
-            let reply = match reply {
-                _ if !may_reply => Err(CallError::Fenced { changed }),
-                _ if !has_lease => Err(CallError::Timeout { maybe_applied: changed }),
-                reply => reply,
-            };
-            context.reply(&mut deliveries[at], reply);
+            context.reply(&mut deliveries[at], permission.apply(reply));
         }
-        may_reply && has_lease
+    }
+
+    #[inline]
+    fn permission_to_reply(&self, slot: &WorkerSlot, now: Moment) -> Permission {
+        if !slot.may_reply() {
+            return Permission::Fenced;
+        }
+        if self.lease_guard.is_open_at(now) && self.lease_guard.mark_relied_on() {
+            Permission::Granted
+        } else {
+            Permission::NoLease
+        }
     }
 
     /// Handles the messages of one read for a replicated worker. An error ends the worker, which then restarts from the
@@ -412,6 +479,15 @@ impl BatchContext {
             start_instant: Instant::now(),
             start: now,
             now,
+        }
+    }
+
+    /// Lets other tasks run now and then, as if each step were a message in ractor's mailbox.
+    async fn share_thread(&mut self, lease_guard: &LeaseGuard) {
+        let waits = !coop::has_budget_remaining();
+        coop::consume_budget().await;
+        if waits {
+            self.now = lease_guard.now();
         }
     }
 

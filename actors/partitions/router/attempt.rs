@@ -1,13 +1,11 @@
 //! One attempt of a call: it gets the fence from the routing table, and goes to a local mailbox or over the data lane.
 
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
-use tokio::time::{Sleep, sleep_until};
 use tumen_core::call_chain::{CHAINED, CallChain, worker_label};
 use tumen_core::ids::{GroupId, NodeName, Version};
 use tumen_core::partitions::identity::RequestIdentity;
@@ -23,6 +21,7 @@ use super::receiving::deliver;
 use crate::call_chain;
 use crate::calls::call_details::{CallDetails, WITH_DETAILS};
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
+use crate::calls::local_reply::{LocalReply, SharedTimer};
 use crate::transport::{Deadline, LaneError, Service};
 
 impl Router {
@@ -120,7 +119,7 @@ impl Router {
         delivery.unwrap_key_note();
 
         let Some(delivery) = self.serve_for_slot(header.fence, delivery) else {
-            return PendingReply::Local(reply, None);
+            return PendingReply::Local(LocalReply::new(reply));
         };
 
         let kind = self.kind_for(header.fence.partition.group, delivery.message);
@@ -128,7 +127,7 @@ impl Router {
             Ok((slot, kind)) => deliver(&slot, kind, vec![delivery]),
             Err(failure) => delivery.reply(Err(failure)),
         }
-        PendingReply::Local(reply, None)
+        PendingReply::Local(LocalReply::new(reply))
     }
 
     #[inline(always)]
@@ -143,30 +142,25 @@ impl Router {
 
 /// A call that was sent, with the channel that receives its reply.
 pub(super) enum PendingReply {
-    /// A timer is large and would enlarge the future of every call, so it is boxed.
-    Local(oneshot::Receiver<AttemptOutcome>, Option<Pin<Box<Sleep>>>),
+    Local(LocalReply),
     /// The data lane enforces the deadline for all its callers together.
     Remote(oneshot::Receiver<Result<Bytes, LaneError>>),
 }
 
 impl PendingReply {
     pub(super) fn wait(mut self, deadline: Deadline) -> impl Future<Output = AttemptOutcome> {
-        poll_fn(move |cx| self.poll(deadline, cx))
+        poll_fn(move |cx| self.poll(None, deadline, cx))
     }
 
     #[inline(always)]
-    pub(super) fn poll(&mut self, deadline: Deadline, cx: &mut Context<'_>) -> Poll<AttemptOutcome> {
+    pub(super) fn poll(
+        &mut self,
+        timer: Option<&SharedTimer>,
+        deadline: Deadline,
+        cx: &mut Context<'_>,
+    ) -> Poll<AttemptOutcome> {
         let failure = match self {
-            Self::Local(reply, timer) => match reply.poll_unpin(cx) {
-                Poll::Ready(Ok(outcome)) => return Poll::Ready(outcome),
-                Poll::Ready(Err(_)) => CallError::NotReady,
-                Poll::Pending => {
-                    ready!(
-                        timer.get_or_insert_with(|| Box::pin(sleep_until(deadline.instant()))).poll_unpin(cx)
-                    );
-                    CallError::Timeout { maybe_applied: true }
-                }
-            },
+            Self::Local(reply) => return reply.poll(timer, deadline, cx),
             Self::Remote(reply) => {
                 match ready!(reply.poll_unpin(cx)).unwrap_or(Err(LaneError::Lost { maybe_delivered: true })) {
                     Ok(reply) => return Poll::Ready(delivery::decode(reply)),

@@ -188,7 +188,7 @@ impl Router {
             match progress {
                 CallProgress::Other(rest) => break ready!(rest.as_mut().poll(cx)),
                 CallProgress::FirstTry { version, pending, numbered } => {
-                    let outcome = ready!(pending.poll(deadline, cx));
+                    let outcome = ready!(pending.poll(Some(&self.shared.timer), deadline, cx));
                     if let AttemptOutcome::Reply(Ok(body)) | AttemptOutcome::ReplyWithPosition { body, .. } =
                         &outcome
                         && numbered.as_mut().is_none_or(|(slot, _)| slot.try_finish(body.len()))

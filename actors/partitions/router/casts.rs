@@ -1,14 +1,17 @@
-//! This node's casts to workers. Each is sent as a call, so it follows its partition, and replicated state applies it once.
+//! This node's casts to workers. Each stays in its line until it has ended, so it follows its partition, and replicated state
+//! applies it once.
 //!
 //! ```text
-//!  cast ─▶ line of its worker ─ one task, one cast or batch at a time ─▶ call, repeated while nothing changed
+//!  cast ─▶ line of its worker ─┬─ a plain worker of this node ─▶ a run, straight into its mailbox
+//!                              └─ otherwise, or after a failure ─▶ a task: a run, a batch or one call, repeated while nothing changed
 //!  call ─▶ waits for the casts that are in that line
 //! ```
 //!
-//! A worker may return one message and handle the next. So outside a [`batch`] only one cast is on its way, or it could be
-//! overtaken.
+//! A worker may return one message and handle the next. So outside a [`run`] or a [`batch`] only one cast is on its way, or it
+//! could be overtaken.
 
 mod batch;
+mod run;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -31,10 +34,11 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{ActorName, Role};
 
 use self::batch::{BATCH_LEN_MAX, BATCHES_KIB_MAX};
+use self::run::{FailedTry, RUN_LEN_MAX};
 use super::{Call, CallOptions, Router, Target};
 use crate::calls::drop_reason::DropReason;
 use crate::partitions::worker_table::MAILBOX_LEN_MAX;
-use crate::{task, watch};
+use crate::watch;
 
 /// Limit of the bytes in one line, which holds as many casts as a mailbox.
 const LINE_BYTES_MAX: usize = 32 << 20;
@@ -70,6 +74,7 @@ pub(super) struct Casts {
     /// Changed under the lock of the lines. Each call reads it.
     bytes: AtomicUsize,
     all_read_batches: AtomicBool,
+    all_read_runs: AtomicBool,
     /// In KiB.
     batch_room: Semaphore,
     stopped: CancellationToken,
@@ -91,7 +96,14 @@ struct Line {
     casts: VecDeque<Cast>,
     bytes: usize,
     accepted: u64,
-    ended: watch::Sender<u64>,
+    /// The number of casts that have ended. Created for the first call that waits.
+    ended: Option<watch::Sender<u64>>,
+}
+
+/// The most casts that a line sends at once. Each follows the number that the worker took last.
+struct Pace {
+    batch_len: usize,
+    run_len: usize,
 }
 
 impl Cast {
@@ -110,6 +122,7 @@ impl Casts {
             lines: Mutex::default(),
             bytes: AtomicUsize::new(0),
             all_read_batches: AtomicBool::new(false),
+            all_read_runs: AtomicBool::new(false),
             batch_room: Semaphore::new(BATCHES_KIB_MAX),
             stopped: CancellationToken::new(),
             runtime: Handle::current(),
@@ -123,26 +136,33 @@ impl Casts {
 
     pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
         self.all_read_batches.store(snapshot.all_have(Feature::Batches), Ordering::Relaxed);
+        self.all_read_runs.store(snapshot.all_have(Feature::CastRuns), Ordering::Relaxed);
     }
 
     fn all_read_batches(&self) -> bool {
         self.all_read_batches.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the cast is the first of its line, and so needs a task.
+    fn all_read_runs(&self) -> bool {
+        self.all_read_runs.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the cast is the first of its line.
     fn accept(&self, id: LineId, cast: Cast) -> Result<bool, CallError> {
         if self.stopped.is_cancelled() {
             return Err(CallError::NoPartition("this node has stopped; nothing was sent".into()));
         }
 
         let mut lines = self.lines.lock();
-        let is_full = |line: &Line| line.casts.len() >= MAILBOX_LEN_MAX || line.bytes >= LINE_BYTES_MAX;
-        if self.bytes.load(Ordering::Relaxed) >= NODE_BYTES_MAX || lines.get(&id).is_some_and(is_full) {
+        if self.bytes.load(Ordering::Relaxed) >= NODE_BYTES_MAX {
+            return Err(CallError::Overloaded);
+        }
+        let line = lines.entry(id).or_default();
+        if line.casts.len() >= MAILBOX_LEN_MAX || line.bytes >= LINE_BYTES_MAX {
             return Err(CallError::Overloaded);
         }
 
-        self.bytes.fetch_add(cast.size(), Ordering::Relaxed);
-        let line = lines.entry(id).or_default();
+        self.bytes.store(self.bytes.load(Ordering::Relaxed) + cast.size(), Ordering::Relaxed);
         line.bytes += cast.size();
         line.accepted += 1;
         line.casts.push_back(cast);
@@ -159,18 +179,29 @@ impl Casts {
         first
     }
 
-    fn remove_first(&self, id: LineId) {
+    fn first(&self, id: LineId) -> Option<Cast> {
+        self.lines.lock().get(&id)?.casts.front().cloned()
+    }
+
+    fn remove_first(&self, id: LineId, count: usize) {
         let mut lines = self.lines.lock();
         let Some(line) = lines.get_mut(&id) else { return };
-        let Some(ended) = line.casts.pop_front() else { return };
-        self.bytes.fetch_sub(ended.size(), Ordering::Relaxed);
-        line.bytes -= ended.size();
-        line.ended.send_replace(line.accepted - line.casts.len() as u64);
+        let count = count.min(line.casts.len());
+        let bytes: usize = line.casts.drain(..count).map(|cast| cast.size()).sum();
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        line.bytes -= bytes;
+        if let Some(ended) = &line.ended {
+            ended.send_replace(line.accepted - line.casts.len() as u64);
+        }
     }
 
     /// Waits for the casts that are in the line now.
     async fn wait_for(&self, id: LineId) {
-        let line = self.lines.lock().get(&id).map(|line| (line.ended.subscribe(), line.accepted));
+        let subscribe = |line: &mut Line| {
+            let ended = line.accepted - line.casts.len() as u64;
+            (line.ended.get_or_insert_with(|| watch::Sender::new(ended)).subscribe(), line.accepted)
+        };
+        let line = self.lines.lock().get_mut(&id).map(subscribe);
         if let Some((mut ended, accepted)) = line {
             drop(ended.wait_for(|ended| *ended >= accepted).await);
         }
@@ -190,7 +221,7 @@ impl Router {
             self.shared.lease_guard.overseer().record_overload(&self.receiver_of(id));
         }
         if accepted? {
-            task::spawn_on(&casts.runtime, self.clone().run_line(id));
+            self.continue_line(id);
         }
         Ok(())
     }
@@ -224,24 +255,36 @@ impl Router {
         })
     }
 
-    async fn run_line(self, id: LineId) {
+    /// Sends the casts of a line, until it is empty or needs no task.
+    async fn run_line(self, id: LineId, failed: Option<FailedTry>) {
         let casts = &self.shared.casts;
-        let mut len_max = BATCH_LEN_MAX;
-        while let Some(first) = casts.first_or_end(id) {
-            if casts.stopped.run_until_cancelled(self.send_next(id, &first, &mut len_max)).await.is_none() {
+        if let Some(failed) = failed {
+            // If the node has stopped, the loop counts the cast.
+            casts.stopped.run_until_cancelled(self.finish_first_cast(id, failed)).await;
+        }
+
+        let mut pace = Pace { batch_len: BATCH_LEN_MAX, run_len: RUN_LEN_MAX };
+        while !self.send_run_here(id)
+            && let Some(first) = casts.first_or_end(id)
+        {
+            if casts.stopped.run_until_cancelled(self.send_next(id, &first, &mut pace)).await.is_none() {
                 self.end_first_cast(id, Err(DropReason::SenderStopped));
             }
         }
     }
 
-    /// Ends at least the first cast of a line. `len_max` follows the number of casts that the worker takes at once.
-    async fn send_next(&self, id: LineId, first: &Cast, len_max: &mut usize) {
-        if let Some(batch) = self.next_batch(id, *len_max) {
+    /// Ends at least the first cast of a line.
+    async fn send_next(&self, id: LineId, first: &Cast, pace: &mut Pace) {
+        if self.stream_run(id, &mut pace.run_len).await {
+            return;
+        }
+
+        if let Some(batch) = self.next_batch(id, pace.batch_len) {
             let ended = self.send_batch(id, &batch.casts).await;
-            *len_max = if ended < batch.casts.len() {
-                (*len_max / 2).max(2)
+            pace.batch_len = if ended < batch.casts.len() {
+                (pace.batch_len / 2).max(2)
             } else {
-                (*len_max * 2).min(BATCH_LEN_MAX)
+                (pace.batch_len * 2).min(BATCH_LEN_MAX)
             };
             if ended > 0 {
                 return;
@@ -256,7 +299,7 @@ impl Router {
         if let Err(reason) = sent {
             reason.count(self.shared.lease_guard.overseer(), &self.receiver_of(id));
         }
-        self.shared.casts.remove_first(id);
+        self.shared.casts.remove_first(id, 1);
     }
 
     async fn send_cast(&self, cast: &Cast) -> Result<(), DropReason> {

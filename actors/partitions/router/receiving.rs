@@ -105,8 +105,7 @@ impl Serve for Router {
 impl Router {
     /// Returns the worker slot for a call if its fence is current and the lease is valid.
     pub(super) fn admit_slot(&self, fence: Fence, now: Moment) -> Result<Arc<WorkerSlot>, CallError> {
-        let slot = self.shared.worker_table.slot(fence.partition).filter(|slot| slot.is_open());
-        let Some(slot) = slot.filter(|slot| slot.fence() == fence) else {
+        let Some(slot) = self.open_slot(fence) else {
             // The sender must update its table (`Stale`) if its fence is older than the one that this node knows, or if
             // another node is the primary of that fence. Otherwise this node has not applied the snapshot or started
             // the workers yet (`NotReady`).
@@ -127,6 +126,12 @@ impl Router {
             return Err(self.shared.lease_guard.refusal());
         }
         Ok(slot)
+    }
+
+    /// Returns the worker slot of this fence, if it admits messages.
+    #[inline]
+    pub(super) fn open_slot(&self, fence: Fence) -> Option<Arc<WorkerSlot>> {
+        self.shared.worker_table.slot(fence.partition).filter(|slot| slot.is_open() && slot.fence() == fence)
     }
 
     /// True if this message changes a replicated worker. A caller that takes it for a query would retry it after a failover,

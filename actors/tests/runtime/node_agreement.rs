@@ -105,6 +105,7 @@ fn failing_kinds(tries: &Arc<Mutex<Vec<Instant>>>) -> Kinds {
         queries: Vec::new(),
         mode: None,
         can_merge: false,
+        streams_casts: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Unreplicated(start),
     };

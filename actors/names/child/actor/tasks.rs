@@ -24,7 +24,7 @@ impl ChildActor {
                 call_chain::scope(
                     state.label.clone(),
                     CallChain::EMPTY,
-                    self.handle_delivery(state, message.into()),
+                    self.handle_delivery(state, &mut message.into()),
                 )
                 .await?;
                 if self.tasks.has_news() {

@@ -1,10 +1,7 @@
-//! Sends several casts to a worker without waiting for each answer.
+//! Sends several casts to a replicated worker without waiting for each answer.
 //!
 //! Only the first tries travel together. The worker runs a cast only if the one before it has succeeded, so after a refusal
 //! the rest has not run. Casts whose outcome is unknown keep their numbers, and are repeated one at a time.
-//!
-//! Casts to a plain worker can't be repeated, so a lost node would take a whole batch with it. They form batches only on the
-//! worker's own node.
 
 use tokio::sync::SemaphorePermit;
 use tumen_core::ids::Version;
@@ -16,7 +13,6 @@ use crate::calls::call_details::CallDetails;
 use crate::calls::cast_order::{BatchPlace, IN_BATCH};
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::drop_reason::DropReason;
-use crate::calls::worker::DuplicateHandling;
 use crate::partitions::router::attempt::PendingReply;
 use crate::partitions::router::client_session::{NumberedAttempt, NumberedSlot, SessionUse};
 use crate::partitions::router::receiving::is_refused_unseen;
@@ -37,8 +33,7 @@ pub(super) struct Batch<'a> {
 }
 
 struct FirstTry<'a> {
-    /// `None` for a plain worker.
-    numbered: Option<NumberedSlot<'a>>,
+    numbered: NumberedSlot<'a>,
     version: Version,
     pending: PendingReply,
 }
@@ -53,7 +48,7 @@ impl Router {
 
         let mut batch = Batch { casts: Vec::new(), room: Vec::new() };
         for cast in casts.lines.lock().get(&id)?.casts.iter().take(len_max) {
-            if !self.changes_replicated_worker(cast.message) && !self.is_for_plain_worker_here(cast) {
+            if !self.changes_replicated_worker(cast.message) {
                 break;
             }
             let Ok(room) = casts.batch_room.try_acquire_many(cast.size().div_ceil(1024) as u32) else {
@@ -89,24 +84,8 @@ impl Router {
             let cast = &casts[ended];
             let call = self.call_of(cast);
             let remaining = Deadline::after(ANSWER_WITHIN);
-            let reply = if let Some(numbered) = numbered {
-                let first_try = NumberedAttempt { numbered, ended: (version, outcome) };
-                self.execute_exactly_once(&call, remaining, Some(first_try)).await
-            } else {
-                match outcome.into_reply() {
-                    Err(failure) => {
-                        self.retry(
-                            &call,
-                            DuplicateHandling::AppliedTwice,
-                            remaining.instant(),
-                            version,
-                            failure,
-                        )
-                        .await
-                    }
-                    reply => reply,
-                }
-            };
+            let first_try = NumberedAttempt { numbered, ended: (version, outcome) };
+            let reply = self.execute_exactly_once(&call, remaining, Some(first_try)).await;
             self.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
 
             let sent = match reply {
@@ -130,26 +109,12 @@ impl Router {
             let body = BatchPlace { batch, index }.wrap(&with_details);
             let call = self.new_call(Target::Partition(cast.partition), IN_BATCH, body, cast.options(), None);
 
-            let numbered = if self.changes_replicated_worker(cast.message) {
-                self.try_acquire_slot_for(SessionUse::Casts(id))
-            } else {
-                None
-            };
-            if numbered.is_none() && !self.is_for_plain_worker_here(cast) {
-                break;
-            }
-
-            let identity = numbered.as_ref().map(|(_, request)| RequestIdentity::Numbered(*request));
+            let Some(numbered) = self.try_acquire_slot_for(SessionUse::Casts(id)) else { break };
+            let identity = Some(RequestIdentity::Numbered(numbered.1));
             let (version, Ok(pending)) = self.send_attempt(&call, identity, deadline) else { break };
             tries.push(FirstTry { numbered, version, pending });
         }
         tries
-    }
-
-    fn is_for_plain_worker_here(&self, cast: &Cast) -> bool {
-        let table = self.shared.routing_table.load();
-        self.shared.kinds.users.known_handling(cast.message) == Some(DuplicateHandling::AppliedTwice)
-            && table.primary_of(cast.partition).is_ok_and(|route| *route.primary == self.shared.me)
     }
 }
 

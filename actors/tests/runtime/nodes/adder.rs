@@ -51,6 +51,7 @@ pub fn kinds() -> Kinds {
         queries: vec![count()],
         mode: None,
         can_merge: false,
+        streams_casts: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
@@ -60,6 +61,7 @@ pub fn kinds() -> Kinds {
         queries: Vec::new(),
         mode: Some(Mode::Async),
         can_merge: false,
+        streams_casts: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };

@@ -80,6 +80,7 @@ pub fn kinds() -> Kinds {
         queries: vec![all(), size()],
         mode: None,
         can_merge: true,
+        streams_casts: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
@@ -89,6 +90,7 @@ pub fn kinds() -> Kinds {
         queries: Vec::new(),
         mode: None,
         can_merge: false,
+        streams_casts: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };

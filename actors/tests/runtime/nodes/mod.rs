@@ -72,6 +72,7 @@ pub fn kinds() -> Kinds {
         queries: Vec::new(),
         mode: None,
         can_merge: false,
+        streams_casts: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Unreplicated(start),
     };

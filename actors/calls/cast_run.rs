@@ -1,0 +1,79 @@
+//! A run: casts to a plain worker that travel as one message, with one answer.
+//!
+//! The worker sees the first cast, and takes the next one only after a success. So the answer is the number of those
+//! successes and the reply to the cast that followed them. No later cast has run.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tumen_core::partitions::request::{MessageId, Reply};
+
+use crate::codec;
+
+/// Type of a message that consists of packed casts. The value must never change.
+pub(crate) const CAST_RUN: MessageId = MessageId(0x7475_6d65_6e2e_6372);
+
+/// The casts of a run that its worker has not seen yet.
+#[derive(Debug)]
+pub(crate) struct CastRun {
+    packed: Bytes,
+    pub(super) succeeded: u32,
+}
+
+/// One cast of a run.
+pub(super) struct RunCast {
+    pub(super) message: MessageId,
+    /// Empty if the cast has none.
+    pub(super) key: Bytes,
+    pub(super) body: Bytes,
+}
+
+/// The answer to a run.
+pub(crate) struct RunReport {
+    pub(crate) succeeded: usize,
+    /// The reply to the cast after those, without its body.
+    pub(crate) last: Reply,
+}
+
+impl CastRun {
+    pub(super) const fn new(packed: Bytes) -> Self {
+        Self { packed, succeeded: 0 }
+    }
+
+    /// Appends one cast.
+    pub(crate) fn pack(into: &mut BytesMut, message: MessageId, key: &[u8], body: &[u8]) {
+        into.put_u64_le(message.0);
+        into.put_u32_le(key.len() as u32);
+        into.put_u32_le(body.len() as u32);
+        into.extend_from_slice(key);
+        into.extend_from_slice(body);
+    }
+
+    /// Removes the next cast, if `is_wanted` accepts its type. `None` also if the rest is malformed.
+    #[inline]
+    pub(super) fn take_next(&mut self, is_wanted: impl FnOnce(MessageId) -> bool) -> Option<RunCast> {
+        let mut rest = &self.packed[..];
+        let message = MessageId(rest.try_get_u64_le().ok()?);
+        let key_len = rest.try_get_u32_le().ok()? as usize;
+        let body_len = rest.try_get_u32_le().ok()? as usize;
+        if key_len.saturating_add(body_len) > rest.len() || !is_wanted(message) {
+            return None;
+        }
+
+        self.packed.advance(self.packed.len() - rest.len());
+        let key = if key_len == 0 { Bytes::new() } else { self.packed.split_to(key_len) };
+        Some(RunCast { message, key, body: self.packed.split_to(body_len) })
+    }
+
+    /// Returns the encoded [`RunReport`].
+    pub(super) fn report(&self, last: Reply) -> Bytes {
+        codec::pack(&(self.succeeded, last.err()))
+    }
+}
+
+impl RunReport {
+    /// Decodes the answer to a run of `len` casts. `None`: it is malformed.
+    pub(crate) fn decode(bytes: &[u8], len: usize) -> Option<Self> {
+        let (succeeded, failure): (u32, Option<_>) = codec::decode(bytes, bytes.len()).ok()?;
+        let succeeded = succeeded as usize;
+        (succeeded < len).then(|| Self { succeeded, last: failure.map_or(Ok(Bytes::new()), Err) })
+    }
+}

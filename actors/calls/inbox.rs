@@ -1,0 +1,113 @@
+//! Gathers the messages for one actor in batches. A message in ractor's mailbox costs more than a short handler, so that
+//! mailbox holds only one [`Ticket`] for each batch.
+//!
+//! ```text
+//!  put ─┬─ the last batch has room ─▶ joins it
+//!       └─ otherwise ─▶ a new batch, and a ticket to the actor ─┬─ take ────▶ the oldest batch
+//!                                                               └─ dropped ─▶ so is that batch
+//! ```
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use ractor::{ActorRef, MessagingErr};
+
+/// No message joins a batch of this length. The actor's timers and orders run between batches.
+const BATCH_LEN_MAX: usize = 64;
+
+type Batches<T> = Mutex<VecDeque<Vec<T>>>;
+
+/// Sends items `T` to an actor with messages `M`. Clones share the batches.
+pub(crate) struct Inbox<T, M> {
+    batches: Arc<Batches<T>>,
+    actor: ActorRef<M>,
+    wrap: fn(Ticket<T>) -> M,
+}
+
+/// The right to take one batch.
+pub struct Ticket<T>(Option<Arc<Batches<T>>>);
+
+/// The ticket that an ended actor has refused. Dropping it drops a batch, whose messages answer their senders: hold no lock then.
+#[must_use = "drop it where no lock is held"]
+pub(crate) struct Refused<M> {
+    _error: Option<MessagingErr<M>>,
+}
+
+impl<T, M: ractor::Message> Inbox<T, M> {
+    pub(crate) fn new(actor: ActorRef<M>, wrap: fn(Ticket<T>) -> M) -> Self {
+        Self { batches: Arc::default(), actor, wrap }
+    }
+
+    /// Adds items behind all earlier ones.
+    pub(crate) fn put(&self, mut items: Vec<T>) -> Refused<M> {
+        let mut batches = self.batches.lock();
+        match batches.back_mut() {
+            Some(last) if last.len() + items.len() <= BATCH_LEN_MAX => {
+                last.append(&mut items);
+                Refused { _error: None }
+            }
+            _ => self.begin_batch(batches, items),
+        }
+    }
+
+    /// Adds the item that `make` returns. `make` receives the last item that waits, and may add to that one instead.
+    #[inline]
+    pub(crate) fn put_with(&self, make: impl FnOnce(Option<&mut T>) -> Option<T>) -> Refused<M> {
+        let mut batches = self.batches.lock();
+        let Some(item) = make(batches.back_mut().and_then(|last| last.last_mut())) else {
+            return Refused { _error: None };
+        };
+
+        match batches.back_mut() {
+            Some(last) if last.len() < BATCH_LEN_MAX => {
+                last.push(item);
+                Refused { _error: None }
+            }
+            _ => self.begin_batch(batches, vec![item]),
+        }
+    }
+
+    fn begin_batch(&self, mut batches: MutexGuard<'_, VecDeque<Vec<T>>>, items: Vec<T>) -> Refused<M> {
+        batches.push_back(items);
+        // Under the lock: whoever joins this batch and then stops the actor must find the ticket in the mailbox.
+        let ticket = Ticket(Some(Arc::clone(&self.batches)));
+        Refused { _error: self.actor.cast((self.wrap)(ticket)).err() }
+    }
+}
+
+impl<T> Ticket<T> {
+    /// Returns the oldest batch.
+    pub(crate) fn take(mut self) -> Vec<T> {
+        self.take_once()
+    }
+
+    fn take_once(&mut self) -> Vec<T> {
+        self.0.take().and_then(|batches| batches.lock().pop_front()).unwrap_or_default()
+    }
+}
+
+impl<T> Drop for Ticket<T> {
+    fn drop(&mut self) {
+        self.take_once();
+    }
+}
+
+impl<T, M> Clone for Inbox<T, M> {
+    fn clone(&self) -> Self {
+        Self { batches: Arc::clone(&self.batches), actor: self.actor.clone(), wrap: self.wrap }
+    }
+}
+
+impl<T, M> fmt::Debug for Inbox<T, M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Inbox")
+    }
+}
+
+impl<T> fmt::Debug for Ticket<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Ticket")
+    }
+}

@@ -1,0 +1,213 @@
+//! Runs the handlers of the messages that have waited for a child, and replies only while its node has a lease.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use ractor::{ActorProcessingErr, ActorRef};
+use tokio::task::coop;
+use tokio::time::Instant;
+use tumen_core::call_chain::CallChain;
+use tumen_core::crashes::fingerprint;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Activity;
+
+use super::{Arrival, ChildActor, ChildMsg, ChildState, Next};
+use crate::call_chain;
+use crate::calls::delivery::Delivery;
+use crate::names::child::ChildHost;
+use crate::names::mailbox;
+use crate::names::messenger::LocalCasts;
+use crate::supervision::{Interrupted, Run};
+
+impl ChildActor {
+    /// Handles messages until the instance has to end. The others are dropped, which returns them to their senders.
+    pub(super) async fn handle_batch(
+        &self,
+        myself: &ActorRef<ChildMsg>,
+        state: &mut ChildState,
+        mut batch: Vec<Arrival>,
+    ) -> Result<Next, ActorProcessingErr> {
+        for (at, arrival) in batch.iter_mut().enumerate() {
+            if at > 0 {
+                coop::consume_budget().await;
+            }
+            let next = match arrival {
+                Arrival::Casts(casts) => Box::pin(self.handle_casts(myself, state, casts)).await?,
+                Arrival::Delivery(delivery) => {
+                    if state.deferred.is_some() || (delivery.is_cast() && self.refusal().is_some()) {
+                        Box::pin(self.prepare(myself, state, delivery.is_cast())).await?;
+                    }
+                    let mut handled = Ok(());
+                    if self.may_begin(state) {
+                        handled = self.handle_delivery(state, delivery).await;
+                    } else {
+                        delivery.reply_in_place(Err(CallError::NotReady));
+                    }
+                    self.end_turn(state, handled).await
+                }
+            };
+            if !matches!(next, Next::Continue) {
+                return Ok(next);
+            }
+        }
+        Ok(Next::Continue)
+    }
+
+    /// Handles casts of this node. One reading of the clock ends a cast and admits the next, unless the child waits between them.
+    async fn handle_casts(
+        &self,
+        myself: &ActorRef<ChildMsg>,
+        state: &mut ChildState,
+        casts: &mut LocalCasts,
+    ) -> Result<Next, ActorProcessingErr> {
+        let mut has_lease = false;
+        while casts.has_next() {
+            has_lease = has_lease || self.lease_guard.is_open();
+            if !has_lease || state.deferred.is_some() || self.lease_guard.restore_pause().blocks_calls() {
+                Box::pin(self.prepare(myself, state, true)).await?;
+            }
+            if !self.may_begin(state) {
+                break;
+            }
+
+            let (message, body) = casts.begin_next();
+            let handled = self.begin_handler(&mut *state.host, &CallChain::EMPTY, message, body).await;
+            let reply = match handled {
+                Ok(Err(failure)) => self.handle_failed_cast(&mut *state.host, failure),
+                Ok(reply) => reply,
+                Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
+                Err(why) => {
+                    casts.end(Err(why.call_error()));
+                    return Ok(Next::Interrupted(why));
+                }
+            };
+            self.stop_if_requested(&mut *state.host).await;
+
+            has_lease = self.lease_guard.is_open();
+            casts.end(if has_lease { reply.map(drop) } else { Err(without_lease(&reply)) });
+
+            has_lease &= !self.tasks.has_news() && coop::has_budget_remaining();
+            let next = self.end_turn(state, Ok(())).await;
+            if !matches!(next, Next::Continue) {
+                return Ok(next);
+            }
+            coop::consume_budget().await;
+        }
+        Ok(Next::Continue)
+    }
+
+    pub(super) async fn handle_delivery(
+        &self,
+        state: &mut ChildState,
+        delivery: &mut Delivery,
+    ) -> Result<(), Interrupted> {
+        let watched = &self.control.watched;
+        if !delivery.is_cast() {
+            if Instant::now() >= delivery.deadline {
+                watched.record_overload();
+                delivery.reply_in_place(Err(CallError::Timeout { maybe_applied: false }));
+                return Ok(());
+            }
+            if let Some(refusal) = self.refusal() {
+                delivery.reply_in_place(Err(refusal));
+                return Ok(());
+            }
+        }
+
+        let body = delivery.take_body();
+        let handler = self.begin_handler(&mut *state.host, &delivery.callers, delivery.message, body);
+        let reply = match handler.answering_by(delivery.deadline).await {
+            Ok(reply) => reply,
+            Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
+            Err(why) => {
+                delivery.reply_in_place(Err(why.call_error()));
+                return Err(why);
+            }
+        };
+
+        if let Err(failure) = &reply {
+            if let Some(kept) = state.host.take_kept_reply() {
+                kept.attach(delivery.detach(), watched, &self.lease_guard);
+                self.stop_if_requested(&mut *state.host).await;
+                return Ok(());
+            }
+            if *failure == CallError::Overloaded {
+                watched.record_overload();
+            }
+        }
+        self.stop_if_requested(&mut *state.host).await;
+
+        // The value is taken first, and the lease is checked afterwards.
+        let has_lease = self.lease_guard.is_open();
+        delivery.reply_in_place(if has_lease { reply } else { Err(without_lease(&reply)) });
+        Ok(())
+    }
+
+    #[inline]
+    fn begin_handler<'a>(
+        &'a self,
+        host: &'a mut dyn ChildHost,
+        callers: &CallChain,
+        message: MessageId,
+        body: Bytes,
+    ) -> Run<'a, BoxFuture<'a, Reply>> {
+        let watched = &self.control.watched;
+        let content = if watched.overseer().crashes().is_alert() { fingerprint(&body) } else { 0 };
+        let handler = call_chain::called_by(callers, host.handle(message, body));
+        watched.run(Activity::Message(message), handler).content(content)
+    }
+
+    /// The error of a handler that has kept its reply is void.
+    #[cold]
+    fn handle_failed_cast(&self, host: &mut dyn ChildHost, failure: CallError) -> Reply {
+        if let Some(kept) = host.take_kept_reply() {
+            return kept.end_cast();
+        }
+        if failure == CallError::Overloaded {
+            self.control.watched.record_overload();
+        }
+        Err(failure)
+    }
+
+    /// Returns whether the next message may be handled. Once one has returned to its sender, no later one may overtake it.
+    #[inline]
+    fn may_begin(&self, state: &mut ChildState) -> bool {
+        state.returns_messages |= !self.control.may_begin_handler();
+        !state.returns_messages
+    }
+
+    /// Runs a start that has waited for a restore. Before that, a cast waits until a handler may begin: it is never refused,
+    /// because its sender would not learn of it.
+    async fn prepare(
+        &self,
+        myself: &ActorRef<ChildMsg>,
+        state: &mut ChildState,
+        is_cast: bool,
+    ) -> Result<(), ActorProcessingErr> {
+        loop {
+            if is_cast && self.refusal().is_some() {
+                tokio::select! {
+                    biased;
+                    () = self.control.watched.stop_signal().stopping() => state.returns_messages = true,
+                    () = mailbox::wait_until_allowed(&self.lease_guard) => {}
+                }
+            }
+            // The lease may end during a start.
+            if !self.start_if_deferred(myself, state).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reason why no handler may begin on this node now.
+    fn refusal(&self) -> Option<CallError> {
+        if !self.lease_guard.is_open() {
+            return Some(self.lease_guard.refusal());
+        }
+        self.lease_guard.restore_pause().blocks_calls().then_some(CallError::NotReady)
+    }
+}
+
+/// The answer that replaces a reply if the lease has ended.
+fn without_lease(reply: &Reply) -> CallError {
+    CallError::Timeout { maybe_applied: reply.as_ref().map_or_else(CallError::maybe_changed, |_| true) }
+}

@@ -1,0 +1,164 @@
+//! Casts to a child on this node. They go straight into its inbox, where those that follow each other share one entry. Only a
+//! cast that fails, or that its child never handles, takes the way of other messages from there.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tumen_core::names::Name;
+use tumen_core::names::queue::SendPermit;
+use tumen_core::partitions::request::{CallError, MessageId};
+
+use super::dropped::CastReceipt;
+use super::{Ending, Messenger, MessengerParts};
+use crate::calls::mailbox::Mailbox;
+use crate::names::child::Arrival;
+use crate::names::queue::{InFlight, NameMessage, NameQueue, Sender};
+use crate::partitions::router::CallOptions;
+use crate::transport::Deadline;
+
+/// Casts of this node to one name, in order. Dropping this hands the unhandled ones back to the name's queue.
+pub(in crate::names) struct LocalCasts {
+    messenger: Messenger,
+    name: Name,
+    queue: Arc<NameQueue>,
+    mailbox: Arc<Mailbox>,
+    within: Duration,
+    /// See [`NameMessage::may_repeat`].
+    deadline: Instant,
+    casts: Vec<LocalCast>,
+    /// Number of casts whose handlers have begun.
+    begun: usize,
+    /// True while the last of those has not ended.
+    is_handling: bool,
+}
+
+struct LocalCast {
+    /// `None` after a failure.
+    permit: Option<SendPermit>,
+    message: MessageId,
+    body: Bytes,
+    is_idempotent: bool,
+}
+
+impl Messenger {
+    /// Puts a cast into the inbox of a child on this node, if there is room and nothing waits before it. Otherwise it returns
+    /// the body.
+    pub(super) fn cast_here(
+        &self,
+        name: &Name,
+        message: MessageId,
+        mut body: Bytes,
+        options: &CallOptions,
+    ) -> Result<(), Bytes> {
+        let MessengerParts { me, table, actors, lease_guard, .. }: &MessengerParts = &self.shared;
+        let put = table.with_running_child(name, me, |number, holder, queue| {
+            if !lease_guard.is_open() {
+                return None;
+            }
+            actors.with_inbox(holder.actor, |inbox, mailbox| {
+                if !mailbox.grow() {
+                    return None;
+                }
+                let Some(permit) = queue.enter_cast(number, holder) else {
+                    mailbox.shrink(1);
+                    return None;
+                };
+
+                let body = std::mem::take(&mut body);
+                let cast =
+                    LocalCast { permit: Some(permit), message, body, is_idempotent: options.idempotent };
+                Some(inbox.put_with(|last| match last {
+                    Some(Arrival::Casts(last)) if Arc::ptr_eq(&last.queue, queue) => {
+                        last.casts.push(cast);
+                        None
+                    }
+                    _ => Some(Arrival::Casts(LocalCasts::new(self, name, queue, mailbox, options, cast))),
+                }))
+            })
+        });
+        put.map(drop).ok_or(body)
+    }
+}
+
+impl LocalCasts {
+    fn new(
+        messenger: &Messenger,
+        name: &Name,
+        queue: &Arc<NameQueue>,
+        mailbox: &Arc<Mailbox>,
+        options: &CallOptions,
+        first: LocalCast,
+    ) -> Self {
+        Self {
+            messenger: messenger.clone(),
+            name: name.clone(),
+            queue: Arc::clone(queue),
+            mailbox: Arc::clone(mailbox),
+            within: options.within,
+            deadline: Deadline::after(options.within).instant(),
+            casts: vec![first],
+            begun: 0,
+            is_handling: false,
+        }
+    }
+
+    pub(in crate::names) const fn has_next(&self) -> bool {
+        self.begun < self.casts.len()
+    }
+
+    /// Returns the next cast for its handler. [`Self::end`] must follow.
+    #[inline]
+    pub(in crate::names) fn begin_next(&mut self) -> (MessageId, Bytes) {
+        let cast = &mut self.casts[self.begun];
+        self.begun += 1;
+        self.is_handling = true;
+        self.mailbox.shrink(1);
+
+        let body = if cast.is_idempotent { cast.body.clone() } else { std::mem::take(&mut cast.body) };
+        (cast.message, body)
+    }
+
+    /// Records the result of the cast that began last.
+    #[inline]
+    pub(in crate::names) fn end(&mut self, result: Result<(), CallError>) {
+        self.is_handling = false;
+        match result {
+            Ok(()) => self.casts[self.begun - 1].body = Bytes::new(),
+            Err(failure) => self.fail(self.begun - 1, failure),
+        }
+    }
+
+    /// Lets the messenger queue a cast again, or count it as dropped.
+    #[cold]
+    fn fail(&mut self, at: usize, failure: CallError) {
+        let LocalCast { permit, message, body, is_idempotent } = &mut self.casts[at];
+        let Some(permit) = permit.take() else { return };
+        let in_flight = InFlight::of_cast(Arc::clone(&self.queue), permit);
+
+        let find = || self.mailbox.owner().unwrap_or_else(|| self.messenger.receiver_of(&self.name));
+        let overseer = self.messenger.shared.lease_guard.overseer().clone();
+        let receipt = CastReceipt::accepted(overseer, self.queue.receiver(find));
+
+        let options = CallOptions { within: self.within, idempotent: *is_idempotent, idempotency_key: None };
+        let mut item =
+            NameMessage::new(*message, std::mem::take(body), self.deadline, &options, Sender::Cast(receipt));
+        item.keeps_place = true;
+        self.messenger.handle_ending(&self.name, in_flight, item, Ending::of(Err(failure)));
+    }
+}
+
+impl Drop for LocalCasts {
+    fn drop(&mut self) {
+        if self.is_handling {
+            self.end(Err(CallError::Timeout { maybe_applied: true }));
+        }
+        self.queue.complete_casts(self.casts[..self.begun].iter_mut().filter_map(|cast| cast.permit.take()));
+
+        self.mailbox.shrink(self.casts.len() - self.begun);
+        for at in self.begun..self.casts.len() {
+            self.fail(at, CallError::NotReady);
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Sends the casts for a plain worker in [runs](crate::calls::cast_run), one run at a time.
+//!
+//! A run for this node goes straight into the mailbox, and its answer sends the next one: it needs no task and no timer. If
+//! another node is lost, nobody knows how much of a run it has handled. So other nodes receive runs only of casts that can be
+//! repeated, or whose kind accepts that loss.
+
+use bytes::BytesMut;
+use tumen_core::ids::Version;
+use tumen_core::partitions::request::CallError;
+
+use super::{ANSWER_WITHIN, Cast, LineId, is_passing};
+use crate::calls::cast_run::{CAST_RUN, CastRun, RunReport};
+use crate::calls::delivery::{AttemptOutcome, Delivery};
+use crate::calls::drop_reason::DropReason;
+use crate::calls::worker::{DuplicateHandling, WorkerKind};
+use crate::partitions::router::receiving::deliver;
+use crate::partitions::router::{Router, Target};
+use crate::task;
+use crate::trace::{self, Outcome};
+use crate::transport::Deadline;
+
+/// Maximum number of casts in a run.
+pub(super) const RUN_LEN_MAX: usize = 1024;
+/// Limit of the sizes of the casts that follow the first one of a run.
+const RUN_BYTES_MAX: usize = 256 << 10;
+
+/// The first casts of a line.
+struct Run {
+    first: Cast,
+    /// The others.
+    packed: BytesMut,
+    len: usize,
+}
+
+/// The failure of a line's first cast in a run.
+pub(super) struct FailedTry {
+    /// Version of the routing table that the run used.
+    version: Version,
+    failure: CallError,
+}
+
+impl Router {
+    /// Continues a line that has nothing on its way.
+    pub(super) fn continue_line(&self, id: LineId) {
+        if !self.send_run_here(id) {
+            self.spawn_line(id, None);
+        }
+    }
+
+    fn spawn_line(&self, id: LineId, failed: Option<FailedTry>) {
+        task::spawn_on(&self.shared.casts.runtime, self.clone().run_line(id, failed));
+    }
+
+    /// Returns false if the worker is not a plain one that serves on this node. Otherwise the line has ended, or the run's
+    /// answer continues it.
+    pub(super) fn send_run_here(&self, id: LineId) -> bool {
+        // A traced cast has a span, which its task enters.
+        if self.plain_kind_of(id).is_none() || trace::is_enabled() || self.shared.casts.stopped.is_cancelled()
+        {
+            return false;
+        }
+        let table = self.shared.routing_table.load();
+        let version = table.version();
+        let slot = table.fence_of(id.partition).ok().and_then(|fence| self.open_slot(fence));
+        drop(table);
+        let Some((slot, kind)) = slot.zip(id.kind) else { return false };
+        if !self.shared.lease_guard.is_open() {
+            return false;
+        }
+
+        let Some(Run { first, packed, len }) = self.next_run(id, RUN_LEN_MAX, |_, _| true) else {
+            return true;
+        };
+        let deadline = Deadline::after(ANSWER_WITHIN);
+        let router = self.clone();
+        let on_answer = move |outcome: AttemptOutcome| {
+            let report = read_report(outcome, len)
+                .unwrap_or_else(|failure| RunReport { succeeded: 0, last: Err(failure) });
+            match router.end_run(id, report, version, deadline) {
+                None => router.continue_line(id),
+                failed => router.spawn_line(id, failed),
+            }
+        };
+
+        let delivery =
+            Delivery::with_callback(first.message, first.body, deadline.instant(), Box::new(on_answer));
+        deliver(&slot, kind, vec![delivery.into_run(first.key, packed.freeze())]);
+        true
+    }
+
+    /// Sends the next casts of a line to their primary, if several may travel together. Returns whether any has ended.
+    /// `len_max` follows the number of casts that the worker takes at once.
+    pub(super) async fn stream_run(&self, id: LineId, len_max: &mut usize) -> bool {
+        let casts = &self.shared.casts;
+        let Some(kind) = self.plain_kind_of(id) else { return false };
+        if !casts.all_read_runs() {
+            return false;
+        }
+
+        // After a loss a run is repeated or dropped as a whole.
+        let may_follow = |first: &Cast, next: &Cast| {
+            first.size() <= RUN_BYTES_MAX
+                && first.is_idempotent == next.is_idempotent
+                && (first.is_idempotent || kind.streams_casts)
+        };
+        let Some(Run { first, packed, len }) = self.next_run(id, *len_max, may_follow) else { return false };
+        if len == 1 {
+            return false;
+        }
+
+        let mut body = BytesMut::with_capacity(first.size() + packed.len());
+        CastRun::pack(&mut body, first.message, &first.key, &first.body);
+        body.extend_from_slice(&packed);
+        let Ok(_room) = casts.batch_room.try_acquire_many(body.len().div_ceil(1024) as u32) else {
+            return false;
+        };
+
+        let deadline = Deadline::after(ANSWER_WITHIN);
+        let call =
+            self.new_call(Target::Partition(id.partition), CAST_RUN, body.freeze(), first.options(), None);
+        let (version, Ok(pending)) = self.send_attempt(&call, None, deadline) else { return false };
+
+        match read_report(pending.wait(deadline).await, len) {
+            Ok(report) => {
+                let taken = report.succeeded + 1;
+                *len_max = RUN_LEN_MAX.min(2 * if taken < len { taken } else { *len_max });
+                if let Some(failed) = self.end_run(id, report, version, deadline) {
+                    self.finish_first_cast(id, failed).await;
+                }
+                true
+            }
+            Err(failure) if failure.maybe_changed() && !first.is_idempotent => {
+                (0..len).for_each(|_| self.end_first_cast(id, Err(DropReason::of(&failure))));
+                true
+            }
+            Err(_) => false,
+        }
+    }
+
+    /// Repeats the first cast of a line if that is safe and may help, and ends it.
+    pub(super) async fn finish_first_cast(&self, id: LineId, FailedTry { version, failure }: FailedTry) {
+        let Some(cast) = self.shared.casts.first(id) else { return };
+        let deadline = Deadline::after(ANSWER_WITHIN);
+        let call = self.call_of(&cast);
+        let reply =
+            self.retry(&call, DuplicateHandling::AppliedTwice, deadline.instant(), version, failure).await;
+        self.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
+
+        let sent = match reply {
+            Ok(_) => Ok(()),
+            Err(failure) if is_passing(&failure) => self.send_cast(&cast).await,
+            Err(failure) => Err(DropReason::of(&failure)),
+        };
+        self.end_first_cast(id, sent);
+    }
+
+    /// Packs the first casts of a line. Without one, the line ends.
+    fn next_run(&self, id: LineId, len_max: usize, may_follow: impl Fn(&Cast, &Cast) -> bool) -> Option<Run> {
+        let mut lines = self.shared.casts.lines.lock();
+        let mut casts = lines.get(&id)?.casts.iter();
+        let Some(first) = casts.next() else {
+            lines.remove(&id);
+            return None;
+        };
+
+        let mut run = Run { first: first.clone(), packed: BytesMut::new(), len: 1 };
+        let mut size = 0;
+        for cast in casts.take(len_max - 1) {
+            size += cast.size();
+            if size > RUN_BYTES_MAX || !may_follow(first, cast) {
+                break;
+            }
+            CastRun::pack(&mut run.packed, cast.message, &cast.key, &cast.body);
+            run.len += 1;
+        }
+        Some(run)
+    }
+
+    /// Removes the casts that have succeeded. Returns the failure of the next one.
+    fn end_run(
+        &self,
+        id: LineId,
+        report: RunReport,
+        version: Version,
+        deadline: Deadline,
+    ) -> Option<FailedTry> {
+        let succeeded = report.succeeded + usize::from(report.last.is_ok());
+        if succeeded > 0 {
+            self.durations().record_times(Outcome::Ok, deadline.elapsed(), succeeded as u64);
+            self.shared.casts.remove_first(id, succeeded);
+        }
+        report.last.err().map(|failure| FailedTry { version, failure })
+    }
+
+    fn plain_kind_of(&self, id: LineId) -> Option<&WorkerKind> {
+        self.shared.kinds.users.iter().nth(id.kind?).filter(|kind| !kind.is_replicated())
+    }
+}
+
+/// An error concerns the whole run: it has not reached its worker, or its answer is lost.
+fn read_report(outcome: AttemptOutcome, len: usize) -> Result<RunReport, CallError> {
+    RunReport::decode(&outcome.into_reply()?, len).ok_or(CallError::Timeout { maybe_applied: true })
+}
