@@ -162,6 +162,7 @@ async fn preferences_yield_to_failures_and_a_placement_sees_labels() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/full runs it"]
 async fn a_singleton_follows_its_declared_labels_and_keeps_them_in_the_arbiters_copy() {
     let requiring = |label: &'static str| {
         move |node: Builder| {

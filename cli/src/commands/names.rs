@@ -291,7 +291,12 @@ pub(super) fn run_children(
     match &args.command {
         None => show(&client.get(&args.list.path(root))?, json, child_table),
         Some(ChildrenCommand::List(list)) => show(&client.get(&list.path(root))?, json, child_table),
-        Some(ChildrenCommand::Start(start)) => show(&client.post(root, &start.request())?, json, start_text),
+        Some(ChildrenCommand::Start(start)) => {
+            if !start.needs().is_empty() {
+                check_knows_labels(client)?;
+            }
+            show(&client.post(root, &start.request())?, json, start_text)
+        }
         Some(ChildrenCommand::Stop(NameArgs { name, .. })) => {
             client.delete(&name_path(root, name))?;
             print_line(if json {
@@ -309,6 +314,16 @@ pub(super) fn run_children(
             show(&client.post_text(&format!("{}/echo", name_path(root, name)), text)?, json, echo_text)
         }
     }
+}
+
+/// An older node would ignore the fields for labels, and start the child on any node.
+fn check_knows_labels(client: &Client) -> Result<(), CliError> {
+    if client.get::<Json>("/config")?.value.get("labels").is_some() {
+        return Ok(());
+    }
+    let why =
+        "labels and preferred zones need tumen 0.1.8 on all nodes; nothing changed; retry after the upgrade";
+    Err(CliError::Unexpected { url: client.base().to_owned(), why: why.to_owned() })
 }
 
 fn name_path(root: &str, name: &str) -> String {
