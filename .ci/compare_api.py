@@ -8,6 +8,7 @@ Behaviour and the output of macros aren't seen.
 """
 
 import json
+import re
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -207,6 +208,14 @@ class Api:
         return found | {f"tumen::prelude: only {', '.join(prelude)}"}
 
 
+def requires_less(released: str, current: str) -> bool:
+    """Whether both promises are about one trait, which has only gained defaults for required items."""
+    before, after = (re.fullmatch(r"(.*): requires only (.*?) and (.*)", promise) for promise in (released, current))
+    if not before or not after or before.group(1, 3) != after.group(1, 3):
+        return False
+    return set(re.findall(r"\w+", after[2])) <= set(re.findall(r"\w+", before[2]))
+
+
 def problems(released: Api, current: Api) -> Iterator[str]:
     for path, item in released.exports.items():
         if item and (successor := current.exports.get(path)):
@@ -219,6 +228,8 @@ def problems(released: Api, current: Api) -> Iterator[str]:
         subject = promise.partition(": ")[0]
         bounds = WIDENED.get("::".join(subject.split("::")[-2:]))
         if bounds and promise.replace(*bounds) in kept:
+            continue
+        if any(requires_less(promise, new) for new in added):
             continue
         yield "\n    now ".join([f"broken: {promise}", *(new for new in added if new.startswith(f"{subject}: "))])
     for promise in added:
