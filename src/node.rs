@@ -131,7 +131,7 @@ pub use self::{
     name_client::{ChildInfo, Registration},
     name_events::NameEvent,
     names::ChildCounts,
-    partition::{Partition, PartitionStats, Replicas},
+    partition::{Location, Partition, PartitionStats, Replicas},
     replica_reads::ReplicaRead,
     replicas::{ReplicaComparison, SyncTask},
     secrets::SecretsReloaded,

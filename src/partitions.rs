@@ -20,4 +20,6 @@ pub use tumen_core::partitions::routing::RouteError;
 pub use tumen_core::{Epoch, GroupId, PartitionId};
 
 #[doc(inline)]
-pub use crate::node::{Partition, PartitionStats, ReplicaRead, Replicas, WithPosition, WorkerRegistration};
+pub use crate::node::{
+    Location, Partition, PartitionStats, ReplicaRead, Replicas, WithPosition, WorkerRegistration,
+};

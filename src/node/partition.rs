@@ -1,12 +1,15 @@
 //! A partition, as a snapshot and the node's knowledge of its validity describe it.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use tumen_core::cluster::local_view::LocalView;
+use tumen_core::cluster::snapshot::{Assignment, Snapshot};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::{Epoch, GroupId, NodeName, PartitionId};
 
+use super::cluster_view::ClusterView;
 use crate::error::{Error, Result};
 use crate::worker::check_key;
 
@@ -47,6 +50,15 @@ pub struct Replicas {
     pub replica_nodes: Vec<NodeName>,
     /// `true` if there is no snapshot yet. The result then contains only this node, and no writes are possible.
     pub provisional: bool,
+}
+
+/// The nodes that held a partition when [`Node::locate`](crate::Node::locate) was called. It shares the node's snapshot, so
+/// neither the lookup nor its methods allocate memory.
+#[derive(Clone)]
+pub struct Location {
+    known: ClusterView,
+    /// The snapshot has this partition among those of the users.
+    index: u32,
 }
 
 impl Partition {
@@ -117,10 +129,63 @@ impl Partition {
     pub(crate) fn for_key<'a>(view: impl Into<LocalView<'a>>, key: &[u8]) -> Result<Self> {
         check_key(key)?;
         let view = view.into();
-        let spec = &view.snapshot().users().spec;
-        let index = spec.partitioner.partition_of(key, spec.partitions).map_err(RouteError::from)?;
-        Self::of(view, index).ok_or_else(|| RouteError::NoPlan.into())
+        Self::of(view, index_of_key(view.snapshot(), key)?).ok_or_else(|| RouteError::NoPlan.into())
     }
+}
+
+impl Location {
+    /// Finds one of the users' partitions by its index.
+    pub(super) fn of(known: ClusterView, index: u32) -> Option<Self> {
+        known.view().snapshot().assignment(PartitionId::user(index))?;
+        Some(Self { known, index })
+    }
+
+    /// Finds the partition of a key that has a valid length.
+    pub(super) fn for_key(known: ClusterView, key: &[u8]) -> Result<Self> {
+        let index = index_of_key(known.view().snapshot(), key)?;
+        Self::of(known, index).ok_or_else(|| RouteError::NoPlan.into())
+    }
+
+    /// Returns the id of the partition.
+    pub const fn id(&self) -> PartitionId {
+        PartitionId::user(self.index)
+    }
+
+    /// Returns the epoch of the partition. It rises each time the primary changes.
+    pub fn epoch(&self) -> Epoch {
+        self.assignment().epoch
+    }
+
+    /// Returns the primary node. `None` as in [`Partition::primary_node`].
+    pub fn primary_node(&self) -> Option<&NodeName> {
+        self.known.view().primary(self.assignment()).map(|member| member.name())
+    }
+
+    /// Returns the nodes that hold the other replicas.
+    pub fn replica_nodes(&self) -> impl Iterator<Item = &NodeName> {
+        self.known.view().replicas(self.assignment()).map(|member| member.name())
+    }
+
+    fn assignment(&self) -> &Assignment {
+        &self.known.view().snapshot().users().assignments[self.index as usize]
+    }
+}
+
+// The derived form would print the whole snapshot.
+impl fmt::Debug for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Location")
+            .field("id", &self.id())
+            .field("epoch", &self.epoch())
+            .field("primary_node", &self.primary_node())
+            .field("replica_nodes", &self.replica_nodes().collect::<Vec<_>>())
+            .finish()
+    }
+}
+
+fn index_of_key(snapshot: &Snapshot, key: &[u8]) -> Result<u32> {
+    let spec = &snapshot.users().spec;
+    Ok(spec.partitioner.partition_of(key, spec.partitions).map_err(RouteError::from)?)
 }
 
 impl PartitionStats {

@@ -9,7 +9,7 @@ use tumen_core::{NodeName, PartitionId, Version};
 
 use super::admin::Admin;
 use super::handle::Node;
-use super::partition::{Partition, PartitionStats, Replicas};
+use super::partition::{Location, Partition, PartitionStats, Replicas};
 use crate::error::{Error, Result};
 use crate::worker::check_key;
 
@@ -30,6 +30,21 @@ impl Node {
     pub fn partition_for_key(&self, key: impl AsRef<[u8]>) -> Result<Partition> {
         check_key(key.as_ref())?;
         Partition::for_key(self.cluster().require_view()?.view(), key.as_ref())
+    }
+
+    /// Like [`Node::partition_for_key`], but allocates no memory.
+    ///
+    /// ```no_run
+    /// # fn f(node: tumen::Node) -> tumen::Result<()> {
+    /// let is_local = node.locate("ann")?.primary_node() == Some(node.name());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Node::partition_for_key`].
+    pub fn locate(&self, key: impl AsRef<[u8]>) -> Result<Location> {
+        check_key(key.as_ref())?;
+        Location::for_key(self.cluster().require_view()?, key.as_ref())
     }
 
     /// Returns the nodes that this node considers alive, sorted. They always include this node.
@@ -83,15 +98,22 @@ impl Admin<'_> {
     /// There is no such partition.
     pub fn get_replicas(self, index: u32) -> Result<Replicas> {
         let partitions = self.node.config().partitions;
-        let missing = || Error::NotFound(format!("there is no partition {}", PartitionId::user(index)));
         let Some(known) = self.node.cluster().view() else {
             let primary_node = Some(self.node.name().clone());
             let alone = Replicas { primary_node, replica_nodes: Vec::new(), provisional: true };
-            return if index < partitions { Ok(alone) } else { Err(missing()) };
+            return if index < partitions { Ok(alone) } else { Err(no_partition(index)) };
         };
         let Partition { primary_node, replica_nodes, .. } =
-            Partition::of(known.view(), index).ok_or_else(missing)?;
+            Partition::of(known.view(), index).ok_or_else(|| no_partition(index))?;
         Ok(Replicas { primary_node, replica_nodes, provisional: false })
+    }
+
+    /// Like [`Admin::get_replicas`], but allocates no memory, and has no provisional result.
+    ///
+    /// # Errors
+    /// There is no such partition, or no snapshot yet.
+    pub fn locate(self, index: u32) -> Result<Location> {
+        Location::of(self.node.cluster().require_view()?, index).ok_or_else(|| no_partition(index))
     }
 
     /// Returns the results of all requests that partitions on this node have received since it started. Each request that a
@@ -110,4 +132,8 @@ impl Admin<'_> {
     pub fn replication_mode(self) -> Mode {
         self.node.snapshot().map_or(self.node.config().mode, |snapshot| snapshot.users().spec.mode)
     }
+}
+
+fn no_partition(index: u32) -> Error {
+    Error::NotFound(format!("there is no partition {}", PartitionId::user(index)))
 }
