@@ -68,6 +68,11 @@ impl ChildActor {
             if !self.may_begin(state) {
                 break;
             }
+            // A cast that has begun gives up its body, so it could not return from a child that has not started.
+            if state.deferred.is_some() {
+                state.returns_messages = self.control.is_stopping();
+                continue;
+            }
 
             let (message, body) = casts.begin_next();
             let handled = self.begin_handler(&mut *state.host, &CallChain::EMPTY, message, body).await;
