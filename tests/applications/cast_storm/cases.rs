@@ -247,11 +247,11 @@ async fn a_node_that_is_killed_within_a_run_costs_a_streaming_kind_that_run_and_
     let streaming = Way::remote(&cluster, Target::Streaming).await;
     let idempotent = Way::remote(&cluster, Target::Mixed).await;
     for number in 0..COUNT {
-        let act = if number < 100 { Act::Wait(MILLI) } else { Act::Return };
+        let act = if number == 50 { Act::Wait(SECOND) } else { Act::Return };
         streaming.cast(number, act).unwrap();
         idempotent.cast(number, act).unwrap();
     }
-    until("the runs have begun", || streaming.begun() >= 50).await;
+    until("the runs have begun", || streaming.begun() > 50 && idempotent.begun() > 50).await;
     cluster.kill(streaming.host).await;
 
     streaming.call(COUNT, Act::Return, 30 * SECOND).await.unwrap();
