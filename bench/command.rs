@@ -142,7 +142,7 @@ fn format_children(figures: &children::Figures) -> String {
         None => "not measured, because it did not occur in this run".to_owned(),
     };
     let kill_text = |times| median_text(times, "slowest");
-    format!(
+    let mut text = format!(
         "starts: {:.1} k/s (1,024 at once)\nkill -9, time until the next reply:\n  a singleton: {}\n  a singleton and its directory: {}\n  all of {} children: {}\nplanned move, time without a reply: {}",
         figures.starts_per_s / 1e3,
         kill_text((figures.singleton_ms, figures.singleton_worst_ms)),
@@ -150,7 +150,17 @@ fn format_children(figures: &children::Figures) -> String {
         figures.children,
         kill_text((figures.children_ms, figures.children_worst_ms)),
         median_text((figures.move_ms, figures.move_worst_ms), "longest")
-    )
+    );
+
+    for set in &figures.shards {
+        text += &format!(
+            "\na set of {} shards, time until all reply:\n  after a resize: {}\n  after kill -9: {}",
+            set.count,
+            kill_text((set.resize_ms, set.resize_worst_ms)),
+            kill_text((set.failover_ms, set.failover_worst_ms)),
+        );
+    }
+    text
 }
 
 /// The benchmarks.
@@ -180,7 +190,7 @@ enum Bench {
     Config,
     /// Publish to eight subscribers in two other processes and call all of them, compared with the groups of ractor_cluster.
     Pubsub,
-    /// Children: start time, and time from a node's death or a move to their next reply.
+    /// Children and shards: start time, and time from a node's death, a move or a resize to their next reply.
     Children,
     /// Writes of 64 bytes on three nodes, by mode and number of replicas, compared with a bare RPC over as many hops and
     /// with fsync.

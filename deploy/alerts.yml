@@ -42,6 +42,11 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations: { summary: "Actors of kind {{ $labels.kind }} are in trouble ({{ $labels.trouble }}). Run tumen actors." }
+      - alert: TumenShardsMissing
+        expr: tumen_shards_running < tumen_shards_wanted
+        for: 2m
+        labels: { severity: warning }
+        annotations: { summary: "Shards of the set {{ $labels.set }} do not run. Run tumen shards." }
       - alert: TumenDegraded
         expr: tumen_health > 0
         for: 10m

@@ -1,12 +1,13 @@
-//! One loop for each partition follows a file and counts its lines. Offset and counts change together in replicated state,
-//! so each line counts once, whatever fails.
+//! A set of shards follows 12 files and counts their lines. An entity for each file changes offset and counts together, so each
+//! line counts once, whatever fails and whichever shard reads the file after a resize.
 //!
 //! ```sh
 //! mkdir shards && HTTP_ADDR=127.0.0.1:8101 cargo run --example consumer
 //! echo tea >> shards/2.log
-//! touch shards/2.panic    # the loop of this shard panics once
+//! touch shards/2.panic    # the loop of this file panics once
 //! touch shards/2.reads    # each of its reads is listed here
 //! curl http://127.0.0.1:8101/shards/2
+//! tumen shards resize files 4 --http http://127.0.0.1:8101    # each shard now follows three files
 //! ```
 //!
 //! All nodes need the same folder, which `SHARDS` names.
@@ -17,18 +18,17 @@ use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use tumen::Myself;
 use tumen::axum::{Json, Router, extract, routing::get};
 use tumen::config::LogFormat;
 use tumen::prelude::*;
-use tumen::{Myself, PartitionId};
 
-/// The cluster spreads partitions evenly, so it gets exactly one for each shard.
-const SHARD_COUNT: u32 = 12;
+const FILE_COUNT: u32 = 12;
 const BATCH_LEN: usize = 500;
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Default, Serialize, Deserialize)]
-struct Shard {
+struct Tally {
     offset: u64,
     counts: BTreeMap<String, u64>,
 }
@@ -36,27 +36,30 @@ struct Shard {
 #[derive(Serialize, Deserialize)]
 struct Batch {
     lines: Vec<String>,
+    /// Offset of the first line.
+    start: u64,
     /// Offset behind the last line.
     end: u64,
 }
 
-#[tumen::worker("shard", replicated)]
-impl Shard {
-    fn on_start(&mut self, cx: &mut Context<Self>) -> Result<()> {
-        let file = cx.get::<PathBuf>()?.join(format!("{}.log", cx.partition().index));
-        let reader = format!("{} {:?}", cx.node(), SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
-        cx.spawn("follow", follow(file, self.offset, reader, cx.myself()))
-    }
+#[tumen::entity("tally")]
+impl Tally {
+    /// Returns the offset at which the reader continues.
+    fn add(&mut self, batch: Batch) -> u64 {
+        // The last batch of a dead reader may arrive after its successor has begun.
+        if batch.start != self.offset {
+            return self.offset;
+        }
 
-    fn apply(&mut self, batch: Batch) {
-        self.offset = batch.end;
         for line in batch.lines {
             *self.counts.entry(line).or_default() += 1;
         }
+        self.offset = batch.end;
+        self.offset
     }
 
-    fn count(&mut self, cx: &mut Context<Self>, batch: Batch) -> Result<()> {
-        cx.commit(self, batch)
+    fn offset(&self) -> u64 {
+        self.offset
     }
 
     fn counts(&self) -> BTreeMap<String, u64> {
@@ -64,26 +67,44 @@ impl Shard {
     }
 }
 
-/// After any error the worker restarts, and its next loop begins at the stored offset.
+struct Consumer;
+
+#[tumen::child("consumer")]
+impl Consumer {
+    fn start(cx: &mut ChildContext<Self>) -> Result<Self> {
+        let shard = cx.shard().ok_or_else(|| Error::rejected("a consumer runs only as a shard"))?;
+        for number in (0..FILE_COUNT).filter(|number| number % shard.count() == shard.index()) {
+            let file = cx.get::<PathBuf>()?.join(format!("{number}.log"));
+            let following = follow(number, file, cx.node_handle().clone(), cx.myself());
+            cx.spawn(&format!("follow {number}"), following)?;
+        }
+        Ok(Self)
+    }
+}
+
+/// After any error the shard restarts, and its next loop begins at the stored offset.
 #[tumen::fallible]
-async fn follow(file: PathBuf, mut offset: u64, reader: String, shard: Myself<Shard>) -> Result<()> {
+async fn follow(number: u32, file: PathBuf, node: Node, shard: Myself<Consumer>) -> Result<()> {
+    let reader = format!("{} {:?}", node.name(), SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+    let tally = node.entity::<Tally>(number.to_string());
+    let mut offset = tally.offset().await?;
+
     while !shard.is_stopping() {
         // Short reads of a local file. A slow source needs an asynchronous client.
         let batch = read(&file, offset)?;
         demonstrate(&file, &reader)?;
 
-        offset = batch.end;
         if batch.lines.is_empty() {
             tokio::time::sleep(POLL_EVERY).await;
         } else {
-            shard.count(batch).await?;
+            offset = tally.add(batch).await?;
         }
     }
     Ok(())
 }
 
 fn read(file: &Path, offset: u64) -> io::Result<Batch> {
-    let mut batch = Batch { lines: Vec::new(), end: offset };
+    let mut batch = Batch { lines: Vec::new(), start: offset, end: offset };
     if !file.try_exists()? {
         return Ok(batch);
     }
@@ -115,11 +136,11 @@ async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "info")?;
 
     let folder = PathBuf::from(std::env::var_os("SHARDS").unwrap_or_else(|| "shards".into()));
-    let counts = async |node: Node, extract::Path(number)| {
-        node.worker_of::<Shard>(PartitionId::user(number)).counts().await.map(Json)
+    let counts = async |node: Node, extract::Path(number): extract::Path<String>| {
+        node.entity::<Tally>(number).counts().await.map(Json)
     };
 
-    let node =
-        Node::builder("consumer", "node-1").partitions(SHARD_COUNT).env().provide(folder).register::<Shard>();
+    let node = Node::builder("consumer", "node-1").mode(Mode::Sync).env().provide(folder);
+    let node = node.register::<Tally>().register::<Consumer>().shards::<Consumer>("files", FILE_COUNT, ());
     node.routes(Router::new().route("/shards/{number}", get(counts))).start().await?.run_until_signal().await
 }

@@ -64,6 +64,7 @@ mod server;
 mod set_aside;
 mod settings;
 pub mod shapes;
+mod shards;
 mod shortcut;
 mod socket;
 mod spelling;

@@ -19,6 +19,7 @@
 mod callbacks;
 mod owners;
 mod restart;
+mod shard_sets;
 mod tree;
 mod troubled;
 

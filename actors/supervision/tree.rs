@@ -14,6 +14,8 @@ pub enum TreeRole {
     Task,
     /// A linked ractor actor.
     Linked,
+    /// A set of shards.
+    Set,
     /// A worker, child, singleton or other actor of the application.
     #[serde(untagged)]
     Actor(Role),
@@ -27,17 +29,17 @@ pub struct TreeEntry {
     pub role: TreeRole,
     /// Its kind. Empty for tumen's own actors, linked actors and tasks.
     pub kind: String,
-    /// Its name, or a worker's partition. Empty for a group.
+    /// Its name, or a worker's partition. Empty for the group of a kind.
     pub name: String,
-    /// Number of a group's actors. `None`: this is no group.
+    /// Number of a group's actors, or the count of a set. `None`: this is no group.
     pub actors: Option<u64>,
     /// The child that owns this child, or the entity that has spawned this task.
     pub owner: Option<String>,
-    /// The node of a child in the tree of owners, if it has one now.
+    /// The node of a child in the tree of owners or of shards, if it has one now.
     pub node: Option<String>,
     /// Number of messages in its mailbox, or in all of the group. `None`: it does not run, or tumen does not count them.
     pub mailbox: Option<u64>,
-    /// The handler or hook that has run longest, for people.
+    /// The handler or hook that has run longest, or why not all shards of a set run, for people.
     pub handling: Option<String>,
     /// Time for which that handler or a task has run, in milliseconds.
     pub handling_ms: Option<u64>,

@@ -1,9 +1,12 @@
-//! `bench children`: start rate, and the time without replies after the death of a child's node or during a move.
+//! `bench children`: start rate, and the time without replies after the death of a child's node, during a move or a resize.
 //!
 //! ```text
 //! caller ══ start_child, 1,024 concurrently ══▶ three nodes
 //! caller ── kill -9 ▶ a node;  ══ call ══▶ each child that ran there, until it replies from another node
+//! caller ── resize ▶ a set;    ══ call ══▶ each of its shards
 //! ```
+
+pub(in crate::bench) mod shards;
 
 use serde::Serialize;
 
@@ -26,6 +29,10 @@ const KILLS: usize = 7;
 const MANY_KILLS: usize = 5;
 /// Number of moves of a child.
 const MOVES: u64 = 20;
+/// Sizes of the set of shards.
+const SHARD_COUNTS: [u32; 2] = [100, 1_000];
+/// Number of resizes, and of kills, at each size.
+const SHARD_ROUNDS: usize = 3;
 
 /// Results. Times are in milliseconds. `None`, and `null` in JSON, is a case that did not occur in this run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -50,6 +57,23 @@ pub(crate) struct Figures {
     pub(crate) move_ms: Option<f64>,
     /// Maximum of the same times.
     pub(crate) move_worst_ms: Option<f64>,
+    /// The pauses of a set of shards, by its size.
+    pub(crate) shards: Vec<ShardFigures>,
+}
+
+/// Pauses of a set of shards, in milliseconds.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct ShardFigures {
+    /// Number of shards.
+    pub(crate) count: u32,
+    /// Median time from the request for a resize by one until each shard has replied.
+    pub(crate) resize_ms: Option<f64>,
+    /// Maximum of the same times.
+    pub(crate) resize_worst_ms: Option<f64>,
+    /// Median time from the kill of one of three nodes until each of its shards has replied from another one.
+    pub(crate) failover_ms: Option<f64>,
+    /// Maximum of the same times.
+    pub(crate) failover_worst_ms: Option<f64>,
 }
 
 /// Runs the benchmark.
@@ -112,10 +136,35 @@ pub(crate) fn measure() -> Result<Figures, ProcessError> {
     let all: Vec<f64> = all.into_iter().map(|(ms, _)| ms).collect();
     (figures.children_ms, figures.children_worst_ms) = median_and_max(&all);
 
+    for count in SHARD_COUNTS {
+        figures.shards.push(measure_shards(count)?);
+    }
+
     let mut nodes = ThreeNodes::start()?;
     let took = start(&mut nodes, 0, STARTS)?;
     figures.starts_per_s = (STARTS as f64 / took).round();
     Ok(figures)
+}
+
+fn measure_shards(count: u32) -> Result<ShardFigures, ProcessError> {
+    print_step(&format!("resizing a set of {count} shards, and killing its nodes"));
+    let mut nodes = ThreeNodes::start()?;
+    let mut resizes = Vec::new();
+    let mut failovers = Vec::new();
+
+    for round in 0..SHARD_ROUNDS {
+        nodes.caller.execute::<f64>(&BenchCommand::Resize { count: count - 1 })?;
+        resizes.push(nodes.caller.execute(&BenchCommand::Resize { count })?);
+
+        let victim = round % nodes.others.len();
+        let process = nodes.others[victim].id();
+        failovers.push(nodes.caller.execute(&BenchCommand::KillShards { process })?);
+        replace(&mut nodes, victim)?;
+    }
+
+    let (resize_ms, resize_worst_ms) = median_and_max(&resizes);
+    let (failover_ms, failover_worst_ms) = median_and_max(&failovers);
+    Ok(ShardFigures { count, resize_ms, resize_worst_ms, failover_ms, failover_worst_ms })
 }
 
 /// Returns a child on a node that can be killed, that node, and whether it also has the primary of the child's directory.
@@ -145,10 +194,13 @@ fn kill_and_replace(
 ) -> Result<(u64, f64), ProcessError> {
     let process = nodes.others[victim].id();
     let outcome = nodes.caller.execute(&BenchCommand::Kill { process, from, count })?;
-    let address = nodes.address.clone();
-    nodes.others[victim] = ThreeNodes::join(&address)?;
-    nodes.connect()?;
+    replace(nodes, victim)?;
     Ok(outcome)
+}
+
+fn replace(nodes: &mut ThreeNodes, victim: usize) -> Result<(), ProcessError> {
+    nodes.others[victim] = ThreeNodes::join(&nodes.address)?;
+    nodes.connect()
 }
 
 /// The median and the maximum.

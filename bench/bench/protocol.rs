@@ -119,7 +119,7 @@ pub(super) enum BenchCommand {
     /// Call a frozen node for `millis`. For tumen only.
     Flood { millis: u64 },
     /// Register `count` names with numbers from `from`, `outstanding` of them concurrently. This order and those below up to
-    /// `Move` are for names only.
+    /// `KillShards` are for names only.
     Register { from: u64, count: u64, outstanding: usize },
     /// Wait until this node knows `names` names.
     Await { names: usize },
@@ -135,6 +135,10 @@ pub(super) enum BenchCommand {
     Kill { process: u32, from: u64, count: u64 },
     /// Move one child while calling it continuously. Return the longest wait for a reply.
     Move { child: u64 },
+    /// Resize the set of shards. Return the milliseconds until each shard has replied.
+    Resize { count: u32 },
+    /// Kill the process. Return the milliseconds until each of its shards has replied from another node.
+    KillShards { process: u32 },
     /// Set a cluster-wide configuration value `count` times, sequentially. This order and the next two are for config only.
     Set { count: u64 },
     /// Set a value `count` times, `outstanding` of them concurrently.

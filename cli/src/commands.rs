@@ -48,6 +48,7 @@ mod restore;
 mod runtime;
 mod set_aside;
 mod settings;
+mod shards;
 mod state;
 mod storage;
 mod transfers;

@@ -21,7 +21,10 @@ pub(super) async fn mark(State(node): State<Node>, request: Request, next: Next)
 
     let path = segments(request.uri().path());
     let is_probe = matches!(path, [Some("ready"), ..]);
-    let reads_names = matches!(path, [Some("registry" | "children" | "singletons" | "meta"), ..]);
+    let reads_names = matches!(
+        path,
+        [Some("registry" | "children" | "singletons" | "meta"), ..] | [Some("cluster"), Some("shards"), ..]
+    );
     let reads_tables = reads_names
         || matches!(
             path,

@@ -1,31 +1,80 @@
 //! The last steps of `POST /children/{kind}/{name}/{message}`. [`super::messages`] reads the request.
 
+use axum::http::Uri;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::encoding::Encoding;
 use tumen_core::names::Name;
 use tumen_core::partitions::request::Reply;
 
+use super::error_response::ErrorResponse;
+use super::kv::percent_decoded;
 use crate::error::{Error, Result};
-use crate::json::JsonRoute;
+use crate::json::{JsonRoute, Receiver};
 use crate::node::{Address, Node, knowledge};
+use crate::shards::Address as ShardAddress;
 
-/// Calls the child with this name, if it has the route's kind.
+const CHOOSE_SHARD: &str = "choose one shard with ?shard_key=KEY or ?shard_index=NUMBER";
+
+/// Returns the shard of `set` that the parameters choose, if they choose one.
+pub(super) fn shard_address(
+    route: &JsonRoute,
+    set: &str,
+    uri: &Uri,
+) -> Result<Option<ShardAddress>, ErrorResponse> {
+    if route.receiver != Receiver::Child {
+        return Ok(None);
+    }
+
+    let mut chosen = None;
+    for pair in uri.query().unwrap_or_default().split('&') {
+        let address = match pair.split_once('=') {
+            // A key may be any bytes.
+            Some(("shard_key", key)) => {
+                percent_decoded(key.as_bytes(), true).map(|key| ShardAddress::key(set, &key))
+            }
+            Some(("shard_index", index)) => index.parse().ok().map(|index| ShardAddress::index(set, index)),
+            _ => continue,
+        };
+        if address.is_none() || chosen.is_some() {
+            return Err(ErrorResponse::bad_request(CHOOSE_SHARD));
+        }
+        chosen = address;
+    }
+    Ok(chosen)
+}
+
+/// Calls the child with this name, or a shard of the set with this name, if it has the route's kind.
 pub(super) async fn call(
     node: &Node,
     route: &JsonRoute,
     name: &str,
+    shard: Option<ShardAddress>,
     body: Bytes,
     encoding: Encoding,
     options: CallOptions,
 ) -> Result<Reply> {
-    let name = Name::new(name)?;
+    let child = Name::new(name)?;
+    let is_set = || node.admin().shard_set(name).is_some_and(|set| set.kind == route.kind);
+
     // An actor of another kind may handle the same message without offering it over HTTP.
-    if !has_kind(node, &name, route.kind) {
-        knowledge::check_name(node.runtime(), &name)?;
-        return Err(Error::NotFound(format!("there is no child {name} of the kind {}", route.kind)));
+    if shard.is_some() && !is_set() {
+        knowledge::check_all_names(node.runtime())?;
+        return Err(Error::NotFound(format!("there is no set of shards {child} of the kind {}", route.kind)));
     }
-    let call = |id| node.name_client().call_encoded(&name, id, body.clone(), options);
+    if shard.is_none() && !has_kind(node, &child, route.kind) {
+        if is_set() {
+            return Err(Error::NotFound(format!("{child} is a set of shards, not a child; {CHOOSE_SHARD}")));
+        }
+        knowledge::check_name(node.runtime(), &child)?;
+        return Err(Error::NotFound(format!("there is no child {child} of the kind {}", route.kind)));
+    }
+
+    let call = |id| match &shard {
+        Some(shard) => node.shard_client().call_encoded(shard, id, body.clone(), options).boxed(),
+        None => node.name_client().call_encoded(&child, id, body.clone(), options),
+    };
     let sender = node.message_sender();
     match sender.message_address(route.message_name, encoding) {
         Address { id, moved: None } => call(id).await,

@@ -57,6 +57,7 @@ async fn answer_on(
     let route = find_route(app, request.uri())?;
     let key = segment(request.uri(), 2)?;
     let delay = sending_delay(route, request.uri())?;
+    let shard = child_messages::shard_address(route, &key, request.uri())?;
     let mut options = kv::change_options(app, request.headers())?;
     options.idempotent = route.is_idempotent;
     let may_change = request.extensions().get::<MayChange>().is_some();
@@ -76,7 +77,7 @@ async fn answer_on(
     })?;
 
     if route.receiver == Receiver::Child {
-        let reply = child_messages::call(&app.node, route, &key, body, encoding, options).await?;
+        let reply = child_messages::call(&app.node, route, &key, shard, body, encoding, options).await?;
         return respond(route, reply, encoding);
     }
 

@@ -6,6 +6,7 @@
 
 mod actors;
 mod page;
+mod shards;
 mod storage;
 
 use std::collections::BTreeMap;
@@ -56,6 +57,7 @@ fn page(app: &AppState) -> String {
     put_entities(&mut page, node);
     put_backlogs(&mut page, node);
     actors::put(&mut page, node);
+    shards::put(&mut page, node);
     storage::put(&mut page, &NodeStorage::of(node.runtime()));
     put_durations(&mut page, app);
     put_queues(&mut page, node);

@@ -91,7 +91,8 @@ fn message(route: &JsonRoute) -> Value {
     let parameters = match route.receiver {
         Receiver::EntityHandler => MESSAGE_PARAMETERS,
         Receiver::Worker => "Idempotency-Key",
-        Receiver::EntityQuery | Receiver::Child => "",
+        Receiver::Child => "shard_key shard_index",
+        Receiver::EntityQuery => "",
     };
     let bodies = route.schemas().map(|schema| Some(json!({ "application/json": { "schema": schema } })));
     let mut operation =
@@ -135,7 +136,7 @@ fn parameter(name: &str, place: &str, required: bool) -> Value {
     let kind = match name {
         "send" | "force" | "lost" | "watch" | "retain" | "local" | "names" | "gaps" | "check"
         | "descending" => "boolean",
-        "delay_ms" | "max_age_ms" | "limit" | "add" => "integer",
+        "delay_ms" | "max_age_ms" | "limit" | "add" | "shard_index" => "integer",
         _ => "string",
     };
     json!({ "name": name, "in": place, "required": required, "schema": { "type": kind } })

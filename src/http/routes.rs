@@ -49,6 +49,7 @@ use super::seeds;
 use super::set_aside;
 use super::settings;
 use super::shapes;
+use super::shards;
 use super::state;
 use super::storage;
 use super::stored_entities;
@@ -98,6 +99,12 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
             get(set_aside::streams::files).merge(delete(set_aside::remove)),
         )
         .route("/cluster/set-aside/{node}/{name}/restored", post(set_aside::mark_restored))
+        .route("/cluster/shards", get(shards::list))
+        .route(
+            "/cluster/shards/{name}",
+            get(shards::show).merge(put(shards::resize)).merge(delete(shards::remove)),
+        )
+        .route("/cluster/shards/{name}/purge", post(shards::purge))
         .route("/cluster/storage", get(storage::list))
         .route("/cluster/tree", get(actors::tree))
         .route("/cluster/views", get(health::views))

@@ -29,6 +29,7 @@ mod recovery;
 mod seeds;
 mod set_aside;
 mod settings;
+mod shards;
 mod storage;
 mod views;
 
@@ -60,6 +61,7 @@ pub use seeds::{Seeds, UnreachedSeed};
 pub(crate) use set_aside::SetAsideRemoval;
 pub use set_aside::{SetAside, SetAsideList};
 pub use settings::{ClusterLease, ClusterSetting, ClusterSettingChanged, ClusterSettings, SetClusterSetting};
+pub use shards::{ShardSets, ShardsPurged};
 pub use storage::{ClusterStorage, NodeStorage, ResourceRoom};
 pub use views::{NodeView, NodeViews};
 

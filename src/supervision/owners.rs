@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 
 use tumen_actors::names::child::actor_name;
 use tumen_actors::supervision::{DEFAULT_LIMIT, ENTRIES_MAX, TreeEntry, TreeQuery, TreeRole};
-use tumen_core::names::Name;
 use tumen_core::names::tree::DEPTH_MAX;
+use tumen_core::names::{Name, shards};
 use tumen_core::sorting::SharedSort;
 
 use super::TroubledActor;
 use super::tree::unescaped;
 use crate::node::Node;
 
-struct Listing<'a> {
+/// Lists children of any node within the limits of a query, the troubled ones first.
+pub(super) struct Listing<'a> {
     node: &'a Node,
     troubled: Vec<TroubledActor>,
     /// The troubled children and all their owners.
@@ -36,24 +37,31 @@ pub(super) fn tree(node: &Node, query: &TreeQuery) -> Option<TreeEntry> {
         return None;
     }
 
-    let troubled = TroubledActor::all(node.runtime());
-    let mut listed_first = BTreeSet::new();
-    for actor in &troubled {
-        let name = unescaped(&actor.name).and_then(|bytes| Name::new(bytes).ok());
-        let upwards = std::iter::successors(name, |name| table.owner_of(name));
-        listed_first.extend(upwards.take(DEPTH_MAX as usize + 1));
-    }
-
-    let limit = query.limit.unwrap_or(DEFAULT_LIMIT);
-    let mut listing = Listing { node, troubled, listed_first, limit, entries_left: ENTRIES_MAX };
     let mut root = TreeEntry::new(TreeRole::Runtime, "", "Owners");
-    listing.list_below(&mut root, roots);
+    Listing::new(node, query).list_below(&mut root, roots);
     Some(root)
 }
 
-impl Listing<'_> {
-    fn list_below(&mut self, parent: &mut TreeEntry, mut names: Vec<Name>) {
-        names.shared_sort_by_cached_key(|name| (!self.listed_first.contains(name), name.clone()));
+impl<'a> Listing<'a> {
+    pub(super) fn new(node: &'a Node, query: &TreeQuery) -> Self {
+        let table = node.names().table();
+        let troubled = TroubledActor::all(node.runtime());
+        let mut listed_first = BTreeSet::new();
+        for actor in &troubled {
+            let name = unescaped(&actor.name).and_then(|bytes| Name::new(bytes).ok());
+            let upwards = std::iter::successors(name, |name| table.owner_of(name));
+            listed_first.extend(upwards.take(DEPTH_MAX as usize + 1));
+        }
+
+        let limit = query.limit.unwrap_or(DEFAULT_LIMIT);
+        Self { node, troubled, listed_first, limit, entries_left: ENTRIES_MAX }
+    }
+
+    pub(super) fn list_below(&mut self, parent: &mut TreeEntry, mut names: Vec<Name>) {
+        names.shared_sort_by_cached_key(|name| {
+            let index = shards::parse(name).map(|(_, index)| index);
+            (!self.listed_first.contains(name), index, name.clone())
+        });
         let listed = names.len().min(self.limit).min(self.entries_left);
         self.entries_left -= listed;
 

@@ -14,7 +14,7 @@ use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::{Name, Reason};
 use tumen_core::supervision::{ActorName, Case, Finding, Role, Trouble};
 
-use super::owners;
+use super::{owners, shard_sets};
 use crate::error::{Error, Result};
 use crate::node::{Admin, ChildInfo, ClusterClient, NameClient, Node};
 
@@ -45,6 +45,8 @@ pub struct ClusterTree {
     pub nodes: Vec<NodeTree>,
     /// The owned children of all nodes, each below its owner. `None` if there are none, or if the query names a node or a kind.
     pub owners: Option<TreeEntry>,
+    /// The shards of all nodes, each below its set. `None` if there is no set, or if the query names a node.
+    pub shards: Option<TreeEntry>,
 }
 
 impl ClusterTree {
@@ -80,7 +82,9 @@ impl Admin<'_> {
             Ok(root) => NodeTree { node, root: Some(root), error: None },
             Err(why) => NodeTree { node, root: None, error: Some(why) },
         });
-        Ok(ClusterTree { nodes: nodes.collect(), owners: owners::tree(node, &query) })
+        let owners = owners::tree(node, &query);
+        let shards = shard_sets::tree(node, &query);
+        Ok(ClusterTree { nodes: nodes.collect(), owners, shards })
     }
 }
 

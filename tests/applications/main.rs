@@ -83,6 +83,7 @@ mod rollouts;
 mod schedule_logs;
 mod schedules;
 mod sending;
+mod shard_views;
 mod shards;
 mod singletons;
 mod slow_handlers;

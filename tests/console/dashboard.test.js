@@ -182,11 +182,17 @@ function frameOf100Nodes(seconds) {
   };
 }
 
+const TREE_ENTRY = { kind: "", actors: null, mailbox: null, handling: null, handling_ms: null, troubled: 0, restarts: 0, below: [], omitted: 0 };
+const MADE_UP_TREE = {
+  nodes: [{ node: "node-42", root: null, error: "it is unreachable" }],
+  shards: { ...TREE_ENTRY, role: "runtime", name: "Shards", below: [{ ...TREE_ENTRY, role: "set", name: "orders", actors: 12, handling: "resizing" }] },
+};
+
 /** Opens the page of a made-up node. `stream` answers each request for its frames. */
 async function openMadeUp(t, stream) {
   const [server, address] = await listen(({ url }, response) => {
     if (url.startsWith("/singletons")) return response.end('{"children": []}');
-    if (url.startsWith("/cluster/tree")) return response.end('{"nodes": [{"node": "node-42", "root": null, "error": "it is unreachable"}]}');
+    if (url.startsWith("/cluster/tree")) return response.end(JSON.stringify(MADE_UP_TREE));
     if (url !== "/console/stream") {
       const file = url === "/" ? "/console/index.html" : url;
       return response.setHeader("content-type", `text/${file.split(".")[1].replace("js", "javascript")}`).end(source(`src/http${file}`));
@@ -214,6 +220,7 @@ test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => 
   assert.match(await page.innerText("#nodes tbody tr"), /^node-42\s+lost/);
   await shows(page, "reasons", /format is still 2.\s+run tumen cluster upgrade/);
   await shows(page, "tree", /node-42\s+no answer\s+it is unreachable/);
+  await shows(page, "tree", /Shards\s+set orders × 12\s+resizing/);
   await checkViews(page, "100-nodes");
   await page.getByLabel("Filter nodes").fill("zone-0");
   assert.equal(await page.locator("#nodes tbody tr").count(), 34);

@@ -12,7 +12,7 @@ use tumen_harness::{Cluster, Options, PATIENCE, check, quick_or_long, wait_until
 use crate::example_applications::{start_with, wait_until_whole};
 
 const SHARDS: usize = 12;
-/// The other shards stay empty. Their loops never wait for their workers, so only the lease can stop them.
+/// The other shards stay empty. Their loops never wait for their entities, so only the lease can stop them.
 const GROWING: usize = 6;
 
 struct Folder<'a>(&'a Path);
@@ -141,7 +141,7 @@ fn consume_during(loops_min: usize, faults: fn(&mut Cluster, &Folder<'_>)) {
     let dir = tempfile::tempdir().unwrap();
     let folder = Folder(dir.path());
     (0..SHARDS).for_each(|shard| fs::write(folder.file(shard, "reads"), "").unwrap());
-    let envs = [("TUMEN_PARTITIONS", &*SHARDS.to_string()), ("SHARDS", dir.path().to_str().unwrap())];
+    let envs = [("TUMEN_PARTITIONS", "12"), ("SHARDS", dir.path().to_str().unwrap())];
     let (mut cluster, _) = start_with("consumer", 3, Options::default().disks().proxies(), &envs);
     let mut expected = BTreeMap::new();
     std::thread::scope(|scope| {

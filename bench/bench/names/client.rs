@@ -11,13 +11,14 @@ use tumen_actors::task;
 use tumen_core::cluster::snapshot::GroupPlan;
 use tumen_core::names::{ActorAddress, Name, directory_of};
 
+use crate::bench::children::shards;
 use crate::bench::load::for_each_number;
 use crate::bench::order_error::OrderError;
 use crate::bench::protocol::{BenchCommand, reject, write_result};
 use crate::demo::millis;
 
 /// Timeout of a claim or a start.
-const WITHIN: Duration = Duration::from_secs(60);
+pub(in crate::bench) const WITHIN: Duration = Duration::from_secs(60);
 /// Polling interval.
 const POLL_EVERY: Duration = Duration::from_micros(200);
 /// A cluster is settled when its snapshot has not changed for this long.
@@ -39,7 +40,7 @@ pub(in crate::bench) async fn run_commands(
     let name = to.as_ref().map_or_else(|| "node-1".to_owned(), |_| format!("node-{}", std::process::id()));
     // Lost replicas are rebuilt immediately, because killed nodes never return here.
     let builder = Node::builder("bench", name).listen("127.0.0.1:0").replication(3).echo();
-    let builder = builder.rebuild_after(Duration::ZERO);
+    let builder = builder.rebuild_after(Duration::ZERO).shards::<Echo>(shards::SET, 0, String::new());
     let builder = match to {
         Some(to) => builder.join([to]),
         None => builder,
@@ -69,10 +70,18 @@ pub(in crate::bench) async fn run_commands(
                 write_result(&client.kill(process, from, count).await)?;
             }
             BenchCommand::Move { child } => write_result(&client.relocate(child).await)?,
+            BenchCommand::Resize { count } => write_result(&shards::resize(&client.node, count).await)?,
+            BenchCommand::KillShards { process } => write_result(&shards::kill(&client.node, process).await)?,
             other => reject(other)?,
         }
     }
     Ok(())
+}
+
+pub(in crate::bench) fn kill_process(process: u32) -> Result<(), OrderError> {
+    let pid =
+        rustix::process::Pid::from_raw(process as i32).ok_or_else(|| OrderError::failed("no process"))?;
+    Ok(rustix::process::kill_process(pid, rustix::process::Signal::KILL).map_err(std::io::Error::from)?)
 }
 
 fn name(number: u64) -> Name {
@@ -179,10 +188,8 @@ impl Client {
             found.is_some_and(|found| found.holder.node.node.as_str() == node)
         };
         let affected: Vec<u64> = (from..from + count).filter(runs_there).collect();
-        let pid =
-            rustix::process::Pid::from_raw(process as i32).ok_or_else(|| OrderError::failed("no process"))?;
         let begun = Instant::now();
-        rustix::process::kill_process(pid, rustix::process::Signal::KILL).map_err(std::io::Error::from)?;
+        kill_process(process)?;
         let waits = affected.iter().map(|number| {
             let client = self.clone();
             let number = *number;

@@ -17,7 +17,7 @@ use super::upgrade::{data_format, format_text};
 use super::{
     actors, backup, check, child_balance, cluster, configuration, doctor, draining, effects, entity,
     exchange, founding, health, indexes, messages, names, partition, process, purge, restore, set_aside,
-    settings, state, storage, transfers, tree, watch,
+    settings, shards, state, storage, transfers, tree, watch,
 };
 
 /// The operator commands.
@@ -124,6 +124,8 @@ pub(super) enum OperatorCommand {
     Children(names::ChildrenArgs),
     /// The same commands for singletons, which are always restarted.
     Singletons(names::ChildrenArgs),
+    /// List the sets of shards with their nodes, resize one, or delete one or the saved state of its removed shards.
+    Shards(shards::ShardsArgs),
     /// Read, change or watch the cluster-wide configuration (values under keys, the same on every node), or check a node's
     /// configuration file.
     Config {
@@ -269,6 +271,7 @@ impl OperatorCommand {
             Self::Groups(args) => exchange::groups(&client, args),
             Self::Tree(args) => args.run(&client),
             Self::Actors(args) => args.run(&client),
+            Self::Shards(args) => args.run(&client),
             Self::SetAside(command) => command.run(&client),
             Self::Purge(args) => return purge::run(&client, args),
             Self::State(command) => command.run(&client),
@@ -328,6 +331,7 @@ impl OperatorCommand {
             Self::Groups(args) => &args.common,
             Self::Tree(args) => &args.common,
             Self::Actors(args) => args.common(),
+            Self::Shards(args) => args.common(),
             Self::SetAside(command) => command.common(),
             Self::Purge(args) => &args.common,
             Self::State(command) => command.common(),

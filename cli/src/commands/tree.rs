@@ -42,8 +42,8 @@ impl TreeArgs {
             path.extend(value.as_ref().map(|value| format!("&{name}={}", encoded(value))));
         }
         show(&client.get::<ClusterTree>(&path)?, self.common.json, |tree| {
-            let owners = tree.owners.as_ref().map(|root| tree_text("all nodes", root));
-            tree.nodes.iter().map(node_text).chain(owners).collect::<Vec<_>>().join("\n\n")
+            let of_all = tree.owners.iter().chain(&tree.shards).map(|root| tree_text("all nodes", root));
+            tree.nodes.iter().map(node_text).chain(of_all).collect::<Vec<_>>().join("\n\n")
         })
     }
 }
@@ -96,6 +96,7 @@ fn add_lines(lines: &mut Vec<Line>, entry: &TreeEntry, branch: &str, indent: &st
 fn label(TreeEntry { role, kind, name, actors, .. }: &TreeEntry) -> String {
     match (role, actors) {
         (TreeRole::Actor(role), Some(actors)) => format!("{role} {kind} × {actors}"),
+        (TreeRole::Set, Some(count)) => format!("set {name} × {count}"),
         (TreeRole::Task, _) => format!("task {name}"),
         (TreeRole::Linked, _) => format!("linked {name}"),
         _ if name.is_empty() => kind.clone(),
@@ -109,6 +110,9 @@ fn state(entry: &TreeEntry) -> String {
         Some(trouble) => facts.push(trouble.as_str().to_uppercase()),
         None if entry.troubled > 0 => facts.push(format!("{} troubled", entry.troubled)),
         None => {}
+    }
+    if entry.role == TreeRole::Set {
+        facts.extend(entry.handling.clone());
     }
     let doing = entry.handling.as_deref().unwrap_or("running");
     facts.extend(entry.handling_ms.map(|ms| format!("{doing} for {:.1} s", ms as f64 / 1000.0)));

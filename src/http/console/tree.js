@@ -10,7 +10,8 @@ const PAUSE_MS = { least: 900, perNode: 100 };
 /** By path, whether the user has opened or closed a branch. */
 const chosen = new Map();
 let nodes = [];
-let owners = null;
+/** The trees that span all nodes: owners and sets of shards. */
+let ofAll = [];
 let requests = 0;
 let nextAt = 0;
 
@@ -21,7 +22,7 @@ const muted = (text) => element("span", { class: "muted" }, text);
 const padded = (...cells) => HEADINGS.map((_, at) => cells[at] ?? "");
 
 function label({ role, kind, name, actors, owner, node }) {
-  if (actors !== null) return [muted(`${role} `), kind, muted(` × ${number(actors)}`)];
+  if (actors !== null) return [muted(`${role} `), name || kind, muted(` × ${number(actors)}`)];
   return [["task", "linked"].includes(role) ? muted(`${role} `) : "", name || kind, owner ? muted(` owned by ${owner}`) : "", node ? muted(` on ${node}`) : ""];
 }
 
@@ -53,7 +54,7 @@ function showNodes() {
   const first = nodes.find(({ root }) => root)?.node;
   const silent = (node, error) => padded(indented(0, element("p", {}, node)), element("b", { class: "critical" }, "no answer"), "", "", "", "", error);
   const ofNodes = nodes.flatMap(({ node, root, error }) => (root ? rows({ ...root, name: node }, [], node === first) : [silent(node, error)]));
-  showTable("tree", HEADINGS, [...ofNodes, ...(owners ? rows(owners, [], true) : [])]);
+  showTable("tree", HEADINGS, [...ofNodes, ...ofAll.flatMap((root) => rows(root, [], true))]);
   const troubled = nodes.reduce((sum, { root }) => sum + (root?.troubled ?? 0), 0);
   show("tree-note", counted(troubled, "troubled actor"));
 }
@@ -67,7 +68,7 @@ async function load() {
   nextAt = performance.now() + Math.max(PAUSE_MS.least, PAUSE_MS.perNode * nodes.length);
   if (tree.error) return show("tree-note", `Not up to date: ${tree.error.message}.`);
   nodes = tree.nodes;
-  owners = tree.owners;
+  ofAll = [tree.owners, tree.shards].filter(Boolean);
   showNodes();
 }
 
