@@ -55,25 +55,25 @@ pub(super) async fn call(
     encoding: Encoding,
     options: CallOptions,
 ) -> Result<Reply> {
-    let child = Name::new(name)?;
-    let is_set = || node.admin().shard_set(name).is_some_and(|set| set.kind == route.kind);
+    let name = Name::new(name)?;
+    let kind = route.kind;
 
     // An actor of another kind may handle the same message without offering it over HTTP.
-    if shard.is_some() && !is_set() {
-        knowledge::check_all_names(node.runtime())?;
-        return Err(Error::NotFound(format!("there is no set of shards {child} of the kind {}", route.kind)));
+    if shard.is_some() && !node.shard_client().has_set(&name, kind) {
+        knowledge::check_name(node.runtime(), &name)?;
+        return Err(Error::NotFound(format!("there is no set of shards {name} of the kind {kind}")));
     }
-    if shard.is_none() && !has_kind(node, &child, route.kind) {
-        if is_set() {
-            return Err(Error::NotFound(format!("{child} is a set of shards, not a child; {CHOOSE_SHARD}")));
+    if shard.is_none() && !has_kind(node, &name, kind) {
+        if node.shard_client().has_set(&name, kind) {
+            return Err(Error::NotFound(format!("{name} is a set of shards, not a child; {CHOOSE_SHARD}")));
         }
-        knowledge::check_name(node.runtime(), &child)?;
-        return Err(Error::NotFound(format!("there is no child {child} of the kind {}", route.kind)));
+        knowledge::check_name(node.runtime(), &name)?;
+        return Err(Error::NotFound(format!("there is no child {name} of the kind {kind}")));
     }
 
     let call = |id| match &shard {
         Some(shard) => node.shard_client().call_encoded(shard, id, body.clone(), options).boxed(),
-        None => node.name_client().call_encoded(&child, id, body.clone(), options),
+        None => node.name_client().call_encoded(&name, id, body.clone(), options),
     };
     let sender = node.message_sender();
     match sender.message_address(route.message_name, encoding) {

@@ -260,6 +260,11 @@ impl Client {
         request.call().is_ok_and(|response| response.status() == StatusCode::UNAUTHORIZED)
     }
 
+    /// Returns a client whose requests may take at least this long.
+    pub(super) fn waiting_at_least(&self, time: Duration) -> Self {
+        Self { timeout: self.timeout.max(time), ..self.clone() }
+    }
+
     /// The node's address, for messages.
     pub(super) fn base(&self) -> &str {
         &self.base

@@ -1,6 +1,7 @@
 //! `tumen shards`: lists, resizes and removes sets of shards.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -12,6 +13,8 @@ use super::confirmation;
 use super::output::{print_line, show, table};
 
 const PATH: &str = "/cluster/shards";
+/// Longer than a node waits for the shards by default, so that its error, which says why one doesn't run, arrives.
+const CHANGE_WITHIN: Duration = Duration::from_secs(40);
 
 /// Options of `tumen shards`.
 #[derive(Debug, Args)]
@@ -29,7 +32,7 @@ enum ShardsCommand {
     List(CommonArgs),
     /// List the shards of one set with their nodes.
     Show(SetArgs),
-    /// Change the number of shards of a set, and wait until all run with the new count.
+    /// Change the number of shards of a set, and wait until all run with the new count, for 40 s or a longer --timeout.
     ///
     /// All shards restart, and calls wait meanwhile. Saved state stays with its index, and that of removed shards is kept. The
     /// count holds through restarts and deploys, until all nodes declare another count than before.
@@ -39,7 +42,7 @@ enum ShardsCommand {
         /// Number of shards, up to 1,024. 0 pauses the set.
         count: u32,
     },
-    /// Delete the saved state of the shards that a resize has removed, for good. In a paused set those are all.
+    /// Delete the saved state and the schedules of the shards that a resize has removed, for good. In a paused set those are all.
     Purge(DeleteArgs),
     /// Stop all shards of a set and delete it with their saved state, for good.
     ///
@@ -82,7 +85,8 @@ impl ShardsArgs {
             }
             Some(ShardsCommand::Show(set)) => show(&client.get(&set.path())?, json, shards_text),
             Some(ShardsCommand::Resize { set, count }) => {
-                show(&client.put(&set.path(), &json!({ "count": count }))?, json, set_text)
+                let body = json!({ "count": count });
+                show(&client.waiting_at_least(CHANGE_WITHIN).put(&set.path(), &body)?, json, set_text)
             }
             Some(ShardsCommand::Purge(args)) => purge(client, args),
             Some(ShardsCommand::Remove(args)) => remove(client, args),
@@ -115,7 +119,7 @@ fn remove(client: &Client, DeleteArgs { yes, set }: &DeleteArgs) -> Result<(), C
         confirm(client, set, "the set and all its saved state")?;
     }
 
-    client.delete(&set.path())?;
+    client.waiting_at_least(CHANGE_WITHIN).delete(&set.path())?;
     if set.common.json {
         return Ok(print_line(json!({ "removed": set.name }))?);
     }

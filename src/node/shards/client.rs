@@ -61,6 +61,14 @@ impl ShardClient {
         Self { sets, partitions, sender, names, casts: Casts::new() }
     }
 
+    /// Returns whether the cluster has this set, or this node declares it, with shards of this kind.
+    pub(crate) fn has_set(&self, set: &Name, kind: &str) -> bool {
+        match self.sets.get(set) {
+            Some(known) => known.record.spec.kind.as_str() == kind,
+            None => self.sets.declaration(set).is_some_and(|declared| declared.spec.kind.as_str() == kind),
+        }
+    }
+
     /// Returns the place of a starting child in its set. An error is the reason why it may not start.
     pub(crate) fn shard_of(&self, child: &Name) -> Result<Option<Shard>, String> {
         let Some((set, index)) = shards::set_of(child) else { return Ok(None) };
