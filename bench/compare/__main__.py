@@ -1,8 +1,9 @@
-"""Compares tumen with etcd, Valkey and Restate: three nodes each on this machine, under the same load.
+"""Compares tumen with other systems on this machine, under the same load.
 
   cargo build --profile fastest -p tumen-cli -p tumen-compare
   python3 bench/compare install
-  python3 bench/compare run
+  python3 bench/compare run         # writes and failover of three nodes, beside etcd, Valkey and Restate
+  python3 bench/compare messages    # calls and casts to one actor, beside Erlang/OTP, ractor and kameo
 
 It needs Linux, Python 3.11, cc, unshare and ip, and either root or user namespaces.
 docs/reference/benchmarks.md describes the method.
@@ -18,6 +19,7 @@ from pathlib import Path
 import arguments
 import isolation
 import machine
+import messages
 import peers
 import report
 from errors import CompareError
@@ -34,7 +36,12 @@ def main() -> int:
         signal.signal(number, signal.default_int_handler)
     try:
         if options.command == "install":
-            peers.install(options.peers)
+            peers.install_erlang(options.peers)
+            if not options.only_erlang:
+                peers.install_stores(options.peers)
+            print(f"the peers are in {options.peers}")
+        elif options.command == "messages":
+            messages.compare(options)
         else:
             compare(options)
     except (CompareError, OSError) as error:
@@ -56,7 +63,7 @@ def compare(options: Namespace) -> None:
         versions |= SYSTEMS[name].create(programs).versions()
     options.data.mkdir(parents=True, exist_ok=True)
     method = Method(seconds=options.seconds, keys=options.keys, failover=not options.no_failover)
-    summary = report.Report(machine.describe(options.data), versions, method, results)
+    summary = report.Report(machine.describe_with_disk(options.data), versions, method, results)
 
     with tempfile.TemporaryDirectory(dir=options.data) as build:
         generator = Generator(Path(build))

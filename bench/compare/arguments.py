@@ -12,15 +12,18 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).resolve().parent
 def parse(description: str) -> Namespace:
     parser = ArgumentParser("bench/compare", description=description, formatter_class=RawDescriptionHelpFormatter)
     commands = parser.add_subparsers(dest="command", required=True)
-    install = commands.add_parser("install", help="install etcd, Valkey, Node.js and Restate; needs micromamba")
+    install = commands.add_parser("install", help="install Erlang, etcd, Valkey, Node.js and Restate; needs micromamba")
     run = commands.add_parser(
         "run",
-        help="measure, and print a Markdown table",
+        help="measure writes and failover, and print a Markdown table",
         epilog="systems:\n" + "\n".join(f"  {name:28}{system.description}" for name, system in SYSTEMS.items()),
         formatter_class=RawDescriptionHelpFormatter,
     )
-    for command in (install, run):
+    messages = commands.add_parser("messages", help="measure calls, casts and idle actors, and print a Markdown table")
+    for command in (install, run, messages):
         add_path(command, "--peers", "folder of the installed peers", TARGET / "compare/peers")
+    install.add_argument("--only-erlang", action="store_true", help="install only what `messages` needs")
+
     run.add_argument("systems", nargs="*", type=system_name, metavar="SYSTEM", help="what to measure (default: all)")
     run.add_argument("--seconds", type=positive, default=5, help="time for each rate (default: %(default)s)")
     run.add_argument("--rounds", type=positive, default=3, help="new clusters of each system (default: %(default)s)")
@@ -35,6 +38,12 @@ def parse(description: str) -> Namespace:
     add_path(run, "--restate", "restate-server")
     add_path(run, "--node", "Node.js, for Restate's handler")
     add_path(run, "--node-modules", "folder with @restatedev/restate-sdk")
+
+    messages.add_argument("--rounds", type=positive, default=5, help="turns of each system (default: %(default)s)")
+    messages.add_argument("--millis", type=positive, default=500, help="time for each rate (default: %(default)s)")
+    messages.add_argument("--idle", type=positive, default=10_000, help="idle actors to measure (default: %(default)s)")
+    add_path(messages, "--program", "the program of messages.rs", TARGET / "fastest/compare-messages")
+    add_path(messages, "--erl", "Erlang's erl, with erlc beside it")
     return parser.parse_args()
 
 

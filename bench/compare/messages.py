@@ -1,0 +1,162 @@
+"""Calls and casts to one actor, and the memory of an idle one, beside Erlang/OTP's gen_server, ractor and kameo."""
+
+import statistics
+import sys
+import tempfile
+from argparse import Namespace
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+import isolation
+import machine
+import tools
+from programs import ENVIRONMENT, Program
+from report import row
+from servers import Servers
+
+PORT = 7101
+REFERENCE = "gen_server"
+ACTORS = [REFERENCE, "worker", "child", "entity", "ractor", "kameo"]
+
+Command = Sequence[object]
+
+
+@dataclass(frozen=True)
+class Row:
+    title: str
+    place: str
+    load: str
+    # The load of the reference, if it has another one.
+    reference_load: str | None = None
+
+
+ROWS = [
+    Row("same process, one call at a time", "local", "calls-1"),
+    Row("same process, 64 calls at once", "local", "calls-64"),
+    Row("same process, casts", "local", "casts"),
+    Row("two processes, one call at a time", "remote", "calls-1"),
+    Row("two processes, 64 calls at once", "remote", "calls-64"),
+    Row("two processes, casts", "remote", "casts"),
+    Row("two processes, casts with `stream_casts`", "remote", "streamed-casts", reference_load="casts"),
+    Row("bytes of an idle actor", "idle", "bytes"),
+]
+
+
+@dataclass(frozen=True)
+class Roles:
+    """The commands that start one language's program in each of its roles."""
+
+    local: Command
+    server: Command
+    client: Command
+    idle: list[Command]
+
+
+class Figures:
+    """The figures of all rounds, by place, load and actor."""
+
+    def __init__(self) -> None:
+        self._values: dict[tuple[str, str, str], list[float]] = defaultdict(list)
+
+    def add(self, place: str, output: str) -> None:
+        for line in output.splitlines():
+            actor, load, figure = line.split()
+            self._values[place, load, actor].append(float(figure))
+
+    def as_markdown(self) -> str:
+        titles = ["", *ACTORS]
+        return "\n".join([row(titles), row("---" for _ in titles), *(row(self._cells(each)) for each in ROWS)])
+
+    def _cells(self, of: Row) -> list[str]:
+        reference = statistics.median(self._values[of.place, of.reference_load or of.load, REFERENCE])
+        cells = [of.title, f"{reference:,.0f}"]
+        for actor in ACTORS[1:]:
+            values = self._values.get((of.place, of.load, actor))
+            cells.append(with_ratio(statistics.median(values), reference) if values else "")
+        return cells
+
+
+def compare(options: Namespace) -> None:
+    isolation.enter()
+    program = Program(options.program, "--program", "cargo build --profile fastest -p tumen-compare").require()
+    install = f"python3 bench/compare install --only-erlang --peers {options.peers}"
+    erl = Program(options.erl or options.peers / "erlang/bin/erl", "--erl", install).require()
+    release = run([erl, "-noshell", "-eval", "io:put_chars(erlang:system_info(otp_release)), halt()."])
+
+    with tempfile.TemporaryDirectory() as build:
+        run([erl.with_name("erlc"), "-Wall", "-Werror", "-o", build, Path(__file__).with_suffix(".erl")])
+        figures = measure([rust_roles(program, options), erlang_roles(erl, Path(build), options)], options)
+
+    print("- Machine: " + ", ".join(f"{name} {value}" for name, value in machine.describe().items()))
+    print(f"- Erlang/OTP {release}; {options.millis} ms for each rate; rounds: {options.rounds}")
+    print(f"- Median of the messages a second (ratio to {REFERENCE}); in the last row less is better\n")
+    print(figures.as_markdown())
+
+
+def rust_roles(program: Path, options: Namespace) -> Roles:
+    return Roles(
+        local=[program, "local", options.millis],
+        server=[program, "server", PORT],
+        client=[program, "client", PORT, options.millis],
+        idle=[[program, "idle", actor, options.idle] for actor in ("child", "ractor", "kameo")],
+    )
+
+
+def erlang_roles(erl: Path, build: Path, options: Namespace) -> Roles:
+    base = [erl, "-noinput", "-pa", build]
+    main = ["-run", "messages", "main"]
+    alone = [*base, "+S", "2:2"]
+    # With a fixed port the nodes need no epmd, which would outlive them.
+    node = [*base, "+S", "1:1", "-setcookie", "compare", "-start_epmd", "false", "-erl_epmd_port", PORT]
+    server = "server@127.0.0.1"
+    client = ["-name", "client@127.0.0.1", "-dist_listen", "false"]
+    return Roles(
+        local=[*alone, *main, "local", options.millis],
+        server=[*node, "-name", server, *main, "server"],
+        client=[*node, *client, *main, "client", server, options.millis],
+        idle=[[*alone, *main, "idle", options.idle]],
+    )
+
+
+def measure(languages: list[Roles], options: Namespace) -> Figures:
+    figures = Figures()
+    # No program measures more than 20 rates, or starts fewer than 100 actors a second.
+    seconds = 60 + 20 * options.millis / 1000 + 2 * options.idle / 100
+
+    # The systems take turns, so that a slow phase of the machine affects all of them.
+    for number in range(1, options.rounds + 1):
+        print(f"round {number} of {options.rounds}", file=sys.stderr)
+        for roles in languages:
+            figures.add("local", run(roles.local, seconds))
+        for roles in languages:
+            figures.add("remote", run_beside_server(roles, seconds))
+
+    print("idle actors", file=sys.stderr)
+    for roles in languages:
+        for command in roles.idle:
+            figures.add("idle", run(command, seconds))
+    return figures
+
+
+def run_beside_server(roles: Roles, seconds: float) -> str:
+    with tempfile.TemporaryDirectory() as folder, closing(Servers(Path(folder))) as servers:
+        servers.spawn(PORT, *roles.server)
+        servers.wait_for("the server", lambda: "listening" in servers.log(PORT).read_text())
+        return run(roles.client, seconds)
+
+
+def run(command: Command, seconds: float = 60) -> str:
+    # With a new home, a node remembers no members of an earlier round.
+    with tempfile.TemporaryDirectory() as home:
+        variables = {"HOME": home, "ERL_CRASH_DUMP_SECONDS": "0"}
+        return tools.output(*command, env=ENVIRONMENT | variables, seconds=seconds)
+
+
+def with_ratio(figure: float, reference: float) -> str:
+    # A few idle actors can fit into memory that is already resident.
+    if reference <= 0:
+        return f"{figure:,.0f}"
+    return f"{figure:,.0f} ({figure / reference:.2f})"
