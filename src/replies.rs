@@ -175,6 +175,8 @@ impl<W> Context<W> {
 pub(crate) struct Replies {
     /// Set while a handler runs that has not kept its reply.
     expected: Option<Expected>,
+    /// True if the last message was a cast, whose reply nobody reads.
+    pub(crate) is_for_cast: bool,
     /// Created for the first kept reply. A context can be used inside `catch_unwind`.
     keeping: Option<Box<AssertUnwindSafe<Keeping>>>,
 }
@@ -196,7 +198,7 @@ struct Keeping {
 
 impl Replies {
     pub(crate) const fn new() -> Self {
-        Self { expected: None, keeping: None }
+        Self { expected: None, is_for_cast: false, keeping: None }
     }
 
     /// A handler begins. `reply` returns the type of its reply.
@@ -238,6 +240,7 @@ impl Replies {
             return reply;
         }
         match result {
+            Ok(_) if self.is_for_cast => Ok(Bytes::new()),
             Ok(value) => reply_to(name, encode(&value, encoding)),
             Err(why) => Err(why.into_call_error()),
         }

@@ -3,7 +3,7 @@
 //! The worker sees the first cast, and takes the next one only after a success. So the answer is the number of those
 //! successes and the reply to the cast that followed them. No later cast has run.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tumen_core::partitions::request::{MessageId, Reply};
 
 use crate::codec;
@@ -39,11 +39,16 @@ impl CastRun {
     }
 
     /// Appends one cast.
+    #[inline]
     pub(crate) fn pack(into: &mut BytesMut, message: MessageId, key: &[u8], body: &[u8]) {
-        into.put_u64_le(message.0);
-        into.put_u32_le(key.len() as u32);
-        into.put_u32_le(body.len() as u32);
-        into.extend_from_slice(key);
+        let mut header = [0; 16];
+        header[..8].copy_from_slice(&message.0.to_le_bytes());
+        header[8..12].copy_from_slice(&(key.len() as u32).to_le_bytes());
+        header[12..].copy_from_slice(&(body.len() as u32).to_le_bytes());
+        into.extend_from_slice(&header);
+        if !key.is_empty() {
+            into.extend_from_slice(key);
+        }
         into.extend_from_slice(body);
     }
 

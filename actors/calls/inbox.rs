@@ -13,9 +13,15 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use ractor::{ActorRef, MessagingErr};
+use tokio::runtime::Handle;
+
+use crate::task;
 
 /// No message joins a batch of this length. The actor's timers and orders run between batches.
 const BATCH_LEN_MAX: usize = 64;
+
+/// Number of waiting casts at which their sender calls [`release_receiver`].
+pub(crate) const RELEASE_AT: usize = 32;
 
 type Batches<T> = Mutex<VecDeque<Vec<T>>>;
 
@@ -33,6 +39,12 @@ pub struct Ticket<T>(Option<Arc<Batches<T>>>);
 #[must_use = "drop it where no lock is held"]
 pub(crate) struct Refused<M> {
     _error: Option<MessagingErr<M>>,
+}
+
+/// Lets another thread run the actor that this task has woken. tokio keeps the task that was woken last for the present thread,
+/// where it would wait until a sender's loop ends. A new task takes that place.
+pub(crate) fn release_receiver(runtime: &Handle) {
+    task::spawn_on(runtime, async {});
 }
 
 impl<T, M: ractor::Message> Inbox<T, M> {
@@ -62,6 +74,10 @@ impl<T, M: ractor::Message> Inbox<T, M> {
 
         match batches.back_mut() {
             Some(last) if last.len() < BATCH_LEN_MAX => {
+                if last.len() == last.capacity() {
+                    // Items are large, so a batch should not be copied at each doubling.
+                    last.reserve(BATCH_LEN_MAX / 4);
+                }
                 last.push(item);
                 Refused { _error: None }
             }

@@ -103,6 +103,8 @@ impl PartitionCounters {
 pub struct BatchCounters {
     counters: Arc<PartitionCounters>,
     open: u64,
+    /// Number of messages that were added after the start.
+    added: u64,
     ended: [u64; Ending::COUNT],
     is_handling: bool,
 }
@@ -111,12 +113,12 @@ impl BatchCounters {
     /// Starts a batch of `count` messages.
     pub fn accept(counters: Arc<PartitionCounters>, count: usize) -> Self {
         counters.sent.fetch_add(count as u64, Ordering::Relaxed);
-        Self { counters, open: count as u64, ended: [0; Ending::COUNT], is_handling: false }
+        Self { counters, open: count as u64, added: 0, ended: [0; Ending::COUNT], is_handling: false }
     }
 
     /// Adds one message to the batch.
     pub(crate) fn accept_one(&mut self) {
-        self.counters.sent.fetch_add(1, Ordering::Relaxed);
+        self.added += 1;
         self.open += 1;
     }
 
@@ -141,6 +143,9 @@ impl BatchCounters {
 
 impl Drop for BatchCounters {
     fn drop(&mut self) {
+        if self.added > 0 {
+            self.counters.sent.fetch_add(self.added, Ordering::Relaxed);
+        }
         if self.open > 0 && self.is_handling {
             self.open -= 1;
             self.counters.record_lost();

@@ -50,6 +50,11 @@ pub trait RunningWorker: Send + 'static {
     /// Handles one message completely. The runtime never runs two handlers of a worker at the same time.
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply>;
 
+    /// The same for a cast: the body of its reply may be missing.
+    fn handle_cast<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+        self.handle(message, body)
+    }
+
     /// Sets the key of the message that is handled next, or removes it afterwards.
     fn set_key(&mut self, key: Option<Bytes>) {
         drop(key);

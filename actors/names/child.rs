@@ -77,6 +77,11 @@ pub trait ChildHost: Send + 'static {
     /// Handles one message completely. The runtime never runs two handlers of a child at the same time.
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply>;
 
+    /// The same for a cast: the body of its reply may be missing.
+    fn handle_cast<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+        self.handle(message, body)
+    }
+
     /// Returns the reply that the last handler has kept for later. The error that it has returned is void then.
     fn take_kept_reply(&mut self) -> Option<Arc<KeptReply>> {
         None

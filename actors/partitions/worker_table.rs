@@ -87,6 +87,17 @@ impl Mailbox {
         &self.actor
     }
 
+    /// Sends one delivery to the worker, or refuses it.
+    #[inline]
+    pub(super) fn deliver_one(&self, delivery: Delivery) {
+        if self.waiting() >= MAILBOX_LEN_MAX {
+            self.watched.record_overload();
+            return delivery.reply(Err(CallError::Overloaded));
+        }
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        drop(self.inbox.put_with(|_| Some(delivery)));
+    }
+
     /// Sends deliveries that arrived together to the worker. Returns those for which the mailbox has no room.
     pub fn deliver(&self, mut batch: Vec<Delivery>) -> Vec<Delivery> {
         let room = MAILBOX_LEN_MAX.saturating_sub(self.waiting());

@@ -175,14 +175,27 @@ struct TypedChild<C> {
     table: SortedMessages,
 }
 
-impl<C: Child> ChildHost for TypedChild<C> {
-    fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+impl<C: Child> TypedChild<C> {
+    #[inline]
+    fn begin<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
         match find_message(&self.table, message) {
             Some(entry) => {
                 entry.handler.get::<RunHandler<C>>()(&mut self.child, &mut self.cx, body, entry.encoding)
             }
             None => rejected(format!("{} does not receive messages of type {message}", C::KIND)),
         }
+    }
+}
+
+impl<C: Child> ChildHost for TypedChild<C> {
+    fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+        self.cx.replies.is_for_cast = false;
+        self.begin(message, body)
+    }
+
+    fn handle_cast<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+        self.cx.replies.is_for_cast = true;
+        self.begin(message, body)
     }
 
     fn exit_request(&mut self) -> Option<Result<(), Failure>> {

@@ -230,14 +230,27 @@ pub(super) struct TypedWorker<W> {
     pub(super) table: SortedMessages,
 }
 
-impl<W: Worker> RunningWorker for TypedWorker<W> {
-    fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+impl<W: Worker> TypedWorker<W> {
+    #[inline]
+    fn begin<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
         match find_message(&self.table, message) {
             Some(entry) => {
                 entry.handler.get::<RunHandler<W>>()(&mut self.worker, &mut self.cx, body, entry.encoding)
             }
             None => rejected(format!("{} does not handle messages of type {message}", W::KIND)),
         }
+    }
+}
+
+impl<W: Worker> RunningWorker for TypedWorker<W> {
+    fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+        self.cx.replies.is_for_cast = false;
+        self.begin(message, body)
+    }
+
+    fn handle_cast<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+        self.cx.replies.is_for_cast = true;
+        self.begin(message, body)
     }
 
     fn connect(&mut self, signal: StopSignal, tasks: Tasks) {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use tumen_core::ids::NodeBoot;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::dropped::DropReason;
-use super::frames::{Ended, HOLD_MAX, LinkRequest, Offered, REPEAT_FOR, Step};
+use super::frames::{Ended, EndedRange, HOLD_MAX, LinkRequest, Offered, REPEAT_FOR, Step};
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::cluster::LeaseGuard;
 use crate::names::local_actors::{Admission, LocalActors};
@@ -46,7 +47,9 @@ struct Inbound {
     lease_guard: LeaseGuard,
     last_offer: Mutex<LastAnswer>,
     last_collection: Mutex<LastAnswer>,
-    ended: Mutex<VecDeque<Ended>>,
+    ended: Mutex<VecDeque<EndedRange>>,
+    /// Until the sender has asked for ranges, no result has followers.
+    reads_ranges: AtomicBool,
     has_ended: Notify,
 }
 
@@ -73,7 +76,10 @@ impl Arrivals {
             Step::Offer(batch) => {
                 link.last_offer.lock().answer(round, reply, || codec::pack(&self.admit(&link, batch)));
             }
-            Step::Collect => drop(task::spawn(link.collect(round, reply))),
+            Step::Collect | Step::CollectRanges => {
+                link.reads_ranges.store(matches!(step, Step::CollectRanges), Ordering::Relaxed);
+                task::spawn(link.collect(round, reply));
+            }
         }
     }
 
@@ -99,6 +105,7 @@ impl Arrivals {
             last_offer: Mutex::default(),
             last_collection: Mutex::default(),
             ended: Mutex::default(),
+            reads_ranges: AtomicBool::new(false),
             has_ended: Notify::new(),
         });
         links.insert(from.clone(), KnownLink { link: Arc::clone(&link), used_at: Instant::now() });
@@ -162,7 +169,17 @@ impl Inbound {
     }
 
     fn end(&self, number: u64, reply: Reply) {
-        self.ended.lock().push_back(Ended { number, reply });
+        let mut ended = self.ended.lock();
+        if let Some(last) = ended.back_mut()
+            && reply.as_ref().is_ok_and(Bytes::is_empty)
+            && number.checked_sub(last.first.number) == Some(u64::from(last.followers) + 1)
+            && self.reads_ranges.load(Ordering::Relaxed)
+        {
+            last.followers += 1;
+            return;
+        }
+        ended.push_back(EndedRange { first: Ended { number, reply }, followers: 0 });
+        drop(ended);
         self.has_ended.notify_waiters();
     }
 
@@ -172,10 +189,18 @@ impl Inbound {
         if is_new && self.ended.lock().is_empty() {
             let _ = tokio::time::timeout(HOLD_MAX, has_ended).await;
         }
-        self.last_collection.lock().answer(round, reply, || codec::pack(&self.take_ended()));
+        self.last_collection.lock().answer(round, reply, || self.pack_ended());
     }
 
-    fn take_ended(&self) -> Vec<Ended> {
+    fn pack_ended(&self) -> Bytes {
+        let ranges = self.take_ended();
+        if self.reads_ranges.load(Ordering::Relaxed) {
+            return codec::pack(&ranges);
+        }
+        codec::pack(&ranges.into_iter().map(|range| range.first).collect::<Vec<_>>())
+    }
+
+    fn take_ended(&self) -> Vec<EndedRange> {
         let mut ended = self.ended.lock();
         let mut taken = Vec::new();
         let mut len = 0;
@@ -185,7 +210,7 @@ impl Inbound {
             let next_len = codec::packed_len(&next);
             // A result that fits into no answer would block all later ones.
             if next_len > DATA_LEN_MAX - 2 * ANSWER_LEN {
-                next.reply = Err(CallError::WorkerFailed("its reply is too long".into()));
+                next.first.reply = Err(CallError::WorkerFailed("its reply is too long".into()));
             }
             len += next_len;
             taken.push(next);

@@ -28,6 +28,8 @@ pub(super) enum Step {
     Offer(Vec<Offered>),
     /// Answered with a list of [`Ended`], as soon as there is one.
     Collect,
+    /// The same, with a list of [`EndedRange`]. Needs `Feature::CastRuns`.
+    CollectRanges,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,4 +46,11 @@ pub(super) struct Offered {
 pub(super) struct Ended {
     pub(super) number: u64,
     pub(super) reply: Reply,
+}
+
+/// A result, and the successes of the casts with the next numbers. So a stream of casts needs no answer for each.
+#[derive(Serialize, Deserialize)]
+pub(super) struct EndedRange {
+    pub(super) first: Ended,
+    pub(super) followers: u32,
 }

@@ -18,15 +18,16 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::release::Release;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 use tumen_core::names::ActorAddress;
 use tumen_core::names::queue::outbox::{Outbox, Outgoing, Unfinished};
-use tumen_core::partitions::request::{CallError, MessageId};
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::dropped::DropReason;
-use super::frames::{Ended, LINK_ACTOR, LinkRequest, Offered, REPEAT_FOR, Step};
+use super::frames::{Ended, EndedRange, LINK_ACTOR, LinkRequest, Offered, REPEAT_FOR, Step};
 use super::{ActorHeader, Ending, OnEnd, Parcel};
 use crate::clock::Clock;
 use crate::transport::{DATA_LEN_MAX, Deadline, LaneError, Service, Transport};
@@ -45,12 +46,18 @@ pub(super) struct Links {
     last_link: AtomicU64,
     is_stopped: AtomicBool,
     /// The serving members that know links.
-    members: RwLock<SortedMap<NodeBoot, Option<Arc<Link>>>>,
+    members: RwLock<SortedMap<NodeBoot, Member>>,
+}
+
+struct Member {
+    link: Option<Arc<Link>>,
+    answers_in_ranges: bool,
 }
 
 pub(super) struct Link {
     to: NodeBoot,
     number: u64,
+    answers_in_ranges: bool,
     transport: Transport,
     clock: Clock,
     /// `None`: the link is closed.
@@ -85,10 +92,14 @@ impl Links {
         let mut former = std::mem::take(&mut *members);
         for member in &snapshot.members {
             if member.status.may_serve() && member.info.release() >= Release::V0_1_4 {
-                members.insert(member.id().clone(), former.remove(member.id()).flatten());
+                let link = former.remove(member.id()).and_then(|known| known.link);
+                members.insert(
+                    member.id().clone(),
+                    Member { link, answers_in_ranges: member.info.has(Feature::CastRuns) },
+                );
             }
         }
-        for link in former.into_values().flatten() {
+        for link in former.into_values().filter_map(|member| member.link) {
             link.is_member.store(false, Ordering::Relaxed);
             link.wake_collection.notify_one();
         }
@@ -97,18 +108,21 @@ impl Links {
     pub(super) fn handle_stopped(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
         let members = std::mem::take(&mut *self.members.write());
-        members.into_values().flatten().for_each(|link| link.close(DropReason::SenderStopped));
+        members
+            .into_values()
+            .filter_map(|member| member.link)
+            .for_each(|link| link.close(DropReason::SenderStopped));
     }
 
     /// Returns the link for a cast. `None`: the node is older than 0.1.4, or does not serve.
     pub(super) fn for_cast(&self, node: &NodeBoot) -> Option<Arc<Link>> {
         let open = |link: &Option<Arc<Link>>| link.clone().filter(|link| link.outbox.lock().is_some());
-        if let Some(link) = open(self.members.read().get(node)?) {
+        if let Some(link) = open(&self.members.read().get(node)?.link) {
             return Some(link);
         }
         let mut members = self.members.write();
-        let link = members.get_mut(node)?;
-        *link = open(link).or_else(|| Some(self.open(node)));
+        let Member { link, answers_in_ranges } = members.get_mut(node)?;
+        *link = open(link).or_else(|| Some(self.open(node, *answers_in_ranges)));
         link.clone()
     }
 
@@ -118,7 +132,7 @@ impl Links {
             return None;
         }
         let members = self.members.read();
-        let link = members.get(&to.node)?.as_ref()?;
+        let link = members.get(&to.node)?.link.as_ref()?;
         link.with_outbox(|outbox| outbox.has_line(to.actor))?.then(|| Arc::clone(link))
     }
 
@@ -127,13 +141,14 @@ impl Links {
         let members = self.members.read();
         members
             .values()
-            .flatten()
+            .filter_map(|member| member.link.as_ref())
             .any(|link| link.with_outbox(|outbox| outbox.next_due()).flatten().is_some())
     }
 
-    fn open(&self, to: &NodeBoot) -> Arc<Link> {
+    fn open(&self, to: &NodeBoot, answers_in_ranges: bool) -> Arc<Link> {
         let link = Arc::new(Link {
             to: to.clone(),
+            answers_in_ranges,
             number: self.last_link.fetch_add(1, Ordering::Relaxed) + 1,
             transport: self.transport.clone(),
             clock: self.clock,
@@ -230,8 +245,8 @@ impl Link {
                 self.wake_collection.notified().await;
             }
             let begun = Instant::now();
-            let ended: Vec<Ended> = loop {
-                match self.request(round, Step::Collect).await {
+            let ended = loop {
+                match self.request_ended(round).await {
                     Ok(ended) => break ended,
                     Err(_) => self.pause(begun).await?,
                 }
@@ -240,13 +255,30 @@ impl Link {
             if ended.is_empty() {
                 self.check_member()?;
             }
-            for Ended { number, reply } in ended {
-                if let Some(pending) = self.with_outbox(|outbox| outbox.end(number))? {
-                    (pending.on_end)(Ending::of(reply));
+            for EndedRange { first, followers } in ended {
+                self.end(first.number, first.reply)?;
+                for step in 1..=u64::from(followers) {
+                    self.end(first.number.wrapping_add(step), Ok(Bytes::new()))?;
                 }
             }
         }
         None
+    }
+
+    async fn request_ended(&self, round: u64) -> Result<Vec<EndedRange>, LaneError> {
+        if self.answers_in_ranges {
+            return self.request(round, Step::CollectRanges).await;
+        }
+        let ended: Vec<Ended> = self.request(round, Step::Collect).await?;
+        Ok(ended.into_iter().map(|first| EndedRange { first, followers: 0 }).collect())
+    }
+
+    /// `None`: the link is closed.
+    fn end(&self, number: u64, reply: Reply) -> Option<()> {
+        if let Some(pending) = self.with_outbox(|outbox| outbox.end(number))? {
+            (pending.on_end)(Ending::of(reply));
+        }
+        Some(())
     }
 
     /// Sends a request at once, and returns the wait for its answer.

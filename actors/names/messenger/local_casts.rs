@@ -12,11 +12,15 @@ use tumen_core::partitions::request::{CallError, MessageId};
 
 use super::dropped::CastReceipt;
 use super::{Ending, Messenger, MessengerParts};
+use crate::calls::inbox::{RELEASE_AT, release_receiver};
 use crate::calls::mailbox::Mailbox;
 use crate::names::child::Arrival;
 use crate::names::queue::{InFlight, NameMessage, NameQueue, Sender};
 use crate::partitions::router::CallOptions;
 use crate::transport::Deadline;
+
+/// Number of places in the mailbox that are freed at once. A sender on another thread writes the same counter.
+const FREED_TOGETHER: usize = 32;
 
 /// Casts of this node to one name, in order. Dropping this hands the unhandled ones back to the name's queue.
 pub(in crate::names) struct LocalCasts {
@@ -30,6 +34,8 @@ pub(in crate::names) struct LocalCasts {
     casts: Vec<LocalCast>,
     /// Number of casts whose handlers have begun.
     begun: usize,
+    /// Number of those whose places in the mailbox are free.
+    freed: usize,
     /// True while the last of those has not ended.
     is_handling: bool,
 }
@@ -53,6 +59,7 @@ impl Messenger {
         options: &CallOptions,
     ) -> Result<(), Bytes> {
         let MessengerParts { me, table, actors, lease_guard, .. }: &MessengerParts = &self.shared;
+        let mut waiting = 1;
         let put = table.with_running_child(name, me, |number, holder, queue| {
             if !lease_guard.is_open() {
                 return None;
@@ -72,12 +79,16 @@ impl Messenger {
                 Some(inbox.put_with(|last| match last {
                     Some(Arrival::Casts(last)) if Arc::ptr_eq(&last.queue, queue) => {
                         last.casts.push(cast);
+                        waiting = last.casts.len();
                         None
                     }
                     _ => Some(Arrival::Casts(LocalCasts::new(self, name, queue, mailbox, options, cast))),
                 }))
             })
         });
+        if waiting == RELEASE_AT {
+            release_receiver(&self.shared.runtime);
+        }
         put.map(drop).ok_or(body)
     }
 }
@@ -100,6 +111,7 @@ impl LocalCasts {
             deadline: Deadline::after(options.within).instant(),
             casts: vec![first],
             begun: 0,
+            freed: 0,
             is_handling: false,
         }
     }
@@ -111,13 +123,21 @@ impl LocalCasts {
     /// Returns the next cast for its handler. [`Self::end`] must follow.
     #[inline]
     pub(in crate::names) fn begin_next(&mut self) -> (MessageId, Bytes) {
-        let cast = &mut self.casts[self.begun];
         self.begun += 1;
         self.is_handling = true;
-        self.mailbox.shrink(1);
+        if self.begun - self.freed >= FREED_TOGETHER {
+            self.free_places();
+        }
 
+        let cast = &mut self.casts[self.begun - 1];
         let body = if cast.is_idempotent { cast.body.clone() } else { std::mem::take(&mut cast.body) };
         (cast.message, body)
+    }
+
+    /// Frees the places of the casts that have begun. Call it before a wait.
+    pub(in crate::names) fn free_places(&mut self) {
+        self.mailbox.shrink(self.begun - self.freed);
+        self.freed = self.begun;
     }
 
     /// Records the result of the cast that began last.
@@ -156,7 +176,7 @@ impl Drop for LocalCasts {
         }
         self.queue.complete_casts(self.casts[..self.begun].iter_mut().filter_map(|cast| cast.permit.take()));
 
-        self.mailbox.shrink(self.casts.len() - self.begun);
+        self.mailbox.shrink(self.casts.len() - self.freed);
         for at in self.begun..self.casts.len() {
             self.fail(at, CallError::NotReady);
         }

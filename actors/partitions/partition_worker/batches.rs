@@ -212,12 +212,19 @@ impl PartitionWorker {
             let message = run.message;
             let body = run.take_body();
             let content = self.content_of(&body);
-            let key = run.key.take();
+            let key = run.key.take().map(|key| *key);
+            let has_key = key.is_some();
+            if has_key {
+                worker.set_key(key);
+            }
             let handled = {
-                let handler =
-                    pin!(async { begin_handler(&mut **worker, &CallChain::EMPTY, message, key, body).await });
+                // A query runs at once, so its call belongs in the watched future too.
+                let handler = pin!(async { worker.handle_cast(message, body).await });
                 self.watched.run(Activity::Message(message), handler).content(content).await
             };
+            if has_key {
+                worker.set_key(None);
+            }
 
             let reply = match handled {
                 Ok(Err(failure)) => self.handle_failed_cast(&mut **worker, failure),

@@ -17,7 +17,7 @@ use tumen_core::partitions::session::keys::WITH_NOTE;
 
 use super::Router;
 use super::call::{Call, Target};
-use super::receiving::deliver;
+use super::receiving::deliver_one;
 use crate::call_chain;
 use crate::calls::call_details::{CallDetails, WITH_DETAILS};
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
@@ -124,7 +124,7 @@ impl Router {
 
         let kind = self.kind_for(header.fence.partition.group, delivery.message);
         match kind.and_then(|kind| Ok((self.admit_slot(header.fence, self.now())?, kind))) {
-            Ok((slot, kind)) => deliver(&slot, kind, vec![delivery]),
+            Ok((slot, kind)) => deliver_one(&slot, kind, delivery),
             Err(failure) => delivery.reply(Err(failure)),
         }
         PendingReply::Local(LocalReply::new(reply))

@@ -37,6 +37,7 @@ use self::batch::{BATCH_LEN_MAX, BATCHES_KIB_MAX};
 use self::run::{FailedTry, RUN_LEN_MAX};
 use super::{Call, CallOptions, Router, Target};
 use crate::calls::drop_reason::DropReason;
+use crate::calls::inbox::{RELEASE_AT, release_receiver};
 use crate::partitions::worker_table::MAILBOX_LEN_MAX;
 use crate::watch;
 
@@ -78,6 +79,8 @@ pub(super) struct Casts {
     /// In KiB.
     batch_room: Semaphore,
     stopped: CancellationToken,
+    /// The same without a lock.
+    is_stopped: AtomicBool,
     /// A cast may come from a thread without a runtime.
     runtime: Handle,
 }
@@ -125,6 +128,7 @@ impl Casts {
             all_read_runs: AtomicBool::new(false),
             batch_room: Semaphore::new(BATCHES_KIB_MAX),
             stopped: CancellationToken::new(),
+            is_stopped: AtomicBool::new(false),
             runtime: Handle::current(),
         }
     }
@@ -147,9 +151,13 @@ impl Casts {
         self.all_read_runs.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the cast is the first of its line.
-    fn accept(&self, id: LineId, cast: Cast) -> Result<bool, CallError> {
-        if self.stopped.is_cancelled() {
+    fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of casts that the line has accepted since it began.
+    fn accept(&self, id: LineId, cast: Cast) -> Result<u64, CallError> {
+        if self.is_stopped() {
             return Err(CallError::NoPartition("this node has stopped; nothing was sent".into()));
         }
 
@@ -166,7 +174,7 @@ impl Casts {
         line.bytes += cast.size();
         line.accepted += 1;
         line.casts.push_back(cast);
-        Ok(line.accepted == 1)
+        Ok(line.accepted)
     }
 
     /// Returns the first cast of the line. Without one, the line ends.
@@ -220,8 +228,10 @@ impl Router {
         if matches!(accepted, Err(CallError::Overloaded)) {
             self.shared.lease_guard.overseer().record_overload(&self.receiver_of(id));
         }
-        if accepted? {
-            self.continue_line(id);
+        match accepted? {
+            1 => self.continue_line(id),
+            count if count == RELEASE_AT as u64 => release_receiver(&casts.runtime),
+            _ => {}
         }
         Ok(())
     }
@@ -236,6 +246,7 @@ impl Router {
 
     /// Drops the remaining casts, because this node stops.
     pub(crate) fn handle_stopped(&self) {
+        self.shared.casts.is_stopped.store(true, Ordering::Relaxed);
         self.shared.casts.stopped.cancel();
     }
 

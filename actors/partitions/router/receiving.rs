@@ -239,3 +239,11 @@ pub(super) fn deliver(slot: &WorkerSlot, kind: usize, deliveries: Vec<Delivery>)
         refused.reply(Err(CallError::Overloaded));
     }
 }
+
+/// The same for one message.
+#[inline]
+pub(super) fn deliver_one(slot: &WorkerSlot, kind: usize, delivery: Delivery) {
+    if let Some(mailbox) = slot.workers().get(kind) {
+        mailbox.deliver_one(delivery);
+    }
+}

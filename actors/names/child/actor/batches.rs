@@ -1,13 +1,12 @@
 //! Runs the handlers of the messages that have waited for a child, and replies only while its node has a lease.
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use std::task::Poll;
+
 use ractor::{ActorProcessingErr, ActorRef};
 use tokio::task::coop;
 use tokio::time::Instant;
-use tumen_core::call_chain::CallChain;
 use tumen_core::crashes::fingerprint;
-use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::Activity;
 
 use super::{Arrival, ChildActor, ChildMsg, ChildState, Next};
@@ -16,7 +15,7 @@ use crate::calls::delivery::Delivery;
 use crate::names::child::ChildHost;
 use crate::names::mailbox;
 use crate::names::messenger::LocalCasts;
-use crate::supervision::{Interrupted, Run};
+use crate::supervision::Interrupted;
 
 impl ChildActor {
     /// Handles messages until the instance has to end. The others are dropped, which returns them to their senders.
@@ -63,6 +62,7 @@ impl ChildActor {
         while casts.has_next() {
             has_lease = has_lease || self.lease_guard.is_open();
             if !has_lease || state.deferred.is_some() || self.lease_guard.restore_pause().blocks_calls() {
+                casts.free_places();
                 Box::pin(self.prepare(myself, state, true)).await?;
             }
             if !self.may_begin(state) {
@@ -75,7 +75,19 @@ impl ChildActor {
             }
 
             let (message, body) = casts.begin_next();
-            let handled = self.begin_handler(&mut *state.host, &CallChain::EMPTY, message, body).await;
+            let handled = {
+                let content = self.content_of(&body);
+                let handler = state.host.handle_cast(message, body);
+                let mut handler =
+                    self.control.watched.run(Activity::Message(message), handler).content(content);
+                match futures_util::poll!(&mut handler) {
+                    Poll::Ready(handled) => handled,
+                    Poll::Pending => {
+                        casts.free_places();
+                        (&mut handler).await
+                    }
+                }
+            };
             let reply = match handled {
                 Ok(Err(failure)) => self.handle_failed_cast(&mut *state.host, failure),
                 Ok(reply) => reply,
@@ -85,7 +97,9 @@ impl ChildActor {
                     return Ok(Next::Interrupted(why));
                 }
             };
-            self.stop_if_requested(&mut *state.host).await;
+            if state.host.wants_to_stop() {
+                Box::pin(self.run_hooks(&mut *state.host, false)).await;
+            }
 
             has_lease = self.lease_guard.is_open();
             casts.end(if has_lease { reply.map(drop) } else { Err(without_lease(&reply)) });
@@ -97,6 +111,7 @@ impl ChildActor {
             }
             coop::consume_budget().await;
         }
+        casts.free_places();
         Ok(Next::Continue)
     }
 
@@ -119,7 +134,15 @@ impl ChildActor {
         }
 
         let body = delivery.take_body();
-        let handler = self.begin_handler(&mut *state.host, &delivery.callers, delivery.message, body);
+        let message = delivery.message;
+        let content = self.content_of(&body);
+        let handler = if delivery.is_cast() {
+            state.host.handle_cast(message, body)
+        } else {
+            state.host.handle(message, body)
+        };
+        let handler = call_chain::called_by(&delivery.callers, handler);
+        let handler = watched.run(Activity::Message(message), handler).content(content);
         let reply = match handler.answering_by(delivery.deadline).await {
             Ok(reply) => reply,
             Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
@@ -147,18 +170,10 @@ impl ChildActor {
         Ok(())
     }
 
+    /// Tells a message that crashes the process from others of its type. That is needed only after a crash.
     #[inline]
-    fn begin_handler<'a>(
-        &'a self,
-        host: &'a mut dyn ChildHost,
-        callers: &CallChain,
-        message: MessageId,
-        body: Bytes,
-    ) -> Run<'a, BoxFuture<'a, Reply>> {
-        let watched = &self.control.watched;
-        let content = if watched.overseer().crashes().is_alert() { fingerprint(&body) } else { 0 };
-        let handler = call_chain::called_by(callers, host.handle(message, body));
-        watched.run(Activity::Message(message), handler).content(content)
+    fn content_of(&self, body: &[u8]) -> u64 {
+        if self.control.watched.overseer().crashes().is_alert() { fingerprint(body) } else { 0 }
     }
 
     /// The error of a handler that has kept its reply is void.

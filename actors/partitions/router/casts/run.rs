@@ -13,7 +13,7 @@ use crate::calls::cast_run::{CAST_RUN, CastRun, RunReport};
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::calls::drop_reason::DropReason;
 use crate::calls::worker::{DuplicateHandling, WorkerKind};
-use crate::partitions::router::receiving::deliver;
+use crate::partitions::router::receiving::deliver_one;
 use crate::partitions::router::{Router, Target};
 use crate::task;
 use crate::trace::{self, Outcome};
@@ -55,8 +55,7 @@ impl Router {
     /// answer continues it.
     pub(super) fn send_run_here(&self, id: LineId) -> bool {
         // A traced cast has a span, which its task enters.
-        if self.plain_kind_of(id).is_none() || trace::is_enabled() || self.shared.casts.stopped.is_cancelled()
-        {
+        if self.plain_kind_of(id).is_none() || trace::is_enabled() || self.shared.casts.is_stopped() {
             return false;
         }
         let table = self.shared.routing_table.load();
@@ -84,7 +83,7 @@ impl Router {
 
         let delivery =
             Delivery::with_callback(first.message, first.body, deadline.instant(), Box::new(on_answer));
-        deliver(&slot, kind, vec![delivery.into_run(first.key, packed.freeze())]);
+        deliver_one(&slot, kind, delivery.into_run(first.key, packed.freeze()));
         true
     }
 
