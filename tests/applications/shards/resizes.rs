@@ -76,6 +76,7 @@ async fn saved_state_stays_with_its_index_until_it_is_purged() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/full runs it"]
 async fn a_command_holds_until_a_deploy_changes_the_count() {
     let cluster = Version::FIRST.start(3).await;
     cluster.node(0).admin().resize("orders", 7).await.unwrap();
@@ -139,6 +140,7 @@ impl Importer {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/full runs it"]
 async fn a_set_waits_for_its_name_and_stays_until_it_is_removed() {
     let plain = |node: tumen::Builder| node.partitions(1).register::<Consumer>().register::<Importer>();
     let cluster = TestCluster::new(3).seed(1).start(move |node| plain(node).health_interval(SECOND)).await;

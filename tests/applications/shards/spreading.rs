@@ -39,6 +39,7 @@ async fn a_join_a_failover_and_a_weight_move_the_fewest_shards() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/full runs it"]
 async fn a_deploy_moves_a_shard_at_most_twice() {
     let cluster = Version::FIRST.start(3).await;
     for version in [Version::FIRST, Version { orders: 16, url: "second" }] {
@@ -54,6 +55,7 @@ async fn a_deploy_moves_a_shard_at_most_twice() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/full runs it"]
 async fn shards_avoid_a_node_on_which_they_do_not_start() {
     let version = Version { url: "not on node-2", ..Version::FIRST };
     let cluster = TestCluster::new(3).seed(1).start(version.setup()).await;
@@ -67,6 +69,7 @@ async fn shards_avoid_a_node_on_which_they_do_not_start() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/full runs it"]
 async fn a_single_shard_can_be_moved() {
     let cluster = Version { orders: 1, ..Version::FIRST }.start(3).await;
     let before = orders(&cluster).shards.remove(0);
@@ -76,6 +79,7 @@ async fn a_single_shard_can_be_moved() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/full runs it"]
 async fn a_set_is_even_over_the_nodes_with_its_label() {
     let setup = |node: Builder| {
         let spec = ChildSpec::new().requires("gpu");

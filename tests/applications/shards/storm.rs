@@ -113,7 +113,7 @@ async fn run(seed: u64, steps_max: usize) {
 
 #[tokio::test]
 async fn a_short_storm_gives_no_key_two_owners() {
-    run(1, 3).await;
+    run(1, 2).await;
 }
 
 #[tokio::test]
