@@ -224,8 +224,8 @@ impl Delivery {
     }
 
     /// Creates a message for which no caller waits, so it never expires.
-    pub(crate) fn cast(message: MessageId, body: Bytes, callback: ReplyCallback) -> Self {
-        let mut delivery = Self::with_callback(message, body, Instant::now() + CAST_WITHIN, callback);
+    pub(crate) fn cast(message: MessageId, body: Bytes, now: Instant, callback: ReplyCallback) -> Self {
+        let mut delivery = Self::with_callback(message, body, now + CAST_WITHIN, callback);
         delivery.is_cast = true;
         delivery
     }

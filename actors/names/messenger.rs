@@ -262,10 +262,11 @@ impl Messenger {
     /// Returns the way to the holder of a name. `None`: the name is not registered.
     fn route(&self, name: &Name) -> Option<MessageRoute> {
         let SendTarget { queue, number, holder } = self.shared.table.send_target(name)?;
-        let direct = holder.and_then(|holder| Some((queue.enter(number, &holder)?, holder)));
-        Some(direct.map_or(MessageRoute::Queued(queue), |(in_flight, holder)| {
-            MessageRoute::Direct(in_flight, holder)
-        }))
+        let Some(holder) = holder else { return Some(MessageRoute::Queued(queue)) };
+        Some(match queue.enter(number, &holder) {
+            Some(permit) => MessageRoute::Direct(InFlight::new(queue, permit), holder),
+            None => MessageRoute::Queued(queue),
+        })
     }
 
     /// Sends a message to one actor without waiting for an answer.
@@ -310,7 +311,7 @@ impl Messenger {
                 let Parcel { message, body, deadline, is_cast } = parcel;
                 let callback = Box::new(|outcome: AttemptOutcome| on_end(Ending::of(outcome.into_reply())));
                 let delivery = if is_cast {
-                    Delivery::cast(message, body, callback)
+                    Delivery::cast(message, body, Instant::now(), callback)
                 } else {
                     Delivery::with_callback(message, body, deadline, callback)
                 };
@@ -504,11 +505,12 @@ impl Messenger {
         if is_cast {
             in_flight.mark_cast();
         }
-        let deadline = if is_cast { Deadline::after(item.within).instant() } else { item.deadline };
-        let parcel = Parcel { message: item.message, body: item.body.clone(), deadline, is_cast };
         let way = self.way_to(holder, is_cast);
         // The receiver of a request takes a cast for a call, so it may return one and handle the next.
         let is_request = matches!(way, Way::Request);
+        let deadline =
+            if is_cast && is_request { Deadline::after(item.within).instant() } else { item.deadline };
+        let parcel = Parcel { message: item.message, body: item.body.clone(), deadline, is_cast };
         let messenger = self.clone();
         let name = name.clone();
         let on_end = move |ending| {

@@ -110,10 +110,9 @@ impl NameQueue {
         self.wake();
     }
 
-    /// Lets a message pass immediately if none waits.
-    pub(super) fn enter(self: &Arc<Self>, number: FencingToken, holder: &ActorAddress) -> Option<InFlight> {
-        let permit = self.lock().try_send(number, holder)?;
-        Some(InFlight::new(Arc::clone(self), permit))
+    /// Lets a message pass immediately if none waits. The permit belongs into an [`InFlight`].
+    pub(super) fn enter(&self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
+        self.lock().try_send(number, holder)
     }
 
     /// The same for a cast. Return the permit with [`Self::complete_casts`] or through [`InFlight::of_cast`].

@@ -25,6 +25,7 @@ use tumen_core::names::running_children::ChildStartError;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Activity;
 
+use self::batches::Lease;
 use super::{ChildControl, ChildFactory, ChildHost, ChildStartInfo, FactoryError};
 use crate::alarm::{Alarm, is_timer_due};
 use crate::calls::delivery::Delivery;
@@ -183,13 +184,19 @@ impl ChildActor {
     ) -> Result<Next, ActorProcessingErr> {
         self.start_if_deferred(myself, state).await?;
         let handled = self.handle_alarm(state).await;
-        Ok(self.end_turn(state, handled).await)
+        Ok(self.end_turn(state, handled, &mut Lease::default()).await)
     }
 
     /// Gives the tasks their turn after a message or a timer.
-    async fn end_turn(&self, state: &mut ChildState, handled: Result<(), Interrupted>) -> Next {
+    async fn end_turn(
+        &self,
+        state: &mut ChildState,
+        handled: Result<(), Interrupted>,
+        lease: &mut Lease,
+    ) -> Next {
         let mut exit = handled.map(|()| state.host.exit_request());
         if matches!(exit, Ok(None)) && self.tasks.has_news() {
+            *lease = Lease::default();
             exit = Box::pin(self.serve_tasks(state)).await;
         }
 

@@ -116,6 +116,7 @@ impl Arrivals {
     fn admit(&self, link: &Arc<Inbound>, batch: Vec<Offered>) -> Vec<u64> {
         let mut refused = Vec::new();
         let mut refusing_actors = BTreeSet::new();
+        let now = Instant::now();
         for offered in batch {
             let Offered { number, actor, within, .. } = offered;
             if refusing_actors.contains(&actor) {
@@ -129,7 +130,7 @@ impl Arrivals {
 
             let deadline = within.map(|within| Deadline::after(within).instant());
             match self.actors.admit(actor, deadline, &self.lease_guard) {
-                Ok(admission) => Arc::clone(link).deliver(admission, offered, deadline),
+                Ok(admission) => Arc::clone(link).deliver(admission, offered, deadline, now),
                 Err(why) if deadline.is_some() || matches!(why, CallError::Fenced { .. }) => {
                     link.end(number, Err(why));
                 }
@@ -144,7 +145,13 @@ impl Arrivals {
 }
 
 impl Inbound {
-    fn deliver(self: Arc<Self>, admission: Admission, offered: Offered, deadline: Option<Instant>) {
+    fn deliver(
+        self: Arc<Self>,
+        admission: Admission,
+        offered: Offered,
+        deadline: Option<Instant>,
+        now: Instant,
+    ) {
         let Offered { number, message, body, .. } = offered;
         let message = MessageId(message);
         if let Some(deadline) = deadline {
@@ -165,7 +172,7 @@ impl Inbound {
             }
             self.end(number, reply);
         });
-        admission.deliver(Delivery::cast(message, body, callback));
+        admission.deliver(Delivery::cast(message, body, now, callback));
     }
 
     fn end(&self, number: u64, reply: Reply) {

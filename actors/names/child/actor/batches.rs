@@ -17,6 +17,21 @@ use crate::names::mailbox;
 use crate::names::messenger::LocalCasts;
 use crate::supervision::Interrupted;
 
+/// Lets one reading of the clock end a handler and admit the next.
+#[derive(Default)]
+pub(super) struct Lease {
+    /// True if the lease was valid, and the child has neither waited nor run the application's code since.
+    is_confirmed: bool,
+}
+
+impl Lease {
+    /// Lets other tasks run now and then, as if each message came through ractor's mailbox.
+    async fn share_thread(&mut self) {
+        self.is_confirmed &= coop::has_budget_remaining();
+        coop::consume_budget().await;
+    }
+}
+
 impl ChildActor {
     /// Handles messages until the instance has to end. The others are dropped, which returns them to their senders.
     pub(super) async fn handle_batch(
@@ -25,23 +40,28 @@ impl ChildActor {
         state: &mut ChildState,
         mut batch: Vec<Arrival>,
     ) -> Result<Next, ActorProcessingErr> {
+        let mut lease = Lease::default();
         for (at, arrival) in batch.iter_mut().enumerate() {
             if at > 0 {
-                coop::consume_budget().await;
+                lease.share_thread().await;
             }
             let next = match arrival {
-                Arrival::Casts(casts) => Box::pin(self.handle_casts(myself, state, casts)).await?,
+                Arrival::Casts(casts) => {
+                    lease = Lease::default();
+                    Box::pin(self.handle_casts(myself, state, casts)).await?
+                }
                 Arrival::Delivery(delivery) => {
-                    if state.deferred.is_some() || (delivery.is_cast() && self.refusal().is_some()) {
+                    if state.deferred.is_some() || (delivery.is_cast() && !self.may_run(&mut lease)) {
+                        lease = Lease::default();
                         Box::pin(self.prepare(myself, state, delivery.is_cast())).await?;
                     }
                     let mut handled = Ok(());
                     if self.may_begin(state) {
-                        handled = self.handle_delivery(state, delivery).await;
+                        handled = self.handle_delivery(state, delivery, &mut lease).await;
                     } else {
                         delivery.reply_in_place(Err(CallError::NotReady));
                     }
-                    self.end_turn(state, handled).await
+                    self.end_turn(state, handled, &mut lease).await
                 }
             };
             if !matches!(next, Next::Continue) {
@@ -51,17 +71,17 @@ impl ChildActor {
         Ok(Next::Continue)
     }
 
-    /// Handles casts of this node. One reading of the clock ends a cast and admits the next, unless the child waits between them.
+    /// Handles casts of this node.
     async fn handle_casts(
         &self,
         myself: &ActorRef<ChildMsg>,
         state: &mut ChildState,
         casts: &mut LocalCasts,
     ) -> Result<Next, ActorProcessingErr> {
-        let mut has_lease = false;
+        let mut lease = Lease::default();
         while casts.has_next() {
-            has_lease = has_lease || self.lease_guard.is_open();
-            if !has_lease || state.deferred.is_some() || self.lease_guard.restore_pause().blocks_calls() {
+            if state.deferred.is_some() || !self.may_run(&mut lease) {
+                lease = Lease::default();
                 casts.free_places();
                 Box::pin(self.prepare(myself, state, true)).await?;
             }
@@ -101,15 +121,14 @@ impl ChildActor {
                 Box::pin(self.run_hooks(&mut *state.host, false)).await;
             }
 
-            has_lease = self.lease_guard.is_open();
-            casts.end(if has_lease { reply.map(drop) } else { Err(without_lease(&reply)) });
+            lease.is_confirmed = self.lease_guard.is_open();
+            casts.end(if lease.is_confirmed { reply.map(drop) } else { Err(without_lease(&reply)) });
 
-            has_lease &= !self.tasks.has_news() && coop::has_budget_remaining();
-            let next = self.end_turn(state, Ok(())).await;
+            let next = self.end_turn(state, Ok(()), &mut lease).await;
             if !matches!(next, Next::Continue) {
                 return Ok(next);
             }
-            coop::consume_budget().await;
+            lease.share_thread().await;
         }
         casts.free_places();
         Ok(Next::Continue)
@@ -119,6 +138,7 @@ impl ChildActor {
         &self,
         state: &mut ChildState,
         delivery: &mut Delivery,
+        lease: &mut Lease,
     ) -> Result<(), Interrupted> {
         let watched = &self.control.watched;
         if !delivery.is_cast() {
@@ -127,12 +147,13 @@ impl ChildActor {
                 delivery.reply_in_place(Err(CallError::Timeout { maybe_applied: false }));
                 return Ok(());
             }
-            if let Some(refusal) = self.refusal() {
-                delivery.reply_in_place(Err(refusal));
+            if !self.may_run(lease) {
+                delivery.reply_in_place(Err(self.refusal().unwrap_or(CallError::NotReady)));
                 return Ok(());
             }
         }
 
+        lease.is_confirmed = false;
         let body = delivery.take_body();
         let message = delivery.message;
         let content = self.content_of(&body);
@@ -165,8 +186,8 @@ impl ChildActor {
         self.stop_if_requested(&mut *state.host).await;
 
         // The value is taken first, and the lease is checked afterwards.
-        let has_lease = self.lease_guard.is_open();
-        delivery.reply_in_place(if has_lease { reply } else { Err(without_lease(&reply)) });
+        lease.is_confirmed = self.lease_guard.is_open();
+        delivery.reply_in_place(if lease.is_confirmed { reply } else { Err(without_lease(&reply)) });
         Ok(())
     }
 
@@ -216,6 +237,13 @@ impl ChildActor {
                 return Ok(());
             }
         }
+    }
+
+    /// Returns whether a handler may begin on this node now.
+    #[inline]
+    fn may_run(&self, lease: &mut Lease) -> bool {
+        lease.is_confirmed = lease.is_confirmed || self.lease_guard.is_open();
+        lease.is_confirmed && !self.lease_guard.restore_pause().blocks_calls()
     }
 
     /// Reason why no handler may begin on this node now.

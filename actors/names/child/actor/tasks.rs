@@ -4,6 +4,7 @@ use std::pin::pin;
 
 use tumen_core::call_chain::CallChain;
 
+use super::batches::Lease;
 use super::{ChildActor, ChildState};
 use crate::call_chain;
 use crate::supervision::{Failure, Interrupted};
@@ -24,7 +25,7 @@ impl ChildActor {
                 call_chain::scope(
                     state.label.clone(),
                     CallChain::EMPTY,
-                    self.handle_delivery(state, &mut message.into()),
+                    self.handle_delivery(state, &mut message.into(), &mut Lease::default()),
                 )
                 .await?;
                 if self.tasks.has_news() {
