@@ -19,8 +19,18 @@ use tumen_core::NodeName;
 use crate::error::Result;
 
 /// Fields of an order that are written. Other fields may contain private data, such as the arguments of a child.
-const FIELDS: [&str; 9] =
-    ["filter", "give_up_newer", "kind", "leave", "name", "replication", "stopped", "value", "weight"];
+const FIELDS: [&str; 10] = [
+    "count",
+    "filter",
+    "give_up_newer",
+    "kind",
+    "leave",
+    "name",
+    "replication",
+    "stopped",
+    "value",
+    "weight",
+];
 
 /// Longest text of one field, in bytes.
 const TEXT_LEN_MAX: usize = 256;
