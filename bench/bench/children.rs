@@ -148,18 +148,16 @@ pub(crate) fn measure() -> Result<Figures, ProcessError> {
 
 fn measure_shards(count: u32) -> Result<ShardFigures, ProcessError> {
     print_step(&format!("resizing a set of {count} shards, and killing its nodes"));
-    let mut nodes = ThreeNodes::start()?;
     let mut resizes = Vec::new();
     let mut failovers = Vec::new();
 
-    for round in 0..SHARD_ROUNDS {
+    for _ in 0..SHARD_ROUNDS {
+        let mut nodes = ThreeNodes::start()?;
         nodes.caller.execute::<f64>(&BenchCommand::Resize { count: count - 1 })?;
-        resizes.push(nodes.caller.execute(&BenchCommand::Resize { count })?);
+        resizes.push(nodes.caller.execute::<f64>(&BenchCommand::Resize { count })?);
 
-        let victim = round % nodes.others.len();
-        let process = nodes.others[victim].id();
-        failovers.push(nodes.caller.execute(&BenchCommand::KillShards { process })?);
-        replace(&mut nodes, victim)?;
+        let process = nodes.others[0].id();
+        failovers.push(nodes.caller.execute::<f64>(&BenchCommand::KillShards { process })?);
     }
 
     let (resize_ms, resize_worst_ms) = median_and_max(&resizes);
@@ -194,13 +192,10 @@ fn kill_and_replace(
 ) -> Result<(u64, f64), ProcessError> {
     let process = nodes.others[victim].id();
     let outcome = nodes.caller.execute(&BenchCommand::Kill { process, from, count })?;
-    replace(nodes, victim)?;
+    let address = nodes.address.clone();
+    nodes.others[victim] = ThreeNodes::join(&address)?;
+    nodes.connect()?;
     Ok(outcome)
-}
-
-fn replace(nodes: &mut ThreeNodes, victim: usize) -> Result<(), ProcessError> {
-    nodes.others[victim] = ThreeNodes::join(&nodes.address)?;
-    nodes.connect()
 }
 
 /// The median and the maximum.
