@@ -83,11 +83,13 @@ async fn metrics(cluster: &TestCluster, node: usize) -> Metrics {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/full runs it"]
 async fn a_local_sender_that_never_stops_is_refused_at_the_limit() {
     send_without_end(0).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/full runs it"]
 async fn a_remote_sender_that_never_stops_is_refused_at_the_limit() {
     send_without_end(1).await;
 }
