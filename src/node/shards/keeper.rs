@@ -55,7 +55,7 @@ pub(in crate::node) async fn keep_sets(node: Node) {
             match keeper.review().await {
                 Ok(progress) => is_changing |= progress != Progress::Complete,
                 Err(error) => {
-                    tracing::debug!(set = %keeper.name, %error, "set not brought up to date, retrying")
+                    tracing::debug!(set = %keeper.name, %error, "set not brought up to date, retrying");
                 }
             }
         }
