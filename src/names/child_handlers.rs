@@ -20,6 +20,7 @@ use tumen_actors::names::child::{ChildFactory, ChildHost, ChildStartInfo, Factor
 use tumen_actors::supervision::Failure;
 use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
+use tumen_core::names::shards;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::supervision::Supervision;
 
@@ -153,7 +154,10 @@ async fn start_child<C: Child>(
     let args = arguments::read::<C>(&info.args)
         .map_err(|why| FactoryError::Failed(format!("the arguments cannot be read: {why}")))?;
     let mut cx = ChildContext::new(info, node.wait().await);
-    cx.shard = cx.node_handle().shard_client().shard_of(cx.name()).map_err(FactoryError::Failed)?;
+    if let Some((set, index)) = shards::set_of(cx.name()) {
+        let shard = cx.node_handle().shard_client().place_in(&set, index);
+        cx.shard = Some(shard.map_err(FactoryError::Failed)?);
+    }
     let child = C::start(args, &mut cx).await.map_err(|why| match why {
         Error::Ignore => FactoryError::Ignored,
         why => FactoryError::Failed(why.to_string()),

@@ -16,7 +16,7 @@ use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::trace::{self, Step};
 use tumen_actors::transport::Deadline;
 use tumen_core::call_chain::child_label;
-use tumen_core::names::{ActorAddress, Name, shards};
+use tumen_core::names::{ActorAddress, Name};
 use tumen_core::partitions::request::{CallError, MessageId, Reply, after_doubt};
 
 use super::Sets;
@@ -69,14 +69,13 @@ impl ShardClient {
         }
     }
 
-    /// Returns the place of a starting child in its set. An error is the reason why it may not start.
-    pub(crate) fn shard_of(&self, child: &Name) -> Result<Option<Shard>, String> {
-        let Some((set, index)) = shards::set_of(child) else { return Ok(None) };
-        let count = self.sets.get(&set).map_or(0, |known| known.record.count);
+    /// Returns the place of a starting shard in its set. An error is the reason why it may not start.
+    pub(crate) fn place_in(&self, set: &Name, index: u32) -> Result<Shard, String> {
+        let count = self.sets.get(set).map_or(0, |known| known.record.count);
         if index >= count {
             return Err(format!("the set {set} has no shard {index}"));
         }
-        Ok(Some(Shard { set: set.to_string().into(), index, count }))
+        Ok(Shard { set: set.to_string().into(), index, count })
     }
 
     pub(crate) async fn call_prepared(
