@@ -59,6 +59,12 @@ impl Lanes {
             && self.loads.get(&Lane { kind, work }).is_some_and(|load| load.running >= limit)
     }
 
+    /// Returns whether this many further calls could fill a lane.
+    #[inline]
+    pub(super) const fn may_fill_with(&self, calls: usize) -> bool {
+        self.running + calls > CALLS_MAX
+    }
+
     /// The kinds that can begin no reminder.
     pub(super) fn crowded_kinds(&self) -> Vec<&'static str> {
         let lanes = self

@@ -46,8 +46,10 @@ impl EntityHost {
             }
 
             let Some(mut delivery) = rest.next() else { break };
-            // These requests look at running handlers or may log, so the calls before them must have begun.
+            // These requests look at running handlers or may log, so the calls before them must have begun. So must they near
+            // the limit of a lane, which counts only handlers that have begun.
             if nth % BATCH_LEN == 0
+                || self.lanes.may_fill_with(BATCH_LEN)
                 || [RESTORE, WAITERS, ORDER, DROP_ALL, FIND, CHECK].contains(&delivery.message)
             {
                 self.run_batch();
