@@ -549,7 +549,6 @@ fn nodes(client: &Client, json: bool) -> Result<(), CliError> {
             node.weight.to_string(),
             node.services.join(","),
             node.boot.clone(),
-            labels.get(&node.name).map_or_else(|| "-".into(), |labels| labels.join(",")),
         ]
     });
 
@@ -565,9 +564,13 @@ fn nodes(client: &Client, json: bool) -> Result<(), CliError> {
         "WEIGHT",
         "SERVICES",
         "BOOT",
-        "LABELS",
     ];
-    Ok(print_line(table(headings, rows))?)
+    print_line(table(headings, rows))?;
+
+    for (node, labels) in &labels {
+        print_line(format_args!("labels of {node}: {}", labels.join(", ")))?;
+    }
+    Ok(())
 }
 
 fn partitions(client: &Client, json: bool, node: Option<&str>, lost: bool) -> Result<(), CliError> {
