@@ -41,6 +41,7 @@ pub mod names;
 pub mod partitioner;
 pub mod partitions;
 pub mod random;
+pub mod self_checks;
 pub mod sorted_map;
 pub mod sorting;
 pub mod storage;
