@@ -113,14 +113,6 @@ fn a_restart_of_all_nodes_keeps_the_lease_unless_all_have_a_new_one() {
     serving_log::check(&cluster);
 }
 
-fn old_program() -> Option<PathBuf> {
-    let program = std::env::var_os("TUMEN_OLD_PROGRAM").map(PathBuf::from);
-    if program.is_none() {
-        eprintln!("skipped: TUMEN_OLD_PROGRAM is not set");
-    }
-    program
-}
-
 fn start_old(old: &Path, options: Options) -> Cluster {
     let mut cluster = Cluster::prepare(3, options);
     (0..3).for_each(|number| cluster.node_mut(number).other_version = Some(old.to_owned()));
@@ -138,9 +130,9 @@ fn replace(cluster: &mut Cluster, number: usize, other_version: Option<&PathBuf>
 }
 
 #[test]
-#[ignore = "needs the command of a version before 0.1.6 in TUMEN_OLD_PROGRAM"]
+#[ignore = "needs an earlier release: .ci/upgrades runs it"]
 fn a_rolling_upgrade_keeps_the_former_default_and_can_be_taken_back() {
-    let Some(old) = old_program() else { return };
+    let old = tumen_harness::old_program();
     under_load(&mut start_old(&old, options()), |cluster| {
         for number in 0..2 {
             replace(cluster, number, None);
@@ -167,9 +159,9 @@ fn a_rolling_upgrade_keeps_the_former_default_and_can_be_taken_back() {
 }
 
 #[test]
-#[ignore = "needs the command of a version before 0.1.6 in TUMEN_OLD_PROGRAM"]
+#[ignore = "needs an earlier release: .ci/upgrades runs it"]
 fn an_upgrade_keeps_a_lease_that_a_user_has_set() {
-    let Some(old) = old_program() else { return };
+    let old = tumen_harness::old_program();
     under_load(&mut start_old(&old, options().flags(&["--lease", "2s"])), |cluster| {
         (0..3).for_each(|number| replace(cluster, number, None));
         wait_for_lease(cluster, 2000, "set");
@@ -177,9 +169,9 @@ fn an_upgrade_keeps_a_lease_that_a_user_has_set() {
 }
 
 #[test]
-#[ignore = "needs the command of a version before 0.1.6 in TUMEN_OLD_PROGRAM"]
+#[ignore = "needs an earlier release: .ci/upgrades runs it"]
 fn an_upgrade_of_all_nodes_at_once_keeps_the_former_default() {
-    let Some(old) = old_program() else { return };
+    let old = tumen_harness::old_program();
     under_load(&mut start_old(&old, options()), |cluster| {
         (0..3).for_each(|number| cluster.node_mut(number).other_version = None);
         restart_all(cluster);
@@ -188,9 +180,9 @@ fn an_upgrade_of_all_nodes_at_once_keeps_the_former_default() {
 }
 
 #[test]
-#[ignore = "needs the command of 0.1.2 in TUMEN_OLD_PROGRAM"]
+#[ignore = "needs an earlier release: .ci/upgrades runs it"]
 fn an_automatic_lease_has_the_former_default_beside_an_older_node() {
-    let Some(old) = old_program() else { return };
+    let old = tumen_harness::old_program();
     under_load(&mut Cluster::start(3, options()), |cluster| {
         replace(cluster, 2, Some(&old));
         assert_eq!(cluster.get(0, "/cluster/lease")["length_ms"], 1500);

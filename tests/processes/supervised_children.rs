@@ -192,15 +192,14 @@ impl Drop for RaiseOnDrop<'_> {
     }
 }
 
-/// `TUMEN_OLD_PROGRAM` names the command of an earlier version. Without it, this is a rolling restart.
 #[test]
-#[ignore = "restarts each node under load: .ci/full runs it"]
+#[ignore = "needs an earlier release: .ci/upgrades runs it"]
 fn children_answer_and_keep_their_state_throughout_a_rolling_upgrade() {
     const CHILDREN: u64 = 32;
     let mut cluster =
         Cluster::prepare(3, Options::default().disks().flags(&["--partitions", "8", "--lease", "5s"]));
     for number in 0..3 {
-        cluster.node_mut(number).other_version = std::env::var_os("TUMEN_OLD_PROGRAM").map(PathBuf::from);
+        cluster.node_mut(number).other_version = Some(tumen_harness::old_program());
     }
     cluster.start_all();
     cluster.wait_until_settled();

@@ -155,12 +155,11 @@ fn a_large_tree_ends_with_its_owner() {
 }
 
 #[test]
-#[ignore = "needs the command of a version before 0.1.6 in TUMEN_OLD_PROGRAM"]
+#[ignore = "needs an earlier release: .ci/upgrades runs it"]
 fn owned_children_are_refused_beside_an_older_node_and_stored_ones_are_kept() {
-    let Ok(old) = std::env::var("TUMEN_OLD_PROGRAM").or_else(|_| std::env::var("NODE_ID")) else {
-        return eprintln!("skipped: TUMEN_OLD_PROGRAM is not set");
-    };
+    // The nodes run this test too, without the variable, and don't return from here.
     let mut cluster = start_application(run_node);
+    let old = tumen_harness::old_program().display().to_string();
     call(&cluster, "/begin").unwrap();
     hire(&cluster, 0, 20).unwrap();
     let program = cluster.dir().join("old");
