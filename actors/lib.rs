@@ -48,5 +48,5 @@ pub mod upkeep;
 
 pub use tumen_base::opaque;
 pub use tumen_base::task;
-pub use tumen_base::{clock, codec, histogram, platform, private_files, watch};
+pub use tumen_base::{clock, codec, histogram, platform, private_files, self_checks, watch};
 pub use tumen_storage::{store, table};

@@ -200,6 +200,7 @@ impl Runtime {
     /// # Errors
     /// See [`StartError`]; after an error nothing runs.
     pub fn start(settings: Settings, kinds: Kinds) -> BoxFuture<'static, Result<Self, StartError>> {
+        crate::self_checks::listen();
         Box::pin(async move { Ok(Self { parts: assembly::start(settings, kinds).await? }) })
     }
 

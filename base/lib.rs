@@ -11,6 +11,7 @@ pub mod histogram;
 pub mod opaque;
 pub mod platform;
 pub mod private_files;
+pub mod self_checks;
 pub mod task;
 pub mod upkeep;
 pub mod watch;

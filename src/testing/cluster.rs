@@ -618,6 +618,11 @@ impl Drop for TestCluster {
             let ending = member.node.kill();
             drop(Handle::try_current().map(|runtime| runtime.spawn(ending)));
         }
+
+        // Only tumen's own tests have these checks.
+        if let Some(broken) = tumen_actors::self_checks::take_broken() {
+            assert!(std::thread::panicking(), "{broken}");
+        }
     }
 }
 

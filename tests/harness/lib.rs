@@ -86,6 +86,19 @@ pub fn example(name: &str) -> PathBuf {
     path
 }
 
+/// Path of the command of an earlier release, for a test that `.ci/upgrades` runs.
+///
+/// # Panics
+/// `TUMEN_OLD_PROGRAM` doesn't name one.
+pub fn old_program() -> PathBuf {
+    let path = std::env::var_os("TUMEN_OLD_PROGRAM").map(PathBuf::from).unwrap_or_default();
+    assert!(
+        path.is_file(),
+        "TUMEN_OLD_PROGRAM names no program; run `.ci/upgrades`, which builds one and sets it"
+    );
+    path
+}
+
 /// Chooses how much a test repeats: `quick` in `cargo test`, and `long` with `TUMEN_LONG`, which `.ci/full` sets.
 pub fn quick_or_long<T>(quick: T, long: T) -> T {
     if std::env::var_os("TUMEN_LONG").is_some() { long } else { quick }
@@ -627,12 +640,25 @@ pub fn state_of<'a>(shown: &'a Json, name: &str) -> Option<&'a str> {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.nodes.iter_mut().for_each(Node::end);
-        if std::thread::panicking() {
+
+        let broken = self.logs().iter().find_map(|log| broken_invariant_in(log));
+        if std::thread::panicking() || broken.is_some() {
             for log in self.logs() {
                 node::print_tail(&log);
             }
             self.dir.disable_cleanup(true);
             eprintln!("---- all of it is in {} ----", self.dir.path().display());
         }
+        if let Some(line) = broken {
+            assert!(std::thread::panicking(), "{line}");
+        }
     }
+}
+
+/// Returns the line in which a node reported that a `validate` of its protocols failed.
+fn broken_invariant_in(log: &Path) -> Option<String> {
+    let bytes = std::fs::read(log).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    let start = text.find("broken invariant in ")?;
+    text[start..].lines().next().map(str::to_owned)
 }

@@ -129,7 +129,7 @@ struct Walk {
 fn walk(seed: u64, mutant: Mutant) -> Walk {
     let mut chance = SeededRng(seed);
     let world = world(&mut chance, mutant);
-    let is_traced = std::env::var("TUMEN_STORMS").is_ok_and(|count| count == "1");
+    let is_traced = std::env::var("TUMEN_SEEDS").is_ok_and(|count| count == "1");
     if is_traced {
         eprintln!("{world:?}");
     }
