@@ -1,54 +1,328 @@
-//! Each module of this crate uses only those below it.
+//! In `core`, `actors` and `src`, each top-level module uses only those below it.
+//!
+//! A path counts for the module that it names, and for the one that defines its item, so a re-export hides nothing. Comments
+//! and `#[cfg(test)]` modules don't count. Nor does a `pub use` in a top-level module's own file, which keeps a public path.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules, from the lowest to the highest.
-const ORDER: &str = "actor_port upkeep log_limit subscription restore_pause node_supervisor capacity crashes trace call_chain \
-                     supervision transport cluster alarm tasks calls replication partitions entities names exchange node";
+// The modules of each crate, from the lowest to the highest.
 
-fn rank(module: &str) -> Option<usize> {
-    ORDER.split(' ').position(|name| name == module)
-}
+const CORE_ORDER: &str = "self_checks sorting sorted_map text time ids random backoff encoding partitioner trace_context storage \
+                          wire call_chain assignment cluster table partitions entities crashes supervision names exchange";
 
-fn files_in(folder: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
-}
+const ACTORS_ORDER: &str = "actor_port upkeep log_limit subscription restore_pause node_supervisor capacity crashes trace call_chain \
+                            supervision transport cluster alarm tasks calls replication partitions entities names exchange node";
 
-fn first_word(text: &str) -> &str {
-    text.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap()
-}
+const SRC_ORDER: &str = "text json error audit logs https config arbiter cluster partitions methods replies tasks timers supervision \
+                         state worker collections index entity names topics shards kv admin node telemetry http testing old_names \
+                         prelude __private";
 
-/// The names that follow `root` in some code, also in a list such as `crate::{a, b::C}`.
-fn names_after<'a>(code: &'a str, root: &str) -> Vec<&'a str> {
-    let names = |rest: &'a str| match rest.strip_prefix('{') {
-        Some(list) => list.split(';').next().unwrap().split(',').map(first_word).collect(),
-        None => vec![first_word(rest)],
-    };
-    code.split(root).skip(1).flat_map(names).collect()
+#[test]
+fn no_module_of_core_uses_a_higher_one() {
+    assert_layers("core", CORE_ORDER);
 }
 
 #[test]
-fn no_module_uses_a_higher_one() {
-    assert_eq!(names_after("use crate::{a, b::C}; crate::d::e();", "crate::"), ["a", "b", "d"]);
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut upward = Vec::new();
-    for path in files_in(root).iter().filter(|path| path.extension().is_some_and(|it| it == "rs")) {
-        let file = path.strip_prefix(root).unwrap();
-        let module = first_word(file.to_str().unwrap());
-        if ["lib", "tests", "examples"].contains(&module) {
-            continue;
-        }
-        let own = rank(module).unwrap_or_else(|| panic!("give the module {module} a place in ORDER"));
-        let text = fs::read_to_string(path).unwrap();
-        let code: String = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-        let relative_root = "super::".repeat(file.components().count());
-        for used in [names_after(&code, "crate::"), names_after(&code, &relative_root)].concat() {
-            if rank(used) > Some(own) {
-                upward.push(format!("{} uses {used}", file.display()));
+fn no_module_of_actors_uses_a_higher_one() {
+    assert_layers("actors", ACTORS_ORDER);
+}
+
+#[test]
+fn no_module_of_src_uses_a_higher_one() {
+    assert_layers("src", SRC_ORDER);
+}
+
+#[test]
+fn each_way_to_name_a_higher_module_is_found() {
+    let upward_from = |low: &str| {
+        let code = format!(
+            "pub use self::high::{{Item, Item as Renamed}};
+             mod lowest {{ pub use crate::high::Item; }}
+             mod low {{ {low} }}
+             mod high {{ pub use crate::low::Own; pub struct Item; #[macro_export] macro_rules! shout {{ () => {{}} }} }}"
+        );
+        let mut source = Source::default();
+        source.scan(&tokens(&code), &[], Path::new("lib.rs"));
+        source.upward_uses("lowest low high")
+    };
+
+    for low in [
+        "use crate::high::Item;",
+        "use crate::{lowest::{self, A}, Renamed};",
+        "mod inner { pub use super::super::Item; }",
+        "use crate::lowest; fn f(_: lowest::Item) {}",
+        "use crate::high::Own as Again;",
+        "pub(crate) use crate::Item;",
+        "fn f() { g('\"', \"//\"); crate::shout!(); }",
+        "#[serde(with = \"crate::high\")] struct S;",
+        "#[cfg(test)] mod tests {} use crate::Item;",
+        "use crate::*;",
+    ] {
+        assert_eq!(upward_from(low).len(), 1, "{low}");
+    }
+    for low in ["pub use crate::Item;", "/* crate::Item */", "#[cfg(test)] mod tests { use crate::Item; }"] {
+        assert!(upward_from(low).is_empty(), "{low}");
+    }
+}
+
+fn assert_layers(folder: &str, order: &str) {
+    let mut source =
+        Source { folder: Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(folder), ..Source::default() };
+    source.read(&[], Path::new("lib.rs"));
+
+    let upward = source.upward_uses(order);
+    assert!(upward.is_empty(), "move the shared item down, or let a higher module pass it in: {upward:#?}");
+}
+
+/// A path such as `a::b::C`.
+type Names = Vec<String>;
+
+/// The modules of a crate, and the paths in them.
+#[derive(Default)]
+struct Source {
+    folder: PathBuf,
+    modules: BTreeSet<Names>,
+    /// For each imported name, with its module in front: the path in its `use`.
+    imports: BTreeMap<Names, Names>,
+    mentions: Vec<Mention>,
+}
+
+struct Mention {
+    file: PathBuf,
+    module: Names,
+    path: Names,
+}
+
+impl Source {
+    fn read(&mut self, module: &[String], file: &Path) {
+        let code = fs::read_to_string(self.folder.join(file)).unwrap();
+        self.scan(&tokens(&code), module, file);
+    }
+
+    fn scan(&mut self, mut rest: &[&str], module: &[String], file: &Path) {
+        let mut is_test = false;
+        loop {
+            match rest {
+                [] => return,
+                ["#", "[", "cfg", "(", "test", ")", "]", after @ ..] => {
+                    is_test = true;
+                    rest = after;
+                }
+                ["mod", name, body @ ..] => {
+                    let (body, after) = body.split_at(body_len(body));
+                    if !is_test {
+                        self.add_module(&with(module, name), body, file);
+                    }
+                    is_test = false;
+                    rest = after;
+                }
+                ["macro_export", "]", "macro_rules", "!", name, after @ ..] => {
+                    self.imports.insert(with(&[], name), with(module, name));
+                    rest = after;
+                }
+                ["pub", "use", after @ ..] if module.len() == 1 => {
+                    rest = after;
+                    for (path, name) in take_paths(&mut rest, Vec::new()) {
+                        self.add_import(module, &name, &path);
+                        if name == "*" {
+                            self.add_mention(module, path, file);
+                        }
+                    }
+                }
+                ["use", after @ ..] => {
+                    rest = after;
+                    for (path, name) in take_paths(&mut rest, Vec::new()) {
+                        self.add_import(module, &name, &path);
+                        self.add_mention(module, path, file);
+                    }
+                }
+                [word, "::", ..] if is_word(word) => {
+                    for (path, _) in take_paths(&mut rest, Vec::new()) {
+                        self.add_mention(module, path, file);
+                    }
+                }
+                [token, after @ ..] => {
+                    is_test &= ![";", "{", "}"].contains(token);
+                    rest = after;
+                }
             }
         }
     }
-    assert!(upward.is_empty(), "move the shared item down, or let `node` pass it in: {upward:#?}");
+
+    fn add_module(&mut self, module: &[String], body: &[&str], parent_file: &Path) {
+        self.modules.insert(module.to_vec());
+        if body != [";"] {
+            return self.scan(body, module, parent_file);
+        }
+
+        let folder: PathBuf = module.iter().collect();
+        let beside = folder.with_extension("rs");
+        let file = if self.folder.join(&beside).exists() { beside } else { folder.join("mod.rs") };
+        self.read(module, &file);
+    }
+
+    fn add_import(&mut self, module: &[String], name: &str, path: &[String]) {
+        // `use a_macro;` would lead to itself.
+        if name != "*" && path[0] != name {
+            self.imports.insert(with(module, name), path.to_vec());
+        }
+    }
+
+    fn add_mention(&mut self, module: &[String], path: Names, file: &Path) {
+        if !module.is_empty() {
+            self.mentions.push(Mention { file: file.to_owned(), module: module.to_vec(), path });
+        }
+    }
+
+    fn upward_uses(&self, order: &str) -> BTreeSet<String> {
+        let order: Vec<&str> = order.split_whitespace().collect();
+        let rank = |module: &str| order.iter().position(|name| *name == module);
+        let top_level: BTreeSet<&str> = self.modules.iter().map(|module| module[0].as_str()).collect();
+        assert_eq!(top_level, order.iter().copied().collect(), "give each module a place in the order");
+
+        let mut upward = BTreeSet::new();
+        for Mention { file, module, path } in &self.mentions {
+            let named = self.resolve(module, path, &BTreeMap::new());
+            let defined = self.resolve(module, path, &self.imports);
+            for used in named.iter().chain(&defined).filter_map(|item| item.first()) {
+                if rank(used) > rank(&module[0]) {
+                    upward.insert(format!("{} uses {used}", file.display()));
+                }
+            }
+            if defined.is_some_and(|item| item.last().is_some_and(|name| name == "*")) {
+                upward.insert(format!("{} hides its imports behind `*`", file.display()));
+            }
+        }
+        upward
+    }
+
+    /// The full path of the item or module that `path` means in `module`. `None` for local names and other crates.
+    fn resolve(&self, module: &[String], path: &[String], imports: &BTreeMap<Names, Names>) -> Option<Names> {
+        let mut reached = module.to_vec();
+        for (index, name) in path.iter().enumerate() {
+            let next = with(&reached, name);
+            reached = match name.as_str() {
+                "crate" => Vec::new(),
+                "super" => reached.split_last()?.1.to_vec(),
+                "self" => reached,
+                _ if self.modules.contains(&next) => next,
+                _ if imports.contains_key(&next) => self.resolve(&reached, &imports[&next], imports)?,
+                _ if index == 0 => return None,
+                _ => next,
+            };
+            if !reached.is_empty() && !self.modules.contains(&reached) {
+                break;
+            }
+        }
+        Some(reached)
+    }
+}
+
+fn with(path: &[String], name: &str) -> Names {
+    [path, &[name.to_owned()]].concat()
+}
+
+/// Takes a path, or a tree such as `a::{b, c::{D as E}}`. Returns each path with the name that a `use` gives it.
+fn take_paths(rest: &mut &[&str], mut path: Names) -> Vec<(Names, String)> {
+    loop {
+        match *rest {
+            ["{", after @ ..] => {
+                *rest = after;
+                let mut paths = Vec::new();
+                while rest[0] != "}" {
+                    paths.extend(take_paths(rest, path.clone()));
+                    *rest = rest.strip_prefix(&[","]).unwrap_or(rest);
+                }
+                *rest = &rest[1..];
+                return paths;
+            }
+            ["::", after @ ..] => *rest = after,
+            [word, "::", after @ ..] if is_word(word) => {
+                path.push((*word).to_owned());
+                *rest = after;
+            }
+            [word, "as", name, after @ ..] if is_word(word) && is_word(name) => {
+                *rest = after;
+                return vec![(with(&path, word), (*name).to_owned())];
+            }
+            [word, after @ ..] if *word != "self" && (is_word(word) || *word == "*") => {
+                *rest = after;
+                return vec![(with(&path, word), (*word).to_owned())];
+            }
+            // The `self` of a list, or the `<` of generic arguments.
+            _ => {
+                *rest = &rest[1..];
+                return path.last().map(|name| (path.clone(), name.clone())).into_iter().collect();
+            }
+        }
+    }
+}
+
+/// The number of tokens in a module's `;` or `{ … }`.
+fn body_len(tokens: &[&str]) -> usize {
+    let mut depth = 0;
+    let last = tokens.iter().position(|token| {
+        depth += i32::from(*token == "{") - i32::from(*token == "}");
+        depth == 0
+    });
+    last.unwrap() + 1
+}
+
+/// The words and signs of some code, without comments and literals.
+fn tokens(code: &str) -> Vec<&str> {
+    let mut found = Vec::new();
+    let mut rest = code.trim_start();
+    while let Some(first) = rest.chars().next() {
+        let len = if let Some(len) = comment_or_literal_len(rest) {
+            // serde's attributes have paths in strings.
+            if rest.starts_with("\"crate::") || rest.starts_with("\"super::") {
+                found.extend(tokens(&rest[1..len - 1]));
+            }
+            len
+        } else {
+            let word_len = rest.len() - rest.trim_start_matches(is_in_word).len();
+            let len = if rest.starts_with("::") { 2 } else { word_len.max(first.len_utf8()) };
+            found.push(&rest[..len]);
+            len
+        };
+        rest = rest[len..].trim_start();
+    }
+    found
+}
+
+fn comment_or_literal_len(code: &str) -> Option<usize> {
+    let until =
+        |start: usize, end: &str| code[start..].find(end).map_or(code.len(), |at| start + at + end.len());
+
+    if let Some(raw) = code.strip_prefix("br").or(code.strip_prefix('r')) {
+        let text = raw.trim_start_matches('#');
+        let hashes = &raw[..raw.len() - text.len()];
+        let text = text.strip_prefix('"')?;
+        return Some(until(code.len() - text.len(), &format!("\"{hashes}")));
+    }
+    match code.as_bytes() {
+        [b'/', b'/', ..] => Some(until(2, "\n")),
+        [b'/', b'*', ..] => Some(until(2, "*/")),
+        [b'\'', b'\\', ..] => Some(until(3, "'")),
+        // A lifetime has no second quote.
+        [b'\'', ..] if code.chars().nth(2) == Some('\'') => Some(until(1, "'")),
+        bytes @ [b'"', ..] => {
+            let mut at = 1;
+            while bytes[at] != b'"' {
+                at += if bytes[at] == b'\\' { 2 } else { 1 };
+            }
+            Some(at + 1)
+        }
+        _ => None,
+    }
+}
+
+fn is_word(token: &str) -> bool {
+    token.starts_with(is_in_word)
+}
+
+fn is_in_word(letter: char) -> bool {
+    letter.is_alphanumeric() || letter == '_'
 }
