@@ -95,7 +95,7 @@ pub(crate) use events::NotStored;
 pub use events::record::EventRecord;
 pub use handle::Node;
 pub(crate) use keyed_calls::KeyedContent;
-pub(crate) use message_names::{Address, Forms, Payload, is_unknown_type, readdressed, with_message_name};
+pub(crate) use message_names::{Address, Forms, Payload, is_unknown_type, with_message_name};
 pub(crate) use name_client::NameClient;
 pub(crate) use partition_client::PartitionClient;
 /// Supervisor that a node can be started under. See [`Builder::under`].

@@ -16,7 +16,7 @@ use tumen_core::partitions::request::{MessageId, Reply};
 use crate::error::{Error, Result};
 use crate::node::{
     Address, Forms, KeyedContent, Node, Payload, ReplicaRead, ReplyBody, call_instead, is_unknown_type,
-    readdressed, with_message_name,
+    with_message_name,
 };
 use crate::worker::{NamedMessage, named_body};
 
@@ -147,11 +147,7 @@ impl EntityAddress {
         };
         let read = match forms.and_then(|forms| forms.moved) {
             None => read(envelope.clone()).await,
-            Some(name) => {
-                let read = |_, id| read(readdressed(QUERY, &envelope, id).1);
-                let sender = node.message_sender();
-                Box::pin(sender.try_paths(name, Encoding::Named, read, |reply| reply.as_ref().err())).await
-            }
+            Some(name) => Box::pin(node.message_sender().read_under_paths(name, &envelope, read)).await,
         };
 
         if read.as_ref().is_err_and(is_unknown_type) {

@@ -46,8 +46,8 @@ impl<E: Entity + ActorMethods> EntityContext<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::remind_every`], or the name has other characters than letters, digits and `._-@:`, or a member is older than
-    /// 0.1.7. The name, the method's name and its parameters share about 180 bytes; keep larger values in the state.
+    /// As [`Self::remind_every`], or the name has other characters than letters, digits and `._-@:`, or a member is too old for
+    /// schedules. The name, the method's name and its parameters share about 180 bytes; keep larger values in the state.
     pub fn schedule<'a>(&'a mut self, name: &'a str, period: Duration) -> Deliveries<E, Scheduled<'a, E>> {
         deliveries::<E, _>(Scheduled { cx: self, name, delay: period, repeats: true })
     }

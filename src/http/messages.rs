@@ -34,7 +34,7 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
     answer(&app, request).await
 }
 
-/// The condition is part of the path, because a node before 0.1.7 would ignore a parameter or a header.
+/// The condition is part of the path, because a node that knows no conditions would ignore a parameter or a header.
 pub(super) async fn call_if_exists(
     State(app): State<AppState>,
     request: Request,

@@ -25,7 +25,7 @@ use crate::worker::{Message, Worker};
 /// Number of keys that one reader thread looks up.
 const READ_TOGETHER: usize = 16;
 
-/// The state of [`Kv`](super::Kv). Its serialised form is that of 0.1.0: a sorted map, and the newest version.
+/// The state of [`Kv`](super::Kv). Its serialised form never changes: a sorted map, and the newest version.
 #[derive(Default)]
 pub struct Values {
     pub(super) table: Table,

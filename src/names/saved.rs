@@ -45,7 +45,7 @@ impl<C> ChildContext<C> {
     /// ```
     ///
     /// # Errors
-    /// Nothing was saved: this instance has been replaced, the value is too large, or a member is older than 0.1.7. After a
+    /// Nothing was saved: this instance has been replaced, the value is too large, or a member is too old for saved state. After a
     /// timeout the value may have been saved, but it never overwrites a later one.
     pub fn save<T: Serialize + DeserializeOwned>(&self, state: &T) -> BoxFuture<'static, Result<()>> {
         self.saved_state().save(state)

@@ -64,7 +64,7 @@ impl<C> ChildContext<C> {
     ///
     /// # Errors
     /// The schedule was not set: its times or its name (1 to 128 letters, digits and `._-@:`) are invalid, the message cannot be
-    /// encoded, the child has 32 schedules, or it has stored none yet and a member is older than 0.1.6.
+    /// encoded, the child has 32 schedules, or it has stored none yet and a member is too old for schedules.
     pub fn schedule_message<M: Message>(
         &mut self,
         name: &str,

@@ -21,7 +21,7 @@ impl<C> ChildContext<C> {
     ///
     /// # Errors
     /// As [`Node::start_child`]. A name is in use unless it is free or this child owns it, so a tree has no cycle. The start
-    /// is also refused below [`DEPTH_MAX`](super::DEPTH_MAX) owners, and while a member runs a version before 0.1.6.
+    /// is also refused below [`DEPTH_MAX`](super::DEPTH_MAX) owners, and while a member is too old for trees.
     pub fn start_child<K: Child>(
         &self,
         name: impl AsRef<[u8]>,

@@ -22,7 +22,7 @@ pub(crate) struct Application {
     pub(super) own_routes: OwnRoutes,
     /// Names of the messages that each kind of entity and of child must tell apart.
     pub(crate) message_names: Vec<Vec<&'static str>>,
-    /// True if the node sends messages as it does beside members before 0.1.2, for a test.
+    /// True if the node sends messages as it does beside members without movable ids, for a test.
     pub(super) always_sends_paths: bool,
     pub(super) providers: Providers,
     /// See [`Hosting::runs_twice`](tumen_actors::entities::Hosting::runs_twice).

@@ -831,7 +831,7 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Sends messages as the node does while a member runs a release before 0.1.2, for tumen's own tests.
+    /// Sends messages as the node does while a member knows no movable ids, for tumen's own tests.
     #[cfg(feature = "testing")]
     #[doc(hidden)]
     pub const fn send_message_paths(mut self) -> Self {

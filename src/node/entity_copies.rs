@@ -1,11 +1,13 @@
 //! Reads entities with the items of their collections, for exports and backups.
 
+mod legacy;
+
 use bytes::Bytes;
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::events::{self, EventId, StoredEvent};
 use tumen_core::entities::export::{Cursor, Export, ExportPage, ExportPart, decode_gap};
-use tumen_core::entities::requests::{EXPORT, Page, SCAN, Scan};
+use tumen_core::entities::requests::EXPORT;
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::table::collections;
 
@@ -115,30 +117,6 @@ impl EntityCopies {
         let next =
             page.next.map(|next| encode(&next, Encoding::Positional)).transpose().map_err(Error::refused)?;
         entity_parts(page.parts, next)
-    }
-
-    /// Reads a page in the way that older primaries know. `None`: the cluster has switched its format.
-    async fn page_without_collections(
-        &self,
-        partition: PartitionId,
-        after: &Cursor,
-        len_max: u32,
-    ) -> Result<Option<ExportPage>> {
-        if after.within.is_some() || self.partitions.snapshot().is_some_and(|snapshot| snapshot.has_tables())
-        {
-            return Ok(None);
-        }
-        let scan = Scan { prefix: String::new(), after: after.id.clone(), len_max, with_records: true };
-        let body = encode(&scan, Encoding::Positional).map_err(Error::refused)?;
-        let (reply, _) = self.partitions.call_until_served(WORKER_KIND, partition, SCAN, body).await?;
-        let Page { items, more } = decode(&reply, Encoding::Positional).map_err(Error::refused)?;
-        let records: Vec<_> = items.iter().map(|item| read_record(item)).collect::<Result<_>>()?;
-        let next = if more {
-            records.last().map(|last| Cursor { id: last.id().to_owned(), within: None })
-        } else {
-            None
-        };
-        Ok((!records.iter().any(EntityRecord::has_collections)).then_some(ExportPage { parts: items, next }))
     }
 
     async fn export_page(&self, partition: PartitionId, export: &Export) -> Result<ExportPage> {

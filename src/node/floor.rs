@@ -28,8 +28,8 @@ impl Admin<'_> {
     /// passes the floor by a lower replication, by draining nodes that leave, and by [`Admin::accept_loss`].
     ///
     /// # Errors
-    /// Nothing changed: the number is zero or above a majority of the replicas, it is above 1 in `async`, a member runs a
-    /// version before 0.1.6, or the voters have no majority. Repeating the call is safe.
+    /// Nothing changed: the number is zero or above a majority of the replicas, it is above 1 in `async`, a member is
+    /// too old for this setting, or the voters have no majority. Repeating the call is safe.
     pub async fn set_min_replicas(self, replicas: Option<u32>) -> Result<SettingChanged> {
         let done = self.store_floor(replicas).await;
         let value = replicas.map_or_else(|| floor::DEFAULT.to_owned(), |replicas| replicas.to_string());

@@ -112,11 +112,8 @@ impl IndexClient {
         let deadline = Instant::now().checked_add(within)?;
         let findings = self.ask_partitions(&partitions, &find, deadline).await.ok()?;
 
-        // A caller of 0.1.7 takes no sample, so this node takes one of its partitions.
         if findings.unready == 0
-            && let Some(fingerprint) = self.agreements.fingerprint_of_unversioned(find.index)
-            && let Some(snapshot) = self.partitions.snapshot()
-            && let Ok(Some(difference)) = self.agreements.difference(fingerprint, &snapshot, deadline).await
+            && let Some(difference) = self.agreements.difference_for_older_caller(find.index, deadline).await
         {
             return pack(&Findings::hindered(difference));
         }

@@ -1,6 +1,6 @@
 //! Answers the questions that other nodes ask for an operator, and their lookups in indexes.
 //!
-//! All of them use the service for loads, because a node of 0.1.1 answers each of its requests with its load.
+//! All of them use the service for loads, because an older node answers a question that it doesn't know with its load.
 
 use std::sync::Arc;
 

@@ -1,21 +1,17 @@
-//! Calls with an idempotency key. They try each form in which an earlier attempt may have reached the partition.
-//!
-//! ```text
-//!  as encoded now ─ refused ─▶ without field names ─ refused ─▶ with the fingerprint that a release before 0.1.2 stored
-//! ```
+//! Calls with an idempotency key. A digest of the message's content tells a retry from another request with the same key.
+
+mod legacy;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tumen_actors::partitions::router::{CallOptions, KeyedMessage, Target};
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::requests::{CALL, Envelope};
 use tumen_core::partitions::content::Content;
-use tumen_core::partitions::identity::{Fingerprint, LogPosition};
-use tumen_core::partitions::message_names::enclosing_names;
+use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::keys::KeyConflict;
 
-use super::message_names::{MessageSender, Payload, is_unknown_type};
+use super::message_names::{MessageSender, Payload};
 use crate::error::{Error, Result};
 use crate::worker::{AnyMessage, NamedMessage, encode_message};
 
@@ -25,8 +21,7 @@ pub(crate) struct KeyedContent {
     content: Content,
     /// The JSON from which the message was read.
     pub(crate) source: Option<Bytes>,
-    /// The same message without field names. The first attempt may have had this encoding, before the last node of 0.1.0
-    /// was replaced. The stored reply has it too.
+    /// The same message without field names. [`legacy`] sends it if the first attempt had this encoding.
     positional: Option<Bytes>,
 }
 
@@ -54,39 +49,7 @@ impl KeyedContent {
         if let Some(source) = &self.source {
             digest = digest.with_source(source);
         }
-        let (former_id, mut request, start) = Self::former_request(path, id, &body, encoding);
-        request.extend_from_slice(&body[start..]);
-        KeyedMessage { fingerprint: Fingerprint::of(former_id, &request), id, body, digest }
-    }
-
-    /// Returns whether the request with this fingerprint was this message, with other bytes or in an enclosing module.
-    fn had_fingerprint(&self, KeyedMessage { id, body, .. }: &KeyedMessage, stored: Fingerprint) -> bool {
-        [self.name.to_owned()].into_iter().chain(enclosing_names(self.name)).any(|path| {
-            let (former_id, mut request, start) = Self::former_request(&path, *id, body, Encoding::Named);
-            self.content.has_form(|form| {
-                request.truncate(start);
-                request.extend_from_slice(form);
-                Fingerprint::of(former_id, &request) == stored
-            })
-        })
-    }
-
-    /// Returns the type of the request as releases before 0.1.2 send it, the bytes before its message, and their length.
-    fn former_request(
-        path: &str,
-        id: MessageId,
-        body: &[u8],
-        encoding: Encoding,
-    ) -> (MessageId, Vec<u8>, usize) {
-        let message = MessageId::of(path).in_encoding(encoding);
-        let mut start = Vec::new();
-        let envelope = if id == CALL { Envelope::decode(body) } else { None };
-        let Some(envelope) = envelope else {
-            return (message, start, 0);
-        };
-        Envelope::begin(envelope.kind, envelope.key, message, &mut start);
-        let len = start.len();
-        (CALL, start, len)
+        KeyedMessage { fingerprint: legacy::fingerprint(path, id, &body, encoding), id, body, digest }
     }
 }
 
@@ -108,23 +71,7 @@ impl MessageSender {
         let reply = send(message.clone()).await;
         let Some(conflict) = KeyConflict::of(&reply) else { return (reply, encoding) };
 
-        if let Some(body) = keyed.positional.clone() {
-            let id = self.message_address(keyed.name, Encoding::Positional).id;
-            let reply = send(keyed.message(path, id, body, Encoding::Positional)).await;
-            if KeyConflict::of(&reply).is_none() && !reply.as_ref().is_err_and(is_unknown_type) {
-                return (reply, Encoding::Positional);
-            }
-        }
-
-        match conflict {
-            KeyConflict::Undecided(fingerprint)
-                if encoding == Encoding::Named && keyed.had_fingerprint(&message, fingerprint) =>
-            {
-                (send(KeyedMessage { fingerprint, ..message }).await, encoding)
-            }
-            KeyConflict::Undecided(_) | KeyConflict::OtherRequest | KeyConflict::OtherWay => {
-                (reply, encoding)
-            }
-        }
+        let refused = legacy::RefusedCall { keyed, path, message, encoding, conflict };
+        self.call_in_former_forms(refused, send).await.unwrap_or((reply, encoding))
     }
 }

@@ -25,7 +25,7 @@ pub struct LeaseStatus {
     pub reason: LeaseReason,
     /// The length after the change that is under way.
     pub changing_to: Option<Duration>,
-    /// The members with a version before 0.1.6, including stopped ones. The lease can't change while there are any.
+    /// The members that are too old to follow a change, including stopped ones. The lease can't change while there are any.
     pub older_nodes: Vec<NodeName>,
 }
 
@@ -39,7 +39,7 @@ pub enum LeaseReason {
     Lengthened,
     /// A user has set the length.
     Set,
-    /// The cluster keeps the lease that it had before 0.1.6, or it began in an older format.
+    /// The cluster keeps the lease that it had before its upgrade, or it began in an older format.
     Inherited,
 }
 
@@ -86,7 +86,7 @@ impl Admin<'_> {
     ///
     /// # Errors
     /// Nothing changed: the length is below twice `election_timeout_max`, above 60 s or not below this node's
-    /// `stop_deadline`, a member runs a version before 0.1.6, another change is under way, or the cluster has no leader.
+    /// `stop_deadline`, a member is too old to follow, another change is under way, or the cluster has no leader.
     /// [`Error::NoAnswer`](crate::Error::NoAnswer): the change may still be applied. Repeating the call is safe.
     pub async fn set_lease(self, length: Option<Duration>) -> Result<SettingChanged> {
         let done = self.request_lease(length).await;

@@ -116,7 +116,7 @@ impl Admin<'_> {
     /// only those from or to that entity.
     ///
     /// # Errors
-    /// As [`Self::failing_messages`], or a primary runs a release before 0.1.7.
+    /// As [`Self::failing_messages`], or a primary is too old to list them.
     pub async fn delayed_messages(
         &self,
         entity: Option<&str>,

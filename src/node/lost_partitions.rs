@@ -53,7 +53,7 @@ impl Admin<'_> {
     /// nothing, because the partition is not lost then.
     ///
     /// # Errors
-    /// Nothing changed: there is nothing to give up, a present node has not reported its data or runs a version before 0.1.6,
+    /// Nothing changed: there is nothing to give up, a present node has not reported its data or is too old to set it aside,
     /// the cluster has no leader, or the partition has no primary that answers.
     /// [`Error::NoAnswer`]: the loss may still be accepted.
     pub async fn accept_loss(self, partition: PartitionId) -> Result<AcceptLossOutcome> {

@@ -23,9 +23,9 @@ pub struct MessageCheck {
     pub gaps: Vec<MessageGap>,
     /// Number of pairs that were compared.
     pub compared: u64,
-    /// Number of pairs without counts, because their last message travelled while a member ran a version before 0.1.6.
+    /// Number of pairs without counts, because their last message travelled while a member was too old to count it.
     pub uncounted: u64,
-    /// The partitions that did not answer, or whose primary runs such a version. They were not compared.
+    /// The partitions that did not answer, or whose primary is that old. They were not compared.
     pub unanswered: Vec<String>,
 }
 

@@ -1,48 +1,38 @@
 //! Chooses the id under which this node sends a message type. [`tumen_core::partitions::message_names`] describes the ids.
 //!
-//! ```text
-//!  all members know movable ids ─▶ movable id
-//!  otherwise ────────────────────▶ path id ─ unknown type ─▶ path id in each enclosing module, until one is known
-//! ```
+//! That is the movable id, unless a member is too old to know it. [`legacy`] has what the node sends then.
+
+mod legacy;
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::{CallOptions, Target};
+use tumen_core::SortedMap;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::message_names::{enclosing_names, short_name};
+use tumen_core::partitions::message_names::short_name;
 use tumen_core::partitions::refusal::{BEFORE_ID, Refusal};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::{GroupId, SortedMap};
 
 use super::keyed_calls::KeyedContent;
 use crate::error::{Error, Result};
-
-/// A byte with which no value begins.
-const NO_VALUE: u8 = 0xff;
 
 /// The registered message types of a node.
 pub(crate) struct MessageNames {
     /// The id to send, by path id.
     ids: foldhash::HashMap<MessageId, MessageId>,
-    /// Names that are equal to another one without their modules.
-    ambiguous: BTreeSet<&'static str>,
-    /// The paths under which members before 0.1.2 know the types.
-    former: Mutex<SortedMap<&'static str, String>>,
-    /// True if the node sends as it does beside such members, for a test.
-    always_sends_paths: bool,
+    paths: legacy::Paths,
 }
 
 /// The id of a message in one encoding.
 #[derive(Clone, Copy)]
 pub(crate) struct Address {
     pub(crate) id: MessageId,
-    /// The message's name, if a member before 0.1.2 may know the type in an enclosing module.
+    /// The message's name, if a member without movable ids may know the type in an enclosing module.
     pub(crate) moved: Option<&'static str>,
 }
 
@@ -58,6 +48,15 @@ pub(crate) struct Forms {
     keyed: Option<Box<KeyedContent>>,
     /// See [`Address::moved`].
     pub(crate) moved: Option<&'static str>,
+}
+
+/// What all forms of one call have in common.
+#[derive(Clone, Copy)]
+struct Call<'a> {
+    target: Target<'a>,
+    keyed: Option<&'a KeyedContent>,
+    options: CallOptions,
+    position: &'a Mutex<LogPosition>,
 }
 
 impl MessageNames {
@@ -85,11 +84,7 @@ impl MessageNames {
         let id =
             |name| if ambiguous.contains(name) { MessageId::exact(name) } else { MessageId::movable(name) };
         let ids = receivers.iter().flatten().map(|name| (MessageId::of(name), id(*name))).collect();
-        Ok(Self { ids, ambiguous, former: Mutex::default(), always_sends_paths })
-    }
-
-    fn former(&self) -> MutexGuard<'_, SortedMap<&'static str, String>> {
-        self.former.lock()
+        Ok(Self { ids, paths: legacy::Paths::new(ambiguous, always_sends_paths) })
     }
 }
 
@@ -118,132 +113,45 @@ impl MessageSender {
     /// Returns the id of the message type with this name that all members know.
     #[inline]
     pub(crate) fn message_address(&self, name: &'static str, encoding: Encoding) -> Address {
-        let names = &self.names;
-        if names.always_sends_paths || !self.runtime().router().is_without_old_nodes() {
+        if self.sends_paths() {
             return self.path_address(name, encoding);
         }
-        let id = names.ids.get(&MessageId::of(name)).copied().unwrap_or_else(|| MessageId::movable(name));
+        let id =
+            self.names.ids.get(&MessageId::of(name)).copied().unwrap_or_else(|| MessageId::movable(name));
         Address { id: id.in_encoding(encoding), moved: None }
-    }
-
-    #[cold]
-    fn path_address(&self, name: &'static str, encoding: Encoding) -> Address {
-        let names = &self.names;
-        let id = MessageId::of(names.former().get(name).map_or(name, String::as_str)).in_encoding(encoding);
-        let may_have_moved = name.matches("::").count() > 1 && !names.ambiguous.contains(name);
-        Address { id, moved: may_have_moved.then_some(name) }
-    }
-
-    /// Sends a message under one path after the other, until the receiver knows it. The first is the one that it last knew.
-    /// `send` receives the path and its id. `refusal` finds the error in a result.
-    pub(crate) async fn try_paths<T, F: Future<Output = T>>(
-        &self,
-        name: &'static str,
-        encoding: Encoding,
-        send: impl Fn(String, MessageId) -> F,
-        refusal: fn(&T) -> Option<&CallError>,
-    ) -> T {
-        let names = &self.names;
-        let first = names.former().get(name).cloned().unwrap_or_else(|| name.to_owned());
-        let send = |path: &str| send(path.to_owned(), MessageId::of(path).in_encoding(encoding));
-        let result = send(&first).await;
-        if refusal(&result).is_some_and(is_unknown_type) {
-            let paths: Vec<String> =
-                enclosing_names(name).chain([name.to_owned()]).filter(|it| *it != first).collect();
-            for path in paths {
-                let result = send(&path).await;
-                if !refusal(&result).is_some_and(is_unknown_type) {
-                    names.former().insert(name, path);
-                    return result;
-                }
-            }
-        }
-        result
     }
 
     /// Sends a request with a message of a worker, or with an entity's envelope. Returns the reply with its encoding.
     pub(crate) fn call_in_forms<'a>(
         &'a self,
         target: Target<'a>,
-        Payload { id, body, encoding }: Payload,
+        payload: Payload,
         forms: Box<Forms>,
         options: CallOptions,
         position: Option<&'a Mutex<LogPosition>>,
     ) -> BoxFuture<'a, (Reply, Encoding)> {
         Box::pin(async move {
-            let keyed = forms.keyed.as_deref();
             let unused = Mutex::default();
-            let router = self.runtime().router();
             let position = position.unwrap_or(&unused);
-
-            let send = |path: Option<String>, id: MessageId, body: Bytes| async move {
-                let reply = match keyed {
-                    Some(keyed) => {
-                        let message = Payload { id, body, encoding };
-                        return self
-                            .call_keyed(target, message, keyed, path.as_deref(), options, position)
-                            .await;
-                    }
-                    None => router.call_target(target, id, body, options, Some(position)).await,
-                };
-                (reply, encoding)
-            };
-
-            let Some(name) = forms.moved else { return send(None, id, body).await };
-            if let (Some(_), CALL, Target::Key(key)) = (keyed, id, target) {
-                self.find_path_for_entity(name, key, &body, options).await;
+            let call = Call { target, keyed: forms.keyed.as_deref(), options, position };
+            match forms.moved {
+                None => self.call_once(call, payload, None).await,
+                Some(name) => self.call_under_paths(call, payload, name).await,
             }
-
-            let send = |path, message| {
-                let (id, body) = readdressed(id, &body, message);
-                send(Some(path), id, body)
-            };
-            self.try_paths(name, encoding, send, |(reply, _)| reply.as_ref().err()).await
         })
     }
 
-    /// A primary before 0.1.2 stores an entity's refusal of an unknown type under the idempotency key. So the path is found
-    /// first, without the key and with a message that no handler can read.
-    async fn find_path_for_entity(
-        &self,
-        name: &'static str,
-        key: &[u8],
-        envelope: &[u8],
-        options: CallOptions,
-    ) {
-        let names = &self.names;
-        let router = self.runtime().router();
-        let has_old_primary = {
-            let table = router.routing_table();
-            let primary = table.partition_of(GroupId::Users, key).and_then(|it| table.primary_of(it));
-            names.always_sends_paths || primary.is_ok_and(|it| !table.reads_key_notes(it.primary))
-        };
-        let is_known = names.former().contains_key(name);
-        if !has_old_primary || is_known {
-            return;
+    /// Sends a request under one id. `path` is the name that the id stands for, if it may differ from the message's own.
+    async fn call_once(&self, call: Call<'_>, payload: Payload, path: Option<&str>) -> (Reply, Encoding) {
+        let Call { target, keyed, options, position } = call;
+        if let Some(keyed) = keyed {
+            return self.call_keyed(target, payload, keyed, path, options, position).await;
         }
-        let Some(Envelope { body, .. }) = Envelope::decode(envelope) else { return };
 
-        let probe = Bytes::from([&envelope[..envelope.len() - body.len()], &[NO_VALUE]].concat());
-        let options = CallOptions { idempotency_key: None, ..options };
-        let send = |_, message| router.call(key, CALL, readdressed(CALL, &probe, message).1, options);
-        let reply = self.try_paths(name, Encoding::Named, send, |reply| reply.as_ref().err()).await;
-        if reply.is_err_and(|why| Refusal::of(&why) == Some(Refusal::UnreadableMessage)) {
-            names.former().entry(name).or_insert_with(|| name.to_owned());
-        }
+        let Payload { id, body, encoding } = payload;
+        let reply = self.runtime().router().call_target(target, id, body, options, Some(position)).await;
+        (reply, encoding)
     }
-}
-
-/// Returns a request with another id for its message.
-pub(crate) fn readdressed(request: MessageId, body: &Bytes, message: MessageId) -> (MessageId, Bytes) {
-    let envelope = if matches!(request, CALL | QUERY) { Envelope::decode(body) } else { None };
-    let Some(envelope) = envelope else {
-        return (message, body.clone());
-    };
-    let mut bytes = Vec::with_capacity(body.len());
-    Envelope::begin(envelope.kind, envelope.key, message, &mut bytes);
-    bytes.extend_from_slice(envelope.body);
-    (request, bytes.into())
 }
 
 /// True if the receiver doesn't know the message's type. Nothing changed.

@@ -35,7 +35,7 @@ impl Admin<'_> {
     }
 
     /// Switches the cluster to the newest format of its data, as `tumen cluster upgrade` does. Requests go on meanwhile.
-    /// **The switch is final**: afterwards the cluster refuses nodes of tumen 0.1.1 or older.
+    /// **The switch is final**: afterwards the cluster refuses nodes that can't read that format.
     ///
     /// # Errors
     /// Nothing changed: the error names the nodes that run an older version, even if they are stopped, or the cluster has no

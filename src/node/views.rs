@@ -31,7 +31,7 @@ impl Views {
     pub(crate) async fn all(&self) -> Vec<NodeView> {
         let transport = self.cluster.runtime().transport();
         let requests = transport.sessions().into_iter().map(|session| async move {
-            // The reply of a node of 0.1.1 is its load, which does not parse as a view.
+            // A node that is too old for views replies with its load, which does not parse as a view.
             self.cluster.ask_json::<NodeView>(&session.peer.node, ASK_VIEW, VIEW_WITHIN).await
         });
         let others = task::join_all(requests).await;

@@ -57,7 +57,7 @@ impl TroubledActor {
 
 impl Admin<'_> {
     /// Returns the troubled actors of the whole cluster, without waiting. Each node names up to 128: those of each kind whose
-    /// trouble is oldest. Reports are up to 4 s old, and nodes before 0.1.6 make none.
+    /// trouble is oldest. Reports are up to 4 s old, and an older node may make none.
     pub fn troubled_actors(self) -> Vec<TroubledActor> {
         TroubledActor::all(self.node.runtime())
     }

@@ -126,7 +126,7 @@ impl TestClusterBuilder {
         self
     }
 
-    /// Founds the cluster with the data format of tumen 0.1.1, like one that was upgraded from it.
+    /// Founds the cluster with data format 2, like one that was upgraded from a release with that format.
     /// [`TestCluster::upgrade`] commits the switch.
     pub const fn old_format(mut self) -> Self {
         self.initial_format = Format::Named;

@@ -20,7 +20,7 @@ const WINDOW: Duration = Duration::from_secs(600);
 #[derive(Clone, Debug)]
 #[cfg_attr(not(feature = "cron"), expect(dead_code, reason = "only cron expressions have remarks"))]
 pub(crate) enum Remark {
-    /// This rule gives it other days than nodes before 0.1.8 do.
+    /// This rule gives it other days than the plain reading of older nodes.
     Changed(&'static str),
     /// It runs, but may have been meant otherwise.
     Doubtful(String),

@@ -57,7 +57,7 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     /// [`Context::key`](super::Context::key). Default: `false`.
     const WITH_KEY: bool = false;
 
-    /// `true` if the message always has the encoding of version 0.1.0, regardless of the members' versions.
+    /// `true` if the message is always encoded without field names, regardless of the members' versions.
     #[doc(hidden)]
     const IS_BUILT_IN: bool = false;
 

@@ -103,7 +103,7 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// written but not read, which would stop all replicas. Default: `true`. Switch it off only to save that time.
     const CHECKS_READ_BACK: bool = true;
 
-    /// `true` if values of this kind always have the encoding of version 0.1.0, regardless of the members' versions.
+    /// `true` if values of this kind are always encoded without field names, regardless of the members' versions.
     #[doc(hidden)]
     const IS_BUILT_IN: bool = false;
 

@@ -94,7 +94,7 @@ fn resolve(
 
 thread_local! {
     /// Encoding that the default implementations of [`Replicated::snapshot`](super::Replicated::snapshot) and `restore` use
-    /// on this thread. The runtime sets it for each call. Outside of the runtime it is the encoding of version 0.1.0.
+    /// on this thread. The runtime sets it for each call. Outside of the runtime it is the one without field names.
     static ENCODING: Cell<Encoding> = const { Cell::new(Encoding::Positional) };
     /// Set if one of them has run with field names.
     static READING: Cell<Option<Reading>> = const { Cell::new(None) };

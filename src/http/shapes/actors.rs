@@ -11,7 +11,7 @@ use crate::supervision::TroubledActor;
 pub struct TroubledActors {
     /// The actors, by node, trouble and kind.
     pub actors: Vec<TroubledActor>,
-    /// The members whose actors may be missing: they cannot be reached, or run a version before 0.1.6.
+    /// The members whose actors may be missing: they cannot be reached, or are too old to report them.
     pub unreported: Vec<NodeName>,
 }
 

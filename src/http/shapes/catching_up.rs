@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Further fields of the response to `GET /moves`. Nodes before 0.1.2 don't send them.
+/// Further fields of the response to `GET /moves`. They are absent in the answer of an older node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct SetAsideList {
     /// The entries, by node and name.
     pub entries: Vec<SetAside>,
-    /// The live nodes that sent no list, such as those of versions before 0.1.6.
+    /// The live nodes that sent no list, such as those that are too old to have one.
     pub unanswered: Vec<String>,
 }
 

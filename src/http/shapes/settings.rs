@@ -57,7 +57,7 @@ pub struct ClusterLease {
     pub reason: String,
     /// The length after the change that is under way. `null` if there is none.
     pub changing_to_ms: Option<u64>,
-    /// The members with a version before 0.1.6. The lease can't change while there are any.
+    /// The members that are too old to follow a change. The lease can't change while there are any.
     pub older_nodes: Vec<String>,
     /// All of this as a text for people.
     pub message: String,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterStorage {
-    /// The nodes that answered, by name. Versions before 0.1.2 are missing.
+    /// The nodes that answered, by name. Those that are too old to report their storage are missing.
     pub nodes: BTreeMap<String, NodeStorage>,
 }
 

@@ -8,7 +8,7 @@ use super::HealthReason;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeViews {
-    /// The view of the answering node, followed by those that its connected nodes sent within 1 s. Nodes of 0.1.1 send none.
+    /// The view of the answering node, followed by those that its connected nodes sent within 1 s. An older node may send none.
     pub views: Vec<NodeView>,
 }
 

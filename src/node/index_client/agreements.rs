@@ -3,6 +3,8 @@
 //! A fingerprint misses a changed helper or a reordered enum, and each primary's rows agree with its own program. So a caller
 //! compares a sample of each boot's rows with its own function, before it returns the first answer of that boot.
 
+mod legacy;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,14 +90,7 @@ impl Agreements {
         if snapshot.member(node.as_str()).is_none_or(|member| member.info.has(Feature::IndexSamples)) {
             return address_of(fingerprint);
         }
-        // Without a sample, that node may answer only if the states have their first version. Then both numbers are equal.
-        self.find(fingerprint).map_or(fingerprint, |agreement| agreement.index.info().unversioned())
-    }
-
-    /// Returns the fingerprint of the index that a caller of 0.1.7 names by this number.
-    pub(super) fn fingerprint_of_unversioned(&self, number: u64) -> Option<u64> {
-        let mut indexes = self.all.iter().map(|agreement| agreement.index.info());
-        indexes.find(|index| index.unversioned() == number).map(|index| index.fingerprint)
+        self.unversioned_address(fingerprint)
     }
 
     /// Returns the reason if a primary of this snapshot has other values than this program. A node that doesn't register the

@@ -57,7 +57,7 @@ impl Admin<'_> {
     /// end, and handlers can start effects until their backlogs are full.
     ///
     /// # Errors
-    /// A member runs a release before 0.1.7, the cluster has no leader, or a partition has not confirmed the hold. Repeat the call.
+    /// A member is too old to hold effects, the cluster has no leader, or a partition has not confirmed the hold. Repeat the call.
     pub async fn hold_effects(&self) -> Result<()> {
         if !all_control_effects(self.node) {
             return Err(needs_release());

@@ -1,7 +1,7 @@
 //! Decides which days an expression means where the dialects of cron differ.
 //!
-//! croner alone gives the plain reading: Sunday is 0 or 7, and either day field matches unless one is exactly `*`. Nodes before
-//! 0.1.8 use only that reading.
+//! croner alone gives the plain reading: Sunday is 0 or 7, and either day field matches unless one is exactly `*`. Older nodes
+//! use only that reading.
 
 use croner::errors::CronError;
 use croner::parser::{CronParser, CronParserBuilder, FixedTimeRule};
