@@ -4,7 +4,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::Uri;
-use tumen_core::cluster::release::Release;
+use tumen_core::cluster::feature::Feature;
 
 use super::app::AppState;
 use super::entities::query;
@@ -17,7 +17,7 @@ pub(super) async fn list(State(app): State<AppState>) -> Json<TroubledActors> {
     let live = app.node.live_nodes();
     let snapshot = app.node.snapshot();
     let members = snapshot.iter().flat_map(|snapshot| &snapshot.members);
-    let silent = members.filter(|it| it.info.release() < Release::V0_1_4 || !live.contains(it.name()));
+    let silent = members.filter(|it| !it.info.has(Feature::Supervision) || !live.contains(it.name()));
     let unreported = silent.map(|it| it.name().clone()).collect();
     Json(TroubledActors { actors: app.node.admin().troubled_actors(), unreported })
 }

@@ -46,8 +46,8 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 use tumen_actors::codec::STATE_LEN_MAX;
 use tumen_core::Kind;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::programs::Programs;
-use tumen_core::cluster::release::Release;
 use tumen_core::cluster::restore::{Clear, Stage};
 use tumen_core::entities::WORKER_KIND;
 
@@ -122,9 +122,7 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
 
 /// Returns whether all members can read the log entries of a [`Clear`].
 fn can_replace(app: &AppState) -> bool {
-    app.node
-        .snapshot()
-        .is_some_and(|snapshot| snapshot.has_tables() && snapshot.oldest_release() >= Release::V0_1_3)
+    app.node.snapshot().is_some_and(|snapshot| snapshot.has_tables() && snapshot.all_have(Feature::Repairs))
 }
 
 /// Returns the value of a parameter that needs no decoding.

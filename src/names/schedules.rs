@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tumen_actors::task;
 use tumen_core::Kind;
-use tumen_core::cluster::release::Release;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding::Encoding;
 use tumen_core::names::schedules::{Times, key_of};
 use tumen_core::partitions::request::Reply;
@@ -115,7 +115,7 @@ impl<C> ChildContext<C> {
 
         // An older node that joins later must not keep the child from starting.
         if let Some(older) =
-            node.snapshot().and_then(|snapshot| snapshot.members_before(Release::V0_1_5).pop())
+            node.snapshot().and_then(|snapshot| snapshot.members_without(Feature::Trees).pop())
             && node.names().meta(&key_of(self.name())).is_none()
         {
             return Err(format!("schedules need tumen 0.1.6 on all nodes; upgrade {older} first"));

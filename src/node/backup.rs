@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tumen_actors::calls::Kinds;
 use tumen_actors::codec;
 use tumen_actors::task;
-use tumen_core::cluster::release::Release;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::restore::{Clear, UNREGISTERED};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::RESTORE;
@@ -71,7 +71,7 @@ impl Backups {
         let mut by_node = BTreeMap::new();
         for (partition, assignment) in (0..).map(PartitionId::user).zip(&snapshot.users().assignments) {
             if let Some(primary) = snapshot.primary(assignment)
-                && primary.info.release() >= Release::V0_1_3
+                && primary.info.has(Feature::Repairs)
                 && !lost.contains_key(&partition)
             {
                 by_node.insert(primary.name().clone(), partition);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tumen_core::GroupId;
 use tumen_core::cluster::coordinator::AskError;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::floor::{self, Floor};
-use tumen_core::cluster::release::Release;
 
 use super::admin::Admin;
 use super::cluster_settings::SettingChanged;
@@ -47,7 +47,7 @@ impl Admin<'_> {
             floor::validate(&snapshot, replicas).map_err(AskError::from)?;
         }
         // An older primary keeps no floor. Lowering it must work during an upgrade too.
-        let older = snapshot.members_before(Release::V0_1_3);
+        let older = snapshot.members_without(Feature::Repairs);
         if replicas > Some(1) && !older.is_empty() {
             return Err(AskError::OlderNodes(older).into());
         }

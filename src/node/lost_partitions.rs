@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::cluster::coordinator::AskError;
-use tumen_core::cluster::release::Release;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::requests::{AcceptLossOutcome, ClusterReply, ClusterRequest};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::partitions::damage::RowsNotGivenUp;
@@ -113,7 +113,7 @@ impl Admin<'_> {
 
 /// Refuses while an older node runs, because it would overlook or overwrite replicas that don't count.
 pub(super) fn check_versions(snapshot: &Snapshot) -> Result<()> {
-    let mut older = snapshot.members_before(Release::V0_1_3);
+    let mut older = snapshot.members_without(Feature::Repairs);
     older.retain(|node| snapshot.member(node.as_str()).is_some_and(|member| member.status.may_serve()));
     if older.is_empty() { Ok(()) } else { Err(AskError::OlderNodes(older).into()) }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tumen_actors::task;
-use tumen_core::cluster::release::Release;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{ActorName, Role};
 use tumen_core::{NodeName, PartitionId};
@@ -115,7 +115,7 @@ impl Restarts {
 
     async fn order(&self, actor: &ActorId) -> Result<Vec<NodeName>> {
         let (nodes, older): (Vec<_>, Vec<_>) =
-            self.cluster.live_node_infos().into_iter().partition(|node| node.release() >= Release::V0_1_4);
+            self.cluster.live_node_infos().into_iter().partition(|node| node.has(Feature::Supervision));
         let request = [ASK_RESTART, serde_json::json!(actor).to_string().as_bytes()].concat();
         let answers: Vec<_> = nodes.iter().map(|node| self.ask(node.name(), &request)).collect();
         let answers = task::join_all(answers).await;

@@ -9,7 +9,7 @@ use tumen_actors::names::child::actor_name;
 use tumen_actors::supervision::{TreeEntry, TreeQuery, TreeRole};
 use tumen_actors::task;
 use tumen_core::NodeName;
-use tumen_core::cluster::release::Release;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::{Name, Reason};
 use tumen_core::supervision::{ActorName, Case, Finding, Role, Trouble};
@@ -104,9 +104,8 @@ impl Trees {
         if name == self.cluster.own_name() {
             return self.own(query.clone()).await.ok_or_else(|| "it is stopping".to_owned());
         }
-        let release =
-            self.cluster.live_node_infos().iter().find(|it| it.name() == name).map(|it| it.release());
-        if release.ok_or("it is unreachable")? < Release::V0_1_5 {
+        let node = self.cluster.live_node_infos().into_iter().find(|it| it.name() == name);
+        if !node.ok_or("it is unreachable")?.has(Feature::Trees) {
             return Err("it runs a version before 0.1.6, which shows no tree".to_owned());
         }
         let within = if query.node.is_some() { ONE_WITHIN } else { ALL_WITHIN };
