@@ -6,8 +6,8 @@
 //!           └─ otherwise ─▶ queue
 //! ```
 //!
-//! The host decides the order of the steps: here, and in `requests`, `turns`, `batches`, `letters`, `reminders`, `restores`, `tasks` and
-//! `stopping`. Each other file has a part that owns its fields. A part receives the [`Partition`] and other parts, never the host.
+//! The host decides the order of the steps: here, and in `requests`, `turns`, `batches`, `endings`, `letters`, `reminders`, `restores`,
+//! `tasks` and `stopping`. Each other file has a part that owns its fields. A part receives the [`Partition`] and other parts, never the host.
 
 mod activations;
 mod arrivals;
@@ -16,6 +16,7 @@ mod couriers;
 mod cuts;
 mod delayed;
 mod effects;
+mod endings;
 mod handler_batch;
 mod indexes;
 mod lanes;

@@ -13,23 +13,21 @@ use bytes::Buf;
 use futures_util::FutureExt;
 use tumen_core::call_chain::CallChain;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::mail::{Fill, Letter, Moves, Tray};
+use tumen_core::entities::mail::{Fill, Letter};
 use tumen_core::entities::requests::Envelope;
-use tumen_core::partitions::entry::Changes;
-use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::ActorName;
 
+use super::EntityHost;
 use super::activations::{ActivationPlace, Cause};
-use super::handler_batch::{Admitted, Ended, EndedCall, Running};
+use super::handler_batch::{Admitted, Ended, Running};
 use super::lanes::{Lane, Work};
-use super::verdicts::Verdict;
-use super::{EntityHost, verdicts};
 use crate::calls::delivery::Delivery;
 use crate::crashes::Noting;
 use crate::entities::busy_keys;
-use crate::entities::handler::{HandlerResult, HandlerRun, Instance, Update};
+use crate::entities::handler::{HandlerRun, Instance};
 use crate::entities::kind::{EntityScope, Trigger};
-use crate::entities::oversight::{Ending, Oversight};
+use crate::entities::oversight::Oversight;
 use crate::entities::post::Post;
 use crate::entities::store::malformed;
 
@@ -176,141 +174,6 @@ impl EntityHost {
             Cause::Loading | Cause::Logging | Cause::Timer | Cause::Restart | Cause::Deactivation => {}
         }
         callers
-    }
-
-    /// Prepares the log entry of a handler.
-    pub(super) fn handle_ended(
-        &mut self,
-        place: ActivationPlace,
-        result: HandlerResult,
-        allows_timers: bool,
-    ) {
-        let HandlerResult { mut reply, update, entity, mut ending } = result;
-        if ending == Ending::Abandoned {
-            return self.handle_abandoned(place, reply);
-        }
-
-        let activation = &mut self.active[place];
-        let has_failed = reply.is_err();
-        if has_failed {
-            activation.kind.counters.failures.fetch_add(1, Ordering::Relaxed);
-            if entity.is_none() {
-                self.partition.records.check_readable(activation.stored.as_ref());
-            }
-        }
-
-        let letter = match &activation.running {
-            Some(Cause::Letter(letter)) => Some((**letter).clone()),
-            _ => None,
-        };
-        // The letter leaves its inbox in the entry of its handler. Otherwise a failover could deliver it twice (O8).
-        let taken =
-            if has_failed { None } else { letter.as_ref().map(|letter| (Tray::Inbox, letter.number)) };
-        let moves_with = |added: Vec<_>| {
-            (taken.is_some() || !added.is_empty())
-                .then(|| Box::new(Moves { removed: taken.into_iter().collect(), added, ..Moves::default() }))
-        };
-
-        let mut changes = Changes::default();
-        let mut record = None;
-        let mut refusal = None;
-        let mut moves = None;
-        if let Some(Update { record: next, items, letters, mut indexes }) = update {
-            self.indexes.complete(&self.partition, activation, &mut indexes);
-            indexes.iter_mut().for_each(|changes| self.indexes.handle_changes(changes, &self.alarm));
-            let mut entry = self.batch.begin_entry(&self.partition.records);
-            let planned = moves_with(letters);
-            // The check for room comes last, so that it counts the record, the items and the letters together.
-            let added = entry
-                .replace_entity(activation.stored.as_ref(), &next)
-                .and_then(|()| {
-                    items.into_iter().try_for_each(|items| {
-                        let growth = items.growth();
-                        entry.write_items(items.into(), growth)
-                    })
-                })
-                .and_then(|()| indexes.map_or(Ok(()), |changes| changes.write(&mut entry)))
-                .and_then(|()| planned.as_deref().map_or(Ok(()), |moves| entry.reserve(moves)))
-                .and_then(|()| self.partition.check_room(&entry));
-            match added {
-                Ok(()) => {
-                    changes = entry.finish();
-                    record = Some(next);
-                    moves = planned;
-                }
-                Err(why) => {
-                    reply = Err(why.clone());
-                    ending = Ending::Refused;
-                    refusal = Some(why);
-                }
-            }
-        } else {
-            moves = moves_with(Vec::new());
-        }
-
-        if let (Some(letter), Err(why)) = (&letter, &reply) {
-            let verdict = Verdict::of(why, ending, activation.kind.retry_messages_for);
-            moves = verdicts::judge(&self.partition, &mut self.mail, letter, verdict).map(Box::new);
-        }
-        let is_rejected = ending == Ending::Rejected;
-        if letter.is_some() && moves.is_some() && (reply.is_ok() || is_rejected) {
-            self.count_delivered(place, is_rejected);
-        }
-
-        let activation = &mut self.active[place];
-        let mut request = None;
-        match (activation.running.take_if(|cause| matches!(cause, Cause::Call(_))), reply) {
-            (Some(Cause::Call(mut delivery)), reply) => {
-                if self.partition.now.instant > delivery.deadline {
-                    self.partition.watched.overseer().record_late_reply(&ActorName::entity(&activation.id));
-                }
-                delivery.is_refused = matches!(ending, Ending::Refused | Ending::Blocked);
-                request = Some(EndedCall { delivery, reply });
-                activation.running = Some(Cause::Logging);
-            }
-            (_, Err(why)) if matches!(activation.running, Some(Cause::Reminder)) => refusal = Some(why),
-            (_, Err(why)) if letter.is_none() => {
-                tracing::warn!(entity = ?activation.id, error = %why, "timer or hook of an entity failed");
-            }
-            _ => {}
-        }
-
-        self.batch.push_ended(Ended {
-            place,
-            request,
-            changes,
-            record,
-            moves,
-            entity,
-            has_failed,
-            refusal,
-            allows_timers,
-        });
-    }
-
-    /// Frees an entity without logging anything, so that the next primary runs its call, letter or reminder again.
-    fn handle_abandoned(&mut self, place: ActivationPlace, reply: Reply) {
-        // A reminder is still due, and would be abandoned again at once.
-        self.schedule.pause(self.partition.now.instant);
-        self.active[place].timers.abandon();
-
-        if let Some(Cause::Call(delivery)) = self.active[place].running.replace(Cause::Logging) {
-            // Otherwise the session regards the request as running, and its retry in this epoch never begins.
-            self.partition.lock_log().abandon(&delivery);
-            delivery.reply(reply);
-        }
-
-        self.batch.push_ended(Ended {
-            place,
-            request: None,
-            changes: Changes::default(),
-            record: None,
-            moves: None,
-            entity: None,
-            has_failed: true,
-            refusal: None,
-            allows_timers: false,
-        });
     }
 
     /// Frees the entity. Its object stays only if it equals the stored entity.

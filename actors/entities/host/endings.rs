@@ -1,0 +1,191 @@
+//! Turns the result of a handler into a log entry, which `batches` logs with the others of its batch.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use tumen_core::entities::mail::{Moves, Number, Tray};
+use tumen_core::partitions::entry::Changes;
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::supervision::ActorName;
+
+use super::activations::{ActivationPlace, Cause, InboxLetter};
+use super::handler_batch::{Ended, EndedCall};
+use super::verdicts::Verdict;
+use super::{EntityHost, verdicts};
+use crate::entities::handler::{HandlerResult, Update};
+use crate::entities::oversight::Ending;
+
+impl EntityHost {
+    /// Prepares the log entry of a handler. The steps fill in one [`Ended`] in place, because it is large.
+    pub(super) fn handle_ended(
+        &mut self,
+        place: ActivationPlace,
+        result: HandlerResult,
+        allows_timers: bool,
+    ) {
+        let HandlerResult { mut reply, update, entity, mut ending } = result;
+        if ending == Ending::Abandoned {
+            return self.handle_abandoned(place, reply);
+        }
+
+        let mut ended = Ended {
+            place,
+            request: None,
+            changes: Changes::default(),
+            record: None,
+            moves: None,
+            entity,
+            has_failed: reply.is_err(),
+            refusal: None,
+            allows_timers,
+        };
+        if ended.has_failed {
+            self.record_failure(&ended);
+        }
+
+        let letter = match &self.active[place].running {
+            Some(Cause::Letter(letter)) => Some((**letter).clone()),
+            _ => None,
+        };
+        // The letter leaves its inbox in the entry of its handler. Otherwise a failover could deliver it twice (O8).
+        let taken = if ended.has_failed { None } else { letter.as_ref().map(|letter| letter.number) };
+
+        if let Some(update) = update {
+            if let Err(why) = self.write_update(&mut ended, update, taken) {
+                reply = Err(why.clone());
+                ending = Ending::Refused;
+                ended.refusal = Some(why);
+            }
+        } else {
+            ended.moves = plan_moves(taken, Vec::new());
+        }
+
+        match &letter {
+            Some(letter) => self.conclude_letter(&mut ended, letter, &reply, ending),
+            None => self.conclude_call_or_timer(&mut ended, reply, ending),
+        }
+        self.batch.push_ended(ended);
+    }
+
+    /// Counts a failed handler. If it left no object, the reason may be a record that can't be read.
+    fn record_failure(&self, ended: &Ended) {
+        let activation = &self.active[ended.place];
+        activation.kind.counters.failures.fetch_add(1, Ordering::Relaxed);
+        if ended.entity.is_none() {
+            self.partition.records.check_readable(activation.stored.as_ref());
+        }
+    }
+
+    /// Writes the entity's record, items, index rows and letters into one entry. After an error, `ended` has none of them.
+    #[inline]
+    fn write_update(
+        &mut self,
+        ended: &mut Ended,
+        update: Update,
+        taken: Option<Number>,
+    ) -> Result<(), CallError> {
+        let Update { record, items, letters, mut indexes } = update;
+        let activation = &self.active[ended.place];
+
+        self.indexes.complete(&self.partition, activation, &mut indexes);
+        if let Some(indexes) = &mut indexes {
+            self.indexes.handle_changes(indexes, &self.alarm);
+        }
+
+        let mut entry = self.batch.begin_entry(&self.partition.records);
+        entry.replace_entity(activation.stored.as_ref(), &record)?;
+        for items in items {
+            let growth = items.growth();
+            entry.write_items(items.into(), growth)?;
+        }
+        if let Some(indexes) = indexes {
+            indexes.write(&mut entry)?;
+        }
+
+        let moves = plan_moves(taken, letters);
+        if let Some(moves) = &moves {
+            entry.reserve(moves)?;
+        }
+        // The check for room comes last, so that it counts the record, the items and the letters together.
+        self.partition.check_room(&entry)?;
+
+        ended.changes = entry.finish();
+        ended.record = Some(record);
+        ended.moves = moves;
+        Ok(())
+    }
+
+    /// Decides what becomes of a letter whose handler failed, and counts one that was handled or rejected.
+    #[inline]
+    fn conclude_letter(&mut self, ended: &mut Ended, letter: &InboxLetter, reply: &Reply, ending: Ending) {
+        if let Err(why) = reply {
+            let verdict = Verdict::of(why, ending, self.active[ended.place].kind.retry_messages_for);
+            ended.moves = verdicts::judge(&self.partition, &mut self.mail, letter, verdict).map(Box::new);
+        }
+
+        let is_rejected = ending == Ending::Rejected;
+        if ended.moves.is_some() && (reply.is_ok() || is_rejected) {
+            self.count_delivered(ended.place, is_rejected);
+        }
+    }
+
+    /// Adds the reply of a call to its entry. Reminders, timers and hooks have no caller, so only their errors matter.
+    #[inline]
+    fn conclude_call_or_timer(&mut self, ended: &mut Ended, reply: Reply, ending: Ending) {
+        let activation = &mut self.active[ended.place];
+        let call = activation.running.take_if(|cause| matches!(cause, Cause::Call(_)));
+
+        if let Some(Cause::Call(mut delivery)) = call {
+            if self.partition.now.instant > delivery.deadline {
+                self.partition.watched.overseer().record_late_reply(&ActorName::entity(&activation.id));
+            }
+            delivery.is_refused = matches!(ending, Ending::Refused | Ending::Blocked);
+            ended.request = Some(EndedCall { delivery, reply });
+            activation.running = Some(Cause::Logging);
+            return;
+        }
+
+        let Err(why) = reply else { return };
+        if matches!(activation.running, Some(Cause::Reminder)) {
+            // `handle_logged` postpones the reminder.
+            ended.refusal = Some(why);
+        } else {
+            tracing::warn!(entity = ?activation.id, error = %why, "timer or hook of an entity failed");
+        }
+    }
+
+    /// Frees an entity without logging anything, so that the next primary runs its call, letter or reminder again.
+    fn handle_abandoned(&mut self, place: ActivationPlace, reply: Reply) {
+        // A reminder is still due, and would be abandoned again at once.
+        self.schedule.pause(self.partition.now.instant);
+        self.active[place].timers.abandon();
+
+        if let Some(Cause::Call(delivery)) = self.active[place].running.replace(Cause::Logging) {
+            // Otherwise the session regards the request as running, and its retry in this epoch never begins.
+            self.partition.lock_log().abandon(&delivery);
+            delivery.reply(reply);
+        }
+
+        self.batch.push_ended(Ended {
+            place,
+            request: None,
+            changes: Changes::default(),
+            record: None,
+            moves: None,
+            entity: None,
+            has_failed: true,
+            refusal: None,
+            allows_timers: false,
+        });
+    }
+}
+
+/// Returns the moves of a handler that took a letter from its inbox, or sent some. `None`: it did neither.
+#[inline]
+fn plan_moves(taken: Option<Number>, added: Vec<(Tray, Bytes)>) -> Option<Box<Moves>> {
+    if taken.is_none() && added.is_empty() {
+        return None;
+    }
+    let removed = taken.into_iter().map(|number| (Tray::Inbox, number)).collect();
+    Some(Box::new(Moves { removed, added, ..Moves::default() }))
+}
