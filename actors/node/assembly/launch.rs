@@ -1,0 +1,172 @@
+//! Starts the actors and tasks of a node whose parts are wired together.
+//!
+//! A simulated run follows from its seed and from the order of these starts.
+
+use std::sync::Arc;
+
+use tumen_core::cluster::founding::members_file::KnownMember;
+
+use crate::calls::KindsByGroup;
+use crate::capacity::Meter;
+use crate::node::lifecycle::StartError;
+use crate::node::partition_reports::PartitionReports;
+use crate::node::parts::NodeParts;
+use crate::node::settings::Settings;
+use crate::node::supervision::{self, ActorSettings};
+use crate::node::{
+    actor_troubles, arbitration, capacity, cluster_config, crashes, disk_stalls, environment, founding,
+    legacy, members_store, periodic_checks, placement_reports, raft_events, restores, sessions, side_changes,
+    snapshot_distribution, uncounted_replicas, votes_scrub,
+};
+use crate::opaque::Opaque;
+
+/// Starts the node's actors, then its tasks, and then its search for a cluster. `former` are the members that it knew last.
+pub(super) async fn launch(
+    parts: &Arc<Opaque<NodeParts>>,
+    settings: Settings,
+    kinds: KindsByGroup,
+    former: Vec<KnownMember>,
+) -> Result<(), StartError> {
+    let reports = Arc::new(partition_reports(parts, &kinds));
+    let actors = ActorSettings {
+        coordinator: settings.coordinator.clone(),
+        membership: settings.membership.clone(),
+        strategies: Arc::clone(&settings.strategies),
+        kinds,
+        reports: Arc::clone(&reports),
+        supervisor: settings.supervisor.clone(),
+    };
+
+    sessions::register_handlers(parts);
+    start_actors(parts, actors).await?;
+
+    let has_disk = settings.storage().is_some();
+    crashes::start(parts, crashes::file_of(&settings), has_disk);
+    spawn_background_tasks(parts, &reports);
+    spawn_checks(parts, &settings, has_disk);
+
+    // This comes last, so that every part is ready for the first session.
+    parts.transport.start();
+    look_for_cluster(parts, former);
+    Ok(())
+}
+
+fn partition_reports(parts: &Arc<Opaque<NodeParts>>, kinds: &KindsByGroup) -> PartitionReports {
+    PartitionReports::new(
+        parts.id.clone(),
+        parts.clock,
+        parts.hub.clone(),
+        Arc::clone(&parts.view),
+        parts.runtime.replication.clone(),
+        parts.runtime.lease_guard.restore_pause().clone(),
+        crate::entities::kinds_in(&kinds.users),
+    )
+}
+
+/// Starts the supervision tree. After an error it stops the Raft node, which runs outside the tree.
+async fn start_actors(parts: &Arc<Opaque<NodeParts>>, actors: ActorSettings) -> Result<(), StartError> {
+    match supervision::start(parts, actors).await {
+        Ok(supervisor) => {
+            parts.lifecycle.set_supervisor(supervisor);
+            Ok(())
+        }
+        Err(error) => {
+            parts.raft.stop().await;
+            Err(StartError::Actors(error.to_string()))
+        }
+    }
+}
+
+/// Starts the tasks that follow events beside the actors.
+fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<PartitionReports>) {
+    let lifecycle = &parts.lifecycle;
+    let runtime = &parts.runtime;
+    let snapshots = &parts.view.snapshots;
+    let configuration = &parts.configuration;
+
+    runtime.replication.start(environment::in_sync_update_sender(parts), environment::epoch_releaser(parts));
+    if let Some(file) = parts.admission.members_store.clone() {
+        let me = parts.id.clone();
+        let loopback = parts.admission.loopback;
+        let snapshots = snapshots.clone();
+        let members = parts.members.clone();
+        lifecycle.spawn_until_stopping(members_store::follow(file, me, loopback, snapshots, members));
+    }
+
+    lifecycle.spawn_until_stopping(Arc::clone(reports).report_lagging());
+    lifecycle.spawn_until_stopping(Arc::clone(reports).follow_lagging(runtime.ports.coordinator.clone()));
+    lifecycle.spawn_until_stopping(Arc::clone(reports).follow_lost());
+    lifecycle.spawn_until_stopping(Arc::clone(reports).follow_conditions());
+    lifecycle.spawn_until_stopping(Arc::clone(reports).follow_damage());
+
+    let watching = Box::pin(disk_stalls::follow(Arc::clone(parts)));
+    lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watching);
+
+    lifecycle.spawn_until_stopping(uncounted_replicas::delete_replaced(Arc::clone(parts)));
+    lifecycle.spawn_until_stopping(uncounted_replicas::set_given_up_aside(runtime.replication.clone()));
+    lifecycle.spawn_until_stopping(placement_reports::follow(Arc::clone(parts)));
+    lifecycle.spawn_until_stopping(restores::follow(Arc::clone(parts)));
+    lifecycle.spawn_until_stopping(periodic_checks::follow_connectivity(Arc::clone(parts)));
+    lifecycle.spawn_until_stopping(Arc::clone(reports).follow_unreadable(runtime.ports.coordinator.clone()));
+    lifecycle.spawn_until_stopping(runtime.names.clone().reconcile_trees());
+
+    if parts.identity.each_side_serves() {
+        lifecycle.spawn_until_stopping(side_changes::follow(Arc::clone(parts)));
+        lifecycle.spawn_until_stopping(legacy::repeat_on_other_sides(Arc::clone(parts)));
+        lifecycle.spawn_until_stopping(runtime.names.clone().follow_conflicts());
+    }
+
+    let failing = Arc::clone(lifecycle);
+    let replication = runtime.replication.clone();
+    lifecycle.spawn_until_stopping(async move {
+        let why = replication.storage().disk_failed().await;
+        failing.spawn_fail(format!("its replicas cannot be stored: {why}"));
+    });
+
+    // The subscription is made here, because Raft's tasks may run before this one.
+    lifecycle.spawn_until_stopping(snapshot_distribution::follow_snapshots(
+        Arc::clone(parts),
+        snapshots.subscribe_each(),
+    ));
+    lifecycle.spawn_until_stopping(snapshot_distribution::follow_announcements(Arc::clone(parts)));
+    lifecycle.spawn_until_stopping(cluster_config::follow(Arc::clone(configuration)));
+    lifecycle
+        .spawn_until_stopping(Arc::clone(&parts.rollback_detector).follow(parts.runtime.lease_guard.clone()));
+    lifecycle.spawn_until_stopping(votes_scrub::run(Arc::clone(&parts.raft)));
+    lifecycle.spawn_until_stopping(snapshot_distribution::follow_configuration(
+        parts.view.health.clone(),
+        configuration.store.clone(),
+        snapshots.clone(),
+        runtime.replication.clone(),
+    ));
+    lifecycle.spawn_until_stopping(runtime.exchange.clone().follow(parts.members.clone()));
+    lifecycle.spawn_until_stopping(cluster_config::follow_write_steps(Arc::clone(configuration)));
+    raft_events::spawn_raft_tasks(parts);
+}
+
+/// Starts the tasks that watch the node's capacity, its invariants and the application's actors.
+fn spawn_checks(parts: &Arc<Opaque<NodeParts>>, settings: &Settings, has_disk: bool) {
+    let lifecycle = &parts.lifecycle;
+
+    let meter = Meter::new(settings.capacity, settings.data_dir.clone(), has_disk);
+    lifecycle.spawn_until_stopping(capacity::measure(Arc::clone(parts), meter));
+    lifecycle.spawn_until_stopping(capacity::follow(Arc::clone(parts)));
+
+    let rebalance = settings.coordinator.rebalance;
+    lifecycle.spawn_until_stopping(periodic_checks::check_invariants(Arc::clone(parts), rebalance));
+
+    let watchdog = Box::pin(actor_troubles::follow(Arc::clone(parts), settings.coordinator.silence_grace));
+    lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watchdog);
+}
+
+/// Dials the former members. The node also asks its arbiter if it has one, or else founds a cluster if it may.
+fn look_for_cluster(parts: &Arc<Opaque<NodeParts>>, former: Vec<KnownMember>) {
+    let addresses = former.into_iter().map(|member| member.address).collect();
+    parts.lifecycle.spawn_until_stopping(founding::dial_members(Arc::clone(parts), addresses));
+
+    if let Some(arbitration) = &parts.arbitration {
+        arbitration::start(parts, arbitration);
+    } else if parts.admission.founder.is_some() {
+        parts.lifecycle.spawn_until_stopping(founding::found_cluster(Arc::clone(parts)));
+    }
+}
