@@ -276,6 +276,8 @@ impl LocalReplica {
         // The effects come first, because they can open the partition or end the role.
         inner.apply_effects(self.partition, effects, out);
         inner.finish_event(self.partition, out);
+        // This also covers the appends, batches and disk writes since the last event, which take the lock themselves.
+        inner.role.check_invariants();
         // Under the lock, so that listeners never get an older phase after a newer one.
         self.publish_status(&mut inner);
         result

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::restore;
 use crate::ids::{ConfigVersion, Generation};
+use crate::mark;
 use crate::partitions::entry::encoding::put_reply;
 use crate::partitions::entry::{Entry, Expiry};
 use crate::partitions::identity::{
@@ -150,8 +151,14 @@ impl RecordedResult {
     /// Decision about a repetition of the request, on a primary whose log is committed up to `commit_position`.
     fn verdict(&self, commit_position: LogPosition) -> RequestVerdict {
         match self {
-            Self::InDoubt => RequestVerdict::InDoubt,
-            Self::Replied { at, .. } if *at > commit_position => RequestVerdict::Running,
+            Self::InDoubt => {
+                mark!("session: a repeated request has logged steps and no reply");
+                RequestVerdict::InDoubt
+            }
+            Self::Replied { at, .. } if *at > commit_position => {
+                mark!("session: a repeated request waits for the commit of its reply");
+                RequestVerdict::Running
+            }
             Self::Replied { at, reply } => RequestVerdict::Answered { at: *at, reply: reply.clone().into() },
         }
     }

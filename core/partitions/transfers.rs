@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::SortedMap;
 use crate::ids::{NodeName, PartitionId};
+use crate::mark;
 use crate::time::Moment;
 
 /// Maximum numbers of concurrent transfers.
@@ -189,6 +190,7 @@ impl TransferQueue {
                 overtaken.push((at, started.len()));
                 // The transfer has waited long enough, so younger ones leave its nodes free.
                 if waiting.overtaken >= OVERTAKEN_MAX {
+                    mark!("transfer: its nodes are kept free after a long wait");
                     load.reserve(&self.limits, &waiting.handover);
                 }
             }

@@ -1,6 +1,7 @@
 //! The owner of a replica's log: the replica itself, or its primary.
 
 use bytes::Bytes;
+use tumen_core::check;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::Request;
@@ -156,6 +157,16 @@ impl Role {
                 }
                 effects.extend(primary.logic.drop_saved_entries(now, kept_len));
             }
+            Self::Changing => {}
+        }
+    }
+
+    /// Reports a broken invariant in tumen's own tests, and does nothing elsewhere.
+    #[inline]
+    pub(super) fn check_invariants(&self) {
+        match self {
+            Self::Secondary(replica_log) => check!(replica_log),
+            Self::Primary(primary) => check!(primary.logic),
             Self::Changing => {}
         }
     }

@@ -6,6 +6,7 @@ use super::log::{Log, Payload};
 use super::wire::Request;
 use super::{LogPosition, Record, ReplicaId};
 use crate::ids::{Life, NodeName};
+use crate::mark;
 use crate::partitions::fence::Fence;
 use crate::time::Moment;
 
@@ -99,6 +100,9 @@ impl Peer {
         commit_position: LogPosition,
     ) {
         if self.id.as_ref() != Some(&replica) {
+            if self.acked > 0 {
+                mark!("primary: a replica lost the store that had acknowledged entries");
+            }
             // What the former store acknowledged says nothing about this one (R7).
             let retry_timer = self.retry_timer;
             *self = Self { id: Some(replica), retry_timer, ..Self::new(self.node.clone()) };

@@ -12,6 +12,8 @@
 
 mod accepted_loss;
 mod catching_up;
+#[cfg(feature = "self-checks")]
+mod invariants;
 mod membership_changes;
 mod serving;
 mod takeover;
@@ -24,6 +26,7 @@ use super::replica_log::{AckPolicy, DeferredReply, DiskWrite, ReplicaLog, WriteN
 use super::wire::{Reply, Request, StateSnapshotHeader};
 use super::{Change, Config, LogPosition, Record, ReplicaId};
 use crate::ids::{Epoch, NodeName, Revision};
+use crate::mark;
 use crate::partitions::fence::Fence;
 use crate::time::Moment;
 
@@ -230,6 +233,7 @@ impl<E: Payload> Primary<E> {
         }
         if let Reply::Refused { sealed_fence: sealed, .. } = reply {
             if sealed.supersedes(&self.fence) {
+                mark!("primary: a replica refused it for a newer fence");
                 self.depose(&mut effects);
             }
             return effects;
@@ -284,6 +288,7 @@ impl<E: Payload> Primary<E> {
         let mut effects = Vec::new();
         let reply = self.own.handle_request(now, &self.config, request);
         if *self.own.sealed_fence() != self.fence {
+            mark!("primary: a newer primary sealed its own replica");
             self.depose(&mut effects);
         }
         (reply, effects)
@@ -308,6 +313,7 @@ impl<E: Payload> Primary<E> {
             return (false, effects);
         };
         if installed {
+            mark!("primary: a takeover installed a state snapshot");
             source.installed = header.position.sequence;
         }
         self.fetch(now, &mut effects);

@@ -11,12 +11,15 @@
 //! Changes for the disk are collected until [`ReplicaLog::take_write`], which combines them into one write and one
 //! fsync. A [`DeferredReply`] names the write that must be on disk before the reply is sent.
 
+#[cfg(feature = "self-checks")]
+mod invariants;
 mod writes;
 
 use super::log::{Log, Payload};
 use super::wire::{Reply, Request, StateSnapshotHeader};
 use super::{Config, Entry, LogPosition, ReplicaId};
 use crate::ids::{Epoch, Generation, Life, PartitionId};
+use crate::mark;
 use crate::partitions::fence::Fence;
 use crate::time::Moment;
 
@@ -125,6 +128,7 @@ impl<E: Payload> ReplicaLog<E> {
         let mut id = stored.id;
         let mut former_store_ids = stored.former_store_ids;
         if !is_complete && acks != AckPolicy::AfterDisk {
+            mark!("replica: a restart may have lost entries, and changes the store id");
             former_store_ids.push(std::mem::replace(&mut id.life, new_store_id));
             let surplus = former_store_ids.len().saturating_sub(FORMER_MAX);
             former_store_ids.drain(..surplus);
@@ -235,6 +239,7 @@ impl<E: Payload> ReplicaLog<E> {
     /// knowledge, and it may be the last one that has them.
     pub(super) fn seal(&mut self, fence: Fence) -> Result<(), Fence> {
         if fence.partition != self.sealed_fence.partition || self.sealed_fence.supersedes(&fence) {
+            mark!("replica: it refused an older fence");
             return Err(self.sealed_fence);
         }
 
@@ -267,7 +272,10 @@ impl<E: Payload> ReplicaLog<E> {
             match self.log.get(sequence) {
                 Some(here) if here.epoch == entry.epoch => continue,
                 // Committed entries are never cut off. After an accepted loss, a state snapshot replaces the whole log.
-                Some(_) if sequence <= self.commit_index => return Err(LogMismatch),
+                Some(_) if sequence <= self.commit_index => {
+                    mark!("replica: it refused to replace a committed entry");
+                    return Err(LogMismatch);
+                }
                 Some(_) => self.truncate_after(sequence - 1),
                 None => {}
             }
@@ -290,8 +298,10 @@ impl<E: Payload> ReplicaLog<E> {
         if replaces {
             // An older state would take back entries that are committed here.
             if position <= self.commit_position() {
+                mark!("replica: it refused a state snapshot behind its commit index");
                 return Err(LogMismatch);
             }
+            mark!("replica: a state snapshot replaced its log");
             self.log = Log::new(position);
             self.commit_index = position.sequence;
             self.snapshot_position = position;
@@ -322,6 +332,7 @@ impl<E: Payload> ReplicaLog<E> {
 
     fn truncate_after(&mut self, sequence: u64) {
         if sequence < self.log.end() {
+            mark!("replica: it cut off uncommitted entries");
             self.log.truncate_after(sequence);
             self.writes.truncate_after(sequence);
         }

@@ -1,16 +1,45 @@
 //! Tests of single replicas and primaries. The models in `core/tests/models` test the protocol as a whole.
 
+use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::wire::{Reply, Request, StateSnapshotHeader};
 use super::*;
+use crate::check;
 use crate::ids::{Epoch, Generation, Life, NodeName, PartitionId, Revision};
 use crate::partitions::fence::Fence;
 use crate::time::Moment;
 
 const NOW: Moment = Moment::ZERO;
+
+/// A primary whose invariants are checked after each step: at its next use, or at the end of the test.
+pub(super) struct Checked(Primary<Bytes>);
+
+impl Deref for Checked {
+    type Target = Primary<Bytes>;
+
+    fn deref(&self) -> &Self::Target {
+        check!(self.0);
+        &self.0
+    }
+}
+
+impl DerefMut for Checked {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        check!(self.0);
+        &mut self.0
+    }
+}
+
+impl Drop for Checked {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            check!(self.0);
+        }
+    }
+}
 
 fn name(node: &str) -> NodeName {
     NodeName::new(node).unwrap()
@@ -34,10 +63,10 @@ fn record(epoch: u64, members: &[(&str, u64)]) -> Record {
     Record { epoch: Epoch(epoch), revision: Revision::ZERO, members, high }
 }
 
-fn nominated(config: Config, own: ReplicaLog<Bytes>, record: Record) -> Primary<Bytes> {
+fn nominated(config: Config, own: ReplicaLog<Bytes>, record: Record) -> Checked {
     let wanted = record.members.iter().map(|replica| replica.node.clone()).collect();
     let fence = fence(record.epoch.0);
-    Primary::new(NOW, config, fence, own, record, wanted, Vec::new()).0
+    Checked(Primary::new(NOW, config, fence, own, record, wanted, Vec::new()).0)
 }
 
 fn sealed(by: ReplicaId, former: &[u64], epoch: u64, last: LogPosition) -> Reply<Bytes> {
@@ -56,7 +85,7 @@ fn acked(by: ReplicaId, epoch: u64, end: u64) -> Reply<Bytes> {
 }
 
 /// A serving primary with three members, of which one other has only the opening entry.
-fn serving(config: Config) -> Primary<Bytes> {
+pub(super) fn serving(config: Config) -> Checked {
     let own = empty("a", 1, AckPolicy::WithoutDisk);
     let mut primary = nominated(config, own, record(1, &[("a", 1), ("b", 1), ("c", 1)]));
     primary.handle_reply(NOW, sealed(id("b", 1), &[], 1, LogPosition::ZERO));
@@ -177,11 +206,12 @@ fn a_replica_without_its_store_leaves_the_partition_lost() {
         NOW,
         Config::default(),
         fence(3),
-        primary.into_own_replica(),
+        primary.own_replica().clone(),
         accepted,
         vec![name("b")],
         Vec::new(),
     );
+    check!(primary);
     let request = Effect::RequestInSyncUpdate {
         epoch: Epoch(3),
         revision: Revision::ZERO,
@@ -283,6 +313,7 @@ fn committed_entries_are_never_replaced_by_entries() {
     let reply = replica_log.handle_request(NOW, &config, append(2, vec![entry(2)], 0));
     assert!(matches!(reply.reply, Reply::Behind { .. }));
     let reply = replica_log.handle_request(NOW, &config, append(2, vec![entry(1), entry(2)], 0));
+    check!(replica_log);
     assert!(matches!(reply.reply, Reply::Acked { end: 2, .. }));
     assert_eq!(replica_log.last(), LogPosition::new(Epoch(2), 2));
     // Entries with epochs that fall, or that are newer than their writer's, do not cut them off either.
@@ -303,6 +334,7 @@ fn with_two_committed(node: &str) -> ReplicaLog<Bytes> {
         commit_index: 2,
     };
     replica_log.handle_request(NOW, &Config::default(), append);
+    check!(replica_log);
     replica_log
 }
 
@@ -331,6 +363,7 @@ fn an_older_snapshot_never_replaces_committed_entries() {
     let (installed, reply) = replica_log.handle_state_snapshot(older);
     assert!(!installed && matches!(reply.reply, Reply::Refused { .. }), "{reply:?}");
     let (installed, _) = replica_log.handle_state_snapshot(header(LogPosition::new(Epoch(2), 3)));
+    check!(replica_log);
     assert!(installed, "a newer one does");
 }
 
@@ -394,7 +427,8 @@ fn a_replica_with_given_up_entries_is_discarded_and_writes_nothing() {
     let fresh = |record: Record, own| {
         let wanted = vec![name("a"), name("b")];
         let fence = fence(record.epoch.0);
-        Primary::new(NOW, Config::default(), fence, own, record, wanted, Vec::new())
+        let (primary, effects) = Primary::new(NOW, Config::default(), fence, own, record, wanted, Vec::new());
+        (Checked(primary), effects)
     };
     let (mut primary, effects) = fresh(record(2, &[]), with_two_committed("a"));
     assert!(effects.contains(&Effect::DiscardReplica), "{effects:?}");
@@ -467,7 +501,7 @@ fn a_primary_without_a_disk_keeps_the_entries_that_its_slowest_replica_lacks() {
 }
 
 /// Appends entries of `len` bytes, and commits them with the replica on `b`.
-fn commit(primary: &mut Primary<Bytes>, count: usize, len: usize) -> LogPosition {
+fn commit(primary: &mut Checked, count: usize, len: usize) -> LogPosition {
     let data = Bytes::from(vec![0; len]);
     let last = (0..count).map(|_| primary.append(&fence(1), data.clone()).unwrap()).max().unwrap();
     primary.handle_reply(NOW, acked(id("b", 1), 1, last.sequence));
@@ -527,7 +561,7 @@ fn a_replica_that_lacks_few_large_entries_does_not_count_yet() {
 #[test]
 fn the_log_is_kept_for_a_running_state_snapshot_up_to_a_limit() {
     let mut primary = serving(Config::default());
-    let write_and_cut = |primary: &mut Primary<Bytes>| {
+    let write_and_cut = |primary: &mut Checked| {
         let last = commit(primary, 10, 1 << 20);
         primary.handle_state_snapshot_saved(NOW, last).unwrap();
         (last, primary.own_replica().start())

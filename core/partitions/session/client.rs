@@ -24,6 +24,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::SessionLimits;
+use crate::mark;
 use crate::partitions::identity::{NumberedRequest, SessionId};
 use crate::partitions::request::CallError;
 use crate::time::Moment;
@@ -263,6 +264,7 @@ impl SessionClient {
     /// A failover has lost the entry that opened this session, and with it the entries of all its requests. Sent requests
     /// end without an effect, so their callers may repeat them in the next session.
     pub fn handle_lost(&mut self, now: Moment, session: SessionId) -> Vec<Effect> {
+        mark!("session: a failover lost the entry that opened it");
         for sent in self.sent.iter_mut().filter(|sent| sent.session == session) {
             sent.maybe_applied = false;
             sent.is_in_flight = false;

@@ -7,6 +7,7 @@
 
 use super::{Effect, LossNotAccepted, Phase, Primary, SealProgress};
 use crate::ids::{Life, NodeName};
+use crate::mark;
 use crate::partitions::replication::log::Payload;
 use crate::partitions::replication::{LogPosition, ReplicaId};
 use crate::time::Moment;
@@ -34,6 +35,7 @@ impl<E: Payload> Primary<E> {
         alive: impl Fn(&NodeName) -> bool,
     ) -> Result<(SealProgress, Vec<Effect<E>>), LossNotAccepted> {
         let remains = self.check_loss(alive)?;
+        mark!("primary: an operator accepted a loss");
         Ok((remains, self.release_now()))
     }
 

@@ -3,6 +3,7 @@
 use super::{Effect, Phase, Primary, StateSnapshotRejected};
 use crate::cluster::snapshot::Mode;
 use crate::ids::NodeName;
+use crate::mark;
 use crate::partitions::fence::Fence;
 use crate::partitions::replica_set::MEMBERS_MAX;
 use crate::partitions::replication::log::{Body, Entry, Payload};
@@ -168,6 +169,7 @@ impl<E: Payload> Primary<E> {
         let is_target =
             |peer: &&mut Peer| peer.node == *node && matches!(peer.stage, Stage::StateSnapshot(_));
         if !has_ended && let Some(peer) = self.peers.iter_mut().find(is_target) {
+            mark!("primary: a state snapshot did not reach its replica");
             peer.stage = Stage::Probing;
             // The state may have arrived although its answer did not, so the replica reports its log again.
             peer.sealed = false;

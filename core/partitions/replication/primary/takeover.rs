@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Effect, LogSource, Phase, Primary};
 use crate::ids::NodeName;
+use crate::mark;
 use crate::partitions::replication::log::{Body, Entry, Payload};
 use crate::partitions::replication::peer::Peer;
 use crate::partitions::replication::wire::Request;
@@ -142,6 +143,7 @@ impl<E: Payload> Primary<E> {
                 return;
             }
             let lost = members.iter().filter(|member| !self.has_sealed(member)).cloned().collect();
+            mark!("primary: too few stores are left, and it opens from all disks");
             self.renewing = true;
             effects.push(Effect::Renewing { lost });
         }
@@ -165,6 +167,7 @@ impl<E: Payload> Primary<E> {
             return;
         }
 
+        mark!("primary: a takeover fetches a better log");
         self.source = Some(LogSource { id, last, requested_at: now, retries: 0, installed: 0 });
         self.fetch(now, effects);
     }
@@ -241,6 +244,7 @@ impl<E: Payload> Primary<E> {
     /// data are set aside and the epoch, in which nothing was written yet, is released.
     pub(super) fn discard(&mut self, effects: &mut Vec<Effect<E>>) {
         if !self.has_ended() {
+            mark!("primary: its replica has entries that were given up");
             self.source = None;
             self.phase = Phase::Released;
             effects.push(Effect::DiscardReplica);
@@ -268,6 +272,8 @@ impl<E: Payload> Primary<E> {
             self.fetch(now, effects);
             return;
         }
+
+        mark!("primary: the source of the best log is gone, and it seals again");
 
         // Any S members are sufficient. The present source must seal the epoch again before it counts.
         let gone = source.id.clone();

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
+use crate::check;
 use crate::ids::NodeName;
 use crate::partitions::replication::Body;
 
@@ -27,12 +28,15 @@ fn append(replica_log: &mut ReplicaLog<Bytes>, len: usize) -> Option<WriteNumber
         commit_index: prev.sequence + 1,
     };
     let answer = replica_log.handle_request(Moment::ZERO, &Config::default(), request);
+    check!(replica_log);
     assert!(matches!(answer.reply, Reply::Acked { .. }), "{answer:?}");
     answer.after
 }
 
 fn write(replica_log: &mut ReplicaLog<Bytes>) -> DiskWrite<Bytes> {
-    replica_log.take_write().unwrap()
+    let write = replica_log.take_write().unwrap();
+    check!(replica_log);
+    write
 }
 
 #[test]
@@ -67,6 +71,7 @@ fn a_promise_waits_for_the_disk_unless_a_crash_ends_the_store_id() {
         let fence = Fence { generation: Generation::ZERO, epoch: Epoch(epoch), partition: PARTITION };
         let request = Request::Seal { fence, in_sync_store_id: Some(STORE_ID) };
         let answer = replica_log.handle_request(Moment::ZERO, &Config::default(), request);
+        check!(replica_log);
         assert!(matches!(answer.reply, Reply::Sealed { .. }), "{answer:?}");
         answer.after
     };

@@ -2,12 +2,14 @@
 
 use tumen_core::partitions::replication::{AckPolicy, LogPosition};
 
+use super::mutant::Mutant;
 use super::world::{
-    NOTHING_LOST, NOTHING_UNDONE, Node, ONE_ENTRY, ONE_PER_EPOCH, Role, SAME_PREFIX, STAYS_LOST, SURVIVES,
-    State, Value, World,
+    INVARIANTS_HOLD, NOTHING_LOST, NOTHING_UNDONE, Node, ONE_ENTRY, ONE_PER_EPOCH, Role, SAME_PREFIX,
+    STAYS_LOST, SURVIVES, State, Value, World,
 };
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::partitions::replication::{Entry, Phase};
+use tumen_core::self_checks::Validity;
 
 impl World {
     /// Records the entries that could be read now, and any violation.
@@ -15,6 +17,15 @@ impl World {
         if state.broken.is_some() {
             return;
         }
+        // A mutant has to break its own property.
+        if self.mutant == Mutant::None
+            && let Err(broken) = state.nodes.iter().try_for_each(|node| node.role.validate())
+        {
+            eprintln!("{broken}");
+            state.broken = Some(INVARIANTS_HOLD);
+            return;
+        }
+
         state.broken = self.read(state).or_else(|| one_log(state));
         if state.broken.is_none() && self.survivors && !state.renewed && !survives(state) {
             state.broken = Some(SURVIVES);
@@ -144,5 +155,12 @@ fn kept(node: &Node, sequence: u64) -> Option<&Entry<Value>> {
 impl Role {
     pub const fn is_primary(&self) -> bool {
         matches!(self, Self::Primary(_))
+    }
+
+    fn validate(&self) -> Validity {
+        match self {
+            Self::Replica(replica) => replica.validate(),
+            Self::Primary(primary) => primary.validate(),
+        }
     }
 }

@@ -253,7 +253,8 @@ pub const STAYS_LOST: &str = "entries that were given up are never read again";
 pub const FLOOR_HOLDS: &str = "only an operator lowers the write quorum below its floor";
 pub const BEST_CONTINUES: &str = "no acknowledged entry is given up that a present replica has";
 pub const NOTHING_DESTROYED: &str = "a disk loses an acknowledged entry only if its replica is set aside";
-pub const ALL: [&str; 10] = [
+pub const INVARIANTS_HOLD: &str = "each primary and each replica passes its `validate`";
+pub const ALL: [&str; 11] = [
     NOTHING_LOST,
     NOTHING_UNDONE,
     ONE_PER_EPOCH,
@@ -264,6 +265,7 @@ pub const ALL: [&str; 10] = [
     FLOOR_HOLDS,
     BEST_CONTINUES,
     NOTHING_DESTROYED,
+    INVARIANTS_HOLD,
 ];
 
 pub fn name(at: u8) -> NodeName {
@@ -318,6 +320,7 @@ impl Model for World {
             Property::always(ALL[7], |_: &Self, state: &State| state.broken != Some(ALL[7])),
             Property::always(ALL[8], |_: &Self, state: &State| state.broken != Some(ALL[8])),
             Property::always(ALL[9], |_: &Self, state: &State| state.broken != Some(ALL[9])),
+            Property::always(ALL[10], |_: &Self, state: &State| state.broken != Some(ALL[10])),
         ]
     }
 }
