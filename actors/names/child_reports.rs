@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tumen_core::SortedMap;
-use tumen_core::cluster::release::Release;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::ids::{Kind, NodeBoot, PartitionId};
 use tumen_core::names::Name;
 use tumen_core::names::running_children::NodeReport;
@@ -63,7 +63,7 @@ impl ReportSender<'_> {
     fn adapt(&self, reports: Vec<NodeReport>, primary: &NodeBoot) -> Vec<NodeReport> {
         let snapshot = self.context.link.snapshots.newest();
         let member = snapshot.as_ref().and_then(|snapshot| snapshot.member(primary.node.as_str()));
-        if member.is_none_or(|member| member.info.release() < Release::V0_1_4) {
+        if member.is_none_or(|member| !member.info.has(Feature::Supervision)) {
             return reports.into_iter().filter_map(NodeReport::for_older_primary).collect();
         }
         if !reports.iter().any(|it| matches!(it, NodeReport::NotStarted { .. } | NodeReport::Ended { .. })) {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::release::Release;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
 use tumen_core::names::arguments::Arguments;
 use tumen_core::names::balance::Balance;
@@ -268,7 +267,7 @@ pub(super) fn keep_running_request(
     spec: Arc<Spec>,
     value: Bytes,
 ) -> Request {
-    if snapshots.newest().is_some_and(|snapshot| snapshot.oldest_release() >= Release::V0_1_4) {
+    if snapshots.newest().is_some_and(|snapshot| snapshot.all_have(Feature::Supervision)) {
         Request::KeepRunning { name, spec, value, from }
     } else {
         Request::Start { name, spec, value }

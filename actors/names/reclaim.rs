@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
-use tumen_core::cluster::release::Release;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{NodeBoot, PartitionId};
 use tumen_core::names::directory::{DirectoryEvent, Refused, restarts_without_node};
@@ -331,7 +331,7 @@ impl Reclaimer {
 
         while let Some(request) = self.build_request(one) {
             let snapshot = self.peers.snapshots.newest();
-            let has_trees = || snapshot.is_none_or(|it| it.oldest_release() >= Release::V0_1_5);
+            let has_trees = || snapshot.is_none_or(|it| it.all_have(Feature::Trees));
             let record = if one.record.is_some() && has_trees() { one.record.clone() } else { None };
             if let Some(link) = one.link()
                 && (record.is_none() || !self.may_join_owner(&one.name, link).await)

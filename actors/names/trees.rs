@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
-use tumen_core::cluster::release::Release;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::ids::NodeName;
 use tumen_core::names::directory::Refused;
 use tumen_core::names::request::Request;
@@ -175,7 +175,7 @@ impl Trees {
     /// # Errors
     /// [`TreeFailure::OlderNodes`].
     pub fn check_members(&self) -> Result<(), TreeFailure> {
-        let older = self.link.snapshots.newest().map(|snapshot| snapshot.members_before(Release::V0_1_5));
+        let older = self.link.snapshots.newest().map(|snapshot| snapshot.members_without(Feature::Trees));
         older.filter(|older| !older.is_empty()).map_or(Ok(()), |older| Err(TreeFailure::OlderNodes(older)))
     }
 

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use tumen_core::SortedMap;
 use tumen_core::cluster::failed_starts::{FailedStarts, Report, Reports, Whereabouts, WorkerId};
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::{Member, Status};
 use tumen_core::cluster::programs::{PartitionKind, Programs};
-use tumen_core::cluster::release::Release;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::Topic;
 use tumen_core::entities::WORKER_KIND;
@@ -190,10 +190,10 @@ impl LackReports {
 
         let programs = Programs::of(&snapshot.members);
         let serving = || snapshot.servers().filter(|member| member.status.may_serve());
-        let deputy = serving().find(|member| member.info.release() >= Release::V0_1_4);
+        let deputy = serving().find(|member| member.info.has(Feature::Supervision));
         let mut details: SortedMap<ActorName, Vec<String>> = SortedMap::new();
         for member in serving().filter(|member| member.info.weight > 0) {
-            let reporter = if member.info.release() >= Release::V0_1_4 { Some(member) } else { deputy };
+            let reporter = if member.info.has(Feature::Supervision) { Some(member) } else { deputy };
             if reporter.is_none_or(|reporter| *reporter.id() != parts.id) {
                 continue;
             }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::cluster::arbiter::Record;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::greeting::Greeting;
 use tumen_core::cluster::recovery::{self, HeldReplica, LEAP, Lineage, Remains};
 use tumen_core::cluster::release::Release;
@@ -210,7 +211,7 @@ pub(super) async fn survey_remains(
     let mut damaged = BTreeMap::new();
     for member in &snapshot.members {
         let node = member.name();
-        if *node == parts.id.node || reachable.contains(node) && member.info.release() >= Release::V0_1_4 {
+        if *node == parts.id.node || reachable.contains(node) && member.info.has(Feature::Supervision) {
             damaged.insert(node.clone(), parts.runtime.replication.repairs().damaged_on(node).await);
         }
     }

@@ -43,6 +43,6 @@ impl CommonEncoding {
         self.has_tables.store(snapshot.has_tables(), Ordering::Relaxed);
         let has_streams = snapshot.has_tables() && snapshot.oldest_release() >= Release::V0_1_2;
         self.has_streams.store(has_streams, Ordering::Relaxed);
-        self.counts_letters.store(snapshot.oldest_release() >= Release::V0_1_3, Ordering::Relaxed);
+        self.counts_letters.store(snapshot.all_have(Feature::Repairs), Ordering::Relaxed);
     }
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::Instant;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::Member;
-use tumen_core::cluster::release::Release;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
@@ -59,8 +59,7 @@ impl Peers {
     ) -> Vec<&'a Member> {
         let counts =
             |member: &Member| snapshot.assignment(partition).is_some_and(|it| it.is_in_sync(member.name()));
-        let answers =
-            |member: &Member| member.info.release() >= Release::V0_1_3 && self.is_connected(member.name());
+        let answers = |member: &Member| member.info.has(Feature::Repairs) && self.is_connected(member.name());
         let mut members: Vec<_> = snapshot
             .members
             .iter()

@@ -180,10 +180,7 @@ mod tests {
             let expected = match count {
                 0..7 => Release::V0_1_0,
                 7..15 => Release::V0_1_1,
-                15 => Release::V0_1_2,
-                16 => Release::V0_1_3,
-                17 => Release::V0_1_4,
-                18 => Release::V0_1_5,
+                15..19 => Release::V0_1_2,
                 _ => Release::V0_1_6,
             };
             assert_eq!(NodeInfo { services: services[..count].to_vec(), ..node(&[]) }.release(), expected);

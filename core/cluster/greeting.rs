@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::feature::Feature;
 use crate::cluster::lease;
 use crate::cluster::mark::Mark;
 use crate::cluster::member::NodeInfo;
@@ -261,7 +262,7 @@ impl Greeting {
         }
 
         // An older leader would make a caller a voter.
-        if self.info.is_caller() && theirs.info.release() < Release::V0_1_4 {
+        if self.info.is_caller() && !theirs.info.has(Feature::Supervision) {
             let setting =
                 "the version of tumen, which must be 0.1.6 or later on all nodes before a caller joins,";
             compare(setting, "that of a caller".to_owned(), "older".to_owned());

@@ -2,10 +2,10 @@
 //!
 //! Only members with a weight above 0 are compared, because the others run no partition.
 
+use super::feature::Feature;
 use super::kinds::CHILD_PREFIX;
 use super::mark::Mark;
 use super::member::{Member, NodeInfo};
-use super::release::Release;
 use super::snapshot::{Mode, Snapshot};
 use crate::SortedMap;
 use crate::entities::WORKER_KIND;
@@ -53,9 +53,10 @@ impl NodeInfo {
         self.partition_kinds().next().is_none()
     }
 
-    /// Returns whether the node has no entities and could still become their primary, as versions before 0.1.4 decide.
+    /// Returns whether the node has no entities and could still become their primary, as a leader without
+    /// [`Feature::Supervision`] decides.
     pub fn blocks_entities(&self) -> bool {
-        self.weight > 0 && self.release() < Release::V0_1_4 && !self.runs(PartitionKind::Worker(WORKER_KIND))
+        self.weight > 0 && !self.has(Feature::Supervision) && !self.runs(PartitionKind::Worker(WORKER_KIND))
     }
 
     fn partition_kinds(&self) -> impl Iterator<Item = PartitionKind<'_>> {

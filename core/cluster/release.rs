@@ -18,22 +18,13 @@ pub enum Release {
     V0_1_1,
     /// Adds [`Feature::CatchUp`] to [`Feature::TableFiles`].
     V0_1_2,
-    /// Adds [`Feature::Repairs`].
-    V0_1_3,
-    /// Adds [`Feature::Supervision`].
-    V0_1_4,
-    /// Adds [`Feature::Trees`].
-    V0_1_5,
-    /// Adds [`Feature::LeaseSetting`].
+    /// Adds [`Feature::Repairs`] to [`Feature::LeaseSetting`].
     V0_1_6,
 }
 
 /// The feature that each release gained last, newest first.
-const LAST_FEATURES: [(Release, Feature); 6] = [
+const LAST_FEATURES: [(Release, Feature); 3] = [
     (Release::V0_1_6, Feature::LeaseSetting),
-    (Release::V0_1_5, Feature::Trees),
-    (Release::V0_1_4, Feature::Supervision),
-    (Release::V0_1_3, Feature::Repairs),
     (Release::V0_1_2, Feature::TableFiles),
     (Release::V0_1_1, Feature::StateFrames),
 ];

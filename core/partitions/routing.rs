@@ -2,6 +2,7 @@
 //!
 //! Each table is built from one snapshot and replaced as a whole, so a reader never sees parts of two snapshots.
 
+use crate::cluster::feature::Feature;
 use crate::cluster::release::Release;
 use crate::cluster::snapshot::{GroupPlan, Snapshot};
 use crate::entities;
@@ -123,7 +124,7 @@ impl RoutingTable {
                 .map(|member| member.id().clone())
                 .collect(),
             without_call_details: (snapshot.members.iter())
-                .filter(|member| member.info.release() < Release::V0_1_5)
+                .filter(|member| !member.info.has(Feature::Trees))
                 .map(|member| member.id().clone())
                 .collect(),
             entity_obstacle: entities::obstacle(snapshot),

@@ -19,7 +19,6 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::release::Release;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 use tumen_core::names::ActorAddress;
@@ -91,7 +90,7 @@ impl Links {
         }
         let mut former = std::mem::take(&mut *members);
         for member in &snapshot.members {
-            if member.status.may_serve() && member.info.release() >= Release::V0_1_4 {
+            if member.status.may_serve() && member.info.has(Feature::Supervision) {
                 let link = former.remove(member.id()).and_then(|known| known.link);
                 members.insert(
                     member.id().clone(),

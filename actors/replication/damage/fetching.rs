@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::SortedMap;
-use tumen_core::cluster::release::Release;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::ids::{Generation, NodeName, PartitionId};
 use tumen_core::partitions::damage::RowsReply;
 use tumen_core::partitions::identity::LogPosition;
@@ -90,7 +90,7 @@ impl Repairs {
                 continue;
             }
 
-            let outcome = match member.info.release() >= Release::V0_1_3 {
+            let outcome = match member.info.has(Feature::Repairs) {
                 true => self.fetch_from(disk, replica, node, snapshot.generation, &gaps.missing).await?,
                 false => Outcome::Open("runs an older version of tumen"),
             };

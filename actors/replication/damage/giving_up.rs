@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::release::Release;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::entities::index::STAMP;
 use tumen_core::entities::mail::MARKS;
@@ -84,7 +84,7 @@ impl Repairs {
         let Some(snapshot) = self.local.newest_snapshot() else { return Ok(None) };
         let mut members = self.peers.possible_holders(&snapshot, partition);
         members.retain(|it| {
-            it.info.release() >= Release::V0_1_3
+            it.info.has(Feature::Repairs)
                 && (*it.name() == self.local.me || self.peers.is_connected(it.name()))
         });
         let asking: Vec<_> =
@@ -160,7 +160,7 @@ impl Repairs {
 
         let snapshot = self.local.newest_snapshot();
         let snapshot = snapshot.ok_or_else(|| RowsNotGivenUp::Refused(format!("{me} has no snapshot")))?;
-        attempts.may_follow_loss = snapshot.oldest_release() < Release::V0_1_4;
+        attempts.may_follow_loss = !snapshot.all_have(Feature::Supervision);
         obstacles.extend(gaps.has_read_errors.then(|| format!("{me} gets errors from its disk")));
         if !obstacles.is_empty() {
             let why = format!(
@@ -196,7 +196,7 @@ impl Repairs {
         others.retain(|member| *member.name() != self.local.me);
         // A node of 0.1.3 sets only a damaged replica aside, and does that by itself.
         if let Some(older) =
-            others.iter().find(|it| it.info.release() < Release::V0_1_4 && laggards.contains(it.name()))
+            others.iter().find(|it| !it.info.has(Feature::Supervision) && laggards.contains(it.name()))
         {
             let why = format!(
                 "{} has older rows, which its version would overwrite; upgrade it first",
@@ -205,7 +205,7 @@ impl Repairs {
             return Err(RowsNotGivenUp::Refused(why));
         }
 
-        others.retain(|member| member.info.release() >= Release::V0_1_4);
+        others.retain(|member| member.info.has(Feature::Supervision));
         for member in others {
             let node = member.name();
             let why = match self.peers.ask(node, ReplicaRequest::SetAside(partition), ANSWER_WITHIN).await {

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Level, NODE_FULL, Report, Resource};
+use crate::cluster::feature::Feature;
 use crate::cluster::health::Reason;
-use crate::cluster::release::Release;
 use crate::cluster::snapshot::{Assignment, Snapshot};
 use crate::ids::{GroupId, NodeName, PartitionId};
 use crate::partitions::replication::Record;
@@ -102,7 +102,7 @@ impl Shortages<'_> {
         let short = self.short_nodes();
         let mut remedies = Remedies::default();
         // An older leader would leave the primaries on a full node.
-        if self.snapshot.oldest_release() >= Release::V0_1_3 {
+        if self.snapshot.all_have(Feature::Repairs) {
             let full = short.iter().filter(|(_, it)| it.refusal.is_some());
             remedies.avoided = full.map(|(node, _)| (*node).clone()).collect();
         }

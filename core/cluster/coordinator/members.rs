@@ -9,8 +9,8 @@ use super::kinds::KindRecords;
 use super::known_nodes::{Departure, KnownNode, KnownNodes};
 use super::legacy::reads_format;
 use crate::cluster::configuration::Key;
+use crate::cluster::feature::Feature;
 use crate::cluster::member::{Member, NodeInfo, Status};
-use crate::cluster::release::Release::V0_1_4;
 use crate::cluster::snapshot::Snapshot;
 use crate::cluster::weights::{self, Weights};
 use crate::ids::{NodeBoot, NodeName};
@@ -97,7 +97,7 @@ pub(super) fn joining_nodes(
     let joining = nodes.present().filter(should_join).map(|seen| seen.info.clone());
     joining
         .filter(|info| reads_format(snapshot.switch_stage(), info) && kinds.admits(snapshot, info))
-        .filter(|info| !info.is_caller() || snapshot.oldest_release() >= V0_1_4)
+        .filter(|info| !info.is_caller() || snapshot.all_have(Feature::Supervision))
         .collect()
 }
 
