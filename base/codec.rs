@@ -28,7 +28,7 @@ const MAGIC: [u8; 2] = *b"tm";
 const CODEC_FIXED: u8 = 1;
 /// bincode 1.3, variable-width integers: one byte below 251, three below 65,536.
 const CODEC_PACKED: u8 = 2;
-/// Includes the names of fields: see [`tumen_core::encoding`]. For users' values; version 0.1.0 does not know it.
+/// Includes the names of fields: see [`tumen_core::encoding`]. For users' values; it needs `Feature::NamedFields`.
 const CODEC_NAMED: u8 = 3;
 /// Magic, protocol version and codec id.
 pub const HEADER_LEN: usize = 5;

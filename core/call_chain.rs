@@ -23,10 +23,10 @@ pub const CHAINED: MessageId = MessageId(0x7475_6d65_6e2e_6363);
 /// On the wire a trace context is one more label, with this prefix. No actor has such a label, so a node that doesn't know
 /// it passes it on.
 const TRACE_PREFIX: &str = "trace ";
-/// Prefix of the label with a `tracestate`. A node of 0.1.1 takes it for a malformed context, and keeps the last context that
+/// Prefix of the label with a `tracestate`. An older node may take it for a malformed context, and keeps the last context that
 /// it reads. So this label comes first.
 const TRACE_STATE_PREFIX: &str = "trace state ";
-/// Prefix of the label with the client's identity. Nodes before 0.1.7 drop it as a malformed context, so it precedes that too.
+/// Prefix of the label with the client's identity. An older node may drop it as a malformed context, so it precedes that too.
 const IDENTITY_PREFIX: &str = "trace identity ";
 
 /// Readable name of an actor that runs one handler at a time. The label of an entity is its id.

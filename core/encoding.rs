@@ -7,7 +7,7 @@
 //! ```
 //!
 //! There are two encodings. [`encode`] writes [`Encoding::Named`], whose layout is described in [`tag`].
-//! [`Encoding::Positional`] is bincode 1 with numbers of fixed width, the only encoding of version 0.1.0.
+//! [`Encoding::Positional`] is bincode 1 with numbers of fixed width, the only encoding of data format 1.
 //! [`decode_positional`] reads it, even if the last fields are missing.
 //!
 //! Named values preserve everything that bincode preserves, including `Some(None)`, 128-bit numbers and the bits of a
@@ -46,7 +46,7 @@ pub const DEPTH_MAX: u16 = 512;
 /// Encoding of a user's value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Encoding {
-    /// Fields by position, without names: bincode 1, the only encoding that version 0.1.0 reads.
+    /// Fields by position, without names: bincode 1, the only encoding that a node without `Feature::NamedFields` reads.
     #[default]
     Positional,
     /// Fields and variants by name.

@@ -32,7 +32,7 @@ pub fn obstacle(snapshot: &Snapshot) -> Option<String> {
         // Its leader moves partitions without waiting for their state.
         return Some("this cluster was founded without replicated state, so entities need tumen 0.1.2 or later on all nodes; nothing changed; retry after the deploy".into());
     }
-    // It could not take the partition over, and before 0.1.2 its replica would become unreadable.
+    // It could not take the partition over, and without `Feature::KindNames` its replica would become unreadable.
     let node = snapshot
         .members
         .iter()

@@ -3,7 +3,7 @@
 //! | Part | Rows | A change is |
 //! |---|---|---|
 //! | entities | [records](crate::entities::EntityRecord), and the items of their collections | a record, or a [`collections`] change |
-//! | values | the keys of the built-in key-value store | a [`Row`], or a change in the format of 0.1.1 ([`values`]) |
+//! | values | the keys of the built-in key-value store | a [`Row`], or a change of format 2 ([`values`]) |
 //! | runtime | [idempotency keys](crate::partitions::session::key_rows) | a [`Row`] |
 //!
 //! A replica applies a change without reading another row, and without the application's code.

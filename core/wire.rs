@@ -20,7 +20,7 @@ pub enum LeaseFrame {
     Request(lease::Request),
     /// The reply of the leader, or of a node that is not the leader.
     Reply(lease::Reply),
-    /// The sender needs a lease of this length. Sent to the leader, if all members have version 0.1.6 or later.
+    /// The sender needs a lease of this length. Sent to the leader, if all members have `Feature::LeaseSetting`.
     Need(Duration),
 }
 

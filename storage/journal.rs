@@ -9,7 +9,7 @@
 //!
 //! | Switch | Files | A change is on disk once |
 //! |---|---|---|
-//! | before | [`legacy`], as in 0.1.1 | it is copied into `copies.redb` |
+//! | before | [`legacy`], as in format 2 | it is copied into `copies.redb` |
 //! | after | [`segments`], which [`replay`] reads | its segment is fsynced |
 
 pub mod end_mark;

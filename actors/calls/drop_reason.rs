@@ -22,9 +22,9 @@ pub(crate) enum DropReason {
     Interrupted,
     /// Later messages had reached the next instance when the cast returned.
     Overtaken,
-    /// A node before 0.1.4 had no room.
+    /// A node without `Feature::Supervision` had no room.
     MailboxFull,
-    /// A node before 0.1.4 did not handle it within the call deadline.
+    /// Such a node did not handle it within the call deadline.
     Expired,
 }
 

@@ -17,7 +17,7 @@ pub enum MachineError {
     /// The machine reads only changes without field names.
     #[error("it was written in the encoding with field names")]
     NamedEncoding,
-    /// The machine reads only states in the format of version 0.1.0.
+    /// The machine reads only states without a description of their format.
     #[error("it was written by a newer version of tumen")]
     NewerFormat,
     /// This program has no machine for the data.

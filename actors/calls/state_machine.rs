@@ -114,7 +114,7 @@ pub enum Completeness {
 /// The serialised state of one worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredState {
-    /// Format of the bytes. `None`: the format of version 0.1.0, from [`StateMachine::snapshot`].
+    /// Format of the bytes. `None`: the first format, from [`StateMachine::snapshot`].
     pub format: Option<StateFormat>,
     /// The bytes.
     pub bytes: Bytes,

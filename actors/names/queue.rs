@@ -296,7 +296,7 @@ pub(super) struct NameMessage {
     pub(super) message: MessageId,
     pub(super) body: Bytes,
     pub(super) deadline: Instant,
-    /// Time that a node before 0.1.4 has for each try of a cast.
+    /// Time that a node without `Feature::Supervision` has for each try of a cast.
     pub(super) within: Duration,
     pub(super) idempotent: bool,
     /// See [`QueuedMessage::keeps_place`].

@@ -107,7 +107,7 @@ impl EntityReports {
             }
         }
 
-        // Nodes of 0.1.7 report no versions.
+        // An older node may report no versions.
         let versions = self.state_versions.exchange(snapshot);
         let mut first = BTreeMap::new();
         for (kind, version) in versions.values().flatten() {

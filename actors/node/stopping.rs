@@ -102,7 +102,7 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
         .await;
     while_others_stay(parts, half(), hand_over_vote(parts)).await;
     if while_others_stay(parts, half(), hand_over_leadership(parts)).await == Some(true) {
-        // A new leader that runs version 0.1.0 does not know yet that this node is leaving.
+        // A new leader of an older version may not know yet that this node is leaving.
         while_others_stay(parts, half(), hand_over_partitions(parts)).await;
     }
 

@@ -14,8 +14,8 @@
 //!
 //! A store keeps the marks that its last boots have found, because the peer that remembers more may be away for several.
 //!
-//! A node reads a peer's marks before the peer's first message, so no peer ever counts an old vote or an old replica. A node
-//! of version 0.1.0 remembers no marks, and sends none.
+//! A node reads a peer's marks before the peer's first message, so no peer ever counts an old vote or an old replica. An older
+//! node may remember no marks, and then sends none.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -19,6 +19,7 @@ mod call;
 mod casts;
 mod client_session;
 mod keyed_call;
+mod legacy;
 mod options;
 mod receiving;
 mod restores;
@@ -264,12 +265,6 @@ impl Router {
     /// Durations of the calls that the application has made on this node.
     pub fn durations(&self) -> &CallDurations {
         &self.shared.durations
-    }
-
-    /// Returns whether all members know the message ids of 0.1.2 and later.
-    #[inline]
-    pub fn is_without_old_nodes(&self) -> bool {
-        self.shared.is_without_old_nodes.load(Ordering::SeqCst)
     }
 
     /// Asks a partition's primary for its running workers. Returns their epoch and kinds.

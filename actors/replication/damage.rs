@@ -56,7 +56,8 @@ struct Attempts {
     first_at: Moment,
     next_at: Moment,
     laggards: Laggards,
-    /// True once an operator has asked for rows that it could not fetch. A node of 0.1.3 may then give them up without notice.
+    /// True once an operator has asked for rows that it could not fetch. A node without `Feature::Supervision` may then
+    /// give them up without notice.
     may_follow_loss: bool,
 }
 

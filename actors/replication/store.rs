@@ -109,7 +109,7 @@ struct Queue {
     cluster: Option<ClusterId>,
     /// The newest snapshot, if the store doesn't have it yet.
     snapshot: Option<Arc<Snapshot>>,
-    /// Whether versions before 0.1.2 may open the store, if the store doesn't have that yet.
+    /// Whether older versions may open the store, if the store doesn't have that yet.
     older_versions: Option<OlderVersions>,
     /// True if an answer waits for one of these changes.
     is_urgent: bool,

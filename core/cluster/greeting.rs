@@ -31,7 +31,7 @@ pub struct Greeting {
     /// The kinds of replicated worker that the sender hosts, each with its acknowledgement mode. `None` selects the
     /// cluster's mode.
     pub modes: Vec<(Kind, Option<Mode>)>,
-    /// The sender's lease settings. The length is the one that a node before 0.1.6 must have.
+    /// The sender's lease settings. The length is the one that a node without [`Feature::LeaseSetting`] must have.
     pub lease: lease::Config,
     /// The sender's priority, consistency or availability, while nodes cannot reach each other.
     pub consistency: SplitPolicy,

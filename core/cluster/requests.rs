@@ -65,8 +65,8 @@ pub enum ClusterRequest {
     /// Report what this node holds of each partition. Every node with
     /// [`Feature::Recovery`](super::feature::Feature::Recovery) answers, by [`ClusterReply::Replicas`].
     ListReplicas,
-    /// Change a setting of the cluster. Answered by [`ClusterReply::SettingApplied`] once every node applies it. A
-    /// leader of version 0.1.0 cannot read this request. Send it only if the leader has
+    /// Change a setting of the cluster. Answered by [`ClusterReply::SettingApplied`] once every node applies it. Send it
+    /// only if the leader has
     /// [`Feature::ClusterSettings`](crate::cluster::feature::Feature).
     ChangeSetting(ClusterSetting),
     /// Switch to the newest format. Answered by [`ClusterReply::SettingApplied`] once every node applies it. Send it only if

@@ -19,7 +19,7 @@ use crate::storage::StoreMark;
 const STORES_MAX: usize = 1024;
 /// Maximum number of stores that a greeting lists.
 const GREETING_MARKS_MAX: usize = 400;
-/// Prefix of a store's mark among the kinds of a greeting. Version 0.1.0 ignores such an entry.
+/// Prefix of a store's mark among the kinds of a greeting. A node that knows no marks ignores such an entry.
 pub(super) const MARK_PREFIX: &str = "tumen:store";
 
 /// The greatest mark received for each store.

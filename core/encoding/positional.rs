@@ -1,4 +1,4 @@
-//! Reader for values of version 0.1.0, whose fields follow each other without names.
+//! Reader for values whose fields follow each other without names.
 //!
 //! The layout is that of bincode 1 with numbers of fixed width in little-endian order. Unlike in bincode, a struct may
 //! end where the input ends. serde then fills in the last fields if they have a `#[serde(default)]`. An application
@@ -13,7 +13,7 @@ use serde::de::{
 
 use super::Error;
 
-/// Reads a value that version 0.1.0 wrote.
+/// Reads a value without field names.
 ///
 /// # Errors
 /// The bytes are not a value of this type, or further bytes follow the value.
@@ -56,7 +56,7 @@ struct Reader<'de> {
     depth: u16,
 }
 
-/// Maximum nesting. It is higher than for the present writer, because version 0.1.0 had no limit.
+/// Maximum nesting. It is higher than for the present writer, because stored values may come from one without a limit.
 const DEPTH_MAX: u16 = 2 * super::DEPTH_MAX;
 /// Maximum number of elements in a sequence that has fewer bytes than elements.
 const ZERO_SIZED_MAX: usize = 1 << 16;

@@ -1,7 +1,7 @@
 //! The condition that an entity exists, as a mark before the bytes of a message.
 //!
 //! The mark travels wherever the message does: in calls, letters and backups. No encoded value begins with it, so a primary
-//! before 0.1.7 can't read such a message, and runs no handler for it.
+//! that knows no conditions can't read such a message, and runs no handler for it.
 
 use crate::partitions::refusal::NO_SUCH_ENTITY;
 use crate::partitions::request::CallError;

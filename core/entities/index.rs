@@ -1,4 +1,4 @@
-//! The rows of indexes. They are items of collections that no entity owns, so every release since 0.1.2 replicates them.
+//! The rows of indexes. They are items of collections that no entity owns, so every node with tables replicates them.
 //!
 //! | Collection | Key | Value |
 //! |---|---|---|
@@ -76,7 +76,7 @@ impl IndexInfo {
         CollectionId((prefix << 64 | self.fingerprint as u128).to_be_bytes())
     }
 
-    /// Its fingerprint without the version of the states. The requests of 0.1.7 name an index by it.
+    /// Its fingerprint without the version of the states. A node without `Feature::IndexSamples` names an index by it.
     pub const fn unversioned(&self) -> u64 {
         self.fingerprint.wrapping_sub(self.state_version as u64)
     }

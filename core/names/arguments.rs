@@ -1,4 +1,4 @@
-//! The stored form of a child's arguments. Versions before 0.1.7 write only the first part, and ignore the rest.
+//! The stored form of a child's arguments. A node without `Feature::Singletons` writes only the first part, and ignores the rest.
 //!
 //! ```text
 //!  by position │ by name, if there is room │ fingerprint: 8 │ length of the first part: 4 │ MARK

@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!  message ─ serde ─▶ Content ─┬─ digest ─▶ one hash for each field: compared with the digest that is stored with the key
-//!                              └─ forms ──▶ the bytes that an earlier attempt may have had, if its key has no digest
+//!                              └─ legacy ─▶ the bytes that an earlier attempt may have had, if its key has no digest
 //! ```
 //!
 //! Bytes can't decide it. A `HashMap` has another order in each process, and a deploy adds fields.
 
 mod digest;
-mod forms;
+mod legacy;
 mod serializer;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
 //! The ids of a message type, by which nodes recognise it after it has moved to another module or crate.
 //!
 //! ```text
-//!  shop::cart::Add   path id      hash of the whole name: the only id that 0.1.0 and 0.1.1 send and know
+//!  shop::cart::Add   path id      hash of the whole name: the only id of a node without `Feature::MovableIds`
 //!                    movable id   40 bits from `Add`, 24 bits from the whole name
 //!                    exact id     another hash of the whole name, if the sender has two types `Add`
 //! ```

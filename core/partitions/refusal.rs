@@ -6,6 +6,9 @@
 //! An application's rejection travels in the same way. Its text gains a leading space if it looks like a refusal ([`escape`]).
 //! A refusal without a fixed text ends in a mark ([`refused`]). People see neither ([`readable`]).
 
+mod legacy;
+
+pub(super) use self::legacy::UNDECIDED;
 use super::identity::Fingerprint;
 use super::request::CallError;
 use super::session::KEY_REUSED;
@@ -32,7 +35,7 @@ const MARK: &str = " (refused by tumen)";
 /// Ends the text of an [`invalid`] request. Older releases see [`MARK`] in it.
 const FINAL_MARK: &str = " (final) (refused by tumen)";
 
-/// Parts of refusals that have no mark, because they come from a release before 0.1.5 or are rewritten by their caller.
+/// Parts of refusals that have no mark, because they come from an older release or are rewritten by their caller.
 const UNMARKED: [&str; 6] = [
     "; it stays stored; deploy a version that can read it",
     "; nothing changed; register it with Builder::entity",
@@ -40,19 +43,6 @@ const UNMARKED: [&str; 6] = [
     "; the entity is unchanged",
     "the entities of this partition have reached ",
     "the entity is not activated: ",
-];
-
-pub(super) const UNDECIDED: &str = "this idempotency key was used for another request, or for this one with other bytes; a release \
-    before 0.1.2 took part in the first call and stored too little to tell; nothing changed now; check whether the first call \
-    took effect before you choose another key; fingerprint ";
-
-/// Parts of the runtime's own refusals, which releases before 0.1.2 store as replies.
-const FORMER_REFUSALS: [&str; 5] = [
-    " does not accept messages of type ",
-    "\" cannot be read: ",
-    "the entities of this partition have reached ",
-    "the state cannot be encoded: ",
-    " bytes, and an entity has at most ",
 ];
 
 /// Reason why the runtime refused a call. Nothing changed.
@@ -180,12 +170,6 @@ impl Refusal {
         let (before, rest) = text.split_once(BEFORE_ID)?;
         let (id, after) = rest.split_at_checked(16)?;
         id.bytes().all(|digit| digit.is_ascii_hexdigit()).then_some((before, after))
-    }
-
-    /// Returns whether a stored reply is a refusal by a release before 0.1.2.
-    pub(super) fn is_former(error: &CallError) -> bool {
-        let CallError::Rejected(text) = error else { return false };
-        !is_from_application(text) && FORMER_REFUSALS.iter().any(|part| text.contains(part))
     }
 }
 

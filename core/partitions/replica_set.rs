@@ -61,7 +61,7 @@ pub enum Change {
     Renew(Vec<ReplicaId>),
     /// Lowers `high` towards this number of replicas, which an operator has set. The members stay.
     ///
-    /// Voters before version 0.1.2 can't read it, so it is requested only after the switch of formats.
+    /// Older voters can't read it, so it is requested only after the switch of formats.
     Lower(u32),
 }
 

@@ -26,8 +26,8 @@ impl MessageId {
         Self(stable_hash(name.as_bytes()))
     }
 
-    /// Id of the same message type, and its reply, in the given encoding. Version 0.1.0 does not know the id for
-    /// named fields, and therefore rejects such a message instead of misreading it.
+    /// Id of the same message type, and its reply, in the given encoding. A node without `Feature::NamedFields` does not
+    /// know the id for named fields, and therefore rejects such a message instead of misreading it.
     #[must_use]
     pub const fn in_encoding(self, encoding: Encoding) -> Self {
         match encoding {

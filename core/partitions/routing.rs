@@ -52,9 +52,9 @@ pub struct RoutingTable {
     names: Option<GroupRoutes>,
     all_read_call_chains: bool,
     all_know_movable_ids: bool,
-    /// The nodes before 0.1.2, which don't read the notes of idempotency keys.
+    /// The nodes that don't read the notes of idempotency keys.
     without_key_notes: Vec<NodeBoot>,
-    /// The nodes before 0.1.5.
+    /// The nodes without [`Feature::Trees`], which don't read the details of calls.
     without_call_details: Vec<NodeBoot>,
     entity_obstacle: Option<String>,
 }

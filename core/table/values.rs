@@ -3,7 +3,7 @@
 //! ```text
 //!  value of a row     version (u64) · length of the content type (u32) · content type · bytes
 //!
-//!  changes of 0.1.1   0 (u32) · key · bytes · content type        each after its length (u64); gets the next version
+//!  change, format 2   0 (u32) · key · bytes · content type        each after its length (u64); gets the next version
 //!                     1 (u32) · key
 //! ```
 

@@ -12,6 +12,8 @@
 //! that record and all later ones. So a log is truncated by the next record, or by the end that the replica's record
 //! names.
 
+mod legacy;
+
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
 
@@ -27,6 +29,8 @@ use tumen_core::partitions::replication::{
 use tumen_core::table::ranges::successor;
 use tumen_core::wire::PutNumber;
 
+use self::legacy::BARRIER;
+pub use self::legacy::{OlderVersions, put_older_versions};
 use crate::store::{Batch, KEY_MAX, Space, Store, StoreError};
 
 const LOG_TARGET: &str = "tumen_actors::replication::store::records";
@@ -52,17 +56,6 @@ pub const CLUSTER_SINCE_KEY: &[u8] = b"cluster-since";
 pub const DISTRUSTED_KEY: &[u8] = b"distrusted";
 /// Key of the newest snapshot.
 pub const SNAPSHOT_KEY: &[u8] = b"plan";
-/// A partition that no cluster has. Versions before 0.1.2 refuse to start if they can't read its record.
-const BARRIER: PartitionId = PartitionId { group: GroupId::Users, index: u32::MAX };
-
-/// Whether versions before 0.1.2 may open the store.
-#[derive(Clone, Copy, Debug)]
-pub enum OlderVersions {
-    /// They can read all of it.
-    Allowed,
-    /// They would misread it.
-    Refused,
-}
 
 /// Record of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -421,14 +414,6 @@ pub fn read_cluster_since(store: &Store) -> Result<u64, StoreError> {
 /// Makes the next run give new store ids to all replicas.
 pub fn put_distrusted(batch: Batch) -> Batch {
     batch.put(Space::Node, DISTRUSTED_KEY, Bytes::new())
-}
-
-/// Stores whether versions before 0.1.2 may open the store.
-pub fn put_older_versions(older_versions: OlderVersions, batch: Batch) -> Batch {
-    match older_versions {
-        OlderVersions::Allowed => delete(BARRIER, batch),
-        OlderVersions::Refused => batch.put(Space::Replicas, &replica_key(BARRIER), codec::encode(&())),
-    }
 }
 
 /// Adds one part of a state.

@@ -3,6 +3,8 @@
 //! Each boot gives the file a greater mark than any that peers remember. Without this record, a restored data directory would
 //! pass for current after one boot that didn't meet the peer that remembers more (V7).
 
+mod legacy;
+
 use serde::{Deserialize, Serialize};
 use tumen_base::codec;
 use tumen_core::cluster::store_rollback::is_rolled_back;
@@ -12,8 +14,6 @@ use tumen_core::storage::StoreMark;
 use super::{Backing, Batch, Space, Store, StoreError};
 
 const KEY: &[u8] = b"boot-marks";
-/// Key of the single mark that 0.1.6 keeps until its node gets a lease.
-const FORMER_KEY: &[u8] = b"unchecked";
 /// The most marks that are kept of boots with a lease. As many are kept of the others, so a crash loop displaces none.
 pub(super) const MARKS_MAX: usize = 64;
 /// Largest length of the record in bytes.
@@ -49,7 +49,7 @@ impl BootMarks {
     pub(super) fn at_open(file: &Backing, found: StoreMark, boot: Boot) -> Result<Self, StoreError> {
         let stored =
             file.read(Space::Node, KEY)?.and_then(|bytes| codec::decode::<Self>(&bytes, LEN_MAX).ok());
-        let former = file.read(Space::Node, FORMER_KEY)?.and_then(|bytes| Self::decode_former(&bytes));
+        let former = legacy::read(file)?;
         let last = stored.into_iter().chain(former).find(|record| record.opened == found.boot);
         let Self { mut marks, has_served, .. } = last.unwrap_or_else(|| Self::new(found.boot));
 
@@ -66,12 +66,6 @@ impl BootMarks {
 
     pub(super) fn put(&self, batch: Batch) -> Batch {
         batch.put(Space::Node, KEY, codec::encode(self))
-    }
-
-    fn decode_former(bytes: &[u8]) -> Option<Self> {
-        let (found, found_by, has_records, opened) = codec::decode(bytes, LEN_MAX).ok()?;
-        let mark = FoundMark { found, found_by, has_records, has_served: true };
-        Some(Self { marks: vec![mark], opened, has_served: false })
     }
 }
 

@@ -97,7 +97,7 @@ fn remove(file: &Path) -> io::Result<()> {
 }
 
 /// Returns true if the database began this file in place, and never committed anything to it. Such a file is empty, or lacks
-/// the mark of a database and has only zeros after its first page. Version 0.1.0 left such files.
+/// the mark of a database and has only zeros after its first page. An older version may have left such files.
 pub(super) fn is_blank(file: &Path) -> io::Result<bool> {
     let mut open = fs::File::open(file)?;
     let len = open.metadata()?.len();

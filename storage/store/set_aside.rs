@@ -122,7 +122,7 @@ pub fn remove(data_dir: &Path, name: &str) -> io::Result<bool> {
 
 fn paths(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = paths_in(data_dir)?;
-    // Versions before 0.1.3 renamed files in their place.
+    // Older versions renamed files in their place.
     paths.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let is_ours = ["tumen.", "copies.", "tables."].iter().any(|prefix| name.starts_with(prefix));

@@ -164,7 +164,7 @@ impl Rows {
     }
 
     /// Serialises entities and collections as a list of changes. Equal rows have equal bytes. Without collections this is
-    /// the format of 0.1.1. `None`: some may be in files.
+    /// format 2. `None`: some may be in files.
     pub fn encode_entities(&self) -> Option<Vec<u8>> {
         self.stored.is_none().then(|| {
             let mut bytes = Vec::with_capacity(self.stored_len(Part::Entities));

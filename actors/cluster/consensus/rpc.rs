@@ -46,13 +46,13 @@ pub trait RaftPort: Send + Sync + 'static {
     /// The message certainly does not arrive.
     fn send(&self, to: &NodeName, body: Bytes) -> Result<(), PortError>;
 
-    /// Returns true if a node is known to have version 0.1.6 or later. It then grants the committed lease, and reads votes
+    /// Returns true if a node is known to have `Feature::LeaseSetting`. It then grants the committed lease, and reads votes
     /// that report the last contact with a leader.
     fn has_lease_setting(&self, _node: &NodeName) -> bool {
         false
     }
 
-    /// Returns the lease that a connected node before 0.1.6 was started with.
+    /// Returns the lease that a connected node without that feature was started with.
     fn older_lease(&self, _node: &NodeName) -> Option<Duration> {
         None
     }
@@ -118,7 +118,7 @@ pub(super) enum Reply {
     Done,
     StoreId(Life),
     Refused(Refusal),
-    /// A [`Reply::Vote`] with the time since the voter's last contact with a leader. Nodes before 0.1.6 can't read it.
+    /// A [`Reply::Vote`] with the time since the voter's last contact with a leader. It needs `Feature::LeaseSetting`.
     VoteAfterSilence {
         response: VoteResponse<u64>,
         silence: Duration,

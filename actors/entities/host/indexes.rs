@@ -8,6 +8,7 @@
 //!
 //! The methods that log must run while no handler has ended without being logged, because they read the table.
 
+mod legacy;
 mod maintained;
 mod opening;
 
@@ -31,7 +32,7 @@ use super::reads::Reads;
 use crate::alarm::Alarm;
 use crate::calls::delivery::{Answer, Delivery};
 use crate::entities::index::changes::IndexChanges;
-use crate::entities::index::{Distrusted, Index, stamp_of};
+use crate::entities::index::{Distrusted, Index};
 use crate::entities::store::{encode_reply, malformed};
 use crate::table::from_caches;
 use crate::{codec, upkeep, watch};
@@ -244,12 +245,7 @@ impl Indexes {
 
     fn place_of(&self, partition: &Partition, address: u64) -> Option<usize> {
         let present = self.all.iter().position(|it| address_of(it.index.info().fingerprint) == address);
-        // A caller of 0.1.7 names no version of the states, and takes no sample. It means what such a primary has stored.
-        present.or_else(|| {
-            let stamp = stamp_of(partition.records.table());
-            let has_changed = |index: &Index| stamp.as_ref().is_some_and(|stamp| index.meaning_in(stamp) > 0);
-            self.all.iter().position(|it| it.index.info().unversioned() == address && !has_changed(&it.index))
-        })
+        present.or_else(|| self.place_for_older_caller(partition, address))
     }
 
     #[inline]

@@ -98,7 +98,7 @@ impl Index {
     ) -> Result<Option<String>, RoundError> {
         let mut records = entities.clone();
         records.extend(rows.iter().map(|(_, record)| record.clone()));
-        // A primary of 0.1.7 answers a caller with any version of the states.
+        // A primary without `Feature::IndexSamples` answers a caller with any version of the states.
         if let Some(newer) =
             records.iter().find(|it| !it.is_deletion() && it.version() > self.kind.state_version)
         {

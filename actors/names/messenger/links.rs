@@ -113,7 +113,7 @@ impl Links {
             .for_each(|link| link.close(DropReason::SenderStopped));
     }
 
-    /// Returns the link for a cast. `None`: the node is older than 0.1.4, or does not serve.
+    /// Returns the link for a cast. `None`: the node lacks [`Feature::Supervision`], or does not serve.
     pub(super) fn for_cast(&self, node: &NodeBoot) -> Option<Arc<Link>> {
         let open = |link: &Option<Arc<Link>>| link.clone().filter(|link| link.outbox.lock().is_some());
         if let Some(link) = open(&self.members.read().get(node)?.link) {

@@ -50,9 +50,7 @@ impl Router {
                 Err(error) => return (table.version(), Err(CallError::NoPartition(error.to_string()))),
             };
 
-        if call.began_without_old_nodes && !table.reads_key_notes(primary) && call.is_from_application() {
-            // The cluster goes back to an older version, which would reject the message and store that under its
-            // idempotency key. The caller's next try encodes the message again.
+        if call.is_too_new_for(primary, &table) {
             return (table.version(), Err(CallError::Overloaded));
         }
 

@@ -42,7 +42,7 @@ pub(super) struct Call<'a> {
     /// Receives the position on which the reply depends, if the caller asked for it.
     pub(super) position: Option<&'a Mutex<LogPosition>>,
     pub(super) key_details: Option<&'a KeyDetails>,
-    /// True if the message may have an id that nodes before 0.1.2 don't know.
+    /// True if the message may have a movable id. See [`Call::is_too_new_for`].
     pub(super) began_without_old_nodes: bool,
 }
 

@@ -135,7 +135,7 @@ impl Router {
     }
 
     /// True if this message changes a replicated worker. A caller that takes it for a query would retry it after a failover,
-    /// and it would count twice. Callers before 0.1.5 can't act on a refusal, so their calls still run.
+    /// and it would count twice. Callers without `Feature::Trees` can't act on a refusal, so their calls still run.
     #[inline]
     fn needs_identity(&self, group: GroupId, kind: usize, message: MessageId) -> bool {
         let kinds = &self.shared.kinds.users;

@@ -126,7 +126,7 @@ impl Router {
         })
     }
 
-    /// Returns the description of a message type. `None`: the primary lacks the type, or runs a version before 0.1.4.
+    /// Returns the description of a message type. `None`: the primary lacks the type, or is too old to describe it.
     pub(super) fn describe<'a>(
         &'a self,
         target: Target<'a>,

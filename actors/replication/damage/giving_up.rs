@@ -194,7 +194,7 @@ impl Repairs {
     ) -> Result<(), RowsNotGivenUp> {
         let mut others = self.peers.possible_holders(snapshot, partition);
         others.retain(|member| *member.name() != self.local.me);
-        // A node of 0.1.3 sets only a damaged replica aside, and does that by itself.
+        // A node without this feature sets only a damaged replica aside, and does that by itself.
         if let Some(older) =
             others.iter().find(|it| !it.info.has(Feature::Supervision) && laggards.contains(it.name()))
         {

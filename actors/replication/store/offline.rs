@@ -8,6 +8,7 @@
 //!
 //! States and logs are in memory, as on a node. The tables' files are read as streams.
 
+mod legacy;
 mod logs;
 mod lost_rows;
 mod rebuilding;
@@ -21,7 +22,7 @@ use std::sync::Arc;
 
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::control::ControlState;
-use tumen_core::cluster::kinds::{CHILD_PREFIX, Numbering};
+use tumen_core::cluster::kinds::Numbering;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::entities::mail::{MARKS, Marks, Number, Tray};
 use tumen_core::ids::{GroupId, Kind, PartitionId};
@@ -222,23 +223,6 @@ impl StoredNode {
         });
         let what = "its snapshot: only entities and kv are read, and any of their rows may be absent, outdated or deleted";
         self.missing.push((None, what.into()));
-    }
-
-    /// Versions before 0.1.2 stored neither the numbering nor which of their workers were replicated.
-    fn guess_numbering(&mut self, snapshot: &Snapshot) -> Numbering {
-        let hosted = snapshot.members.iter().flat_map(|member| member.info.hosted());
-        let numbering = Numbering::new(
-            hosted.filter(|name| !name.starts_with(CHILD_PREFIX)).filter_map(|name| Kind::new(name).ok()),
-        );
-        if numbering.workers().iter().any(|kind| kind.as_str() != VALUES_KIND) {
-            self.missing.push((
-                None,
-                format!(
-                    "the names of its kinds: the data is right only if all of {numbering} were replicated"
-                ),
-            ));
-        }
-        numbering
     }
 
     /// Tells each partition which letters of its outbox have arrived.

@@ -23,7 +23,7 @@ use super::client::CliError;
 
 /// The newest format. This version reads it and all older ones.
 const FORMAT: u32 = 2;
-/// Format of a backup without gaps and salvaged states, which versions before 0.1.6 can restore.
+/// Format of a backup without gaps and salvaged states, which older versions can restore too.
 const PLAIN_FORMAT: u32 = 1;
 /// File name of the manifest of a backup that lacks data. No script or older version takes it for a whole one.
 pub(super) const INCOMPLETE: &str = "incomplete.json";

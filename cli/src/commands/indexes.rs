@@ -11,7 +11,7 @@ struct Indexes<T> {
     indexes: Vec<T>,
 }
 
-/// Empty if the contacted node has a version before 0.1.7.
+/// Empty if the contacted node is too old for this route.
 pub(super) fn of_cluster(client: &Client) -> Result<Vec<IndexStatus>, CliError> {
     match client.get::<Indexes<IndexStatus>>("/cluster/indexes") {
         Ok(response) => Ok(response.value.indexes),

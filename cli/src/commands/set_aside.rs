@@ -75,7 +75,7 @@ impl SetAsideCommand {
     }
 }
 
-/// Empty if the contacted node has a version before 0.1.6.
+/// Empty if the contacted node is too old for this route.
 pub(super) fn of_cluster(client: &Client) -> Result<SetAsideList, CliError> {
     match client.get(PATH) {
         Ok(response) => Ok(response.value),

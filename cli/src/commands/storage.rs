@@ -11,7 +11,7 @@ use super::client::{CliError, Client};
 /// Number of kinds and of nodes that are named.
 const NAMED_MAX: usize = 5;
 
-/// Empty if the contacted node has a version before 0.1.2.
+/// Empty if the contacted node is too old for this route.
 pub(super) fn of_cluster(client: &Client) -> Result<ClusterStorage, CliError> {
     match client.get::<ClusterStorage>("/cluster/storage") {
         Ok(response) => Ok(response.value),

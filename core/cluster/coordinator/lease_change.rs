@@ -1,7 +1,7 @@
 //! Decides which [lease setting](Setting) each snapshot records.
 //!
 //! The length comes from an operator's request, else from a restart of all members with another lease, else from the
-//! [`Tuner`]. Nothing changes while a node before 0.1.6 takes part, because it can't follow.
+//! [`Tuner`]. Nothing changes while a node without [`Feature::LeaseSetting`] takes part, because it can't follow.
 
 use std::time::Duration;
 

@@ -32,7 +32,8 @@ impl Contacts {
         self.last = self.last.max(now);
     }
 
-    /// The same for a leader that may be older than 0.1.6. It grants its own default in place of a shorter automatic lease.
+    /// The same for a leader that may lack `Feature::LeaseSetting`. It grants its own default in place of a shorter automatic
+    /// lease.
     pub fn handle_unknown_leader(&mut self, now: Moment) {
         self.handle_contact(now);
         self.unknown_until = self.last + Config::default().with_drift(FORMER_DEFAULT);

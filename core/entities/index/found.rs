@@ -4,7 +4,7 @@
 //!  mark · fingerprint (u64) · maximum length of the reply (u32) · length of the value (u16) · value · message
 //! ```
 //!
-//! No encoded value begins with the mark, so a primary before 0.1.8 can't read such a query, and refuses it.
+//! No encoded value begins with the mark, so a primary that doesn't know it can't read such a query, and refuses it.
 
 use bytes::{Buf, Bytes};
 

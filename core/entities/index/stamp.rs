@@ -5,7 +5,8 @@
 //!  otherwise:                         0, epoch, then index and meaning for each
 //! ```
 //!
-//! 0.1.7 reads only the first number. It takes no sample, so the 0 makes it rebuild all indexes.
+//! A node without `Feature::IndexSamples` reads only the first number. It takes no sample, so the 0 makes it rebuild all
+//! indexes.
 
 use std::collections::BTreeMap;
 

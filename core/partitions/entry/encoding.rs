@@ -64,11 +64,11 @@ const ROWS: u8 = 6;
 const NUMBERED: u8 = 1;
 const KEYED: u8 = 2;
 
-/// Added to the kind of a change that is written with field names. No kind has such a number, so version 0.1.0
-/// rejects the entry instead of misreading it.
+/// Added to the kind of a change that is written with field names. No kind has such a number, so a node without
+/// `Feature::NamedFields` rejects the entry instead of misreading it.
 const NAMED: u64 = 1 << 16;
 /// Takes the place of the number of a kind that has none. Its name follows, or an empty text if it is the kind of the
-/// change before. Versions before 0.1.2 reject the entry.
+/// change before. A node without `Feature::KindNames` rejects the entry.
 const BY_NAME: u64 = 1 << 17;
 
 impl Entry {

@@ -5,7 +5,7 @@
 //!  `m` · "time"               time (u64)
 //! ```
 //!
-//! One more byte follows the reply of a call that deleted its entity. Releases before 0.1.7 ignore it.
+//! One more byte follows the reply of a call that deleted its entity. A node that doesn't know it ignores it.
 //!
 //! The time is that of [`KeyClock`], so neither a wall clock nor a failover makes a key expire early.
 

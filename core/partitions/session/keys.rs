@@ -7,8 +7,8 @@
 //!  each further owner ────────────────────▶ recorded under hash(key, owner)
 //! ```
 //!
-//! Releases before 0.1.2 record a key with the hash of its request's bytes. That record stays as it is, so they answer a
-//! retry after a cluster has gone back to them. Owner and digest are in a note, which they take for another key: they
+//! Releases without `Feature::KeyNotes` record a key with the hash of its request's bytes. That record stays as it is, so they
+//! answer a retry after a cluster has gone back to them. Owner and digest are in a note, which they take for another key: they
 //! replicate it, and let it expire together with its key. A note is logged directly before its key and names that position.
 //! So no key lacks its note after a failover, and a note without its key is never found.
 
@@ -122,7 +122,7 @@ impl KeyNote {
             (None, Some(FirstUse::Noted(fingerprint, note))) if note.owner == self.owner => {
                 (request.key, FirstUse::Noted(fingerprint, note))
             }
-            // A repetition is recognised first, because releases before 0.1.5 let both owners use a key.
+            // A repetition is recognised first, because older releases let both owners use a key.
             (None, first) if self.rival.is_some_and(|rival| has_used(rival, &first)) => {
                 return Err(KeyConflict::OtherWay);
             }
@@ -151,7 +151,7 @@ impl KeyNote {
 /// The request that used a key first.
 pub(super) enum FirstUse {
     Noted(Fingerprint, KeyNote),
-    /// Its caller or its primary ran a release before 0.1.2.
+    /// Its caller or its primary lacked `Feature::KeyNotes`.
     WithoutNote(Fingerprint),
     /// Such a primary refused it, and stored the refusal.
     Refused,

@@ -41,7 +41,8 @@ pub enum ReplicaRequest {
     /// Asks which rows of this partition's table the receiver has. It needs
     /// [`Feature::TableFiles`](crate::cluster::feature::Feature::TableFiles). The reply is [`ReplicaRequestReply::Held`].
     HeldRows(PartitionId),
-    /// Sent by 0.1.2 before it accepts a loss. The receiver deletes nothing. The reply is [`ReplicaRequestReply::Deleted`].
+    /// Sent by a node without `Feature::Repairs` before it accepts a loss. The receiver deletes nothing. The
+    /// reply is [`ReplicaRequestReply::Deleted`].
     DeleteDamaged(PartitionId),
     /// Requests the first rows of a range, for a repair. It needs [`Feature::Repairs`](crate::cluster::feature::Feature::Repairs).
     /// The reply is [`ReplicaRequestReply::Rows`].
@@ -88,7 +89,7 @@ pub enum ReplicaRequestReply {
     Outgoing(Vec<(NodeName, Outgoing)>),
     /// The rows that the replying node has.
     Held(HeldRows),
-    /// True if a node of 0.1.2 has deleted its damaged replica.
+    /// True if a node without `Feature::Repairs` has deleted its damaged replica.
     Deleted(bool),
     /// The requested rows.
     Rows(RowsReply),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  by number   count │ state of kind 0 │ state of kind 1 │ ..                   every version reads it
-//!  by name     65535 │ name, state if any, later changes │ name, .. │ ..        versions before 0.1.2 refuse it
+//!  by name     65535 │ name, state if any, later changes │ name, .. │ ..        a node without `Feature::KindNames` refuses it
 //! ```
 //!
 //! A snapshot is written by number whenever that can hold all its data.
@@ -23,7 +23,7 @@ use crate::table::TableError;
 const BY_NAME: u16 = u16::MAX;
 
 /// Flag in the length of a worker's state. A description of the format follows it. No state is that long, so
-/// version 0.1.0 refuses it and doesn't misread it.
+/// a node without `Feature::NamedFields` refuses it and doesn't misread it.
 const HAS_FORMAT: u64 = 1 << 63;
 
 /// The data of one kind as bytes. A program that lacks the kind keeps it in this form.

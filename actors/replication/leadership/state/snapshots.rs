@@ -75,7 +75,8 @@ impl State {
                 continue;
             }
 
-            // 0.1.1 refuses a snapshot with changes, but leaving them out would lose their effect for all versions.
+            // A node without `Feature::KindNames` refuses a snapshot with changes, but leaving them out would lose their
+            // effect for all nodes.
             if let Some((state, changes)) = machine.replay()
                 && with_data == WithData::All
             {

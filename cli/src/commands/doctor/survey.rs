@@ -5,13 +5,16 @@
 //!     └───HTTP─▶ each remaining member, in parallel: /health without the token, then its view
 //! ```
 
+mod legacy;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::Duration;
 
-use tumen::http::shapes::{Cluster, ClusterHealth, Health, Node, NodeView, NodeViews};
+use tumen::http::shapes::{Cluster, Health, Node, NodeView, NodeViews};
 
-use super::{CliError, Client, not_ready_reason, violations};
+use self::legacy::view_of_older;
+use super::{CliError, Client};
 
 /// Maximum wait for a response of a node other than the contacted one.
 const MEMBER_WITHIN: Duration = Duration::from_secs(3);
@@ -133,22 +136,4 @@ fn views_at(client: &Client) -> Result<Vec<NodeView>, CliError> {
         Err(CliError::Unexpected { .. }) => Ok(vec![view_of_older(client)?]),
         Err(why) => Err(why),
     }
-}
-
-/// Assembles the view of a node of 0.1.1. It lists no connections, and reports a missing one only after some seconds.
-fn view_of_older(client: &Client) -> Result<NodeView, CliError> {
-    let health = client.get::<Health>("/health")?.value;
-    let cluster = client.get::<Cluster>("/cluster")?.value;
-    let mut view = NodeView::default();
-    view.name = health.name;
-    view.boot = health.boot;
-    view.cluster_id = cluster.id;
-    view.version = cluster.version;
-    view.leader = cluster.leader;
-    view.not_ready = not_ready_reason(client)?;
-    view.violations = violations(client)?.violations;
-    view.reasons = client.get::<ClusterHealth>("/health/cluster")?.value.reasons;
-    let unreachable = view.reasons.iter().filter(|reason| reason.code == "node_unreachable");
-    view.disconnected = unreachable.filter_map(|reason| reason.node.clone()).collect();
-    Ok(view)
 }

@@ -119,7 +119,7 @@ fn choose(list: SetAsideList, names: &[String]) -> Result<Vec<SetAside>, CliErro
         ));
     }
 
-    // Versions before 0.1.6 renamed single files in their place.
+    // Older versions renamed single files in their place.
     let has_replicas = |entry: &SetAside| {
         !entry.name.starts_with("votes-")
             && Path::new(&entry.path).parent().is_some_and(|it| it.ends_with("set-aside"))

@@ -1,0 +1,18 @@
+//! The single mark that 0.1.6 keeps until its node gets a lease.
+
+use tumen_base::codec;
+
+use super::{Backing, BootMarks, FoundMark, LEN_MAX, Space, StoreError};
+
+const KEY: &[u8] = b"unchecked";
+
+/// Reads that mark as a record of today.
+pub(super) fn read(file: &Backing) -> Result<Option<BootMarks>, StoreError> {
+    Ok(file.read(Space::Node, KEY)?.and_then(|bytes| decode(&bytes)))
+}
+
+fn decode(bytes: &[u8]) -> Option<BootMarks> {
+    let (found, found_by, has_records, opened) = codec::decode(bytes, LEN_MAX).ok()?;
+    let mark = FoundMark { found, found_by, has_records, has_served: true };
+    Some(BootMarks { marks: vec![mark], opened, has_served: false })
+}
