@@ -239,7 +239,7 @@ fn after_the_switch_an_older_node_is_refused_unless_its_cluster_is_the_one_that_
     }
     assert_eq!(switched(1).check_peer(&older(Some(cluster(2, 3)))), Ok(()));
     let mut newer = greeting("c", 1);
-    newer.info.services.push(crate::cluster::feature::Feature::Tables.service());
+    newer.info.services.push(Feature::Tables.service());
     assert_eq!(switched(3).check_peer(&newer), Ok(()));
     assert_eq!(switched(3).replicated_kinds(), newer.replicated_kinds());
 }
