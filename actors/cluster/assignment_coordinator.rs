@@ -820,6 +820,7 @@ impl Actor for AssignmentCoordinator {
                 effects
             }
         };
+        tumen_core::check!(state.coordinator);
 
         self.run_effects(&myself, state, effects);
         self.environment.report_failbacks(state.coordinator.paused_failbacks(now.moment));

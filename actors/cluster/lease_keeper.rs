@@ -72,7 +72,10 @@ impl Lease {
 
     fn with<T>(&self, act: impl FnOnce(&mut Holder) -> T) -> T {
         // A panic under the lock leaves a valid state, because the holder has no partial updates.
-        act(&mut self.holder.lock())
+        let mut holder = self.holder.lock();
+        let result = act(&mut holder);
+        tumen_core::check!(holder);
+        result
     }
 
     /// Returns the settings of leases.

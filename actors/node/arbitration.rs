@@ -220,6 +220,7 @@ impl Arbitration {
         let was_back = state.watch.has_gone_back();
         state.is_ordered_to_found &= state.watch.known() == record.as_ref();
         state.watch.handle_read(now, record);
+        tumen_core::check!(state.watch);
         if state.watch.has_gone_back() && !was_back {
             state.went_back_at = Some(now);
         }
@@ -242,6 +243,7 @@ impl Arbitration {
         } else {
             self.state.lock().watch.handle_outrun();
         }
+        tumen_core::check!(self.state.lock().watch);
         Ok(is_written)
     }
 

@@ -34,6 +34,8 @@ mod failback;
 mod fitness;
 mod follow_up;
 mod grace;
+#[cfg(feature = "self-checks")]
+mod invariants;
 mod kinds;
 mod known_nodes;
 mod lagging;
@@ -95,6 +97,7 @@ use crate::cluster::snapshot::Snapshot;
 use crate::cluster::voters::VOTERS_MAX;
 use crate::cluster::weights::Weights;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
+use crate::mark;
 use crate::time::{Moment, UnixMillis};
 
 /// Pause in planning after releases did not arrive, a strategy failed, or a snapshot was too large.
@@ -272,11 +275,13 @@ impl Coordinator {
             .map(|seen| seen.info.id.clone());
         // This boot was taken for dead, but its session proves that it lives. A tunnel or a firewall refused the dial.
         if self.known_nodes.get(info.name()).is_some_and(|seen| seen.last_dead_boot == Some(info.boot())) {
+            mark!("coordinator: a boot that was taken for dead connects");
             self.known_nodes.mark_alive(&info.id);
             self.grantor.handle_alive(&info.id);
         }
         self.known_nodes.handle_connected(info);
         if let Some(former) = replaced {
+            mark!("coordinator: a newer boot at the same address proves a death");
             self.mark_dead(&former);
         }
         self.decide(now)

@@ -7,6 +7,8 @@
 //! ```
 
 mod index;
+#[cfg(feature = "self-checks")]
+mod invariants;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -26,6 +28,7 @@ use crate::names::meta::Meta;
 use crate::names::name::Name;
 use crate::names::request::TransferredClaim;
 use crate::time::UnixMillis;
+use crate::{check, mark};
 
 use index::Index;
 pub use transfer::TransferCheck;
@@ -235,7 +238,7 @@ impl From<Directory> for SerializedDirectory {
 impl Directory {
     /// Applies one change. A change that does not match the current state has no effect, on every replica alike.
     pub fn apply(&mut self, change: &Change) -> Vec<DirectoryEvent> {
-        match change {
+        let events = match change {
             Change::Claimed { name, holder, value } => self.apply_claimed(name, holder, value),
             Change::Updated { name, number, value } => self.apply_updated(name, *number, value),
             Change::Released { name, number, reason } => self.apply_released(name, *number, reason.clone()),
@@ -286,7 +289,10 @@ impl Directory {
                 }
                 Vec::new()
             }
-        }
+        };
+
+        check!(self);
+        events
     }
 
     fn apply_claimed(&mut self, name: &Name, holder: &ActorAddress, value: &Bytes) -> Vec<DirectoryEvent> {
@@ -349,10 +355,16 @@ impl Directory {
             // A waiting child has no instance to stop: it is released, or keeps waiting.
             ChildStatus::Waiting => return Vec::new(),
             ChildStatus::Running { holder } => (Some(holder.clone()), holder.node.clone()),
-            ChildStatus::Starting { node } => (None, node.clone()),
+            ChildStatus::Starting { node } => {
+                mark!("directory: a child is to stop before its start is reported");
+                (None, node.clone())
+            }
             // A command to end the child is final and overrides a move.
             ChildStatus::Stopping { moves: false, .. } => return Vec::new(),
-            ChildStatus::Stopping { node, .. } => (None, node.clone()),
+            ChildStatus::Stopping { node, .. } => {
+                mark!("directory: a child that moves is to stop again");
+                (None, node.clone())
+            }
         };
 
         let kind = Some(child.spec.kind.clone());
@@ -421,7 +433,11 @@ impl Directory {
                 Owner::Child(child) if restarts_without_node(child) => {
                     self.apply_unassigned(&name, number, &Reason::NodeDown, None)
                 }
-                Owner::Child(_) | Owner::Actor(_) => self.apply_released(&name, number, Reason::NodeDown),
+                Owner::Child(_) => {
+                    mark!("directory: a child ends for good with its node");
+                    self.apply_released(&name, number, Reason::NodeDown)
+                }
+                Owner::Actor(_) => self.apply_released(&name, number, Reason::NodeDown),
             });
         }
         events

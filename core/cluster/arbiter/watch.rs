@@ -1,5 +1,8 @@
 //! Decides from a node's reads of the record whether it renews, waits, takes over or gives way.
 
+#[cfg(feature = "self-checks")]
+mod invariants;
+
 use std::time::Duration;
 
 use super::copy::Keeping;
@@ -8,6 +11,7 @@ use super::record::{Loss, Record};
 use crate::cluster::recovery::Lineage;
 use crate::cluster::{lease, sides};
 use crate::ids::{ClusterId, ClusterName, Generation, Term};
+use crate::mark;
 use crate::time::{Moment, UnixMillis};
 
 /// One node's settings.
@@ -218,6 +222,8 @@ impl Watch {
         if is_newer {
             self.known.clone_from(&record);
             self.written_after = written_after;
+        } else {
+            mark!("arbiter: the record is deleted or replaced by an older one");
         }
         self.stored = record;
         self.unchanged_since = Some(now);
@@ -284,6 +290,7 @@ impl Watch {
     /// Returns the next step. A swap must expect the version of the last read.
     pub fn decide(&self, own: &Own) -> Action {
         if self.sharing() == Sharing::Disproven {
+            mark!("arbiter: a node reads another record than its peers");
             return Action::Wait(Obstacle::OtherRecord);
         }
         if self.has_other_cookie(own) {
@@ -305,6 +312,7 @@ impl Watch {
             let is_replaced =
                 known.zip(own.role.lineage()).is_some_and(|(it, ours)| it.holder.cluster != ours.cluster);
             if is_replaced && is_binding && self.was_renewed {
+                mark!("arbiter: another cluster renews the record of a node that has a cluster");
                 return if keeps_own_data { Action::Wait(Obstacle::Replaced) } else { Action::Leave };
             }
             if self.sharing() == Sharing::Unknown
@@ -404,6 +412,7 @@ impl Watch {
         let known = self.known.as_ref();
         let is_lost = known.is_none_or(|it| it.holder == ours || it.holder.is_succeeded_by(&ours));
         if is_lost && (!own.permit_left.is_zero() || self.is_expired(own.now, 0)) {
+            mark!("arbiter: a cluster may write over a missing or outdated record");
             return true;
         }
 

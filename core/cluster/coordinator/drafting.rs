@@ -20,6 +20,7 @@ use crate::cluster::lease::{Setting, SnapshotId};
 use crate::cluster::member::{Member, Status};
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{NodeBoot, Term, Version};
+use crate::mark;
 use crate::time::{Moment, UnixMillis};
 
 /// Pause in proposals while the kinds in the data are unknown. A node that knows them may connect meanwhile.
@@ -147,6 +148,9 @@ impl Coordinator {
         if statuses.has_changed {
             // The partitions of lost members do not wait for releases of others.
             let was_moving = self.pending_draft.take().is_some();
+            if was_moving {
+                mark!("coordinator: a change of presence interrupts a draft that waits for releases");
+            }
             if was_moving && have_same_servers(&snapshot.members, &statuses.members) {
                 // No later change would repeat the moves that a caller or a silent member has interrupted.
                 self.follow_up.repeat(now.moment, false);
@@ -157,6 +161,7 @@ impl Coordinator {
         if self.pending_draft.is_some() {
             // The voters would refuse the snapshot, and its released partitions would start and stop once more.
             if self.proposals.awaits_in_sync_updates() {
+                mark!("coordinator: a draft waits for the outcome of in-sync updates");
                 return Vec::new();
             }
             return self.advance_draft(now, term, snapshot);
@@ -354,6 +359,7 @@ impl Coordinator {
         if !late.is_empty() {
             self.planning_paused_until = now.moment + PLANNING_PAUSE;
             if pending.wait_again(now.moment, snapshot, &self.grantor, self.config.release_within) {
+                mark!("coordinator: a draft waits again for a node that departs");
                 // A departing node must release its partitions, and one that cannot loses its lease in time.
                 return self.pending_draft.insert(pending).request_releases();
             }

@@ -12,6 +12,7 @@ use crate::cluster::lease::{Grantor, Release};
 use crate::cluster::member::Member;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{NodeBoot, PartitionId};
+use crate::mark;
 use crate::time::Moment;
 
 /// If no further release arrives for this long, the remaining partitions are busy.
@@ -90,6 +91,7 @@ impl PendingDraft {
         {
             return None;
         }
+        mark!("coordinator: released partitions move before the busy ones");
         primaries.promote(&mut self.draft, snapshot, |_| true);
         let mut draft = self.draft.clone();
         self.unreleased.iter().for_each(|handover| draft.keep_partition(snapshot, handover.partition));
@@ -122,6 +124,12 @@ impl PendingDraft {
     ) -> bool {
         self.unreleased = still_serving(now, grantor, self.draft.handovers(snapshot));
         self.deadline = now + within;
+        !self.unreleased.is_empty()
+    }
+
+    /// Returns whether a release is missing.
+    #[cfg(feature = "self-checks")]
+    pub(super) const fn lacks_releases(&self) -> bool {
         !self.unreleased.is_empty()
     }
 

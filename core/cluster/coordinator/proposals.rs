@@ -9,6 +9,7 @@ use crate::cluster::lease::{Grantor, ProposalId, SnapshotId};
 use crate::cluster::proposed_snapshot::ProposedSnapshot;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{PartitionId, Version};
+use crate::mark;
 use crate::time::Moment;
 
 /// Maximum number of in-sync updates in one command.
@@ -101,6 +102,7 @@ impl Proposals {
         match outcome {
             Some(Outcome::Published { .. }) => {}
             Some(Outcome::Conflict { .. } | Outcome::Invalid(_)) => {
+                mark!("coordinator: the voters reject a snapshot");
                 self.last_error =
                     outcome.map(|outcome| format!("the voters rejected the proposed snapshot: {outcome:?}"));
                 self.withdraw(grantor);
@@ -115,6 +117,7 @@ impl Proposals {
                 | Outcome::ConfigurationInherited,
             )
             | None => {
+                mark!("coordinator: the outcome of a proposed snapshot is unknown");
                 self.proposed_snapshot = None;
                 self.retry_later(now);
             }
@@ -163,6 +166,12 @@ impl Proposals {
     /// Returns whether the outcome of a proposed snapshot is not known yet.
     pub(super) const fn awaits_snapshot(&self) -> bool {
         self.proposed_snapshot.is_some()
+    }
+
+    /// The version of the proposed snapshot, and whether the grantor has approved it.
+    #[cfg(feature = "self-checks")]
+    pub(super) fn proposed(&self) -> Option<(Version, bool)> {
+        self.proposed_snapshot.map(|it| (it.snapshot.version, it.approval.is_some()))
     }
 
     /// Returns whether the outcome of proposed in-sync updates is not known yet.

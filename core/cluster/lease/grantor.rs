@@ -7,12 +7,16 @@
 //!                                                                         a release of it ──▶ allows_new_epoch
 //! ```
 
+#[cfg(feature = "self-checks")]
+mod invariants;
+
 use std::collections::BTreeSet;
 
 use super::{Config, Decision, Origin, Refusal, Release, Reply, Request, Setting, SnapshotId};
 use crate::SortedMap;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
+use crate::mark;
 use crate::time::Moment;
 
 /// Result of a lease request.
@@ -240,6 +244,7 @@ impl Grantor {
 
             let epoch = old.epoch;
             if !self.allows_new_epoch(now, holder, partition, epoch) {
+                mark!("grantor: a proposal takes a partition from a primary that may serve");
                 return Err(ProposalError::Partition { holder: holder.clone(), partition, epoch });
             }
             if !self.is_released(holder, partition, epoch) {
@@ -298,6 +303,7 @@ impl Grantor {
         if setting.length < self.setting.length
             && let Some(state) = &mut self.leader_state
         {
+            mark!("grantor: the lease becomes shorter while this node leads");
             state.longer_until = state.lease_ends.values().copied().fold(state.longer_until, Moment::max);
         }
         if let Some(state) = &mut self.leader_state {
@@ -323,6 +329,7 @@ impl Grantor {
         let Setting { origin, length, bound, target, .. } = self.setting;
         if length > target {
             // An older member has interrupted the change.
+            mark!("grantor: an older member has interrupted a change of the lease");
             return Some(self.setting.begin(origin, target));
         }
         (bound == target || now >= state.longer_until.max(state.inherited_until))
@@ -460,12 +467,16 @@ impl LeaderState {
     /// later one. Until then, its partitions may already belong to another node.
     fn check_expiry(&mut self, request: &Request) -> Result<(), Refusal> {
         if self.is_gone(&request.from) {
+            mark!("grantor: a request arrives from a boot that counts as gone");
             return Err(Refusal::Expired { after: None });
         }
         self.expired
             .retain(|(boot, _), snapshot| *boot != request.from || request.applied_snapshot < *snapshot);
         match self.expired.iter().find(|((boot, _), _)| *boot == request.from) {
-            Some((_, snapshot)) => Err(Refusal::Expired { after: Some(*snapshot) }),
+            Some((_, snapshot)) => {
+                mark!("grantor: a deposed node requests a lease before it has applied that snapshot");
+                Err(Refusal::Expired { after: Some(*snapshot) })
+            }
             None => Ok(()),
         }
     }

@@ -7,6 +7,9 @@
 //!      └────────────── until ◀───────────────┘
 //! ```
 
+#[cfg(feature = "self-checks")]
+mod invariants;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -14,6 +17,7 @@ use super::{Config, Decision, Origin, Refusal, Release, Reply, Request, Setting,
 use crate::SortedMap;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
+use crate::mark;
 use crate::time::Moment;
 
 /// Maximum number of requests that are remembered. At one request every L/30, a whole lease's worth fits.
@@ -260,6 +264,7 @@ impl Holder {
 
     fn apply_grant(&mut self, now: Moment, number: u64, term: Term, length: Duration, newest: SnapshotId) {
         if term < self.term {
+            mark!("holder: a grant of an older term arrives");
             return;
         }
         let Some(sent) = self.sent_requests.remove(&number) else { return };
@@ -270,6 +275,7 @@ impl Holder {
         if newest <= self.applied_snapshot {
             self.lease_end = self.lease_end.max(lease_end);
         } else {
+            mark!("holder: a grant waits for a snapshot that is not applied");
             // The snapshot that is not applied yet may be the one that deposed this node while it was frozen.
             self.pending_grants.retain(|_, lease_end| now < *lease_end);
             let known = self.pending_grants.entry(newest).or_insert(lease_end);
@@ -289,6 +295,9 @@ impl Holder {
             // The leader counts a lease as ended only after its holder does. If this node still holds it, its clock stood
             // still, as it does while a hypervisor pauses the machine, or its process was taken for dead by mistake.
             Refusal::Expired { .. } => {
+                if self.holds(now) {
+                    mark!("holder: the leader has ended a lease that the node still holds");
+                }
                 self.lease_end = Moment::ZERO;
                 self.pending_grants.clear();
                 self.sent_requests.clear();

@@ -50,6 +50,19 @@ impl Index {
     pub(super) fn waiting(&self) -> impl Iterator<Item = &Name> {
         self.waiting.iter()
     }
+
+    /// Number of entries, under all nodes and waiting.
+    #[cfg(feature = "self-checks")]
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len() + self.by_node.values().map(BTreeSet::len).sum::<usize>()
+    }
+
+    /// Returns whether the name is listed where its claim belongs.
+    #[cfg(feature = "self-checks")]
+    pub(super) fn lists(&self, name: &Name, claim: &Claim) -> bool {
+        let names = claim.node().map_or(Some(&self.waiting), |node| self.on_node(node));
+        names.is_some_and(|names| names.contains(name))
+    }
 }
 
 impl<'a> FromIterator<(&'a Name, &'a Claim)> for Index {

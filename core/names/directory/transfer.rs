@@ -13,6 +13,7 @@ use std::sync::Arc;
 use super::validation::{already_registered, check_len};
 use super::{Change, Directory, DirectoryEvent, Refused};
 use crate::ids::NodeBoot;
+use crate::mark;
 use crate::names::claim::{ActorAddress, Child, ChildStatus, Claim, FencingToken, Owner, Reason};
 use crate::names::conflict::{Claimant, Conflict, Resolution};
 use crate::names::request::TransferredClaim;
@@ -130,6 +131,7 @@ impl Directory {
         if let Some(former) = &former
             && let Some(loser) = former.holder()
         {
+            mark!("directory: a claim from another side replaces a holder");
             events.push(DirectoryEvent::Unregistered {
                 name: name.clone(),
                 number: former.number,

@@ -11,7 +11,7 @@ use tumen_core::cluster::arbiter::{Action, Config, Keeping, Own, Permit, Record,
 use tumen_core::cluster::lease;
 use tumen_core::cluster::recovery::Lineage;
 use tumen_core::ids::{ClusterId, Generation, Term};
-use tumen_core::{Moment, UnixMillis};
+use tumen_core::{Moment, UnixMillis, check};
 
 const WINDOW: Duration = Duration::from_millis(2200);
 /// Length of a tick on each node's clock.
@@ -164,6 +164,12 @@ impl World {
                 Some(_) => self.nodes[at].watch.handle_failure(),
                 None => {}
             },
+        }
+
+        if self.mutant.is_none() {
+            for node in &self.nodes {
+                check!(node.watch);
+            }
         }
         self.serve()
     }

@@ -22,7 +22,7 @@ use tumen_core::ids::*;
 use tumen_core::partitioner::Partitioner;
 use tumen_core::partitions::reconcile::{self, Reconciler};
 use tumen_core::partitions::replication::{LossNotAccepted, SealProgress};
-use tumen_core::{Moment, UnixMillis};
+use tumen_core::{Moment, UnixMillis, check};
 
 mod replicas;
 mod requests;
@@ -290,6 +290,7 @@ impl World {
     }
 
     fn run(&mut self, me: &NodeBoot, effects: Vec<Effect>) {
+        check!(self.nodes[me].coordinator);
         for effect in effects {
             match effect {
                 Effect::SendLeaseReply(reply) => {
@@ -353,6 +354,7 @@ impl World {
     }
 
     fn run_lease(&mut self, me: &NodeBoot, effects: Vec<lease::Effect>) {
+        check!(self.nodes[me].holder);
         for effect in effects {
             if let lease::Effect::SendRequest { to, request } = effect {
                 let to = to.and_then(|to| self.boot_of(&to)).or_else(|| self.leader.clone());

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use stateright::{Model, Property};
 use tumen_core::cluster::lease::{Config, Grantor, Holder, ProposalId, Release, Reply, Request, SnapshotId};
-use tumen_core::{Boot, Generation, Moment, NodeBoot, Term, Version};
+use tumen_core::{Boot, Generation, Moment, NodeBoot, Term, Version, check};
 
 use super::mutant::Mutant;
 use super::small_snapshot::{SmallSnapshot, name};
@@ -209,6 +209,12 @@ impl Model for World {
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
         self.step(&mut state, &action)?;
+        if self.mutant == Mutant::None {
+            for node in &state.nodes {
+                check!(node.holder);
+                check!(node.grantor);
+            }
+        }
         Some(state)
     }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tumen_core::Moment;
 use tumen_core::cluster::lease::{Config, Contacts, Effect, FORMER_DEFAULT, Grantor, Setting};
+use tumen_core::{Moment, check};
 
 use super::action::{Action, SERVER_CLOCKS};
 use super::mutant::Mutant;
@@ -135,7 +135,20 @@ impl World {
                 self.step(Action::Receive(server));
             }
         }
+
+        if self.mutant == Mutant::None {
+            self.check_invariants();
+        }
         Some(())
+    }
+
+    fn check_invariants(&self) {
+        for voter in &self.voters {
+            check!(voter.grantor);
+        }
+        for server in &self.servers {
+            check!(server.holder);
+        }
     }
 
     fn pass(&mut self, on_fast: Duration, slow: u8) {
