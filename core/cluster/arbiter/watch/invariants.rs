@@ -43,18 +43,57 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::cluster::arbiter::Config;
+    use crate::check;
+    use crate::cluster::arbiter::{Config, Keeping, Record};
     use crate::cluster::lease;
-    use crate::time::Moment;
+    use crate::cluster::recovery::Lineage;
+    use crate::ids::{ClusterId, Generation, Term};
+    use crate::time::{Moment, UnixMillis};
+
+    const WINDOW: Duration = Duration::from_secs(1);
+
+    fn new_watch() -> Watch {
+        let name = "test".parse().unwrap();
+        Watch::new(Config { name, address: String::new(), window: WINDOW, lease: lease::Config::default() })
+    }
+
+    fn record(time: u64) -> Record {
+        Record {
+            name: "test".parse().unwrap(),
+            holder: Lineage { cluster: ClusterId(1), generation: Generation::ZERO },
+            recoveries: 0,
+            time: UnixMillis(time),
+            window: WINDOW,
+            is_binding: true,
+            term: Term(1),
+            has_data: false,
+            loss: None,
+            keeping: Keeping::default(),
+            addresses: Vec::new(),
+            cookies: Vec::new(),
+            nonce: 0,
+        }
+    }
+
+    #[test]
+    fn an_older_record_counts_only_once_a_node_writes_on_top_of_it() {
+        let mut watch = new_watch();
+        // The record is renewed, restored from a backup, written over, and deleted.
+        let reads = [(Some(10), 10), (Some(20), 20), (Some(10), 20), (Some(11), 11), (None, 11)];
+        for (at, (stored, known)) in (0..).zip(reads) {
+            watch.handle_read(Moment::from_millis(at), stored.map(record));
+            check!(watch);
+            assert_eq!(watch.known(), Some(&record(known)));
+        }
+
+        watch.handle_written(Moment::from_millis(9), Moment::from_millis(8), record(30));
+        check!(watch);
+        assert!(!watch.has_gone_back());
+    }
 
     #[test]
     fn a_wait_without_a_read_is_found() {
-        let mut watch = Watch::new(Config {
-            name: "test".parse().unwrap(),
-            address: String::new(),
-            window: Duration::from_secs(1),
-            lease: lease::Config::default(),
-        });
+        let mut watch = new_watch();
         assert_eq!(watch.validate(), Ok(()));
 
         watch.unchanged_since = Some(Moment::ZERO);
