@@ -73,7 +73,6 @@ use tumen_core::supervision::ActorName;
 
 use self::aliases::Aliases;
 use self::child::ChildKinds;
-pub(crate) use self::child::child_service;
 use self::children::Children;
 use self::conflicts::NameLost;
 pub use self::departing_children::{DepartingChildren, has_children_for_others};

@@ -23,6 +23,7 @@
 
 mod actor_troubles;
 mod admission;
+mod announcement;
 mod arbitration;
 mod assembly;
 mod callers;

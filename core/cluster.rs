@@ -6,7 +6,7 @@
 //! arbiter            lets one record outside decide which generation may serve
 //! sides              continues and merges the sides of a split cluster, if availability has priority
 //! seed_refusals      when a node stops trying to join
-//! member             a node's description of itself, and its committed status
+//! member             a node's description of itself, its committed status, and how their facts are spelled
 //! feature            abilities of a node that earlier versions lack
 //! format             the format of a cluster's data, and the switch to the newest one
 //! kinds              which kind a number in a log stands for, and when a kind may run

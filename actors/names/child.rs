@@ -28,19 +28,6 @@ pub const START_WITHIN: Duration = Supervision::new().start_limit();
 /// Default for the time that a stopping child has for its handler, and again for each hook.
 pub const STOP_WITHIN: Duration = Supervision::new().stop_limit();
 
-/// Prefix of a kind of child in a node's list of services.
-const SERVICE_PREFIX: &str = tumen_core::cluster::kinds::CHILD_PREFIX;
-
-/// Service name by which a node announces a factory for this kind of child.
-pub(crate) fn child_service(kind: &Kind) -> String {
-    format!("{SERVICE_PREFIX}{kind}")
-}
-
-/// Kind of child that a service name announces.
-pub(super) fn child_kind(service: &str) -> Option<Kind> {
-    Kind::new(service.strip_prefix(SERVICE_PREFIX)?).ok()
-}
-
 /// Name of a child in logs, metrics and health. A singleton is a child that is always restarted.
 pub fn actor_name(name: &Name, spec: &Spec) -> ActorName {
     match spec.restart {

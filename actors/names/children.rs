@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::member::child_kinds_of;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
 use tumen_core::names::arguments::Arguments;
 use tumen_core::names::balance::Balance;
@@ -15,7 +16,7 @@ use tumen_core::names::restart_limit::is_same_child;
 use tumen_core::names::tree::Record;
 use tumen_core::names::{Name, Reason, Spec, given_up};
 
-use super::child::{ChildKinds, child_kind, child_service};
+use super::child::ChildKinds;
 use super::departing_children::has_children_for_others;
 use super::directory_agent::member_facts;
 use super::directory_client::DirectoryClient;
@@ -234,8 +235,8 @@ impl Children {
         let mut kinds: Vec<Kind> = snapshot
             .members
             .iter()
-            .flat_map(|member| &member.info.services)
-            .filter_map(|it| child_kind(it))
+            .flat_map(|member| child_kinds_of(&member.info))
+            .filter_map(|name| Kind::new(name).ok())
             .collect();
         kinds.sort();
         kinds.dedup();
@@ -245,8 +246,10 @@ impl Children {
     /// Members with a factory for a kind of child.
     pub(super) fn hosts_of(&self, kind: &Kind) -> Vec<NodeName> {
         let Some(snapshot) = self.snapshots.newest() else { return Vec::new() };
-        let service = child_service(kind);
-        let hosts = snapshot.members.iter().filter(|member| member.info.services.contains(&service));
+        let hosts = snapshot
+            .members
+            .iter()
+            .filter(|member| child_kinds_of(&member.info).any(|name| name == kind.as_str()));
         hosts.map(|member| member.name().clone()).collect()
     }
 

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::Moment;
 use tumen_core::cluster::labels::NodeTraits;
+use tumen_core::cluster::member::child_kinds_of;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot};
 use tumen_core::names::Directory;
@@ -27,7 +28,6 @@ use tumen_core::names::placement_registry::PlacementRegistry;
 use tumen_core::names::running_children::CommandBatch;
 use tumen_core::partitions::fence::Fence;
 
-use super::child::child_kind;
 use super::child_troubles::ChildTroubles;
 use super::directory_worker::{encode_body, log_message};
 use super::roll_call::RollCall;
@@ -251,7 +251,8 @@ fn take_steps(agent: &ActorRef<DirectoryAgentMsg>, queue: &StepQueue) -> Vec<Arc
 /// Facts about the members of a snapshot that matter for placing children.
 pub(super) fn member_facts(snapshot: &Snapshot) -> Vec<MemberFacts> {
     let facts = snapshot.members.iter().map(|member| {
-        let mut kinds: Vec<Kind> = member.info.services.iter().filter_map(|it| child_kind(it)).collect();
+        let mut kinds: Vec<Kind> =
+            child_kinds_of(&member.info).filter_map(|name| Kind::new(name).ok()).collect();
         kinds.sort();
         MemberFacts {
             node: member.id().clone(),

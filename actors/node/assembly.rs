@@ -7,16 +7,8 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
-use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::format::Format;
 use tumen_core::cluster::greeting::ClusterSummary;
-use tumen_core::cluster::labels::labels_service;
-use tumen_core::cluster::lease::own_lease_service;
-use tumen_core::cluster::loopback::Loopback;
-use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::NodeInfo;
-use tumen_core::cluster::programs::announce_entities;
-use tumen_core::cluster::snapshot::Mode;
 use tumen_core::ids::NodeBoot;
 use tumen_core::wire::PROTOCOL;
 
@@ -29,14 +21,12 @@ use super::parts::NodeParts;
 use super::raft_node::{self, CurrentRaftNode, DamagedStorePolicy};
 use super::settings::{Settings, TransportFactory};
 use super::store_rollback::StoreMemory;
-use super::{callers, founding};
-use crate::calls::{Kinds, WorkerKind};
+use super::{announcement, callers, founding};
+use crate::calls::Kinds;
 use crate::cluster::consensus;
 use crate::cluster::membership::{Members, SeedDiscovery, Seeds};
 use crate::cluster::pubsub::Hub;
 use crate::cluster::snapshots::Snapshots;
-use crate::names::child::ChildKinds;
-use crate::names::child_service;
 use crate::opaque::Opaque;
 use crate::replication::LoadedReplicas;
 use crate::store::{DataDir, Store};
@@ -57,17 +47,13 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
     let stored_cluster = founding::stored_cluster(&store, &replicas);
     let was_interrupted = stored_cluster.is_none() && consensus::has_raft_state(&store);
 
-    let mut node_flags = node_flags(&settings, &kinds.users);
-    if arbitration.as_ref().is_some_and(|it| it.keeps_copy()) {
-        node_flags.push(Mark::KeepsCopy.service());
-    }
     let info = NodeInfo {
         id: id.clone(),
         address: settings.address.clone(),
         http: settings.http.clone(),
         zone: settings.zone.clone(),
         weight: settings.weight,
-        services: services(&kinds.users, &settings.child_kinds, node_flags),
+        services: announcement::of(&settings, &kinds.users, arbitration.as_deref()).into_services(),
         protocol: PROTOCOL,
     };
 
@@ -208,39 +194,4 @@ fn members_store(settings: &Settings) -> Option<MembersStore> {
         settings.seeds.clone(),
         settings.data_dir.as_deref(),
     ))
-}
-
-/// Returns the start options that other nodes must know, encoded as services.
-fn node_flags(settings: &Settings, kinds: &Kinds) -> Vec<String> {
-    let flags = [
-        (settings.storage().is_none(), Mark::InMemory),
-        (settings.may_found, Mark::Founds),
-        (settings.is_caller, Mark::Caller),
-        (!settings.is_caller && settings.arbiter.is_some(), Mark::Arbiter),
-        (settings.coordinator.initial_format < Format::Tables, Mark::FoundsOldFormat),
-        (!settings.is_caller && kinds.iter().any(WorkerKind::is_replicated), Mark::Replicates),
-        (
-            !settings.is_caller && kinds.modes().iter().any(|(_, mode)| *mode == Some(Mode::Strong)),
-            Mark::StrongKind,
-        ),
-    ];
-
-    let shown = flags.into_iter().filter(|(holds, _)| *holds).map(|(_, flag)| flag.service());
-    shown
-        .chain(settings.listens_on.map(Loopback::service))
-        .chain(settings.own_lease.map(own_lease_service))
-        .chain(labels_service(&settings.labels))
-        .collect()
-}
-
-/// Returns the services that the node announces: kinds of workers, entities and children, features and marks, sorted.
-fn services(kinds: &Kinds, children: &ChildKinds, node_flags: Vec<String>) -> Vec<String> {
-    let workers = kinds.iter().map(|hosted| hosted.name.to_string());
-    let features = Feature::ALL.into_iter().map(Feature::service);
-    let mut services: Vec<String> =
-        workers.chain(children.iter().map(child_service)).chain(features).chain(node_flags).collect();
-    let entities = crate::entities::kinds_in(kinds);
-    announce_entities(&mut services, entities.all.iter().map(|kind| kind.name).collect());
-    services.sort();
-    services
 }

@@ -72,8 +72,7 @@ impl KnownLease {
         greeting.lease.length = known.setting.of_older_nodes();
         if let Some(source) = known.source {
             let mark = if source.has_record { Mark::LeaseRecorded } else { Mark::LeaseUnrecorded };
-            greeting.info.services.push(mark.service());
-            greeting.info.services.sort();
+            mark.add_to(&mut greeting.info);
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::SortedMap;
 use crate::cluster::member::Member;
+use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Revision};
 use crate::partitions::replica_set::ReplicaId;
@@ -82,7 +83,7 @@ impl Draft {
         let find =
             |name: &NodeName| members.binary_search_by(|m| m.name().cmp(name)).ok().map(|at| &members[at]);
         let silent: Vec<&NodeName> =
-            members.iter().filter(|m| m.is_marked_silent()).map(Member::name).collect();
+            members.iter().filter(|m| m.presence() == Presence::Silent).map(Member::name).collect();
 
         for (group, rows) in previous.groups.iter().zip(rows) {
             let leads = |name: &NodeName| {

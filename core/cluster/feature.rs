@@ -1,13 +1,9 @@
 //! Features: abilities that earlier versions lack. They let old and new nodes work in one cluster during an upgrade.
 //!
-//! A node lists its features among the services of its [`NodeInfo`], where version 0.1.0 ignores them. Data that an
-//! older node could not read is written only once every member of the committed snapshot has the feature.
+//! A node announces its features, and older nodes ignore those that they don't know. Data that an older node could not
+//! read is written only once every member of the committed snapshot has the feature.
 
-use crate::cluster::member::NodeInfo;
 use crate::cluster::snapshot::Snapshot;
-
-/// First character of a service that is a feature. No name of a worker or a child may contain it.
-pub(super) const PREFIX: char = '+';
 
 /// One ability that a cluster may rely on once all its members have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -96,108 +92,11 @@ impl Feature {
         Self::CastRuns,
         Self::Shards,
     ];
-
-    /// The feature's name on the wire. It never changes.
-    const fn name(self) -> &'static str {
-        match self {
-            Self::NamedFields => "named-fields",
-            Self::Recovery => "recovery",
-            Self::ClusterSettings => "cluster-settings",
-            Self::NodeOrders => "node-orders",
-            Self::CallChains => "call-chains",
-            Self::ControlBypass => "control-bypass",
-            Self::StateFrames => "state-frames",
-            Self::CatchUp => "catch-up",
-            Self::KindNames => "kind-names",
-            Self::KeyNotes => "key-notes",
-            Self::RestorePause => "restore-pause",
-            Self::MovableIds => "movable-ids",
-            Self::Tables => "tables",
-            Self::Relays => "relays",
-            Self::TableFiles => "table-files",
-            Self::Repairs => "repairs",
-            Self::Supervision => "supervision",
-            Self::Trees => "trees",
-            Self::LeaseSetting => "lease-setting",
-            Self::Singletons => "singletons",
-            Self::EffectControl => "effect-control",
-            Self::Batches => "batches",
-            Self::Grace => "grace",
-            Self::IndexSamples => "index-samples",
-            Self::CastRuns => "cast-runs",
-            Self::Shards => "shards",
-        }
-    }
-
-    /// The service entry that announces the feature.
-    pub fn service(self) -> String {
-        format!("{PREFIX}{}", self.name())
-    }
-}
-
-impl NodeInfo {
-    /// Returns whether the node has this feature.
-    pub fn has(&self, feature: Feature) -> bool {
-        let named = |service: &String| service.strip_prefix(PREFIX) == Some(feature.name());
-        self.services.iter().any(named)
-    }
-
-    /// The worker kinds that the node hosts: its services without features and marks.
-    pub fn hosted(&self) -> impl Iterator<Item = &String> {
-        self.services.iter().filter(|service| !service.starts_with(PREFIX))
-    }
 }
 
 impl Snapshot {
     /// Returns whether every member has this feature. Only then may data be written that relies on it.
     pub fn all_have(&self, feature: Feature) -> bool {
         self.members.iter().all(|member| member.info.has(feature))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cluster::release::Release;
-    use crate::ids::{Boot, NodeBoot, NodeName};
-
-    fn node(services: &[&str]) -> NodeInfo {
-        NodeInfo {
-            id: NodeBoot::new(NodeName::new("a").unwrap(), Boot::ZERO),
-            address: "a:1".into(),
-            http: None,
-            zone: None,
-            weight: 1,
-            services: services.iter().map(|service| (*service).to_owned()).collect(),
-            protocol: 1,
-        }
-    }
-
-    #[test]
-    fn features_tell_the_release() {
-        let services = Feature::ALL.map(Feature::service);
-        for count in 0..=services.len() {
-            let expected = match count {
-                0..7 => Release::V0_1_0,
-                7..15 => Release::V0_1_1,
-                15..19 => Release::V0_1_2,
-                _ => Release::V0_1_6,
-            };
-            assert_eq!(NodeInfo { services: services[..count].to_vec(), ..node(&[]) }.release(), expected);
-        }
-    }
-
-    #[test]
-    fn a_node_of_0_1_0_has_no_feature_and_features_are_not_hosted() {
-        let plain: Vec<&str> = Feature::ALL.iter().map(|feature| feature.name()).collect();
-        let marked: Vec<String> = Feature::ALL.iter().map(|feature| feature.service()).collect();
-        let old = node(&[&["kv"], &plain[..]].concat());
-        let new = node(&marked.iter().map(String::as_str).chain(["kv"]).collect::<Vec<_>>());
-        for feature in Feature::ALL {
-            assert!(!old.has(feature));
-            assert!(new.has(feature));
-            assert!(NodeName::new(&feature.service()).is_err(), "no worker can be called so");
-        }
-        assert_eq!(new.hosted().collect::<Vec<_>>(), ["kv"]);
     }
 }

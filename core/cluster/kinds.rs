@@ -1,11 +1,11 @@
 //! The lasting identity of replicated kinds: which kind a number in a log stands for, and when a kind may run.
 //!
 //! ```text
-//!  kinds with which the cluster began, sorted, then the entities ─▶ 0, 1, 2    as 0.1.0 and 0.1.1 number them
+//!  kinds with which the cluster began, sorted, then the entities ─▶ 0, 1, 2    as older versions number them
 //!  every later kind ──────────────────────────────────────────────▶ its name    in each log entry and state snapshot
 //! ```
 //!
-//! The [`Numbering`] of a cluster never changes, and every snapshot records it. Versions before 0.1.2 recorded none, so
+//! The [`Numbering`] of a cluster never changes, and every snapshot records it. Older versions recorded none, so
 //! [`KnownKinds`] derives it from what their nodes announced.
 
 mod legacy;
@@ -14,21 +14,18 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+pub use self::legacy::UnknownNumbering;
 use super::format::GREETING_ENTRY;
 use super::greeting::Greeting;
 use super::mark::Mark;
-use super::member::{Member, NodeInfo};
+use super::member::Member;
 use super::snapshot::{Mode, Snapshot};
 use super::store_rollback::MARK_PREFIX;
 use crate::SortedMap;
 use crate::entities::WORKER_KIND;
-use crate::ids::{ClusterId, GroupId, Kind, NodeBoot, NodeName, PartitionId};
+use crate::ids::{ClusterId, GroupId, Kind, NodeBoot, PartitionId};
 use crate::partitions::entry::{KindId, KindIndex};
 
-/// Prefix of the service that announces a kind of child.
-pub const CHILD_PREFIX: &str = "child:";
-/// Prefix of the service by which a snapshot records the numbering. Every version stores and forwards services.
-const RECORD_PREFIX: &str = "+kinds=";
 /// Prefix of the entries among a greeting's modes that carry the numbering. Older versions ignore them.
 const GREETING_PREFIX: &str = "tumen.kinds:";
 /// Number of bytes of a numbering in one such entry, which has the length limit of a kind.
@@ -46,23 +43,6 @@ impl Numbering {
     pub fn new(kinds: impl IntoIterator<Item = Kind>) -> Self {
         let workers: BTreeSet<Kind> = kinds.into_iter().filter(|kind| kind.as_str() != WORKER_KIND).collect();
         Self { kinds: workers.into_iter().chain(Kind::new(WORKER_KIND)).collect() }
-    }
-
-    /// The numbering that a snapshot records. `None`: no leader of version 0.1.2 or later has recorded one.
-    pub fn recorded_in(snapshot: &Snapshot) -> Option<Self> {
-        let mut services = snapshot.members.iter().flat_map(|member| &member.info.services);
-        Self::decode(services.find_map(|service| service.strip_prefix(RECORD_PREFIX))?)
-    }
-
-    /// Records the numbering among the services of the first member, and removes any other record.
-    pub fn record_in<'a>(&self, members: impl IntoIterator<Item = &'a mut NodeInfo>) {
-        for (at, NodeInfo { services, .. }) in members.into_iter().enumerate() {
-            services.retain(|service| !service.starts_with(RECORD_PREFIX));
-            if at == 0 {
-                services.push(format!("{RECORD_PREFIX}{}", self.encode()));
-                services.sort();
-            }
-        }
     }
 
     /// The kinds in the order of their numbers.
@@ -88,22 +68,6 @@ impl Numbering {
             KindId::Index(index) => self.kinds.get(usize::from(index.0)),
             KindId::Name(kind) => Some(kind),
         }
-    }
-
-    /// Writes each name after its length, as in `5:bonus7:credits`. All these characters are valid in a kind.
-    fn encode(&self) -> String {
-        self.workers().iter().map(|kind| format!("{}:{kind}", kind.as_str().len())).collect()
-    }
-
-    fn decode(mut text: &str) -> Option<Self> {
-        let mut kinds = Vec::new();
-        while !text.is_empty() {
-            let (len, rest) = text.split_once(':')?;
-            let (name, rest) = rest.split_at_checked(len.parse().ok()?)?;
-            kinds.push(Kind::new(name).ok()?);
-            text = rest;
-        }
-        Some(Self::new(kinds))
     }
 }
 
@@ -141,47 +105,6 @@ impl Greeting {
         };
         Numbering::new(self.modes.iter().map(|(kind, _)| kind.clone()).filter(is_kind))
     }
-}
-
-/// Reason why the kinds in a cluster's data can't be told apart.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum UnknownNumbering {
-    /// The former program had a kind that this one lacks. If it was replicated, it shifted the numbers of the others.
-    #[error(
-        "tumen 0.1.1 or older stored this cluster's data without the names of its kinds, and {node} then had the \
-         worker `{kind}`, which this program lacks; nothing changed; deploy a program that still has `{kind}`, and \
-         remove it in the next deploy"
-    )]
-    Removed {
-        /// A node that ran the former program.
-        node: NodeName,
-        /// The kind.
-        kind: String,
-    },
-    /// Nodes of an older version have different replicated kinds.
-    #[error(
-        "nodes of tumen 0.1.1 or older have different replicated workers, {} on {} and {} on {}, and read each \
-         other's data as other kinds; nothing changed; run the program that wrote the data on all nodes, then upgrade",
-        .0.1, .0.0, .1.1, .1.0
-    )]
-    Differ((NodeName, Numbering), (NodeName, Numbering)),
-    /// No node is known that wrote the data.
-    #[error(
-        "tumen 0.1.1 or older stored this cluster's data without the names of its kinds, and no node that wrote it is \
-         known here; nothing changed; start a node with the former program or with its data directory"
-    )]
-    NoWriter,
-    /// This node read its replicas with another numbering than the cluster records.
-    #[error(
-        "this node took the first replicated workers of its cluster for {ours}, but the cluster records {recorded}; \
-         restart it with an empty data directory"
-    )]
-    Contradicted {
-        /// The numbering that this node used.
-        ours: Numbering,
-        /// The cluster's.
-        recorded: Numbering,
-    },
 }
 
 /// What one node knows about the kinds of its own program, of its peers and of its cluster.
@@ -306,7 +229,7 @@ impl Snapshot {
             KindId::Name(_) => spec.replicated && self.reads_kind_names(),
         };
         if !is_allowed {
-            return Some("it is new in this cluster, and needs tumen 0.1.2 or later on all nodes");
+            return Some(legacy::NEEDS_KIND_NAMES);
         }
         // A replica waits for its disk only if a kind of its own program demands that.
         let lacks_kind = |member: &Member| {

@@ -1,6 +1,4 @@
 //! Labels: words by which an operator describes a node, such as `gpu`.
-//!
-//! A node lists them in one of the services of its [`NodeInfo`], which every version stores and forwards.
 
 use std::fmt;
 
@@ -8,14 +6,9 @@ use super::feature::Feature;
 use super::member::{NodeInfo, Zone};
 use crate::ids::NodeName;
 
-/// Prefix of the service that lists a node's labels.
-const SERVICE_PREFIX: &str = "+labels=";
-/// Separates the labels in that list. No label contains it.
-const SEPARATOR: &str = ",";
-
 /// The labels of a node, sorted and without repetitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Labels(Vec<String>);
+pub struct Labels(pub(super) Vec<String>);
 
 /// Why labels are refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -75,20 +68,7 @@ impl Labels {
 
 impl fmt::Display for Labels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&self.0.join(SEPARATOR))
-    }
-}
-
-/// Returns the service that announces a node's labels, if it has any.
-pub fn labels_service(labels: &Labels) -> Option<String> {
-    (!labels.0.is_empty()).then(|| format!("{SERVICE_PREFIX}{labels}"))
-}
-
-impl NodeInfo {
-    /// The node's labels.
-    pub fn labels(&self) -> Labels {
-        let list = self.services.iter().find_map(|service| service.strip_prefix(SERVICE_PREFIX));
-        Labels(list.into_iter().flat_map(|list| list.split(SEPARATOR)).map(str::to_owned).collect())
+        f.pad(&self.0.join(","))
     }
 }
 

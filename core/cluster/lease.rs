@@ -33,7 +33,7 @@ pub use contacts::Contacts;
 pub use grantor::{Grantor, ProposalError, ProposalId, RequestOutcome};
 pub use holder::{Effect, Holder};
 pub use need::Need;
-pub use setting::{AUTOMATIC_MAX, AUTOMATIC_MIN, FORMER_DEFAULT, Origin, Setting, own_lease_service};
+pub use setting::{AUTOMATIC_MAX, AUTOMATIC_MIN, FORMER_DEFAULT, Origin, Setting};
 pub use tuner::Tuner;
 
 use crate::cluster::snapshot::Snapshot;

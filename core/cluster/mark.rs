@@ -1,9 +1,5 @@
 //! Marks: facts about how a node was started that other nodes need.
-//!
-//! A node lists its marks among the services of its [`NodeInfo`], like its [`Feature`](super::feature::Feature)s. Nodes of
-//! version 0.1.0 have none.
 
-use super::feature::PREFIX;
 use crate::cluster::member::NodeInfo;
 
 /// One fact about how a node was started.
@@ -15,7 +11,7 @@ pub enum Mark {
     Founds,
     /// The program has a replicated worker or an entity.
     Replicates,
-    /// A cluster whose first snapshot has this node begins with the format of version 0.1.1.
+    /// A cluster whose first snapshot has this node begins with [`Format::Named`](super::format::Format::Named).
     FoundsOldFormat,
     /// The program has a kind whose own mode is `strong`.
     StrongKind,
@@ -31,37 +27,9 @@ pub enum Mark {
     KeepsCopy,
 }
 
-impl Mark {
-    /// The mark's name on the wire. It never changes.
-    const fn name(self) -> &'static str {
-        match self {
-            Self::InMemory => "in-memory",
-            Self::Founds => "founds",
-            Self::Replicates => "replicates",
-            Self::FoundsOldFormat => "founds-old-format",
-            Self::StrongKind => "strong-kind",
-            Self::Arbiter => "arbiter",
-            Self::KeepsCopy => "keeps-copy",
-            Self::Caller => "caller",
-            Self::LeaseRecorded => "lease-recorded",
-            Self::LeaseUnrecorded => "lease-unrecorded",
-        }
-    }
-
-    /// The service entry that announces the mark.
-    pub fn service(self) -> String {
-        format!("{PREFIX}{}", self.name())
-    }
-}
-
 impl NodeInfo {
     /// Returns whether the node only calls. Its weight is 0.
     pub fn is_caller(&self) -> bool {
         self.weight == 0 && self.shows(Mark::Caller)
-    }
-
-    /// Returns whether the node has this mark.
-    pub fn shows(&self, mark: Mark) -> bool {
-        self.services.iter().any(|service| service.strip_prefix(PREFIX) == Some(mark.name()))
     }
 }

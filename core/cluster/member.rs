@@ -1,10 +1,13 @@
 //! A node's description of itself, and the member entry that the cluster commits for it.
 
+mod wire;
+
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::wire::{Announcement, child_kinds_of, workers_of};
 use crate::ids::{Boot, NodeBoot, NodeName};
 
 /// A failure domain: a rack, a hall, a cloud's zone. Replicas of one partition are kept in different zones.
@@ -37,7 +40,8 @@ pub struct NodeInfo {
     pub zone: Option<Zone>,
     /// Its share of the work relative to the other nodes' weights. A node of weight 0 holds no partition.
     pub weight: u32,
-    /// The kinds of worker that it hosts, sorted. Entries that begin with `+` are features and marks.
+    /// The kinds of worker that it hosts, sorted. Entries that begin with `+` are tumen's own: read them with methods such as
+    /// [`Self::labels`].
     pub services: Vec<String>,
     /// The newest protocol version that it supports.
     pub protocol: u16,

@@ -175,8 +175,7 @@ impl Membership {
     ) -> Result<(Self, Vec<Effect>), ConfigError> {
         config.check()?;
         let texts = [Some(&*info.address), info.http.as_deref(), info.zone.as_ref().map(|zone| &*zone.0)];
-        let services = info.services.iter().map(|service| service.len() + 2).sum::<usize>();
-        let len = texts.into_iter().flatten().map(str::len).sum::<usize>() + services + 256;
+        let len = texts.into_iter().flatten().map(str::len).sum::<usize>() + info.services_len() + 256;
         if len > IDENTITY_LEN_MAX {
             let must = format!("at most {IDENTITY_LEN_MAX} bytes in all: addresses, zone and services");
             return Err(ConfigError { knob: "node", value: format!("{len} bytes long"), must });

@@ -2,20 +2,13 @@
 //!
 //! Only members with a weight above 0 are compared, because the others run no partition.
 
-use super::feature::Feature;
-use super::kinds::CHILD_PREFIX;
+mod legacy;
+
 use super::mark::Mark;
-use super::member::{Member, NodeInfo};
+use super::member::{Member, NodeInfo, workers_of};
 use super::snapshot::{Mode, Snapshot};
 use crate::SortedMap;
 use crate::entities::WORKER_KIND;
-
-/// Prefix of the service that lists a node's kinds of entities.
-const ENTITIES_PREFIX: &str = "+entities=";
-/// Separates the kinds in that list. No kind of entity contains it.
-const SEPARATOR: &str = "/";
-/// The list is left out if the services would exceed this many bytes, because gossip limits a node's description.
-const SERVICES_LEN_MAX: usize = 3072;
 
 /// A kind that runs in the users' partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,23 +19,13 @@ pub enum PartitionKind<'a> {
     Entity(&'a str),
 }
 
-/// Adds a node's kinds of entities to its services, if they fit.
-pub fn announce_entities(services: &mut Vec<String>, mut kinds: Vec<&str>) {
-    kinds.sort_unstable();
-    let list = format!("{ENTITIES_PREFIX}{}", kinds.join(SEPARATOR));
-    let len: usize = services.iter().chain([&list]).map(|service| service.len() + 2).sum();
-    if !kinds.is_empty() && len <= SERVICES_LEN_MAX {
-        services.push(list);
-    }
-}
-
 impl NodeInfo {
     /// Returns whether the node's program has a kind. A node that runs entities and doesn't list them counts as having all.
     pub fn runs(&self, kind: PartitionKind<'_>) -> bool {
         match kind {
-            PartitionKind::Worker(name) => self.services.iter().any(|service| service == name),
-            PartitionKind::Entity(name) => match self.entity_list() {
-                Some(list) => list.split(SEPARATOR).any(|listed| listed == name),
+            PartitionKind::Worker(name) => self.hosts_worker(name),
+            PartitionKind::Entity(name) => match self.listed_entities() {
+                Some(mut listed) => listed.any(|listed| listed == name),
                 None => self.runs(PartitionKind::Worker(WORKER_KIND)),
             },
         }
@@ -53,20 +36,9 @@ impl NodeInfo {
         self.partition_kinds().next().is_none()
     }
 
-    /// Returns whether the node has no entities and could still become their primary, as a leader without
-    /// [`Feature::Supervision`] decides.
-    pub fn blocks_entities(&self) -> bool {
-        self.weight > 0 && !self.has(Feature::Supervision) && !self.runs(PartitionKind::Worker(WORKER_KIND))
-    }
-
     fn partition_kinds(&self) -> impl Iterator<Item = PartitionKind<'_>> {
-        let workers = self.hosted().filter(|name| !name.starts_with(CHILD_PREFIX));
-        let entities = self.entity_list().into_iter().flat_map(|list| list.split(SEPARATOR));
-        workers.map(|name| PartitionKind::Worker(name)).chain(entities.map(PartitionKind::Entity))
-    }
-
-    fn entity_list(&self) -> Option<&str> {
-        self.services.iter().find_map(|service| service.strip_prefix(ENTITIES_PREFIX))
+        let entities = self.listed_entities().into_iter().flatten();
+        workers_of(self).map(PartitionKind::Worker).chain(entities.map(PartitionKind::Entity))
     }
 }
 

@@ -13,29 +13,22 @@ use super::feature::Feature;
 use super::member::{Member, Status};
 use super::snapshot::Snapshot;
 
-/// The service by which a snapshot marks a member.
-const MARK: &str = "+silent";
-
-impl Member {
-    /// Returns whether the member has the mark. Only the leader may rely on this alone, because it keeps the marks current.
-    pub(super) fn is_marked_silent(&self) -> bool {
-        self.status == Status::Up && self.info.services.iter().any(|service| service == MARK)
-    }
-
-    pub(super) fn mark_silent(&mut self, is_silent: bool) {
-        self.info.services.retain(|service| service != MARK);
-        if is_silent {
-            self.info.services.push(MARK.to_owned());
-            self.info.services.sort();
-        }
-    }
+/// Whether a member takes part in the cluster. The leader decides that, and each snapshot records it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Presence {
+    /// It may hold a lease.
+    Present,
+    /// It is in its grace.
+    Silent,
+    /// It surely serves nothing, and nothing waits for it.
+    Gone,
 }
 
 impl Snapshot {
     /// Returns whether a member is in its grace.
     pub fn is_silent(&self, member: &Member) -> bool {
         // An older leader never removes a mark.
-        member.is_marked_silent() && self.all_have(Feature::Grace)
+        member.presence() == Presence::Silent && self.all_have(Feature::Grace)
     }
 
     /// Returns whether a member is silent or lost, so that replicated partitions continue without it.

@@ -13,6 +13,7 @@ use tumen_actors::node::{NotReady, Runtime};
 use tumen_actors::opaque::Opaque;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::task;
+use tumen_core::cluster::programs::PartitionKind;
 use tumen_core::{NodeBoot, NodeName};
 
 use super::admin::Admin;
@@ -267,7 +268,7 @@ impl Node {
 
     /// Returns whether the node hosts workers of this kind.
     pub fn hosts(&self, kind: &str) -> bool {
-        self.runtime().info().services.iter().any(|hosted| hosted == kind)
+        self.runtime().info().runs(PartitionKind::Worker(kind))
     }
 
     /// Returns the wall-clock time, in whole milliseconds. In a test cluster it follows the virtual time, which

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tumen_actors::task;
+use tumen_core::cluster::programs::PartitionKind;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::{Epoch, Kind, PartitionId};
 
@@ -110,9 +111,8 @@ impl KvData {
     }
 
     fn kv_kind(&self) -> Result<Kind> {
-        let services = &self.partitions.runtime().info().services;
-        let hosted =
-            if services.iter().any(|kind| kind == Kv::KIND) { Kind::new(Kv::KIND).ok() } else { None };
+        let has_kv = self.partitions.runtime().info().runs(PartitionKind::Worker(Kv::KIND));
+        let hosted = if has_kv { Kind::new(Kv::KIND).ok() } else { None };
         hosted.ok_or_else(|| Error::NotFound("this node does not host kv; add .kv() to its builder".into()))
     }
 

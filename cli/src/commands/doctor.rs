@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tumen::http::shapes::{
     Cluster, Invariants, Partition, PartitionStats, Partitions, Ready, Seeds, UnreachedSeed,
 };
+use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::transport::reachability::format_wait;
 
 use self::survey::Survey;
@@ -80,7 +81,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     if !found.iter().any(|finding| matches!(finding.code, "too_few_copies" | "drain_lacks_nodes")) {
         found.extend(missing_replicas(client)?);
     }
-    let has_arbiter = cluster.nodes.iter().flat_map(|node| &node.services).any(|it| it == "+arbiter");
+    let has_arbiter = cluster.nodes.iter().any(|node| Mark::Arbiter.is_among(&node.services));
     let is_small = has_arbiter || config.bootstrap_expect.is_some_and(|nodes| nodes < config.replication);
     if is_small && unready.is_none() && missing_replicas(client)?.is_none() {
         // The cluster is as large as it is meant to be.
@@ -278,7 +279,7 @@ fn findings(
         cluster.nodes.iter().filter(|node| matches!(node.state.as_str(), "up" | "joining" | "unreachable"));
     let weights: Vec<u32> = up.clone().map(|node| node.weight).filter(|weight| *weight > 0).collect();
     let programs: Vec<_> = up.clone().filter(|node| node.weight > 0).map(|node| &node.services).collect();
-    let servers = up.filter(|node| !node.services.iter().any(|service| service == "+caller"));
+    let servers = up.filter(|node| !Mark::Caller.is_among(&node.services));
     let nodes = u32::try_from(servers.count()).unwrap_or(u32::MAX);
 
     if cluster.leader.is_none() && cluster.id.is_none() && !seeds.is_empty() {

@@ -6,9 +6,7 @@ use super::ask_error::AskError;
 use super::config::{CreatePolicy, RebalancePolicy};
 use super::expected_returns::stop_expecting_returns;
 use super::grace::Silence;
-use super::members::{
-    MemberStatuses, Presence, have_same_servers, joining_nodes, next_members, obsolete_weights,
-};
+use super::members::{MemberStatuses, have_same_servers, joining_nodes, next_members, obsolete_weights};
 use super::pending_draft::{PendingDraft, released_partitions, still_serving};
 use super::replica_placement::replace_replicas;
 use super::{Coordinator, Effect, Now, PLANNING_PAUSE};
@@ -18,6 +16,7 @@ use crate::cluster::draft::Draft;
 use crate::cluster::feature::Feature;
 use crate::cluster::lease::{Setting, SnapshotId};
 use crate::cluster::member::{Member, Status};
+use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{NodeBoot, Term, Version};
 use crate::mark;
@@ -225,7 +224,11 @@ impl Coordinator {
 
         // A silent member must see its mark, which tells it that its replicas have missed writes.
         let is_current = seen.is_some_and(|seen| seen.applied_snapshot >= SnapshotId::from(snapshot));
-        if !is_current && member.is_marked_silent() { Presence::Silent } else { Presence::Present }
+        if !is_current && member.presence() == Presence::Silent {
+            Presence::Silent
+        } else {
+            Presence::Present
+        }
     }
 
     fn has_grace(&self, now: Moment, snapshot: &Snapshot, member: &Member, silence: Silence) -> bool {

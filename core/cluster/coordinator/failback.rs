@@ -15,6 +15,7 @@ use super::Now;
 use crate::SortedMap;
 use crate::cluster::health::PausedFailback;
 use crate::cluster::member::{Member, Status};
+use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::NodeName;
 use crate::time::Moment;
@@ -79,7 +80,7 @@ impl Failbacks {
             Duration::from_millis(now.unix.0.saturating_sub(next.computed_at.0)) < FORGOTTEN_AFTER;
         // Without replicated state a silent member keeps its partitions, and a pause would take them.
         let has_failed = |it: &Member| {
-            it.status == Status::Lost || (next.users().spec.replicated && it.is_marked_silent())
+            it.status == Status::Lost || (next.users().spec.replicated && it.presence() == Presence::Silent)
         };
         let serves = |it: &Member| it.status.may_serve() && !has_failed(it);
 
@@ -131,9 +132,9 @@ impl Failbacks {
     /// Selects the members that should not become primary. None is selected if no other member could lead.
     pub(super) fn waiting_filter(&self, members: &[Member]) -> impl Fn(&Member) -> bool + use<'_> {
         let waits = move |member: &Member| self.nodes.get(member.name()).is_some_and(Failures::has_to_wait);
-        let any_other = members
-            .iter()
-            .any(|it| it.status.may_lead() && it.info.weight > 0 && !it.is_marked_silent() && !waits(it));
+        let any_other = members.iter().any(|it| {
+            it.status.may_lead() && it.info.weight > 0 && it.presence() != Presence::Silent && !waits(it)
+        });
         move |member: &Member| any_other && waits(member)
     }
 

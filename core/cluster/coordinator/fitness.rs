@@ -6,6 +6,7 @@ use crate::SortedMap;
 use crate::cluster::failed_starts::{Report, Reports, Stage, WorkerId};
 use crate::cluster::member::Member;
 use crate::cluster::programs::{PartitionKind, Programs};
+use crate::cluster::silence::Presence;
 use crate::ids::{Kind, NodeName};
 
 /// Number of nodes on which a worker has to fail before its partition counts as the cause, and stays where it is.
@@ -100,9 +101,9 @@ pub(super) fn contenders<'a>(
         }
     };
 
-    let leading = members
-        .iter()
-        .filter(|member| member.status.may_lead() && member.info.weight > 0 && !member.is_marked_silent());
+    let leading = members.iter().filter(|member| {
+        member.status.may_lead() && member.info.weight > 0 && member.presence() != Presence::Silent
+    });
     Some(leading.map(|member| (member.name(), contender(member))).collect())
 }
 

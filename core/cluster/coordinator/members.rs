@@ -11,21 +11,12 @@ use super::legacy::reads_format;
 use crate::cluster::configuration::Key;
 use crate::cluster::feature::Feature;
 use crate::cluster::member::{Member, NodeInfo, Status};
+use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::Snapshot;
 use crate::cluster::weights::{self, Weights};
 use crate::ids::{NodeBoot, NodeName};
 use crate::sorting::SharedSort;
 use crate::time::Moment;
-
-/// The leader's verdict on a member that may serve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Presence {
-    Present,
-    /// It is in its grace.
-    Silent,
-    /// It surely serves nothing, and nothing waits for it.
-    Gone,
-}
 
 /// The member list with gone and silent members marked.
 pub(super) struct MemberStatuses {
@@ -49,8 +40,9 @@ impl MemberStatuses {
             }
             let presence = presence_of(member);
             let is_silent = presence == Presence::Silent;
-            if is_silent != member.is_marked_silent() {
-                member.mark_silent(is_silent);
+            let was_silent = member.presence() == Presence::Silent;
+            if is_silent != was_silent {
+                member.set_presence(presence);
                 has_changed = true;
             }
             if presence != Presence::Gone {

@@ -18,6 +18,7 @@ use crate::cluster::draft::{Draft, Row};
 use crate::cluster::failed_starts::Reports;
 use crate::cluster::member::Member;
 use crate::cluster::programs::Programs;
+use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{GroupId, NodeName, Version};
 use crate::time::Moment;
@@ -65,7 +66,7 @@ impl Primaries {
 
             let is_back =
                 |was: &Member| next.member(was.name().as_str()).is_some_and(|it| !next.has_failed(it));
-            if previous.members.iter().any(|was| was.is_marked_silent() && is_back(was)) {
+            if previous.members.iter().any(|was| was.presence() == Presence::Silent && is_back(was)) {
                 // Like a node that joins, it first has time to report its replicas that lag.
                 self.returns_at = Some(now.moment + config.window.quiet);
             }

@@ -15,6 +15,7 @@ use crate::cluster::control::Founding;
 use crate::cluster::draft::{Draft, Row};
 use crate::cluster::member::{Member, NodeInfo, Status};
 use crate::cluster::programs::Programs;
+use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Revision};
 use crate::partitions::replica_set::ReplicaId;
@@ -181,8 +182,9 @@ impl Strategies {
                 .for_each(|(node, _)| node.weight = 0);
         }
 
-        let leads_nothing =
-            |m: &&Member| !m.status.may_lead() || waits(m) || (spec.replicated && m.is_marked_silent());
+        let leads_nothing = |m: &&Member| {
+            !m.status.may_lead() || waits(m) || (spec.replicated && m.presence() == Presence::Silent)
+        };
         let copies_only: Vec<NodeName> =
             members.iter().filter(leads_nothing).map(|m| m.name().clone()).collect();
         let mut problem = Problem::new(&nodes, spec.partitions, spec.replication);

@@ -1,10 +1,19 @@
 //! Clusters that have not switched to [`Format::Tables`], and nodes that can't read it.
 
-use super::{Format, GREETING_ENTRY};
+use super::{Format, GREETING_ENTRY, UPGRADE_COMMAND};
 use crate::cluster::feature::Feature;
 use crate::cluster::greeting::{Greeting, MeetingOutcome, SettingMismatch};
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{Kind, NodeName};
+
+/// Returns the text of an error for something that works only after the switch, such as "a collection".
+pub fn needs_upgrade(what: &str) -> String {
+    format!(
+        "{what} needs data format {}, and this cluster still uses an older one; run `{UPGRADE_COMMAND}` once all nodes \
+         have tumen 0.1.2 or later",
+        Format::NEWEST
+    )
+}
 
 /// The members that prevent the switch, whatever their status.
 pub fn older_members(snapshot: &Snapshot) -> Vec<NodeName> {

@@ -1,11 +1,56 @@
 //! The numbering beside versions before 0.1.2, which number the kinds of their own program and record nothing.
 
-use super::{CHILD_PREFIX, KnownKinds, Numbering, Program, UnknownNumbering};
+use super::{KnownKinds, Numbering, Program};
 use crate::cluster::feature::Feature;
-use crate::cluster::member::{Member, NodeInfo};
+use crate::cluster::member::{Member, NodeInfo, workers_of};
 use crate::cluster::snapshot::Snapshot;
 use crate::entities::WORKER_KIND;
-use crate::ids::Kind;
+use crate::ids::{Kind, NodeName};
+
+/// Why a kind without a number can't run yet.
+pub(super) const NEEDS_KIND_NAMES: &str =
+    "it is new in this cluster, and needs tumen 0.1.2 or later on all nodes";
+
+/// Reason why the kinds in a cluster's data can't be told apart.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UnknownNumbering {
+    /// The former program had a kind that this one lacks. If it was replicated, it shifted the numbers of the others.
+    #[error(
+        "tumen 0.1.1 or older stored this cluster's data without the names of its kinds, and {node} then had the \
+         worker `{kind}`, which this program lacks; nothing changed; deploy a program that still has `{kind}`, and \
+         remove it in the next deploy"
+    )]
+    Removed {
+        /// A node that ran the former program.
+        node: NodeName,
+        /// The kind.
+        kind: String,
+    },
+    /// Nodes of an older version have different replicated kinds.
+    #[error(
+        "nodes of tumen 0.1.1 or older have different replicated workers, {} on {} and {} on {}, and read each \
+         other's data as other kinds; nothing changed; run the program that wrote the data on all nodes, then upgrade",
+        .0.1, .0.0, .1.1, .1.0
+    )]
+    Differ((NodeName, Numbering), (NodeName, Numbering)),
+    /// No node is known that wrote the data.
+    #[error(
+        "tumen 0.1.1 or older stored this cluster's data without the names of its kinds, and no node that wrote it is \
+         known here; nothing changed; start a node with the former program or with its data directory"
+    )]
+    NoWriter,
+    /// This node read its replicas with another numbering than the cluster records.
+    #[error(
+        "this node took the first replicated workers of its cluster for {ours}, but the cluster records {recorded}; \
+         restart it with an empty data directory"
+    )]
+    Contradicted {
+        /// The numbering that this node used.
+        ours: Numbering,
+        /// The cluster's.
+        recorded: Numbering,
+    },
+}
 
 impl Snapshot {
     /// Returns whether every member takes the numbers of kinds from its cluster, and reads kinds by name.
@@ -105,7 +150,7 @@ fn infer_numbering(
     for name in node.hosted().filter(|name| *name != WORKER_KIND) {
         match Kind::new(name).ok().and_then(|kind| program.get_key_value(&kind)) {
             Some((kind, true)) => replicated.push(kind.clone()),
-            None if has_data && !name.starts_with(CHILD_PREFIX) => {
+            None if has_data && workers_of(node).any(|worker| worker == name) => {
                 return Err(UnknownNumbering::Removed { node: node.name().clone(), kind: name.clone() });
             }
             Some((_, false)) | None => {}

@@ -1,6 +1,7 @@
 //! Reads the data directory of a version before 0.1.2.
 
-use tumen_core::cluster::kinds::{CHILD_PREFIX, Numbering};
+use tumen_core::cluster::kinds::Numbering;
+use tumen_core::cluster::member::workers_of;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::Kind;
 
@@ -9,10 +10,8 @@ use super::{StoredNode, VALUES_KIND};
 impl StoredNode {
     /// Those versions stored neither the numbering nor which of their workers were replicated.
     pub(super) fn guess_numbering(&mut self, snapshot: &Snapshot) -> Numbering {
-        let hosted = snapshot.members.iter().flat_map(|member| member.info.hosted());
-        let numbering = Numbering::new(
-            hosted.filter(|name| !name.starts_with(CHILD_PREFIX)).filter_map(|name| Kind::new(name).ok()),
-        );
+        let workers = snapshot.members.iter().flat_map(|member| workers_of(&member.info));
+        let numbering = Numbering::new(workers.filter_map(|name| Kind::new(name).ok()));
         if numbering.workers().iter().any(|kind| kind.as_str() != VALUES_KIND) {
             self.missing.push((
                 None,

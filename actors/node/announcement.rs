@@ -1,0 +1,38 @@
+//! What this node announces to the others: its kinds, its features, and how it was started.
+
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::format::Format;
+use tumen_core::cluster::mark::Mark;
+use tumen_core::cluster::member::Announcement;
+use tumen_core::cluster::snapshot::Mode;
+
+use super::arbitration::Arbitration;
+use super::settings::Settings;
+use crate::calls::{Kinds, WorkerKind};
+
+/// Returns the announcement of a node with these kinds of workers.
+pub(super) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitration>) -> Announcement {
+    let serves = !settings.is_caller;
+    let has_strong_kind = kinds.modes().iter().any(|(_, mode)| *mode == Some(Mode::Strong));
+    let marks = [
+        (Mark::InMemory, settings.storage().is_none()),
+        (Mark::Founds, settings.may_found),
+        (Mark::Caller, settings.is_caller),
+        (Mark::Arbiter, serves && settings.arbiter.is_some()),
+        (Mark::KeepsCopy, arbitration.is_some_and(Arbitration::keeps_copy)),
+        (Mark::FoundsOldFormat, settings.coordinator.initial_format < Format::Tables),
+        (Mark::Replicates, serves && kinds.iter().any(WorkerKind::is_replicated)),
+        (Mark::StrongKind, serves && has_strong_kind),
+    ];
+
+    Announcement {
+        workers: kinds.iter().map(|kind| kind.name.clone()).collect(),
+        children: settings.child_kinds.iter().cloned().collect(),
+        entities: crate::entities::kinds_in(kinds).all.iter().map(|kind| kind.name).collect(),
+        features: Feature::ALL.to_vec(),
+        marks: marks.into_iter().filter(|(_, holds)| *holds).map(|(mark, _)| mark).collect(),
+        labels: settings.labels.clone(),
+        own_lease: settings.own_lease,
+        loopback: settings.listens_on,
+    }
+}

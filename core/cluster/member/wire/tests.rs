@@ -1,0 +1,172 @@
+use super::*;
+use crate::cluster::release::Release;
+use crate::partitions::test_snapshots::{boot, test_snapshot};
+
+/// A snapshot whose members have these entries.
+fn cluster(services: &[&[&str]]) -> Snapshot {
+    let members: Vec<_> =
+        ["a", "b"][..services.len()].iter().map(|name| (boot(name, 1), Status::Up)).collect();
+    let mut snapshot = test_snapshot(1, &members, &[]);
+    for (member, services) in snapshot.members.iter_mut().zip(services) {
+        member.info.services = services.iter().map(ToString::to_string).collect();
+    }
+    snapshot
+}
+
+fn node(services: &[&str]) -> NodeInfo {
+    cluster(&[services]).members.remove(0).info
+}
+
+fn announcing(announcement: Announcement) -> NodeInfo {
+    NodeInfo { services: announcement.into_services(), ..node(&[]) }
+}
+
+fn kind(name: &str) -> Kind {
+    Kind::new(name).unwrap()
+}
+
+#[test]
+fn an_announcement_keeps_its_spelling() {
+    let labels = Labels::new(vec!["ssd".into(), "gpu".into()]).unwrap();
+    let mut info = announcing(Announcement {
+        workers: vec![kind("kv"), kind("cache")],
+        children: vec![kind("mail")],
+        entities: vec!["user", "cart"],
+        features: vec![Feature::Tables],
+        marks: vec![Mark::Founds],
+        labels: labels.clone(),
+        own_lease: Some(Duration::from_secs(2)),
+        loopback: Some(Loopback(0xab)),
+    });
+    Mark::LeaseRecorded.add_to(&mut info);
+    assert_eq!(
+        info.services.join(" "),
+        "+entities=cart/user +founds +labels=gpu,ssd +lease-recorded +loopback=00000000000000ab \
+         +own-lease=2000000000 +tables cache child:mail kv"
+    );
+
+    assert!(info.hosted().eq(["cache", "child:mail", "kv"]));
+    assert!(workers_of(&info).eq(["cache", "kv"]));
+    assert!(child_kinds_of(&info).eq(["mail"]));
+    assert!(info.listed_entities().unwrap().eq(["cart", "user"]));
+    assert!(info.shows(Mark::Founds) && !info.shows(Mark::Caller));
+    assert_eq!(info.labels(), labels);
+    assert_eq!(info.own_lease(), Some(Duration::from_secs(2)));
+    assert_eq!(info.listens_on(), Some(Loopback(0xab)));
+    assert!(Announcement::default().into_services().is_empty());
+}
+
+#[test]
+fn features_and_marks_keep_their_spelling() {
+    let features = "+named-fields +recovery +cluster-settings +node-orders +call-chains +control-bypass +state-frames \
+        +catch-up +kind-names +key-notes +restore-pause +movable-ids +tables +relays +table-files +repairs \
+        +supervision +trees +lease-setting +singletons +effect-control +batches +grace +index-samples \
+        +cast-runs +shards";
+    assert_eq!(Feature::ALL.map(Feature::service).join(" "), features);
+    for feature in Feature::ALL {
+        assert!(node(&[&feature.service()]).has(feature));
+        assert!(!node(&[feature.name()]).has(feature), "that is a worker");
+        assert!(Kind::new(&feature.service()).is_err(), "no worker can be called so");
+    }
+
+    let marks = [
+        Mark::InMemory,
+        Mark::Founds,
+        Mark::Replicates,
+        Mark::FoundsOldFormat,
+        Mark::StrongKind,
+        Mark::Arbiter,
+        Mark::KeepsCopy,
+        Mark::Caller,
+        Mark::LeaseRecorded,
+        Mark::LeaseUnrecorded,
+    ];
+    let expected = "+in-memory +founds +replicates +founds-old-format +strong-kind +arbiter +keeps-copy +caller \
+        +lease-recorded +lease-unrecorded";
+    assert_eq!(marks.map(Mark::service).join(" "), expected);
+}
+
+#[test]
+fn entities_are_listed_only_if_they_fit() {
+    let with_workers = |count| {
+        let workers = vec![kind("k"); count];
+        announcing(Announcement { workers, entities: vec!["abc"], ..Announcement::default() })
+    };
+    assert_eq!(with_workers(1019).services_len(), 3072);
+    assert!(with_workers(1019).listed_entities().is_some());
+    assert!(with_workers(1020).listed_entities().is_none());
+}
+
+#[test]
+fn records_keep_their_spelling_and_unknown_entries() {
+    let mut snapshot = cluster(&[
+        &["+future=1", "kv"],
+        &["+format=3", "+kinds=", "+lease=?", "+losses=?", "+silently", "kv"],
+    ]);
+    let mut lease = Setting::new(Origin::Automatic, Duration::from_nanos(5))
+        .begin(Origin::Automatic, Duration::from_nanos(7));
+    let numbering = Numbering::new([kind("kv"), kind("bonus")]);
+    let mut losses = AcceptedLosses::default();
+    losses.add(PartitionId { group: GroupId::Users, index: 3 }, LogPosition::new(Epoch(4), 17), Epoch(6));
+    losses.add(PartitionId { group: GroupId::Names, index: 2 }, LogPosition::new(Epoch(1), 9), Epoch(5));
+
+    lease.record_in(&mut snapshot.members);
+    SwitchStage::Closed.record_in(&mut snapshot.members);
+    numbering.record_in(snapshot.members.iter_mut().map(|member| &mut member.info));
+    losses.record_in(&mut snapshot.members);
+    snapshot.members[1].set_presence(Presence::Silent);
+    assert_eq!(
+        snapshot.members[0].info.services.join(" "),
+        "+format=closed +future=1 +kinds=5:bonus2:kv +lease=automatic:5:7:7: +losses=0:3:4:17:6,1:2:1:9:5 kv"
+    );
+    assert_eq!(snapshot.members[1].info.services.join(" "), "+lease=automatic:5:7:7: +silent +silently kv");
+
+    assert_eq!(Setting::recorded_in(&snapshot), Some(lease));
+    assert_eq!(snapshot.switch_stage(), SwitchStage::Closed);
+    assert_eq!(Numbering::recorded_in(&snapshot), Some(numbering));
+    assert_eq!(AcceptedLosses::recorded_in(&snapshot), losses);
+    assert!(snapshot.members.iter().map(Member::presence).eq([Presence::Present, Presence::Silent]));
+
+    lease.origin = Origin::Set;
+    lease.started_with = Some(Duration::from_nanos(9));
+    lease.record_in(&mut snapshot.members);
+    SwitchStage::Done.record_in(&mut snapshot.members);
+    AcceptedLosses::default().record_in(&mut snapshot.members);
+    snapshot.members[1].set_presence(Presence::Present);
+    assert_eq!(
+        snapshot.members[0].info.services.join(" "),
+        "+format=3 +future=1 +kinds=5:bonus2:kv +lease=set:5:7:7:9 kv"
+    );
+    assert_eq!(snapshot.members[1].info.services.join(" "), "+lease=set:5:7:7:9 +silently kv");
+}
+
+#[test]
+fn malformed_entries_count_as_absent_and_further_fields_are_ignored() {
+    let snapshot = cluster(&[
+        &["+format=?", "+kinds=9:kv", "+lease=set:5", "+loopback=?", "+losses=?,0:3:4:17:6", "+own-lease=?"],
+        &["+format=3"],
+    ]);
+    assert_eq!(snapshot.switch_stage(), SwitchStage::Open);
+    assert_eq!(Numbering::recorded_in(&snapshot), None);
+    assert_eq!(Setting::recorded_in(&snapshot), None);
+    assert_eq!(AcceptedLosses::recorded_in(&snapshot).partitions().count(), 1);
+    assert_eq!(snapshot.members[0].info.listens_on(), None);
+    assert_eq!(snapshot.members[0].info.own_lease(), None);
+
+    let later = cluster(&[&[], &["+lease=inherited:5:5:5::future"]]);
+    assert_eq!(Setting::recorded_in(&later), Some(Setting::new(Origin::Inherited, Duration::from_nanos(5))));
+}
+
+#[test]
+fn features_tell_the_release() {
+    let services = Feature::ALL.map(Feature::service);
+    for count in 0..=services.len() {
+        let expected = match count {
+            0..7 => Release::V0_1_0,
+            7..15 => Release::V0_1_1,
+            15..19 => Release::V0_1_2,
+            _ => Release::V0_1_6,
+        };
+        assert_eq!(NodeInfo { services: services[..count].to_vec(), ..node(&[]) }.release(), expected);
+    }
+}
