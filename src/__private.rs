@@ -6,21 +6,22 @@ pub use tumen_core::entities::index::PartType;
 pub use tumen_core::entities::index::requests::RowRange;
 pub use tumen_core::entities::mail::effect::EffectPolicy;
 
+pub use crate::contexts::timers::Timed;
 pub use crate::entity::effects::{Arguments, CancelEffects, Effect, Effects, Finished};
 pub use crate::entity::methods::sending::{Outbox, Sender, not_taken_back, returned_parameters};
 pub use crate::entity::methods::{Replica, WithOptions, keyed_options};
 pub use crate::index::matching::{PlainPart, equal_rows};
 pub use crate::index::query::EachFound;
 pub use crate::index::variants::{read_variant, variant_name};
+pub use crate::json::ErrorSchema;
 pub use crate::methods::delivery::{CastWithin, Deliver, Delivered};
 pub use crate::methods::errors::{
-    ConvertDirectly, ConvertThroughError, ConvertToText, ErrorSchema, MethodError, QuestionMark, conversion,
-    error_schema, typed, typed_value,
+    ConvertDirectly, ConvertThroughError, ConvertToText, MethodError, QuestionMark, conversion, error_schema,
+    typed, typed_value,
 };
 pub use crate::methods::message::{
     IsNoResult, Method, MethodMessage, NoReply, ReturnType, Returns, StartsAsDefault,
 };
-pub use crate::methods::timers::Timed;
 pub use crate::names::arguments::{ArgsReader, ArgsWriter};
 pub use crate::names::child_client::ChildCalls;
 pub use crate::worker::worker_ref::WorkerReplica;

@@ -30,6 +30,7 @@
 //! handler that succeeds stores the items one by one.
 
 pub(crate) mod binding;
+pub(crate) mod entity_copy;
 pub(crate) mod handle;
 mod items;
 pub(crate) mod key;

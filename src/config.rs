@@ -10,7 +10,6 @@
 //! The table below is the only list of the settings. The flags, the environment variables, the keys of the file, their
 //! documentation and `GET /config` are generated from it.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -29,6 +28,7 @@ use tumen_core::{ClusterName, NodeName};
 use crate::arbiter::ArbiterUrl;
 
 mod address;
+mod arbiter;
 mod check;
 mod duration;
 #[cfg(test)]
@@ -49,7 +49,8 @@ mod warning;
 use layer::{Origin, Origins};
 use setting::settings_table;
 
-pub use address::{Address, Http, HttpSeed, Listen, Seed};
+pub use crate::address::Address;
+pub use address::{Http, HttpSeed, Listen, Seed};
 pub use layer::{Layer, Source};
 pub(crate) use rules::cluster_value;
 #[doc(hidden)]
@@ -60,6 +61,8 @@ pub use tumen_actors::transport::tls::TlsMode;
 pub use tumen_core::cluster::labels::{InvalidLabels, Labels};
 pub use value::{HttpTls, LogFormat, Secret, Value};
 pub use warning::Warning;
+
+pub use crate::error::config::{ConfigErrors, Problem};
 
 settings_table! {
     "Identity and directories" {
@@ -579,47 +582,6 @@ pub(crate) struct FileSecrets {
 /// The value that `GET /config` returns. See [`Config::effective`].
 #[derive(Clone, Copy, Debug)]
 pub struct Effective<'a>(&'a Config);
-
-/// A problem of a configuration, in the notation of the source that contains it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem(String);
-
-impl Problem {
-    pub(crate) const fn new(text: String) -> Self {
-        Self(text)
-    }
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-/// The problems for which a configuration was rejected. Nothing was started.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConfigErrors(Vec<Problem>);
-
-impl ConfigErrors {
-    /// Returns the problems, those of single sources first. There is at least one.
-    pub fn problems(&self) -> &[Problem] {
-        &self.0
-    }
-}
-
-impl fmt::Display for ConfigErrors {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0[..] {
-            [one] => write!(f, "the configuration is invalid; nothing was started: {one}"),
-            many => {
-                write!(f, "the configuration has {} problems; nothing was started:", many.len())?;
-                many.iter().try_for_each(|problem| write!(f, "\n  {problem}"))
-            }
-        }
-    }
-}
-
-impl std::error::Error for ConfigErrors {}
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `Setting`")]

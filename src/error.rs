@@ -1,5 +1,6 @@
 //! The error type of this crate. Each error says what happened, whether anything changed, and what to do next.
 
+pub(crate) mod config;
 mod typed;
 
 use std::fmt::{self, Display};
@@ -22,8 +23,8 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::{KEY_LEN_MAX, RouteError};
 use tumen_core::partitions::session::keys::KEYS_FULL;
 
+use self::config::ConfigErrors;
 pub use self::typed::TypedError;
-use crate::config::ConfigErrors;
 
 /// Result with [`Error`] as its default error.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

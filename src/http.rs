@@ -49,6 +49,7 @@ mod name_events;
 mod nesting;
 mod openapi;
 mod operations;
+mod options;
 mod own_routes;
 mod parameters;
 mod process;
@@ -84,14 +85,11 @@ use tokio_util::sync::CancellationToken;
 /// Only for the package `tumen-cli`; they may change in every version.
 #[doc(hidden)]
 pub use self::{backup::lost_rows, backup::salvage, console::files::console_file, guard::is_foreign};
-pub(crate) use access::AccessRules;
+pub use crate::node::token_role::Role;
 pub use access::{Access, identity};
-pub(crate) use founding::two_clusters;
-pub(crate) use health::reason_shape;
-pub use role::Role;
-pub(crate) use {own_routes::OwnRoutes, server::Server};
+pub(crate) use options::HttpOptions;
 
-use crate::node::Node;
+use crate::node::{Node, Server};
 use server::Limits;
 
 /// Serves a node's HTTP interface on a port that is bound already.

@@ -54,17 +54,15 @@ mod json;
 mod lookup;
 pub(crate) mod matching;
 pub(crate) mod query;
-mod time;
-mod values;
 pub(crate) mod variants;
 
+pub use crate::index_values::{IndexPart, IndexValue, IndexValues};
 pub use admin::{FailedEntity, IndexCheck, IndexStatus};
 pub use asking::REPLIES_LEN_MAX;
 pub(crate) use asking::{EncodedQuery, FoundRow, Replies};
 pub use cursor::Cursor;
-pub(crate) use declaration::{DeclarationError, Declared, check_declarations};
 pub use declaration::{Index, Values};
-pub(crate) use json::{JsonLookup, split_value};
+pub(crate) use json::JsonLookup;
 pub use lookup::{Found, Lookup, PAGE_LEN_DEFAULT, Page};
 pub use matching::{Equals, Match, Prefix};
 pub use query::{Queried, QueryLookup, QueryPage};
@@ -73,4 +71,3 @@ pub use tumen_core::entities::index::{INDEXES_MAX, VALUE_LEN_MAX, VALUES_MAX};
 pub(crate) use tumen_core::entities::index::{IndexInfo, PartType};
 #[doc = include_str!("index/enum.md")]
 pub use tumen_macros::IndexEnum;
-pub use values::{IndexPart, IndexValue, IndexValues};

@@ -16,13 +16,12 @@ use tumen_core::encoding::{self, Encoding};
 
 use self::schema::Schema;
 pub(crate) use self::text::{compact, embedded};
+use crate::collections::entity_copy::EntityCopy;
 use crate::error::{Error, Result};
-use crate::http::AccessRules;
-use crate::methods::errors::ErrorSchema;
-use crate::names::arguments::ArgsError;
-use crate::node::KeyedContent;
-use crate::node::entity_copies::EntityCopy;
-use crate::worker::{EncodeError, Message, decode, decode_message, encode};
+use crate::message::{EncodeError, KeyedContent, Message, decode, decode_message, encode};
+
+/// The name of a typed error, and a function that returns the schema of its values.
+pub type ErrorSchema = Option<(&'static str, fn() -> Value)>;
 
 /// Converts the JSON arguments of a kind of child into the encoding of its start function, or returns the error.
 pub(crate) type ReadArgs = fn(&str) -> Result<Bytes, ArgsError>;
@@ -54,7 +53,6 @@ pub(crate) struct JsonInterface {
     pub(crate) states: BTreeMap<&'static str, WriteState>,
     /// By kind of entity.
     pub(crate) events: BTreeMap<&'static str, JsonEvents>,
-    pub(crate) access: AccessRules,
 }
 
 /// The events of a kind of entity that clients can watch.
@@ -108,30 +106,6 @@ pub(crate) struct RouteDocs {
     pub(crate) parameters: &'static [(&'static str, &'static str)],
     pub(crate) error: ErrorSchema,
 }
-
-/// Defines the method `describe` for the handlers of `$actor`, which have the field `routes`.
-macro_rules! describe_route {
-    ($actor:ident) => {
-        /// Gives the last route the doc comments of its method and parameters. Only for the macro.
-        #[doc(hidden)]
-        #[must_use]
-        pub fn describe<P>(
-            mut self,
-            text: &'static str,
-            parameters: &'static [(&'static str, &'static str)],
-        ) -> Self
-        where
-            $actor: $crate::__private::Method<P>,
-        {
-            if let Some(route) = self.routes.last_mut() {
-                let error = <$actor::Error as $crate::__private::MethodError>::SCHEMA;
-                route.docs = $crate::json::RouteDocs { text, parameters, error };
-            }
-            self
-        }
-    };
-}
-pub(crate) use describe_route;
 
 impl JsonRoute {
     pub(crate) fn of<M: Message>(receiver: Receiver, kind: &'static str, name: &'static str) -> Self {
@@ -193,7 +167,7 @@ impl JsonInterface {
                 return Err(Error::Registration(format!("the route {path} is registered twice")));
             }
         }
-        self.access.check()
+        Ok(())
     }
 }
 
@@ -241,4 +215,16 @@ fn convert<T: Serialize + DeserializeOwned>(
         return Err(JsonError::EndlessType);
     }
     Ok(encode(&text::read::<T>(json)?, encoding)?)
+}
+
+/// Why the arguments of a child can't be written or read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ArgsError {
+    /// The error of [`ArgsWriter::put`](crate::__private::ArgsWriter::put) or [`ArgsReader::take`](crate::__private::ArgsReader::take).
+    #[error("{0}")]
+    Parameter(String),
+    #[error(transparent)]
+    Encode(#[from] EncodeError),
+    #[error(transparent)]
+    Json(#[from] JsonError),
 }

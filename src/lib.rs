@@ -74,12 +74,15 @@
 
 #[doc(hidden)]
 pub mod __private;
+mod address;
 pub mod admin;
 pub mod arbiter;
 mod audit;
+mod builder;
 pub mod cluster;
 pub mod collections;
 pub mod config;
+mod contexts;
 pub mod entity;
 pub mod error;
 pub mod http;
@@ -87,9 +90,11 @@ pub mod http;
 #[doc(hidden)]
 pub mod https;
 pub mod index;
+mod index_values;
 mod json;
 pub mod kv;
 pub mod logs;
+mod message;
 pub mod methods;
 pub mod names;
 pub mod node;
@@ -97,8 +102,10 @@ mod old_names;
 pub mod partitions;
 pub mod prelude;
 mod replies;
+mod reports;
 pub mod shards;
 pub mod state;
+mod stored_state;
 pub mod supervision;
 pub mod tasks;
 pub mod telemetry;

@@ -1,17 +1,12 @@
 //! The traits behind [`entity`](macro@crate::entity), [`child`](macro@crate::child) and [`worker`](macro@crate::worker). Only
 //! generic code has to name them.
 
-mod any_handler;
 pub(crate) mod delivery;
 pub(crate) mod errors;
 pub(crate) mod message;
-mod myself;
-pub(crate) mod timers;
 
-pub(crate) use self::any_handler::AnyHandler;
-pub use self::timers::Timer;
-use crate::entity::EntityMethods;
-use crate::node::Builder;
+pub use crate::builder::register::Register;
+pub use crate::contexts::timers::Timer;
 
 /// An entity, child or worker whose messages are methods. Only the macros implement this trait.
 #[diagnostic::on_unimplemented(
@@ -31,21 +26,26 @@ pub trait ActorMethods: 'static {
     fn methods_via<V>(via: V) -> Self::MethodsVia<V>;
 }
 
-/// An actor that [`Builder::register`] accepts. Only the macros implement this trait.
-#[diagnostic::on_unimplemented(
-    message = "`{Self}` is no entity with methods, and no such child or worker",
-    note = "put #[tumen::entity(\"kind\")], #[tumen::child(\"kind\")] or #[tumen::worker(\"kind\")] on its `impl` block",
-    note = "register hand-written handlers with `.entity`, `.child`, `.worker` or `.replicated`",
-    note = "a worker needs `Default`, or `.worker_with(start, |w| w)`"
-)]
-pub trait Register {
-    #[doc(hidden)]
-    fn register_with<C>(builder: Builder<C>) -> Builder<C>;
+/// Defines the method `describe` for the handlers of `$actor`, which have the field `routes`.
+macro_rules! describe_route {
+    ($actor:ident) => {
+        /// Gives the last route the doc comments of its method and parameters. Only for the macro.
+        #[doc(hidden)]
+        #[must_use]
+        pub fn describe<P>(
+            mut self,
+            text: &'static str,
+            parameters: &'static [(&'static str, &'static str)],
+        ) -> Self
+        where
+            $actor: $crate::methods::message::Method<P>,
+        {
+            if let Some(route) = self.routes.last_mut() {
+                let error = <$actor::Error as $crate::methods::errors::MethodError>::SCHEMA;
+                route.docs = $crate::json::RouteDocs { text, parameters, error };
+            }
+            self
+        }
+    };
 }
-
-#[diagnostic::do_not_recommend]
-impl<E: EntityMethods> Register for E {
-    fn register_with<C>(builder: Builder<C>) -> Builder<C> {
-        builder.entity::<E>(|handlers| handlers)
-    }
-}
+pub(crate) use describe_route;

@@ -7,13 +7,13 @@
 //!                                                         drop: nothing stops, `stop` does
 //! ```
 //!
-//! [`Node`] and [`Admin`] have the public methods. The work behind them is done by parts, which `start.rs` creates and
+//! [`Node`] and [`Admin`] have the public methods. The work behind them is done by parts, which `assembly.rs` creates and
 //! `handle.rs` lists. A part has private fields and holds the parts that it needs, never the node.
 
 mod admin;
-mod application;
-mod backup;
-mod builder;
+pub(crate) mod application;
+mod assembly;
+pub(crate) mod backup;
 mod calls;
 mod certificates;
 mod changed_methods;
@@ -25,34 +25,32 @@ mod cluster_wide;
 mod cuts;
 mod draining;
 pub(crate) mod entity_copies;
-mod entity_events;
+pub(crate) mod entity_events;
 mod entity_records;
-mod events;
+pub(crate) mod events;
 mod floor;
 mod founding;
-pub(crate) mod group;
 mod handle;
-mod health;
-mod http_discovery;
+pub(crate) mod health;
+pub(crate) mod http_discovery;
 mod index_client;
 mod inquiries;
 mod keyed_calls;
 pub(crate) mod knowledge;
 mod leader_requests;
 mod lease;
-mod letters;
+pub(crate) mod letters;
 mod load;
 mod loss_preview;
 mod lost_partitions;
 mod message_check;
-mod message_names;
+pub(crate) mod message_names;
 mod meta;
 mod monitors;
 mod name_client;
 mod name_events;
 mod names;
-mod old_methods;
-mod partition;
+pub(crate) mod partition;
 mod partition_client;
 mod partitions;
 mod purge;
@@ -66,25 +64,24 @@ mod rollout;
 mod room;
 mod round_trips;
 mod secrets;
-mod set_aside;
-mod settings;
-mod shards;
+mod server;
+pub(crate) mod set_aside;
+pub(crate) mod shards;
 mod signals;
-#[cfg(feature = "testing")]
-mod simulation;
-mod singletons;
-mod start;
+pub(crate) mod singletons;
 mod storage;
 mod subscription;
+pub(crate) mod supervision;
+pub(crate) mod token_role;
 mod topic;
 mod upgrade;
 mod views;
 mod worker_casts;
 mod worker_registry;
 
+pub use crate::builder::{Builder, Settings};
 pub(crate) use application::{Application, NodeCell, OwnNode};
 pub(crate) use backup::Backups;
-pub use builder::{Builder, Settings};
 pub(crate) use calls::{EncodedMessage, PreparedCall, ReplyBody, WorkerClient, read_named_reply, read_reply};
 pub(crate) use changed_methods::call_instead;
 pub(crate) use cluster_client::ClusterClient;
@@ -94,7 +91,6 @@ pub(crate) use events::NotStored;
 #[allow(deprecated, reason = "earlier versions delivered events in this form")]
 pub use events::record::EventRecord;
 pub use handle::Node;
-pub(crate) use keyed_calls::KeyedContent;
 pub(crate) use message_names::{Address, Forms, Payload, is_unknown_type, with_message_name};
 pub(crate) use name_client::NameClient;
 pub(crate) use partition_client::PartitionClient;
@@ -107,12 +103,12 @@ pub(crate) use secrets::Secrets;
 /// Only for the package `tumen-cli`; it may change in every version.
 #[doc(hidden)]
 pub use signals::Signals;
-#[cfg(feature = "testing")]
-pub(crate) use simulation::Simulation;
 pub use subscription::{News, Subscription};
 pub(crate) use topic::PublishScope;
 
 // rustdoc shows these in the modules `admin`, `cluster`, `names`, `partitions` and `topics`.
+pub(crate) use self::assembly::Ingredients;
+pub(crate) use self::server::Server;
 #[doc(hidden)]
 pub use self::{
     admin::Admin,
@@ -122,7 +118,6 @@ pub use self::{
     },
     cluster_settings::SettingChanged,
     cluster_wide::{ClusterConfig, ConfigEvent, ConfigValue, ConfigWriteEvent},
-    group::{CastReport, Group, GroupEvent, GroupReplies},
     leader_requests::{CreateOutcome, RebalanceOutcome},
     lease::{LeaseReason, LeaseStatus},
     letters::{MessageBacklog, PendingEffect, UndeliveredMessage},
@@ -140,6 +135,9 @@ pub use self::{
     upgrade::UpgradeOutcome,
     worker_registry::WorkerRegistration,
 };
+
+#[doc(hidden)]
+pub use crate::topics::{CastReport, Group, GroupEvent, GroupReplies};
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions exported these names here")]

@@ -3,6 +3,8 @@
 //! A struct has a deprecated alias, and the compiler then reports the new name. Enums and the tuple struct `ClaimNumber` are
 //! re-exported instead: variants cannot be imported from an alias, and an alias is no constructor.
 
+mod methods;
+
 use tumen_actors::calls::WorkerInfo;
 use tumen_actors::exchange::{GroupInfo, PublishAcks};
 use tumen_actors::names::conflicts::NameLost;
@@ -15,7 +17,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_set::ReplicaId;
 use tumen_core::partitions::request_stats::RequestStats;
 
-use crate::{names, node, worker};
+use crate::{builder, names, node, topics, worker};
 
 #[doc(hidden)]
 pub use crate::node::TopicEvent as Heard;
@@ -70,7 +72,7 @@ pub type FullSync = node::SyncTask;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `GroupReplies`")]
-pub type Gathered<M> = node::GroupReplies<M>;
+pub type Gathered<M> = topics::GroupReplies<M>;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `WorkerHandlers`")]
@@ -86,7 +88,7 @@ pub type Hosted<M> = names::HostedActor<M>;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `Settings`")]
-pub type Knobs = node::Settings;
+pub type Knobs = builder::Settings;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `RequestStats`")]
@@ -138,7 +140,7 @@ pub type Reported = node::ConfigWriteEvent;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `CastReport`")]
-pub type Sent = node::CastReport;
+pub type Sent = topics::CastReport;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `DeliveryPermit`")]

@@ -13,8 +13,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use crate::error::{Error, Result};
-use crate::names::ChildContext;
-use crate::worker::{Context, encode, reply_to};
+use crate::message::{encode, reply_to};
 
 /// The right to answer one call later, from another handler or from a task. A method of a child or a plain worker takes it as
 /// a parameter. A hand-written handler gets it from [`ChildContext::reply_later`](crate::ChildContext::reply_later).
@@ -99,75 +98,6 @@ impl<R> Drop for ReplyTo<R> {
 impl<R> fmt::Debug for ReplyTo<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ReplyTo").field("is_abandoned", &self.is_abandoned()).finish_non_exhaustive()
-    }
-}
-
-impl<C> ChildContext<C> {
-    /// Passes the reply of the present call to `keep`, and returns the result for the handler. The caller waits until its
-    /// deadline, while the child handles other messages.
-    ///
-    /// ```
-    /// # use tumen::prelude::*;
-    /// # #[derive(Serialize, Deserialize)]
-    /// # struct Join(String);
-    /// # impl Message for Join { type Reply = String; }
-    /// struct Lobby(Option<(String, tumen::ReplyTo<String>)>);
-    /// # impl Child for Lobby {
-    /// #     const KIND: &'static str = "lobby";
-    /// #     type Args = ();
-    /// #     async fn start((): (), _: &mut ChildContext<Self>) -> Result<Self> { Ok(Self(None)) }
-    /// # }
-    ///
-    /// impl Receive<Join> for Lobby {
-    ///     async fn receive(&mut self, Join(name): Join, cx: &mut ChildContext<Self>) -> Result<String> {
-    ///         if let Some((opponent, reply)) = self.0.take() && reply.send(name.clone()) {
-    ///             return Ok(opponent);
-    ///         }
-    ///         cx.reply_later(|reply| self.0 = Some((name, reply)))
-    ///     }
-    /// }
-    /// ```
-    ///
-    /// # Errors
-    /// Always: [`Error::ReplyLater`], or as [`Self::keep_reply`].
-    pub fn reply_later<R: 'static>(&mut self, keep: impl FnOnce(ReplyTo<R>)) -> Result<R> {
-        keep(self.keep_reply()?);
-        Err(Error::ReplyLater)
-    }
-
-    /// Returns the reply of the present call. The handler then returns [`Error::ReplyLater`]. Any other result answers the
-    /// call, unless the reply was sent before.
-    ///
-    /// # Errors
-    /// [`CallError::Overloaded`]: 8,192 callers wait for this actor's replies. The caller learns that nothing changed, so keep
-    /// the reply first. Or no handler runs, it has kept its reply already, or `R` is not the message's `Reply`.
-    pub fn keep_reply<R: 'static>(&mut self) -> Result<ReplyTo<R>> {
-        self.replies.keep()
-    }
-}
-
-impl<W> Context<W> {
-    /// As [`ChildContext::reply_later`].
-    ///
-    /// # Errors
-    /// Always: [`Error::ReplyLater`], or as [`Self::keep_reply`].
-    pub fn reply_later<R: 'static>(&mut self, keep: impl FnOnce(ReplyTo<R>)) -> Result<R> {
-        keep(self.keep_reply()?);
-        Err(Error::ReplyLater)
-    }
-
-    /// As [`ChildContext::keep_reply`].
-    ///
-    /// # Errors
-    /// As there, or the worker is replicated.
-    pub fn keep_reply<R: 'static>(&mut self) -> Result<ReplyTo<R>> {
-        if self.is_replicated() {
-            return Err(Error::refused(
-                "a replicated worker cannot keep a reply, because it is logged with the handler's changes; let a child or \
-                 a plain worker wait",
-            ));
-        }
-        self.replies.keep()
     }
 }
 

@@ -15,13 +15,12 @@ use tumen_core::cluster::local_view::LocalView;
 use tumen_core::cluster::snapshot::Mode;
 
 use crate::error::{Error, Result};
-use crate::node::Admin;
-use crate::node::{Node, Partition};
+use crate::node::{Admin, Node, Partition};
 
 mod kv_data;
 mod kv_entry;
 
-pub(crate) use kv_data::{FailedImport, KvData};
+pub(crate) use kv_data::FailedImport;
 pub use kv_entry::{KvEntry, Octets};
 
 /// Newest format of [`ClusterState`] that this version writes. This version also reads all older formats.

@@ -16,19 +16,9 @@
 //! }
 //! ```
 
-mod callbacks;
-mod owners;
-mod restart;
-mod shard_sets;
-mod tree;
-mod troubled;
-
 pub use tumen_actors::supervision::{TreeEntry, TreeQuery, TreeRole};
 pub use tumen_core::supervision::{Role, Supervision, Trouble};
 
-pub(crate) use self::callbacks::CallbackGuard;
-pub use self::restart::ActorId;
-pub(crate) use self::restart::{ASK_RESTART, Restarts};
-pub(crate) use self::tree::{ASK_TREE, Trees, follow_failures};
-pub use self::tree::{ClusterTree, NodeTree};
-pub use self::troubled::TroubledActor;
+pub use crate::node::supervision::restart::ActorId;
+pub use crate::node::supervision::tree::{ClusterTree, NodeTree};
+pub use crate::node::supervision::troubled::TroubledActor;

@@ -3,6 +3,7 @@
 //!
 //! See [`Context::spawn`](crate::Context::spawn) and [`Myself`].
 
+mod methods;
 mod myself;
 
 pub use myself::{Answers, AsChild, AsEntity, AsWorker, Handles, Myself};

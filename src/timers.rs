@@ -10,8 +10,7 @@ use tumen_actors::entities::EntityTimers;
 use tumen_actors::transport::Deadline;
 
 use crate::error::{Error, Result};
-use crate::methods::AnyHandler;
-use crate::worker::{EncodeError, Message, encode_named};
+use crate::message::{AnyHandler, EncodeError, Message, encode_named};
 
 #[cfg(feature = "cron")]
 pub(crate) mod cron;

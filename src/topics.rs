@@ -11,13 +11,13 @@
 //! # Ok(()) }
 //! ```
 
+mod group;
+
 pub use tumen_actors::exchange::{GroupInfo, PublishAcks};
 pub use tumen_core::cluster::topics::Overflow;
 pub use tumen_core::exchange::{PublishReport, TopicInfo};
 
-pub use crate::node::group::MemberEvent;
 #[doc(inline)]
-pub use crate::node::{
-    CastReport, DeliveryPermit, Group, GroupEvent, GroupReplies, TOPIC_NAME_LEN_MAX, Topic, TopicEvent,
-    TopicSubscription,
-};
+pub use self::group::{CastReport, Group, GroupEvent, GroupReplies, MemberEvent};
+#[doc(inline)]
+pub use crate::node::{DeliveryPermit, TOPIC_NAME_LEN_MAX, Topic, TopicEvent, TopicSubscription};

@@ -12,29 +12,24 @@ pub(crate) mod backup;
 mod context;
 mod handle;
 mod handlers;
+pub(crate) mod kv;
 mod merge;
-mod message;
-pub(crate) mod message_table;
 mod replicated;
+mod replies;
 mod state_machine;
-pub(crate) mod stored;
 mod unknown;
 pub(crate) mod worker_ref;
 
+pub use crate::message::Message;
+pub use crate::stored_state::StoredState;
 pub use backup::Backup;
 pub use context::Context;
 pub use handle::{Handle, Worker};
 pub use handlers::WorkerHandlers;
 pub(crate) use handlers::{WorkerKindResult, worker_kind};
 pub use merge::Merge;
-pub use message::Message;
-pub(crate) use message::{
-    AnyMessage, EncodeError, MessageType, NamedMessage, check_key, decode, decode_message, encode,
-    encode_message, encode_named, named_body, reply_to, unreadable_message,
-};
 pub use replicated::{Query, Replicated};
 pub(crate) use state_machine::replicated_kind;
-pub use stored::StoredState;
 pub use tumen_actors::calls::WorkerInfo;
 pub use worker_ref::WorkerRef;
 

@@ -21,7 +21,7 @@ use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 use super::error::{OpenError, UrlError};
 use super::url::{Location, read_line, split_parameter};
 use super::{Answer, Arbiter, CopyStore, Record};
-use crate::config::Address;
+use crate::address::Address;
 use crate::https;
 
 #[cfg(test)]

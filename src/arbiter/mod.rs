@@ -4,7 +4,7 @@
 //! after the last renewal. A node that sees no renewal for longer than that takes over. So **the cluster pauses while its
 //! arbiter is down**.
 //!
-//! The setting [`arbiter`](Config::arbiter) chooses a Kubernetes Lease or a row in Postgres.
+//! The setting [`arbiter`](crate::config::Config::arbiter) chooses a Kubernetes Lease or a row in Postgres.
 //! [`Builder::own_arbiter`](crate::Builder::own_arbiter) takes any store that can compare and swap:
 //!
 //! ```
@@ -37,12 +37,6 @@
 //!
 //! With [`Arbiter::copy_store`] such a store also keeps the children when all nodes end, as the built-in ones do.
 
-use std::io;
-use std::sync::Arc;
-
-use crate::config::Config;
-use crate::error::{Error, Result};
-
 mod error;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
@@ -52,11 +46,3 @@ mod url;
 
 pub use tumen_actors::cluster::arbiter::{Answer, Arbiter, CopyStore, Record};
 pub use url::ArbiterUrl;
-
-/// Creates the store that the setting `arbiter` names. It connects at its first call.
-pub(crate) fn from_config(config: &Config) -> Result<Option<Arc<dyn Arbiter>>> {
-    let opened = config.arbiter.as_ref().map(|url| url.location.open(&config.cluster, config.arbiter_window));
-    opened
-        .transpose()
-        .map_err(|why| Error::System { what: "cannot use the arbiter", why: io::Error::other(why) })
-}

@@ -18,7 +18,7 @@ pub(super) use self::settings::DatabaseUrl;
 use super::error::OpenError;
 use super::url::Location;
 use super::{Answer, Arbiter, CopyStore, Record};
-use crate::config::Address;
+use crate::address::Address;
 
 mod certificate;
 mod connector;

@@ -8,12 +8,12 @@ use tumen_core::ClusterName;
 
 use super::Arbiter;
 use super::error::{OpenError, UrlError};
-use crate::config::{Address, Value};
+use crate::address::Address;
 
 /// The value of [`Config::arbiter`](crate::config::Config::arbiter). It is shown without its user, password and parameters.
 #[derive(Clone)]
 pub struct ArbiterUrl {
-    shown: String,
+    pub(crate) shown: String,
     pub(crate) location: Arc<dyn Location>,
 }
 
@@ -27,18 +27,12 @@ pub(crate) trait Location: Send + Sync + std::panic::RefUnwindSafe {
     fn open(&self, cluster: &ClusterName, window: Duration) -> Result<Arc<dyn Arbiter>, OpenError>;
 }
 
-impl Value for ArbiterUrl {
-    const SHAPE: &'static str = "URL";
-
-    fn parse(text: &str) -> Result<Self, String> {
+impl ArbiterUrl {
+    pub(crate) fn read(text: &str) -> Result<Self, String> {
         // A variable that comes from a file often ends with a line break.
         let text = text.trim();
         let parsed = if starts_with_keyword(text) { parse_keywords(text) } else { parse_url(text) };
         parsed.map_err(|why| why.to_string())
-    }
-
-    fn show(&self) -> String {
-        self.shown.clone()
     }
 }
 

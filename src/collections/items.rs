@@ -20,7 +20,7 @@ use super::handle::{Handle, Shape};
 use super::unknown::{ChangedItems, SeenItems, StoredItem};
 use super::{ITEM_LEN_MAX, READ_LEN_MAX};
 use crate::error::{Error, Result};
-use crate::worker::stored::{Reading, decode_state};
+use crate::stored_state::{Reading, decode_state};
 
 const NOT_MOVABLE: &str =
     "a collection with stored items stays in its entity's state; read the items that you need";

@@ -11,7 +11,7 @@ use tumen_core::encoding::{self, Container, Outcome, Place, Rewrite, keep_unknow
 use tumen_core::table::{CollectionId, Row};
 
 use super::items::{ItemTooLong, checked_row};
-use crate::worker::stored::Reading;
+use crate::stored_state::Reading;
 
 /// Length of the items that are remembered for one handler, in bytes.
 const SEEN_LEN_MAX: usize = 16 << 20;

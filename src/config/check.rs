@@ -32,7 +32,7 @@ impl Config {
         if let Err(why) = self.check_arbiter(self.arbiter.is_some()) {
             refuse("arbiter", why);
         }
-        if let Err(why) = crate::arbiter::from_config(self) {
+        if let Err(why) = self.open_arbiter() {
             // Only a pod has the credentials for a Lease, and its file is checked before the pod exists.
             if self.arbiter.as_ref().is_some_and(|url| url.show().starts_with("kubernetes:")) {
                 warnings.push(format!("on this machine a node would not start: {why}"));

@@ -14,11 +14,10 @@ use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{MessageId, Reply};
 
 use crate::error::{Error, Result};
+use crate::message::{KeyedContent, NamedMessage, named_body};
 use crate::node::{
-    Address, Forms, KeyedContent, Node, Payload, ReplicaRead, ReplyBody, call_instead, is_unknown_type,
-    with_message_name,
+    Address, Forms, Node, Payload, ReplicaRead, ReplyBody, call_instead, is_unknown_type, with_message_name,
 };
-use crate::worker::{NamedMessage, named_body};
 
 /// The key of an entity, and the node through which to reach it.
 #[derive(Clone)]

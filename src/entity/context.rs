@@ -9,22 +9,21 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select};
 use tumen_actors::entities::EntityScope;
-use tumen_core::NodeName;
-use tumen_core::encoding;
 use tumen_core::entities::{Reminder, ReminderError};
+use tumen_core::names::FencingToken;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::{NodeName, encoding};
 
 use super::entity_ref::EntityRef;
 use super::schedules;
 use super::traits::{Entity, EntityHandler};
 use crate::error::{Error, Result};
-use crate::methods::AnyHandler;
+use crate::message::{AnyHandler, Message, encode_named, reply_to, unreadable_message};
 use crate::node::{Node, OwnNode};
 use crate::tasks::task_methods;
 use crate::timers::{Schedule, Timers, timer_methods};
-use crate::worker::{Message, encode_named, reply_to, unreadable_message};
 
 /// Handles a message of one type.
 pub(super) type RunHandler<E> =
@@ -101,7 +100,7 @@ impl<E: Entity> EntityContext<E> {
     }
 
     /// Returns a fencing token that fits a `BIGINT`. Unlike [`Self::fence`], it also rises in a cluster that replaces this one.
-    pub fn fencing_token(&self) -> crate::names::FencingToken {
+    pub fn fencing_token(&self) -> FencingToken {
         self.node_handle().runtime().worker_table().fencing_token(self.fence())
     }
 

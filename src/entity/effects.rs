@@ -18,7 +18,6 @@ use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tumen_actors::entities::{AttemptInfo, EffectError, EffectKind, EffectType};
-use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::entities::mail::effect::{self, EffectPolicy, History};
 use tumen_core::entities::mail::requests::Posted;
@@ -27,13 +26,15 @@ use tumen_core::partitions::refusal::{is_final, readable};
 use tumen_core::partitions::request::{CallError, MessageId};
 
 pub use self::cancelling::{CancelEffects, CancelledEffects};
-pub use self::context::{EffectContext, EffectId};
+pub use self::context::EffectContext;
 use super::registration_error::RegistrationError;
 use super::{Entity, EntityContext, EntityMethods};
 use crate::error::{Error, Result, TypedError};
+use crate::message::Message;
 use crate::methods::errors::MethodError;
-use crate::node::{Application, Node, NodeCell};
-use crate::worker::Message;
+pub use crate::node::letters::effect_id::EffectId;
+use crate::node::letters::effects::all_control_effects;
+use crate::node::{Application, NodeCell};
 
 /// The parameters of an effect.
 pub trait Effect: Serialize + DeserializeOwned + Send + 'static {
@@ -108,11 +109,6 @@ impl<E: Entity> Effects<'_, E> {
         }
         Ok(())
     }
-}
-
-/// Returns whether every possible primary counts attempts, and obeys cancellations and holds.
-pub(crate) fn all_control_effects(node: &Node) -> bool {
-    node.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::EffectControl))
 }
 
 #[derive(Serialize, Deserialize)]

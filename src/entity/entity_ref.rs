@@ -13,8 +13,8 @@ use tumen_core::partitions::request::MessageId;
 use super::address::EntityAddress;
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::Result;
+use crate::message::Message;
 use crate::node::{Node, ReplicaRead, read_named_reply};
-use crate::worker::Message;
 
 /// A reference to the entity of the kind `E` with one key, on whichever node it runs. To pass it in a message, send its key.
 /// See the [module](mod@crate::entity) for an example.

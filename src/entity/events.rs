@@ -11,8 +11,9 @@ use super::entity_ref::EntityRef;
 use super::traits::{Entity, EntityAsyncQuery};
 use crate::error::{Error, Result};
 use crate::json::{JsonError, untyped};
+use crate::message::{Message, decode, named_body};
+use crate::node::entity_events::Watched;
 use crate::node::{ReplyBody, read_named_reply};
-use crate::worker::{Message, decode, named_body};
 
 /// An entity that tells readers about its changes. [`EntityContext::emit`] adds an event, and [`EntityRef::watch`] reads them.
 #[diagnostic::on_unimplemented(
@@ -25,24 +26,6 @@ pub trait EntityEvents: Entity {
 
     /// Number of its last events that each entity keeps for readers that are late. Default: 1,024.
     const EVENTS_KEPT: u32 = 1024;
-}
-
-/// An item of [`EntityRef::watch`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Watched<T> {
-    /// The next event.
-    Event {
-        /// Its id. Watch from there to continue after it.
-        id: EventId,
-        /// The event.
-        event: T,
-    },
-    /// The events after the last one aren't there: the entity keeps only newer ones, or it was deleted or restored from a backup.
-    /// The stream goes on with the oldest event that it has. To be exact again, begin anew with [`EntityRef::query_for_watch`].
-    Missed {
-        /// The place before that event.
-        id: EventId,
-    },
 }
 
 impl<E: EntityEvents> EntityContext<E> {

@@ -24,21 +24,19 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use super::context::{EntityContext, RunHandler, handler_of, read_message};
 use super::effects::{self, Effect};
 use super::events::{EntityEvents, event_as_json};
+use super::indexes::{Declared, check_declarations};
 use super::registration_error::RegistrationError;
 use super::schedules;
 use super::sending::Returned;
 use super::state::{self, Surplus, state_as_json};
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
-use crate::index::{Declared, Index, IndexValue, check_declarations};
-use crate::json::{JsonEvents, JsonRoute, Receiver, WriteState, describe_route};
-use crate::methods::AnyHandler;
+use crate::json::{JsonEvents, JsonRoute, Receiver, WriteState};
+use crate::message::table::{MessageTable, SameName, SortedMessages, find_message, names_of, rejected};
+use crate::message::{AnyHandler, Message, encode_named, reply_to};
+use crate::methods::describe_route;
 use crate::node::{Application, NodeCell};
 use crate::timers::Timers;
-use crate::worker::message_table::{
-    MessageTable, SameName, SortedMessages, find_message, names_of, rejected,
-};
-use crate::worker::{Message, encode_named, reply_to};
 
 const WAITING_QUERY: &str =
     "a query may await only the collections of its entity; use a handler for calls and timers";
@@ -78,7 +76,7 @@ pub struct EntityHandlers<E> {
     routes: Vec<JsonRoute>,
     events: Option<JsonEvents>,
     effects: Vec<fn(NodeCell) -> EffectKind>,
-    indexes: Vec<Declared<E>>,
+    pub(crate) indexes: Vec<Declared<E>>,
     entity: PhantomData<fn(&mut E)>,
 }
 
@@ -127,13 +125,6 @@ impl<E: Entity> EntityHandlers<E> {
     }
 
     describe_route!(E);
-
-    /// Registers an index.
-    #[must_use]
-    pub fn index<V: IndexValue>(mut self, index: Index<E, V>) -> Self {
-        self.indexes.push(index.declare());
-        self
-    }
 
     /// Registers an effect. Only for the macro.
     #[doc(hidden)]

@@ -11,8 +11,8 @@ use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
 use super::entity_ref::EntityRef;
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
+use crate::message::Message;
 use crate::node::ReplicaRead;
-use crate::worker::Message;
 
 /// An entity whose messages are methods. Only [`#[tumen::entity]`](macro@crate::entity) implements this trait.
 #[diagnostic::on_unimplemented(

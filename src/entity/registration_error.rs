@@ -3,7 +3,7 @@
 use tumen_core::Kind;
 use tumen_core::ids::NameError;
 
-use crate::index::DeclarationError;
+use super::indexes::DeclarationError;
 
 /// Why a kind of entity can't be registered. The node does not start.
 #[derive(Debug, thiserror::Error)]

@@ -16,9 +16,9 @@ use tumen_core::partitions::request::MessageId;
 use super::context::EntityContext;
 use super::traits::{Entity, EntityHandler};
 use crate::error::{Error, Result};
+use crate::message::{Message, encode_named};
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{Deliver, Deliveries, deliveries};
-use crate::worker::{Message, encode_named};
 
 /// The beginning of each stored name. Plain reminders can't have it.
 pub(super) const PREFIX: &str = "tumen.schedule/";

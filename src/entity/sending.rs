@@ -16,8 +16,8 @@ use super::context::EntityContext;
 use super::entity_ref::EntityRef;
 use super::traits::{Entity, EntityHandler};
 use crate::error::{Error, Result, TypedError};
-use crate::node::{KeyedContent, Node};
-use crate::worker::{Message, NamedMessage, named_body};
+use crate::message::{KeyedContent, Message, NamedMessage, named_body};
+use crate::node::Node;
 
 /// A message that entities of the kind `E` handle. It holds wherever `E` implements [`EntityHandler`].
 #[diagnostic::on_unimplemented(

@@ -17,12 +17,11 @@ use tumen_core::table::CollectionId;
 
 use super::traits::Entity;
 use crate::collections::binding::{self, Saving};
+use crate::collections::entity_copy::EntityCopy;
 use crate::collections::unknown::{ChangedItems, SeenItems};
 use crate::error::Error;
 use crate::json::untyped;
-use crate::node::entity_copies::EntityCopy;
-use crate::worker::StoredState;
-use crate::worker::stored::{Reading, decode_state};
+use crate::stored_state::{Reading, StoredState, decode_state};
 
 /// A longer state is compared with its type's reading of it only if the reader has noticed something unknown. The comparison
 /// also finds the values that hand-written code reads as others.

@@ -10,7 +10,9 @@ use super::context::EntityContext;
 use super::handlers::EntityHandlers;
 use super::sending::Returned;
 use crate::error::{Error, Result};
-use crate::worker::{Message, StoredState};
+use crate::message::Message;
+use crate::stored_state::StoredState;
+use crate::tasks::{Answers, AsEntity, Handles};
 
 /// A kind of entity. The cluster has one for each key, and stores its state on all replicas of the key's partition.
 ///
@@ -188,3 +190,7 @@ impl<E: EntityQuery<M>, M: Message> EntityAsyncQuery<M> for E {
         std::future::ready(self.query(message))
     }
 }
+
+impl<M: Message, E: EntityHandler<M>> Handles<M, AsEntity> for E {}
+
+impl<M: Message, E: EntityAsyncQuery<M>> Answers<M, AsEntity> for E {}

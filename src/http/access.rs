@@ -16,8 +16,8 @@ use tumen_actors::call_chain;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
 
-use super::indexes;
 use super::messages::{segment, sending_delay};
+use super::{HttpOptions, indexes};
 use crate::error::{Error, Result};
 use crate::json::{JsonRoute, Receiver};
 use crate::node::Node;
@@ -213,7 +213,7 @@ impl Access {
     /// Runs the hook.
     pub(super) async fn decide(self) -> Result<bool> {
         let node = self.node.clone();
-        let Some(hook) = &node.json().access.hook else { return Ok(false) };
+        let Some(hook) = &HttpOptions::of(&node).access.hook else { return Ok(false) };
         let name = ActorName::new(Role::Callback, "authorize", "");
         let watched = node.runtime().lease_guard().overseer().watch(name, Supervision::new());
         let decision = pin!(async { hook(self).await });

@@ -7,8 +7,8 @@ use axum::extract::{ConnectInfo, Request};
 use axum::middleware::Next;
 use axum::response::Response;
 
-use super::role::Role;
 use crate::audit;
+use crate::node::token_role::Role;
 
 /// Identity of a client, as far as it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

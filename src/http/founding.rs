@@ -1,13 +1,8 @@
 //! `POST /cluster/found` and `/cluster/rejoin`: decisions that a node must leave to an operator.
 
-use std::collections::BTreeMap;
-
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use tumen_actors::node::Runtime;
-use tumen_core::ClusterName;
-use tumen_core::cluster::health::Status;
 
 use super::app::AppState;
 use super::error_response::ErrorResponse;
@@ -36,24 +31,4 @@ fn respond(
         return Ok(Json(shapes::GivenUp { changed }));
     }
     Err(ErrorResponse::new(StatusCode::CONFLICT, code, otherwise))
-}
-
-/// Returns a reason for the health report if this node knows another cluster with the same name. The message says how to
-/// resolve the conflict.
-pub(crate) fn two_clusters(runtime: &Runtime, name: &ClusterName) -> Option<shapes::HealthReason> {
-    let rival = runtime.rival()?;
-    let message = format!(
-        "there are two clusters named {}: {} here, and {} at {}. Both may contain data that is in use, so neither is removed \
-         automatically. Choose the one to keep, and run `tumen cluster rejoin --http http://HOST:PORT` for each node of the other: \
-         these nodes drop their data and join the first one",
-        name, rival.ours, rival.theirs, rival.address
-    );
-    Some(shapes::HealthReason {
-        code: "two_clusters".into(),
-        status: Status::Critical,
-        message,
-        node: None,
-        partition: None,
-        numbers: BTreeMap::new(),
-    })
 }

@@ -30,11 +30,11 @@ pub(super) use self::found_entities::AdmittedByHook;
 use self::wrong_tokens::{LONG_TOKEN_LEN, WINDOW, WRONG_MAX, WrongTokens};
 use super::audit_layer::{self, ClientIdentity, Encrypted};
 use super::console::files::console_file;
-use super::content;
 use super::error_response::ErrorResponse;
-use super::parameters;
-use super::role::{MayChange, Role, required_roles};
+use super::role::{MayChange, required_roles};
+use super::{HttpOptions, content, parameters};
 use crate::audit;
+use crate::node::token_role::Role;
 use crate::node::{Node, Secrets};
 use crate::text::BYTE_ORDER_MARK;
 
@@ -60,7 +60,7 @@ const LOGGED_EVERY: Duration = Duration::from_secs(10);
 pub(super) struct Guard {
     secrets: Secrets,
     port: Port,
-    has_hook: bool,
+    pub(super) has_hook: bool,
     wrong_tokens: Arc<Mutex<WrongTokens>>,
     /// The counts of the routes on which the hook decides. Users' expired tokens arrive there, and lock no other route.
     wrong_under_hook: Arc<Mutex<WrongTokens>>,
@@ -82,7 +82,7 @@ enum Port {
 impl Guard {
     /// Creates the guard of a node's own port.
     pub(super) fn of(node: &Node) -> Self {
-        let has_hook = node.json().access.hook.is_some();
+        let has_hook = HttpOptions::of(node).access.hook.is_some();
         if has_hook && node.secrets().tokens(Role::Operate).is_none() {
             tracing::warn!(
                 "node has an authorize hook but no HTTP token, the command, the dashboard and metrics are closed until it has one"
@@ -95,7 +95,7 @@ impl Guard {
 
     /// Creates the guard of a node's routes in a server of the application.
     pub(super) fn in_own_server(node: &Node) -> Self {
-        let has_hook = node.json().access.hook.is_some();
+        let has_hook = HttpOptions::of(node).access.hook.is_some();
         let is_deployed = !node.config().listen.0.is_loopback();
         Self::new(node.secrets().clone(), Port::Application { is_deployed }).with_hook(has_hook)
     }

@@ -5,16 +5,15 @@ use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use tumen_core::GroupId;
-use tumen_core::cluster::health::{About, Assessment, NodeHealth, PartitionHealth, Reason, Status};
+use tumen_core::cluster::health::{About, Assessment, NodeHealth, PartitionHealth, Status};
 use tumen_core::cluster::local_view::LocalView;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::sorting::CollectOrdered;
 
 use super::app::AppState;
 use super::error_response::ErrorResponse;
-use super::founding;
 use super::shapes;
-use super::transfers::partition_name;
+use crate::node::health::{reason_shape, two_clusters};
+use crate::node::partition::partition_name;
 
 pub(super) async fn cluster(State(app): State<AppState>) -> Json<shapes::ClusterHealth> {
     let (health, ago) = app.node.cluster().last_health();
@@ -22,7 +21,7 @@ pub(super) async fn cluster(State(app): State<AppState>) -> Json<shapes::Cluster
     let millis = |time: std::time::Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let interval_ms = millis(app.node.runtime().health().interval());
     let mut shape = cluster_shape(snapshot.as_deref(), &health, millis(ago), interval_ms);
-    if let Some(reason) = founding::two_clusters(app.node.runtime(), &app.node.config().cluster) {
+    if let Some(reason) = two_clusters(app.node.runtime(), &app.node.config().cluster) {
         shape.status = shape.status.max(reason.status);
         // This reason comes first, because it is the most urgent one.
         shape.reasons.insert(0, reason);
@@ -108,18 +107,6 @@ fn cluster_shape(
 
 fn tally(status: Status, [healthy, degraded, critical]: [u64; 3]) -> shapes::HealthTally {
     shapes::HealthTally { status, total: healthy + degraded + critical, healthy, degraded, critical }
-}
-
-/// Converts a reason with its numbers.
-pub(crate) fn reason_shape(snapshot: Option<&Snapshot>, reason: &Reason) -> shapes::HealthReason {
-    shapes::HealthReason {
-        code: reason.code().to_owned(),
-        status: reason.status(),
-        message: reason.to_string(),
-        node: reason.node().map(ToString::to_string),
-        partition: reason.partition().map(|partition| partition_name(snapshot, partition)),
-        numbers: reason.numbers().into_iter().map(|(name, number)| (name.to_owned(), number)).collect_map(),
-    }
 }
 
 fn node_shape(view: Option<LocalView<'_>>, node: &NodeHealth) -> shapes::NodeHealth {

@@ -12,16 +12,17 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
-use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG};
-use axum::http::header::{HeaderMap, HeaderName, HeaderValue, IF_NONE_MATCH, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, HeaderMap, HeaderName, HeaderValue,
+    IF_NONE_MATCH, X_CONTENT_TYPE_OPTIONS,
+};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use percent_encoding::percent_decode;
 use tokio::sync::OwnedSemaphorePermit;
-use tumen_actors::partitions::router::key_of_client;
-use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
+use tumen_actors::partitions::router::{CallOptions, IdempotencyKey, key_of_client};
 use tumen_core::Epoch;
 
 use super::app::AppState;
@@ -29,10 +30,13 @@ use super::body_buffer::BodyBuffer;
 use super::condition::Condition;
 use super::error_response::ErrorResponse;
 use super::responses;
-use crate::kv::{CONTENT_TYPE_DEFAULT, CONTENT_TYPE_LEN_MAX, VALUE_LEN_MAX};
-use crate::kv::{CompareAndSet, Compared, Delete, Get, Kept, Kv, Precondition, Put, Stored, Value};
+use crate::message::check_key;
 use crate::node::WithPosition;
-use crate::worker::{Worker, check_key};
+use crate::worker::Worker;
+use crate::worker::kv::{
+    CONTENT_TYPE_DEFAULT, CONTENT_TYPE_LEN_MAX, CompareAndSet, Compared, Delete, Get, Kept, Kv, Precondition,
+    Put, Stored, VALUE_LEN_MAX, Value,
+};
 
 /// Path before the key.
 const PREFIX: &str = "/kv/";

@@ -9,8 +9,8 @@ use super::app::{AppState, no_snapshot};
 use super::error_response::ErrorResponse;
 use super::responses;
 use super::shapes::{LossPreview, LossReport, PartitionIds};
-use super::transfers::partition_name;
 use crate::node::Partition;
+use crate::node::partition::partition_name;
 
 pub(super) async fn list(State(app): State<AppState>) -> Result<Json<PartitionIds>, ErrorResponse> {
     Ok(ids(&app, &app.node.admin().partitions_with_losses().await?))

@@ -26,9 +26,9 @@ use super::{child_messages, kv};
 use crate::entity::check_understood;
 use crate::error::Error;
 use crate::json::{JsonRoute, Receiver};
+use crate::message::check_key;
 use crate::node::{Address, Forms, Payload, call_instead, is_unknown_type, with_message_name};
 use crate::text;
-use crate::worker::check_key;
 
 pub(super) async fn call(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
     answer(&app, request).await

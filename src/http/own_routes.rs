@@ -23,11 +23,11 @@ use tokio_util::sync::CancellationToken;
 use super::console::files::{self, console_file};
 use super::error_response::ErrorResponse;
 use super::guard::{self, Guard};
-use super::role::Role;
 use super::routes::unknown_route;
 use super::{measuring, openapi};
 use crate::error::{Error, Result};
 use crate::node::Node;
+use crate::node::token_role::Role;
 
 /// The routes that an application has added to its builder.
 #[derive(Clone, Debug)]

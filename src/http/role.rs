@@ -1,44 +1,10 @@
-//! The roles of HTTP tokens, and the roles that each of tumen's routes needs.
+//! The roles that each of tumen's routes needs.
 
 use axum::http::{Method, Uri};
 
 use super::messages::borrow_segment;
 use crate::json::JsonRoute;
-
-/// The permissions of an HTTP token.
-///
-/// ```text
-///  Client ─┬─▶ Write ─▶ Operate        each role includes those to its left
-///  Read ───┘
-/// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Role {
-    /// Sends messages and queries to entities, and watches their events. It reads no states and no keys.
-    Client,
-    /// Sends every `GET` request, and queries.
-    Read,
-    /// Also writes keys, publishes, and sends all messages.
-    Write,
-    /// Does everything.
-    Operate,
-}
-
-impl Role {
-    /// Returns whether this role permits everything that `other` does.
-    pub fn includes(self, other: Self) -> bool {
-        self == other || self == Self::Operate || (self == Self::Write && other != Self::Operate)
-    }
-
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Client => "client",
-            Self::Read => "read",
-            Self::Write => "write",
-            Self::Operate => "operate",
-        }
-    }
-}
+use crate::node::token_role::Role;
 
 /// Marks a query whose client may also call handlers. During a deploy the same method can be a handler on the primary.
 #[derive(Clone, Copy)]

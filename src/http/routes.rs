@@ -13,55 +13,24 @@ use serde::{Deserialize, Serialize};
 use tumen_core::GroupId;
 use tumen_core::partitions::replication::State as PartitionState;
 
-use super::actors;
 use super::app::{AppState, no_member, no_snapshot, node_name};
-use super::backup;
-use super::caveats;
-use super::children;
-use super::cluster_config;
-use super::console;
-use super::draining;
-use super::entities;
-use super::entity_events;
 use super::error_response::ErrorResponse;
-use super::events;
-use super::exchange;
-use super::founding;
 use super::guard::{Guard, cors, guard};
 use super::handlers::{delete, get, post, put};
-use super::health;
-use super::indexes;
-use super::kv;
-use super::letters;
-use super::losses;
-use super::measuring;
-use super::messages;
-use super::meta;
-use super::metrics;
-use super::openapi;
-use super::process;
-use super::purge;
-use super::recovery;
-use super::registry;
 use super::responses::{self, count, tagged_by_content, tagged_by_view};
-use super::restore;
-use super::seeds;
-use super::set_aside;
-use super::settings;
-use super::shapes;
-use super::shards;
-use super::state;
-use super::storage;
-use super::stored_entities;
-use super::transfers;
-use super::upgrade;
+use super::{
+    HttpOptions, actors, backup, caveats, children, cluster_config, console, draining, entities,
+    entity_events, events, exchange, founding, health, indexes, kv, letters, losses, measuring, messages,
+    meta, metrics, openapi, process, purge, recovery, registry, restore, seeds, set_aside, settings, shapes,
+    shards, state, storage, stored_entities, transfers, upgrade,
+};
 use crate::json::Receiver;
+use crate::message::check_key;
 use crate::node::{Partition, PartitionStats};
-use crate::worker::check_key;
 
 /// Creates the router of a node's port: tumen's routes, then those of the application.
 pub(super) fn routes(app: AppState, access_guard: Guard) -> Router {
-    let own = app.node.own_routes().router(&app.node, &access_guard, &app.stopping);
+    let own = HttpOptions::of(&app.node).own_routes.router(&app.node, &access_guard, &app.stopping);
     let routes = built_in(app, access_guard);
     match own {
         Some(own) => routes.fallback_service(own),
@@ -219,7 +188,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .layer(from_fn(measuring::trace))
         .layer(from_fn_with_state((access_guard, node.clone()), guard));
 
-    if !node.json().access.origins.is_empty() {
+    if !HttpOptions::of(node).access.origins.is_empty() {
         routes = routes.layer(from_fn_with_state(node.clone(), cors));
     }
     routes.layer(from_fn_with_state(Arc::clone(&app.durations), measuring::time)).with_state(app)

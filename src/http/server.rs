@@ -41,7 +41,7 @@ use super::error_response::ErrorResponse;
 use super::head_timer::HeadTimer;
 use super::shortcut::Shortcut;
 use super::socket::{Closer, Socket, Stream};
-use crate::node::Node;
+use crate::node::{Node, Server};
 
 /// Delay before the next connection is accepted after an error, for example if the process has too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -104,15 +104,6 @@ impl Limits {
     }
 }
 
-/// A running server.
-#[derive(Debug)]
-pub(crate) struct Server {
-    address: SocketAddr,
-    stopping: CancellationToken,
-    tasks: TaskTracker,
-    abort: CancellationToken,
-}
-
 impl Server {
     /// Serves these routes to all clients. Streams without an end must end when `stopping` is cancelled.
     ///
@@ -149,28 +140,6 @@ impl Server {
         };
         server.tasks.spawn(acceptor.accept(listener));
         Ok(server)
-    }
-
-    /// Returns the address on which the server listens.
-    pub(crate) const fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Accepts no further requests and waits for those under way. After `within`, closes their connections.
-    pub(crate) async fn stop(&self, within: Duration) {
-        self.stopping.cancel();
-        self.tasks.close();
-        if tokio::time::timeout(within, self.tasks.wait()).await.is_err() {
-            self.abort.cancel();
-            self.tasks.wait().await;
-        }
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.stopping.cancel();
-        self.abort.cancel();
     }
 }
 

@@ -12,7 +12,8 @@ use super::app::{AppState, no_snapshot, node_name};
 use super::backup::flag;
 use super::error_response::ErrorResponse;
 use super::messages::segment;
-use super::shapes::{SetAsideList, SetAsideRemoval};
+use super::shapes::SetAsideList;
+use crate::reports::set_aside::SetAsideRemoval;
 
 pub(super) async fn list(State(app): State<AppState>) -> Json<SetAsideList> {
     Json(app.node.inquiries().set_aside.list().await)

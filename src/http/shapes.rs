@@ -4,7 +4,6 @@
 //! with a newer node. No type here rejects unknown fields.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use tumen_core::GroupId;
@@ -16,54 +15,51 @@ mod backup;
 mod catching_up;
 mod configuration;
 mod draining;
-mod events;
 mod exchange;
 mod format;
-mod health;
 mod losses;
 mod messages;
 mod names;
 mod process;
-mod purge;
 mod recovery;
 mod seeds;
-mod set_aside;
 mod settings;
 mod shards;
-mod storage;
-mod views;
 
 /// Response to `POST /children/{name}/echo`, sent by a child of the built-in kind `echo`.
 pub use crate::names::echo::Echoed;
+pub use crate::reports::cluster::{Cluster, Node};
+pub use crate::reports::error::{Error, ErrorBody};
+pub use crate::reports::events::{Event, Rejoined};
+pub use crate::reports::gaps::{Gaps, MissingData};
+pub use crate::reports::health::{
+    BalanceHealth, ClusterHealth, HealthReason, HealthTally, LagHealth, NodeHealth, NodesHealth,
+    PartitionHealth, PartitionsHealth, ReplicaHealth,
+};
+pub use crate::reports::losses::{FoundReplica, LossPreview, LossState};
+pub use crate::reports::purge::{ClusterPurge, NodePurge};
+pub use crate::reports::set_aside::{SetAside, SetAsideList};
+pub use crate::reports::storage::{ClusterStorage, NodeStorage, ResourceRoom};
+pub use crate::reports::views::{NodeView, NodeViews};
 pub use actors::{ActorRestarted, TroubledActors};
 pub use backup::{
-    BackupContents, BackupCut, BackupKind, BeginRestore, Cleared, EndOfRecords, Gaps, KeptByKind,
-    MissingData, RestoreStage, RestoreStatus, RestoreSupport, Restored, UnfinishedRestore, UnregisteredKinds,
+    BackupContents, BackupCut, BackupKind, BeginRestore, Cleared, EndOfRecords, KeptByKind, RestoreStage,
+    RestoreStatus, RestoreSupport, Restored, UnfinishedRestore, UnregisteredKinds,
 };
 pub use catching_up::{CatchingUp, NodeCatchUp};
 pub use configuration::{ConfigEntries, ConfigEntry, ConfigNews, ConfigWritten};
 pub use draining::{Departed, DrainProgress, OrderDrain, SetWeight, Undrained, WeightSet};
-pub use events::{Event, Rejoined};
 pub use exchange::{Group, GroupMember, GroupMembers, Groups, Said, Topic, Topics};
 pub use format::{ClusterFormat, ClusterUpgraded};
-pub use health::{
-    BalanceHealth, ClusterHealth, HealthReason, HealthTally, LagHealth, NodeHealth, NodesHealth,
-    PartitionHealth, PartitionsHealth, ReplicaHealth,
-};
-pub use losses::{FoundReplica, LossPreview, LossReport, LossState, PartitionIds};
+pub use losses::{LossReport, PartitionIds};
 pub use messages::UndeliveredMessages;
 pub use names::{
     AllMeta, Child, Children, Meta, Moving, Registered, RegisteredWorker, Registry, StartChild, Workers,
 };
 pub use process::{LogLevel, Reloaded, SetLogLevel};
-pub use purge::{ClusterPurge, NodePurge};
 pub use seeds::{Seeds, UnreachedSeed};
-pub(crate) use set_aside::SetAsideRemoval;
-pub use set_aside::{SetAside, SetAsideList};
 pub use settings::{ClusterLease, ClusterSetting, ClusterSettingChanged, ClusterSettings, SetClusterSetting};
 pub use shards::{ShardSets, ShardsPurged};
-pub use storage::{ClusterStorage, NodeStorage, ResourceRoom};
-pub use views::{NodeView, NodeViews};
 
 /// Response to `GET /ledger`: the results of all requests that partitions on the answering node have received since it
 /// started, including requests of client sessions. `sent = answered + rejected + expired + open`, in total and for each
@@ -207,52 +203,6 @@ pub struct PartitionStats {
     pub partitions_per_node: BTreeMap<String, u32>,
     /// Number of partitions of which each node holds a replica without being the primary.
     pub replicas_per_node: BTreeMap<String, u32>,
-}
-
-/// Response to `GET /cluster`: the cluster as the answering node knows it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cluster {
-    /// Name of the cluster. All its nodes are configured with it.
-    pub name: String,
-    /// Random identity of the cluster, 16 hexadecimal digits. It distinguishes two clusters with the same name. `null`
-    /// before the first snapshot.
-    pub id: Option<String>,
-    /// Version of the newest snapshot that the answering node knows. 0 before the first snapshot.
-    pub version: u64,
-    /// Term of the leader that the answering node follows.
-    pub term: u64,
-    /// Name of the leader. `null` if there is none.
-    pub leader: Option<String>,
-    /// Durability mode, which defines what the acknowledgement of a write guarantees: `async`, `sync` or `strong`.
-    pub mode: String,
-    /// The nodes, ordered by the bytes of their names.
-    pub nodes: Vec<Node>,
-}
-
-/// A node of a [`Cluster`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
-    /// Name of the node. It survives restarts.
-    pub name: String,
-    /// State of the node: `up`, `silent`, `leaving`, `away`, `lost`, or `joining` before it is a committed member. The state is
-    /// `unreachable` if the answering node is cut off from the majority of the voters and from this node. It is `restarted`
-    /// if a new process of the node runs, which the leader has not admitted yet.
-    pub state: String,
-    /// `true` if the node is a voter, as last reported by the leader.
-    pub votes: bool,
-    /// Boot id, which identifies one process run of the node. In hexadecimal, because many readers would lose digits of a
-    /// JSON number.
-    pub boot: String,
-    /// Address of its cluster port, as `host:port`.
-    pub address: String,
-    /// Address of its HTTP interface, as `host:port`. `null` if it has none.
-    pub http: Option<String>,
-    /// Its failure domain. `null` if none is configured.
-    pub zone: Option<String>,
-    /// Its share of the partitions, relative to the weights of the other nodes.
-    pub weight: u32,
-    /// Kinds of worker that it hosts, sorted.
-    pub services: Vec<String>,
 }
 
 /// Part of the response to `GET /cluster`, beside the fields of [`Cluster`].
@@ -467,42 +417,6 @@ pub struct Ready {
 pub struct GivenUp {
     /// Always `true`.
     pub changed: bool,
-}
-
-/// Body of every error response.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ErrorBody {
-    /// The error.
-    pub error: Error,
-}
-
-/// Error of a request. It says whether anything changed, and the message says what to do.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Error {
-    /// Code for programs, such as `no_quorum`, `not_found` or `not_ready`.
-    pub code: String,
-    /// Message for people: what happened and what to do next.
-    pub message: String,
-    /// `true` if the request changed anything. `null` if the node cannot know.
-    pub changed: Option<bool>,
-}
-
-impl ErrorBody {
-    /// Creates the error of a request that changed nothing.
-    pub fn unchanged(code: &str, message: impl Into<String>) -> Self {
-        Self { error: Error { code: code.to_owned(), message: message.into(), changed: Some(false) } }
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let changed = match self.changed {
-            Some(false) => "nothing was changed",
-            Some(true) => "something was changed",
-            None => "it is unknown whether anything was changed",
-        };
-        write!(f, "{}: {} ({changed})", self.code, self.message)
-    }
 }
 
 #[cfg(test)]

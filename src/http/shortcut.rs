@@ -33,7 +33,7 @@ impl Shortcut {
             && request.method() == Method::POST
             && request.uri().query().is_none()
             && !request.headers().contains_key(ORIGIN)
-            && self.app.node.json().access.hook.is_none()
+            && !self.guard.has_hook
             && !trace::is_enabled()
     }
 

@@ -13,9 +13,9 @@ use super::json_body::{self, Parser};
 use super::kv::percent_decoded;
 use super::shapes::{Gaps, Import};
 use crate::error::Error;
-use crate::kv::Kv;
 use crate::state::{ClusterState, FailedImport, Imported, KvState, user_partition};
 use crate::worker::Worker;
+use crate::worker::kv::Kv;
 
 /// Maximum length of a part in bytes. A value of the maximum length fits as hexadecimal digits.
 const PIECE_LEN_MAX: usize = 12 << 20;

@@ -5,7 +5,6 @@ use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use serde::Serialize;
-use tumen_core::PartitionId;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::partitions::replica_check::{CopyReport, PartitionReport};
 use tumen_core::partitions::transfers::messages::Shown;
@@ -14,6 +13,7 @@ use tumen_core::partitions::transfers::progress::CatchUp;
 use super::app::{AppState, no_snapshot};
 use super::error_response::ErrorResponse;
 use super::shapes;
+use crate::node::partition::partition_name;
 use crate::node::{Partition, ReplicaComparison};
 
 /// Response to `GET /moves`.
@@ -50,11 +50,6 @@ pub(super) async fn push(
     let snapshot = app.node.snapshot().ok_or_else(no_snapshot)?;
     let partition = Partition::named(&*snapshot, &id)?;
     Ok(Json(comparison_shape(Some(&snapshot), app.node.admin().push_partition(partition.id).await?)))
-}
-
-/// Returns the name of a partition.
-pub(super) fn partition_name(snapshot: Option<&Snapshot>, partition: PartitionId) -> String {
-    snapshot.map_or_else(|| partition.to_string(), |snapshot| snapshot.name_of(partition))
 }
 
 fn transfer_shape(snapshot: Option<&Snapshot>, transfer: &Shown) -> shapes::Copying {

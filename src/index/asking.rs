@@ -20,9 +20,10 @@ use tumen_core::entities::requests::{Envelope, QUERY};
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, Reply};
 
+use super::Cursor;
 use super::lookup::Request;
-use super::{Cursor, split_value};
 use crate::error::{Error, Result};
+use crate::index_values::rows::split_value;
 use crate::node::{is_unknown_type, with_message_name};
 
 /// Maximum length of the encoded replies on one page, in bytes. A longer reply gets a page of its own.

@@ -3,14 +3,13 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use tumen_actors::entities::{self, IndexError};
+use tumen_actors::entities::IndexError;
 use tumen_actors::supervision::{Panic, catch_panic};
-use tumen_core::Kind;
 use tumen_core::entities::index::fingerprint;
-use tumen_core::ids::NameError;
 
-use super::{INDEXES_MAX, IndexInfo, IndexValue, IndexValues, Lookup, Match};
-use crate::entity::Entity;
+use super::{IndexInfo, IndexValue, IndexValues, Lookup, Match};
+use crate::entity::indexes::Declared;
+use crate::entity::{Entity, EntityHandlers};
 use crate::node::Node;
 
 /// An index of the entity `E` with values of the type `V`. `#[index]` writes one for you.
@@ -53,15 +52,6 @@ pub struct Values<V> {
     encoded: Vec<Vec<u8>>,
     value: PhantomData<fn(V)>,
 }
-
-/// An index without the type of its values.
-pub(crate) struct Declared<E> {
-    pub(crate) info: IndexInfo,
-    pub(crate) values_of: ValuesOf<E>,
-}
-
-/// Takes a state and its key.
-type ValuesOf<E> = Box<dyn Fn(&E, &str) -> entities::IndexValues + Send + Sync>;
 
 impl<E: Entity, V: IndexValue> Index<E, V> {
     /// Declares an index with a [pure function](super#the-function). Its name has 1 to 128 letters, digits and `._-@:`.
@@ -144,38 +134,6 @@ impl<V> Values<V> {
     }
 }
 
-/// A mistake in the indexes of a kind. The node does not start.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum DeclarationError {
-    #[error("{kind} has {count} indexes, and at most {INDEXES_MAX} are allowed")]
-    TooMany { kind: &'static str, count: usize },
-    #[error("the index {name:?} of {kind} has an invalid name: {why}")]
-    InvalidName { kind: &'static str, name: &'static str, why: NameError },
-    #[error("{kind} has two indexes with the name {name:?}: rename one of them")]
-    SameName { kind: &'static str, name: &'static str },
-    #[error(
-        "the indexes {first:?} and {name:?} of {kind} are the same one by their `was`: remove one of them"
-    )]
-    SameIndex { kind: &'static str, first: &'static str, name: &'static str },
-}
-
-/// Returns the mistake in the indexes of a kind.
-pub(crate) fn check_declarations(kind: &'static str, indexes: &[IndexInfo]) -> Result<(), DeclarationError> {
-    if indexes.len() > INDEXES_MAX {
-        return Err(DeclarationError::TooMany { kind, count: indexes.len() });
-    }
-    for (at, &IndexInfo { name, fingerprint, .. }) in indexes.iter().enumerate() {
-        Kind::new(name).map_err(|why| DeclarationError::InvalidName { kind, name, why })?;
-        if indexes[..at].iter().any(|other| other.name == name) {
-            return Err(DeclarationError::SameName { kind, name });
-        }
-        if let Some(other) = indexes[..at].iter().find(|other| other.fingerprint == fingerprint) {
-            return Err(DeclarationError::SameIndex { kind, first: other.name, name });
-        }
-    }
-    Ok(())
-}
-
 impl<E, V> Clone for Index<E, V> {
     fn clone(&self) -> Self {
         *self
@@ -201,5 +159,14 @@ impl<E, V> fmt::Debug for Index<E, V> {
 impl<V> fmt::Debug for Values<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Values({})", self.encoded.len())
+    }
+}
+
+impl<E: Entity> EntityHandlers<E> {
+    /// Registers an index.
+    #[must_use]
+    pub fn index<V: IndexValue>(mut self, index: Index<E, V>) -> Self {
+        self.indexes.push(index.declare());
+        self
     }
 }

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use tumen_core::entities::index::requests::RowRange;
 
-use super::values::{IndexPart, IndexValue, ORDERED};
+use crate::index_values::{IndexPart, IndexValue, ORDERED};
 
 /// Follows all that can follow a part or the beginning of a text, because no tag and no UTF-8 has this byte.
 const BEHIND: u8 = u8::MAX;

@@ -12,8 +12,8 @@ use super::asking::{EncodedQuery, Replies};
 use super::{Cursor, Found, Lookup, PAGE_LEN_MAX};
 use crate::entity::{Entity, EntityAsyncQuery, EntityMethods};
 use crate::error::{Error, Result};
+use crate::message::{Message, NamedMessage, named_body};
 use crate::node::{ReplyBody, read_named_reply};
-use crate::worker::{Message, NamedMessage, named_body};
 
 /// A [`Lookup`] with a query that replies `R` or fails with `E`. Await it for a [`QueryPage`], or call [`stream`](Self::stream).
 ///

@@ -11,9 +11,9 @@ use tumen_core::table::Row;
 
 use super::JsonError;
 use crate::collections::binding::CopiedItems;
+use crate::collections::entity_copy::EntityCopy;
 use crate::collections::handle::{Handle, Shape};
 use crate::collections::key::{KeyPart, parts_of};
-use crate::node::entity_copies::EntityCopy;
 
 /// Converts a value with field names, for an operator.
 pub(crate) fn to_json(bytes: &[u8]) -> Result<Value, encoding::Error> {

@@ -10,6 +10,11 @@ use super::LogError;
 
 /// Former and present paths of modules. A directive for a former path, or for a prefix of it, applies to the present one too.
 const MOVED: &[(&str, &str)] = &[
+    ("tumen::names::monitors", "tumen::contexts::monitors"),
+    ("tumen::node::builder", "tumen::builder"),
+    ("tumen::node::start", "tumen::builder::start"),
+    ("tumen::node::start", "tumen::node::assembly"),
+    ("tumen::supervision", "tumen::node::supervision"),
     ("tumen_actors::partitions", "tumen_actors::calls"),
     ("tumen_actors::partitions::lease_guard", "tumen_actors::cluster::lease_guard"),
     ("tumen_actors::partitions::serving_log", "tumen_actors::cluster::serving_log"),

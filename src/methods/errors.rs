@@ -6,11 +6,10 @@ use std::task::Poll;
 
 use futures_util::TryFutureExt;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use super::message::Returns;
 use crate::error::{Error, Result};
-use crate::json::schema_of;
+use crate::json::{ErrorSchema, schema_of};
 
 /// The error of a method: [`Error`], or an enum with [`typed_error`](crate::typed_error).
 #[diagnostic::on_unimplemented(
@@ -33,9 +32,6 @@ impl MethodError for Error {
         self
     }
 }
-
-/// The name of a typed error, and a function that returns the schema of its values.
-pub type ErrorSchema = Option<(&'static str, fn() -> Value)>;
 
 /// Returns [`MethodError::SCHEMA`] for an enum.
 pub const fn error_schema<E: DeserializeOwned>(name: &'static str) -> ErrorSchema {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::errors::MethodError;
 use crate::error::Error;
-use crate::worker::Message;
+use crate::message::Message;
 
 /// The method of an actor whose parameters are the struct `P`.
 pub trait Method<P>: 'static {

@@ -10,24 +10,12 @@ use tumen_core::names::arguments::Arguments;
 use tumen_core::names::{Name, Spec};
 
 use super::Child;
-use crate::json::JsonError;
+use crate::json::ArgsError;
+use crate::message::encode;
 use crate::node::Node;
-use crate::worker::{EncodeError, encode};
 
 /// Name of the only parameter of a hand-written child.
 pub(super) const WHOLE: &str = "";
-
-/// Why the arguments of a child can't be written or read.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ArgsError {
-    /// The error of [`ArgsWriter::put`] or [`ArgsReader::take`].
-    #[error("{0}")]
-    Parameter(String),
-    #[error(transparent)]
-    Encode(#[from] EncodeError),
-    #[error(transparent)]
-    Json(#[from] JsonError),
-}
 
 /// Collects arguments under their names.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use tumen_actors::task;
 use tumen_core::names::Name;
 
 use crate::error::{Error, Result};
-use crate::node::Node;
+use crate::node::{Admin, Node};
 
 /// Number of children that move at a time.
 const STEP_MOVES_MAX: usize = 25;
@@ -74,4 +74,27 @@ async fn move_and_wait(node: &Node, name: &Name) -> Result<()> {
         sleep(CHECK_EVERY).await;
     }
     Ok(())
+}
+
+impl Admin<'_> {
+    /// Returns how the running children are spread over the nodes. This is a local read.
+    pub fn child_balance(self) -> ChildBalance {
+        self.node.balance_of_children()
+    }
+
+    /// Moves children from fuller nodes to emptier ones, 25 at a time and at most 100 a second, and waits until they run.
+    /// Temporary children stay, and so do those with a placement of your own.
+    ///
+    /// # Errors
+    /// A directory does not answer, or a moved child does not run again. Earlier moves stay.
+    pub async fn rebalance_children(self) -> Result<ChildBalance> {
+        let mut balance = self.child_balance();
+        let moves_max = balance.moves_max();
+        while balance.to_move > 0 && balance.moved < moves_max {
+            let moved = balance.moved;
+            balance = self.node.take_rebalance_step().await?;
+            balance.moved += moved;
+        }
+        Ok(balance)
+    }
 }

@@ -11,7 +11,8 @@ use super::arguments::{ArgsReader, ArgsWriter, WHOLE};
 use super::child_handlers::ChildHandlers;
 use super::context::ChildContext;
 use crate::error::Result;
-use crate::worker::Message;
+use crate::message::Message;
+use crate::tasks::{AsChild, Handles};
 
 /// A kind of child. The cluster runs one instance for each name under which it is started.
 ///
@@ -129,3 +130,5 @@ pub trait Receive<M: Message>: Child {
         cx: &mut ChildContext<Self>,
     ) -> impl Future<Output = Result<M::Reply>> + Send;
 }
+
+impl<M: Message, C: Receive<M>> Handles<M, AsChild> for C {}

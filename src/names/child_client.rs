@@ -13,11 +13,11 @@ use tumen_core::names::{Name, NameLenError};
 use super::child::{Child, Receive};
 use super::child_ref::ChildRef;
 use crate::error::Result;
+use crate::message::Message;
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
 use crate::node::{Node, PreparedCall, ReplyBody, read_reply};
 use crate::shards::Address;
-use crate::worker::Message;
 
 /// A reference to a child or singleton of the kind `C`, with the child's [methods](macro@crate::child) as its own. It reaches
 /// the present instance, on whichever node that runs. To pass it in a message, send a [`ChildRef`].

@@ -16,25 +16,24 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join};
 use tokio::time::Instant;
 use tumen_actors::calls::kept_reply::KeptReply;
-use tumen_actors::names::child::{ChildFactory, ChildHost, ChildStartInfo, FactoryError};
+use tumen_actors::names::child::{ChildHost, ChildStartInfo, FactoryError};
 use tumen_actors::supervision::Failure;
 use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
 use tumen_core::names::shards;
 use tumen_core::partitions::request::{MessageId, Reply};
-use tumen_core::supervision::Supervision;
 
 use super::arguments;
 use super::child::{Child, Receive};
 use super::context::{ChildContext, RunHandler, handler_of};
 use super::schedules::run_offered;
 use crate::error::{ChildError, Error};
-use crate::json::{JsonRoute, ReadArgs, Receiver, describe_route};
+use crate::json::{JsonRoute, Receiver};
+use crate::message::Message;
+use crate::message::table::{MessageTable, SameName, SortedMessages, find_message, names_of, rejected};
+use crate::methods::describe_route;
+use crate::node::application::ChildKind;
 use crate::node::{Application, NodeCell};
-use crate::worker::Message;
-use crate::worker::message_table::{
-    MessageTable, SameName, SortedMessages, find_message, names_of, rejected,
-};
 
 /// The messages that a child handles. The builder passes it to a closure: `.child::<Billing>(|c| c.receives::<Charge>())`.
 pub struct ChildHandlers<C> {
@@ -84,22 +83,6 @@ impl<C: Child> ChildHandlers<C> {
 impl<C> fmt::Debug for ChildHandlers<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.table.fmt(f)
-    }
-}
-
-/// A kind of child in the form that the runtime hosts.
-pub(crate) struct ChildKind {
-    pub(crate) kind: Kind,
-    pub(crate) start: ChildFactory,
-    pub(crate) read_args: ReadArgs,
-    /// Returns whether the kind can start with these stored arguments.
-    pub(crate) accepts_args: fn(&[u8]) -> bool,
-    pub(crate) supervision: Supervision,
-}
-
-impl fmt::Debug for ChildKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "HostedChild({})", self.kind)
     }
 }
 

@@ -10,8 +10,8 @@ use tumen_core::names::Name;
 
 use super::child::{Child, Receive};
 use crate::error::Result;
+use crate::message::Message;
 use crate::node::Node;
-use crate::worker::Message;
 
 /// A reference to a child of the kind `C` by its name. It refers to the present instance, on whichever node that runs.
 /// Clones are cheap, messages may contain references, and two references are equal if their names are.

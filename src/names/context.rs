@@ -20,13 +20,12 @@ use tumen_core::partitions::request::Reply;
 use super::child::Receive;
 use super::schedules::Schedules;
 use crate::error::Result;
-use crate::methods::AnyHandler;
+use crate::message::{AnyHandler, Message, decode_message};
 use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, failure_of};
 use crate::shards::Shard;
 use crate::tasks::{link_methods, task_methods};
 use crate::timers::{Checkpoint, Schedule, Timers, timer_methods};
-use crate::worker::{Message, decode_message};
 
 /// Handles a message of one type. A plain function pointer is enough, because its type contains all information.
 pub(super) type RunHandler<C> =

@@ -17,8 +17,8 @@ use super::child::{Child, Receive};
 use super::child_handlers::ChildHandlers;
 use super::context::ChildContext;
 use crate::error::Result;
+use crate::message::Message;
 use crate::text::text_of;
-use crate::worker::Message;
 
 /// Text that makes an echo panic while it handles the message.
 pub const CRASH: &str = "crash";

@@ -28,9 +28,9 @@ use tumen_core::supervision::Supervision;
 use tumen_core::{NodeBoot, SortedMap};
 
 use crate::error::Result;
+use crate::message::{Message, decode_message, encode, reply_to};
 use crate::node::knowledge::Explained;
 use crate::node::{EncodedMessage, Node, wait_for_room};
-use crate::worker::{Message, decode_message, encode, reply_to};
 
 /// An actor of this node that answers messages of type `M` from all nodes until it ends. Clones are cheap. The actor keeps
 /// running when all clones are dropped.

@@ -14,8 +14,8 @@ use tumen_core::supervision::Supervision;
 
 use super::{Child, ChildContext, Receive};
 use crate::error::{Error, Result};
+use crate::message::Message;
 use crate::replies::ReplyTo;
-use crate::worker::Message;
 
 /// Time for which a reply port stays open after its caller has gone, because an actor may fail if it can't reply.
 const LATE_REPLY_WITHIN: Duration = Duration::from_secs(5);

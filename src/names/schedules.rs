@@ -29,8 +29,7 @@ pub use self::times::{Schedule, ScheduledRun};
 use super::child::Receive;
 use super::context::{ChildContext, RunHandler, handler_of};
 use crate::error::{Error, Result};
-use crate::methods::AnyHandler;
-use crate::worker::{Message, encode_named};
+use crate::message::{AnyHandler, Message, encode_named};
 
 /// The part of a context that has the schedules.
 pub(super) struct Schedules {

@@ -14,9 +14,9 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use super::echo::{CRASH, Echo, Echoed, STOP, Say};
 use super::*;
 use crate::error::{Error, Result};
+use crate::message::{Message, encode};
 use crate::node::Application;
 use crate::text::text_of;
-use crate::worker::{Message, encode};
 
 fn child_info(args: &impl Serialize, handed: &'static [u8]) -> ChildStartInfo {
     ChildStartInfo {
@@ -220,7 +220,7 @@ fn arguments_are_read_from_json_and_bounded() {
 fn a_reference_travels_and_is_the_same_by_its_name() {
     let one = ChildRef::<Echo>::named("one").unwrap();
     let sent = encode(&one, Encoding::Named).unwrap();
-    let back: ChildRef<Echo> = crate::worker::decode(&sent, Encoding::Named).unwrap();
+    let back: ChildRef<Echo> = crate::message::decode(&sent, Encoding::Named).unwrap();
     assert!(back == one && back != ChildRef::named("two").unwrap());
     assert!(matches!(ChildRef::<Echo>::named(""), Err(Error::BadName(NameLenError(0)))));
     assert_eq!((text_of("ключ".as_bytes()), text_of(b"a\xff")), ("ключ".into(), "a\\xff".into()));

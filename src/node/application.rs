@@ -1,32 +1,34 @@
 //! Shared state of a builder's registrations: the node that will run them, the kinds of entity, and the routes for JSON.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Weak};
 
 use tokio::sync::SetOnce;
 use tumen_actors::entities::EntityKind;
+use tumen_actors::names::child::ChildFactory;
 use tumen_actors::opaque::Opaque;
+use tumen_core::Kind;
+use tumen_core::supervision::Supervision;
 
 use super::handle::{Inner, Node};
 use super::resources::Providers;
 use crate::error::{Error, Result};
-use crate::http::{AccessRules, OwnRoutes};
-use crate::json::JsonInterface;
+use crate::json::{JsonInterface, ReadArgs};
 
 pub(crate) struct Application {
     /// Created on first use, because a builder can be a constant.
     node: Option<NodeCell>,
     pub(crate) entities: Vec<Arc<EntityKind>>,
     pub(crate) json: JsonInterface,
-    pub(super) own_routes: OwnRoutes,
     /// Names of the messages that each kind of entity and of child must tell apart.
     pub(crate) message_names: Vec<Vec<&'static str>>,
     /// True if the node sends messages as it does beside members without movable ids, for a test.
-    pub(super) always_sends_paths: bool,
-    pub(super) providers: Providers,
+    pub(crate) always_sends_paths: bool,
+    pub(crate) providers: Providers,
     /// See [`Hosting::runs_twice`](tumen_actors::entities::Hosting::runs_twice).
-    pub(super) runs_handlers_twice: bool,
+    pub(crate) runs_handlers_twice: bool,
     /// Mistakes in the registrations, which the start reports.
     pub(crate) problems: Vec<String>,
 }
@@ -40,18 +42,12 @@ pub(crate) struct NodeCell(Arc<SetOnce<Weak<Opaque<Inner>>>>);
 pub(crate) struct OwnNode(Option<Node>);
 
 impl Application {
-    pub(super) const fn new() -> Self {
-        let json = JsonInterface {
-            routes: Vec::new(),
-            states: BTreeMap::new(),
-            events: BTreeMap::new(),
-            access: AccessRules::NONE,
-        };
+    pub(crate) const fn new() -> Self {
+        let json = JsonInterface { routes: Vec::new(), states: BTreeMap::new(), events: BTreeMap::new() };
         Self {
             node: None,
             entities: Vec::new(),
             json,
-            own_routes: OwnRoutes::NONE,
             message_names: Vec::new(),
             always_sends_paths: false,
             providers: Providers::new(),
@@ -71,7 +67,7 @@ impl Application {
         self.node.get_or_insert_default().clone()
     }
 
-    pub(super) fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         if !self.problems.is_empty() {
             return Err(Error::Registration(self.problems.join("; ")));
         }
@@ -97,5 +93,21 @@ impl RefUnwindSafe for OwnNode {}
 impl OwnNode {
     pub(crate) const fn get(&self) -> &Node {
         self.0.as_ref().expect("a node outlives the start of its actors")
+    }
+}
+
+/// A kind of child in the form that the runtime hosts.
+pub(crate) struct ChildKind {
+    pub(crate) kind: Kind,
+    pub(crate) start: ChildFactory,
+    pub(crate) read_args: ReadArgs,
+    /// Returns whether the kind can start with these stored arguments.
+    pub(crate) accepts_args: fn(&[u8]) -> bool,
+    pub(crate) supervision: Supervision,
+}
+
+impl fmt::Debug for ChildKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "HostedChild({})", self.kind)
     }
 }

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tumen_actors::calls::Kinds;
-use tumen_actors::codec;
-use tumen_actors::task;
+use tumen_actors::{codec, task};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::restore::{Clear, UNREGISTERED};
 use tumen_core::encoding::Encoding;
@@ -16,10 +15,10 @@ use tumen_core::{Kind, PartitionId, entities};
 use super::entity_copies::{EntityCopies, read_part};
 use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
-use crate::worker::backup::{
+use crate::message::backup::{
     Part, Parts, ReadParts, WriteParts, decode_backup, encode_backup, read_id, write_id,
 };
-use crate::worker::encode;
+use crate::message::encode;
 
 /// Number of partitions to which requests are sent concurrently.
 const CONCURRENCY: usize = 16;
@@ -30,7 +29,7 @@ const WRITE_LEN: usize = 1 << 20;
 const CHANGE_OVERHEAD: usize = 16;
 
 /// Returns the replicated kinds by name. The value is `true` if the kind can be backed up.
-pub(super) fn replicated_kinds(kinds: &Kinds) -> BTreeMap<Kind, bool> {
+pub(crate) fn replicated_kinds(kinds: &Kinds) -> BTreeMap<Kind, bool> {
     let replicated = kinds.iter().filter(|worker_kind| worker_kind.is_replicated());
     replicated
         .map(|worker_kind| {

@@ -19,11 +19,10 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::{Epoch, PartitionId};
 
 use super::handle::Node;
-use super::keyed_calls::KeyedContent;
 use super::message_names::{Address, Forms, MessageSender, Payload, with_message_name};
 use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
-use crate::worker::{AnyMessage, Message, MessageType, check_key, decode, encode_message};
+use crate::message::{AnyMessage, KeyedContent, Message, MessageType, check_key, decode, encode_message};
 
 impl Node {
     /// Sends a message to the worker that serves `key`, on whichever node it runs, and waits for the reply.
@@ -290,7 +289,7 @@ impl EncodedMessage {
     }
 
     /// The message's name, if a member may know it under another id. See [`Address::moved`].
-    pub(super) fn moved(&self) -> Option<&'static str> {
+    pub(crate) fn moved(&self) -> Option<&'static str> {
         self.forms.as_ref()?.moved
     }
 

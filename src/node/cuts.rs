@@ -18,8 +18,8 @@ use super::entity_records::EntityClient;
 use super::letters::CONCURRENCY;
 use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
-use crate::worker::backup::Parts;
-use crate::worker::{decode, encode};
+use crate::message::backup::Parts;
+use crate::message::{decode, encode};
 
 /// The part of a node that takes cuts.
 pub(crate) struct Cuts {

@@ -27,9 +27,9 @@ use tumen_core::{NodeName, Version};
 use super::admin::Admin;
 use super::cluster_client::ClusterClient;
 use super::leader_requests::unexpected_answer;
+use super::supervision::troubled::TroubledActor;
 use crate::audit;
 use crate::error::{Error, Result};
-use crate::supervision::TroubledActor;
 
 /// Maximum time until a majority of the voters has committed an order.
 const COMMIT_WITHIN: Duration = Duration::from_secs(10);

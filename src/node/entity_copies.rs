@@ -5,7 +5,6 @@ mod legacy;
 use bytes::Bytes;
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::events::{self, EventId, StoredEvent};
 use tumen_core::entities::export::{Cursor, Export, ExportPage, ExportPart, decode_gap};
 use tumen_core::entities::requests::EXPORT;
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
@@ -14,23 +13,10 @@ use tumen_core::table::collections;
 use super::entity_records::{UNREADABLE, read_record};
 use super::partition_client::PartitionClient;
 use crate::collections::binding::CopiedItems;
+use crate::collections::entity_copy::EntityCopy;
 use crate::error::{Error, Result};
-use crate::worker::backup::{Part, Parts};
-use crate::worker::{decode, encode};
-
-/// An entity as it was at one moment.
-pub(crate) struct EntityCopy {
-    pub(crate) record: EntityRecord,
-    pub(crate) items: CopiedItems,
-}
-
-impl EntityCopy {
-    /// Id of the last event whose change the copy contains.
-    pub(crate) fn last_event(&self) -> EventId {
-        let last = events::collection_of(&self.record).and_then(|id| self.items.get(&id)?.last());
-        last.and_then(StoredEvent::of).map_or(EventId::START, |event| event.id)
-    }
-}
+use crate::message::backup::{Part, Parts};
+use crate::message::{decode, encode};
 
 /// The part of a node that reads whole entities. Cheap to clone.
 #[derive(Clone)]

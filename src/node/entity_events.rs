@@ -21,9 +21,8 @@ use tumen_core::partitions::request::CallError;
 
 use super::entity_records::EntityClient;
 use super::partition_client::PartitionClient;
-use crate::entity::Watched;
 use crate::error::{Error, Result};
-use crate::worker::{decode, encode};
+use crate::message::{decode, encode};
 
 /// Number of requests of this node that may wait at primaries. They count toward the limit of calls under way. Further
 /// readers ask again after a pause.
@@ -173,4 +172,22 @@ impl EventRequests {
         let reply = router.call_partition(partition, WATCH, body, options).await?;
         decode(&reply, Encoding::Positional).map(Arc::new).map_err(|why| CallError::Rejected(why.to_string()))
     }
+}
+
+/// An item of [`EntityRef::watch`](crate::EntityRef::watch).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Watched<T> {
+    /// The next event.
+    Event {
+        /// Its id. Watch from there to continue after it.
+        id: EventId,
+        /// The event.
+        event: T,
+    },
+    /// The events after the last one aren't there: the entity keeps only newer ones, or it was deleted or restored from a backup.
+    /// The stream goes on with the oldest event that it has. To be exact again, begin anew with [`EntityRef::query_for_watch`](crate::EntityRef::query_for_watch).
+    Missed {
+        /// The place before that event.
+        id: EventId,
+    },
 }

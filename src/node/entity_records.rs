@@ -18,11 +18,12 @@ use tumen_core::entities::{EntityRecord, KEY_LEN_MAX, split_id};
 use tumen_core::partitions::request::MessageId;
 use tumen_core::partitions::routing::RouteError;
 
-use super::entity_copies::{EntityCopies, EntityCopy};
+use super::entity_copies::EntityCopies;
 use super::knowledge::Explained;
 use super::partition_client::PartitionClient;
+use crate::collections::entity_copy::EntityCopy;
 use crate::error::{Error, Result};
-use crate::worker::{decode, encode};
+use crate::message::{decode, encode};
 
 /// Number of partitions to which requests are sent concurrently.
 const CONCURRENCY: usize = 64;

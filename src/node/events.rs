@@ -11,7 +11,7 @@
 //! Each boot of a node numbers its events from 1 on, without a gap. A listener stores its position and reads from there, so
 //! a slow one delays no other part of the node. Events from the same source keep their order.
 
-pub(super) mod delivery;
+pub(crate) mod delivery;
 mod rebalancing;
 pub(super) mod record;
 pub(super) mod recorder;

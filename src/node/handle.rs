@@ -1,6 +1,7 @@
 //! The handle of a running node: its parts, its identity and its end. The other files of this folder add the rest of its
 //! public methods.
 
+use std::any::Any;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -38,13 +39,12 @@ use super::resources::Resources;
 use super::restores::Restores;
 use super::round_trips::RoundTrips;
 use super::secrets::{Secrets, SecretsReloaded};
+use super::server::Server;
 use super::shards::ShardClient;
 use super::topic::ExchangeGate;
 use crate::config::{Config, Reading};
 use crate::error::{Error, Result};
-use crate::http::{OwnRoutes, Server};
 use crate::json::JsonInterface;
-use crate::state::KvData;
 use crate::timers::log::ScheduleLog;
 
 /// Minimum time that HTTP requests under way have to finish, regardless of how long the node took to hand over.
@@ -73,7 +73,6 @@ pub(super) struct Inner {
     pub(super) name_client: Arc<NameClient>,
     pub(super) shard_client: Arc<ShardClient>,
     pub(super) exchange: ExchangeGate,
-    pub(super) kv_data: KvData,
     pub(super) partition_client: PartitionClient,
     pub(super) entity_copies: EntityCopies,
     pub(super) entity_client: EntityClient,
@@ -84,7 +83,8 @@ pub(super) struct Inner {
     pub(super) restores: Restores,
     pub(super) message_sender: Arc<MessageSender>,
     pub(super) json: JsonInterface,
-    pub(super) own_routes: OwnRoutes,
+    /// Only the module `http`, which lies above this one, knows their type.
+    pub(super) http_options: Box<dyn Any + Send + Sync>,
     pub(super) resources: Resources,
     pub(super) secrets: Secrets,
     /// Stops the node's tasks outside the runtime.
@@ -155,11 +155,6 @@ impl Node {
     }
 
     #[inline]
-    pub(crate) fn kv_data(&self) -> &KvData {
-        &self.inner.kv_data
-    }
-
-    #[inline]
     pub(crate) fn partition_client(&self) -> &PartitionClient {
         &self.inner.partition_client
     }
@@ -208,11 +203,16 @@ impl Node {
         &self.inner.json
     }
 
-    pub(crate) fn own_routes(&self) -> &OwnRoutes {
-        &self.inner.own_routes
+    pub(crate) fn http_options(&self) -> &dyn Any {
+        &*self.inner.http_options
     }
 
     /// Returns the token that is cancelled when the node begins to stop.
+    /// Keeps the HTTP server, so that it stops with the node. A node has at most one.
+    pub(crate) fn keep_server(&self, server: Server) {
+        drop(self.inner.http.set(server));
+    }
+
     pub(crate) fn stopping(&self) -> &CancellationToken {
         &self.inner.stopping
     }
@@ -410,5 +410,15 @@ impl Admin<'_> {
 impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Node({})", self.id())
+    }
+}
+
+#[cfg(feature = "testing")]
+impl Node {
+    /// Ends a simulated node as the end of its process would.
+    pub(crate) fn kill(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.inner.stopping.cancel();
+        let node = self.clone();
+        async move { node.runtime().kill().await }
     }
 }

@@ -24,10 +24,11 @@ use ureq::Agent;
 use ureq::http::{Response, StatusCode};
 
 use super::secrets::Secrets;
+use super::token_role::Role;
 use crate::config::{Address, Config, Value};
-use crate::http::Role;
-use crate::http::shapes::{Cluster, ErrorBody};
 use crate::https;
+use crate::reports::cluster::Cluster;
+use crate::reports::error::ErrorBody;
 
 /// Timeout for the lookup of an interface's name. Resolvers repeat a lost query after 5 s.
 const LOOKUP_WITHIN: Duration = Duration::from_secs(30);
@@ -49,7 +50,7 @@ const RESPONSE_LEN_MAX: u64 = 4 << 20;
 
 /// The known HTTP interfaces of other nodes. Clones are cheap.
 #[derive(Clone, Debug)]
-pub(super) struct HttpDiscovery {
+pub(crate) struct HttpDiscovery {
     interfaces: Arc<[Arc<HttpInterface>]>,
     requests: Arc<RequestContext>,
 }
@@ -82,7 +83,7 @@ struct InterfaceState {
 impl HttpDiscovery {
     /// Creates the search from the known interfaces, except the node's own, which is at `own`. Returns `None` if there is no
     /// other.
-    pub(super) fn new(config: &Config, own: Option<&str>, secrets: &Secrets) -> Option<Self> {
+    pub(crate) fn new(config: &Config, own: Option<&str>, secrets: &Secrets) -> Option<Self> {
         let own: Option<Address> = own.and_then(|own| Value::parse(own).ok());
         let is_own = |seed: &Address| own.as_ref().is_some_and(|own| is_same_port(own, seed));
         let known = config.known_nodes.iter().map(|seed| &seed.0);
@@ -100,7 +101,7 @@ impl HttpDiscovery {
     }
 
     /// Returns a function that searches whenever the runtime needs addresses of other nodes.
-    pub(super) fn into_function(self) -> tumen_actors::node::SeedDiscovery {
+    pub(crate) fn into_function(self) -> tumen_actors::node::SeedDiscovery {
         Arc::new(move || {
             let discovery = self.clone();
             Box::pin(async move { discovery.search().await })
@@ -307,7 +308,7 @@ fn describe_error(why: &ureq::Error) -> String {
 }
 
 /// Combines two searches. If there is only one, returns that one.
-pub(super) fn combine(
+pub(crate) fn combine(
     one: Option<tumen_actors::node::SeedDiscovery>,
     other: Option<tumen_actors::node::SeedDiscovery>,
 ) -> Option<tumen_actors::node::SeedDiscovery> {

@@ -31,7 +31,7 @@ use super::cluster_client::ClusterClient;
 use super::message_names::is_unknown_type;
 use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
-use crate::worker::{decode, encode};
+use crate::message::{decode, encode};
 
 /// Begins an [`Inquiry`] and its answer. An older node answers with its load instead.
 pub(super) const ASK_FIND: &[u8] = b"find ";

@@ -15,8 +15,9 @@ use super::purge::{ASK_PURGE, Purges};
 use super::round_trips::ASK_NOTHING;
 use super::set_aside::{ASK_SET_ASIDE, SetAsideData};
 use super::singletons::{ASK_SINGLETONS, Declarations};
+use super::supervision::restart::{ASK_RESTART, Restarts};
+use super::supervision::tree::{ASK_TREE, Trees};
 use super::views::{ASK_VIEW, Views};
-use crate::supervision::{ASK_RESTART, ASK_TREE, Restarts, Trees};
 
 /// The parts of a node that ask their counterparts on other nodes, and answer them.
 pub(crate) struct Inquiries {

@@ -6,44 +6,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tumen_actors::partitions::router::{CallOptions, KeyedMessage, Target};
 use tumen_core::encoding::Encoding;
-use tumen_core::partitions::content::Content;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::keys::KeyConflict;
 
 use super::message_names::{MessageSender, Payload};
-use crate::error::{Error, Result};
-use crate::worker::{AnyMessage, NamedMessage, encode_message};
-
-/// What a call with an idempotency key needs besides the bytes of its message.
-pub(crate) struct KeyedContent {
-    name: &'static str,
-    content: Content,
-    /// The JSON from which the message was read.
-    pub(crate) source: Option<Bytes>,
-    /// The same message without field names. [`legacy`] sends it if the first attempt had this encoding.
-    positional: Option<Bytes>,
-}
+use crate::message::KeyedContent;
 
 impl KeyedContent {
-    /// Reads the content of a message to an entity.
-    pub(crate) fn for_entity(message: &dyn NamedMessage) -> Result<Box<Self>> {
-        let name = message.message_type().name;
-        let content = message
-            .content()
-            .map_err(|why| Error::refused(format!("the message {name:?} cannot be encoded: {why}")))?;
-        Ok(Box::new(Self { name, content, source: None, positional: None }))
-    }
-
-    /// Reads the content of a message that is sent to a worker in this encoding.
-    pub(crate) fn for_worker(message: &dyn AnyMessage, encoding: Encoding) -> Result<Box<Self>> {
-        let mut keyed = Self::for_entity(message)?;
-        if encoding == Encoding::Named {
-            keyed.positional = encode_message(message, Encoding::Positional).ok();
-        }
-        Ok(keyed)
-    }
-
     fn message(&self, path: &str, id: MessageId, body: Bytes, encoding: Encoding) -> KeyedMessage {
         let mut digest = self.content.digest(self.name, encoding);
         if let Some(source) = &self.source {

@@ -1,6 +1,7 @@
 //! Stores messages from outside a handler, and lets operators look after those that fail or are dead.
 
-mod effects;
+pub(crate) mod effect_id;
+pub(crate) mod effects;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,12 +24,11 @@ use tumen_core::{PartitionId, UnixMillis};
 pub use self::effects::PendingEffect;
 use super::admin::Admin;
 use super::entity_records::EntityClient;
-use super::keyed_calls::KeyedContent;
 use super::message_names::{Forms, MessageSender, Payload, is_unknown_type};
 use super::partition_client::PartitionClient;
 use crate::error::{Error, Result, TypedError};
 use crate::json::untyped;
-use crate::worker::{decode, encode};
+use crate::message::{KeyedContent, decode, encode};
 
 /// Number of partitions to which requests are sent concurrently.
 pub(super) const CONCURRENCY: usize = 64;

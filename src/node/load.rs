@@ -7,13 +7,12 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use tumen_actors::calls::call_durations::Outcome;
 use tumen_actors::histogram::BUCKETS;
-use tumen_actors::platform;
-use tumen_actors::task;
+use tumen_actors::{platform, task};
 use tumen_core::sorting::SharedSort;
 
 use super::cluster_client::ClusterClient;
 use super::entity_records::EntityClient;
-use crate::http::shapes::NodeStorage;
+use crate::reports::storage::NodeStorage;
 
 /// Maximum wait for another node's load.
 const LOAD_WITHIN: Duration = Duration::from_millis(400);

@@ -12,7 +12,7 @@ use tumen_core::sorting::CollectOrdered;
 use super::admin::Admin;
 use super::lost_partitions::{check_versions, rows_or_refusal};
 use crate::error::Result;
-use crate::http::shapes::{FoundReplica, LossPreview, LossState};
+use crate::reports::losses::{FoundReplica, LossPreview, LossState};
 
 /// Maximum number of concurrent requests for reports.
 const REPORTS_MAX: usize = 64;

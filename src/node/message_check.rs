@@ -13,7 +13,7 @@ use tumen_core::sorting::CollectOrdered;
 
 use super::admin::Admin;
 use crate::error::{Error, Result};
-use crate::worker::encode;
+use crate::message::encode;
 
 /// The result of [`Admin::check_messages`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,8 +18,8 @@ use tumen_core::partitions::message_names::short_name;
 use tumen_core::partitions::refusal::{BEFORE_ID, Refusal};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
-use super::keyed_calls::KeyedContent;
 use crate::error::{Error, Result};
+use crate::message::KeyedContent;
 
 /// The registered message types of a node.
 pub(crate) struct MessageNames {
@@ -61,7 +61,7 @@ struct Call<'a> {
 
 impl MessageNames {
     /// Each receiver has the names of the messages that it must tell apart: all workers, or one kind of entity or child.
-    pub(super) fn new(receivers: &[Vec<&'static str>], always_sends_paths: bool) -> Result<Self> {
+    pub(crate) fn new(receivers: &[Vec<&'static str>], always_sends_paths: bool) -> Result<Self> {
         let mut ambiguous = BTreeSet::new();
         for names in receivers {
             let mut by_short_name: SortedMap<String, BTreeSet<&str>> = SortedMap::new();

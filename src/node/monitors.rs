@@ -8,7 +8,7 @@ use tumen_core::names::{Name, Reason};
 use super::handle::Node;
 use super::subscription::Subscription;
 use crate::error::Result;
-use crate::worker::Message;
+use crate::message::Message;
 
 /// The holder of a name has ended. See [`Node::monitor`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

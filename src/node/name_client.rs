@@ -29,7 +29,7 @@ use super::room::wait_for_room;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::json::ReadArgs;
-use crate::worker::{AnyMessage, Message, MessageType};
+use crate::message::{AnyMessage, Message, MessageType};
 
 /// A registered name and its holder.
 #[derive(Clone, Debug, PartialEq, Eq)]

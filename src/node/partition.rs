@@ -11,7 +11,7 @@ use tumen_core::{Epoch, GroupId, NodeName, PartitionId};
 
 use super::cluster_view::ClusterView;
 use crate::error::{Error, Result};
-use crate::worker::check_key;
+use crate::message::check_key;
 
 /// A partition and the nodes that hold it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -209,6 +209,11 @@ impl PartitionStats {
             replicas_per_node: names().zip(counts.iter().map(|count| count.1)).collect_map(),
         }
     }
+}
+
+/// Returns the name of a partition.
+pub(crate) fn partition_name(snapshot: Option<&Snapshot>, partition: PartitionId) -> String {
+    snapshot.map_or_else(|| partition.to_string(), |snapshot| snapshot.name_of(partition))
 }
 
 #[cfg(test)]

@@ -24,8 +24,8 @@ use super::knowledge::{self, Explained};
 use super::message_names::is_unknown_type;
 use super::partition::Partition;
 use crate::error::{Error, Result};
-use crate::worker::backup::write_id;
-use crate::worker::{check_key, decode, encode};
+use crate::message::backup::write_id;
+use crate::message::{check_key, decode, encode};
 
 /// Maximum time to wait for a partition that is not served. It is longer than a cluster needs to replace a primary.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);

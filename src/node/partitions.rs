@@ -11,7 +11,7 @@ use super::admin::Admin;
 use super::handle::Node;
 use super::partition::{Location, Partition, PartitionStats, Replicas};
 use crate::error::{Error, Result};
-use crate::worker::check_key;
+use crate::message::check_key;
 
 use tumen_core::partitions::invariants::Report as InvariantReport;
 

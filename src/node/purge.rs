@@ -23,7 +23,7 @@ use super::cluster_client::ClusterClient;
 use super::message_names::is_unknown_type;
 use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
-use crate::http::shapes::{ClusterPurge, NodePurge};
+use crate::reports::purge::{ClusterPurge, NodePurge};
 
 /// Body of a request for a node's last purge, and of those that begin one.
 pub(super) const ASK_PURGE: &[u8] = b"purge";

@@ -12,8 +12,7 @@ use super::calls::{EncodedMessage, WithPosition};
 use super::handle::Node;
 use super::message_names::with_message_name;
 use crate::error::Result;
-use crate::worker::Message;
-use crate::worker::check_key;
+use crate::message::{Message, check_key};
 
 /// A reply of a replica, with its log position and its age.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,24 +12,24 @@ type Resource = Arc<dyn Any + Send + Sync>;
 type Create = Box<dyn FnOnce(&NodeName) -> Resource + Send>;
 
 /// The resources of a builder.
-pub(super) struct Providers(SortedMap<TypeId, Create>);
+pub(crate) struct Providers(SortedMap<TypeId, Create>);
 
 /// The resources of a node.
-pub(super) struct Resources(SortedMap<TypeId, Resource>);
+pub(crate) struct Resources(SortedMap<TypeId, Resource>);
 
 impl Providers {
     pub(super) const fn new() -> Self {
         Self(SortedMap::new())
     }
 
-    pub(super) fn add<T: Send + Sync + 'static>(
+    pub(crate) fn add<T: Send + Sync + 'static>(
         &mut self,
         create: impl FnOnce(&NodeName) -> T + Send + 'static,
     ) {
         self.0.insert(TypeId::of::<T>(), Box::new(|node| Arc::new(create(node))));
     }
 
-    pub(super) fn create(self, node: &NodeName) -> Resources {
+    pub(crate) fn create(self, node: &NodeName) -> Resources {
         Resources(self.0.into_iter().map(|(id, create)| (id, create(node))).collect())
     }
 }

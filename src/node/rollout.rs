@@ -24,7 +24,7 @@ use tumen_core::supervision::{Role, Trouble};
 
 use self::trials::Trials;
 use super::handle::Node;
-use crate::supervision::TroubledActor;
+use super::supervision::troubled::TroubledActor;
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Time for which actors must run. In it a node that has just become ready also receives its primaries and requests its singletons.

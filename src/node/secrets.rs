@@ -11,8 +11,8 @@ use arc_swap::ArcSwapOption;
 use tumen_actors::transport::tls::Tls;
 use tumen_actors::transport::{Cookie, Cookies};
 
+use super::token_role::Role;
 use crate::config::{Config, ConfigErrors, FileSecrets, Reading, Secret};
-use crate::http::Role;
 
 /// The secrets that a node accepts at present. Clones share them.
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ pub struct SecretsReloaded {
 }
 
 impl Secrets {
-    pub(super) fn new(config: &Config) -> Result<Self, ConfigErrors> {
+    pub(crate) fn new(config: &Config) -> Result<Self, ConfigErrors> {
         let (FileSecrets { mut tokens, tls, notes, .. }, warnings) = config.read_secrets(Reading::Start)?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         notes.iter().for_each(|note| tracing::warn!("{note}"));
@@ -78,7 +78,7 @@ impl Secrets {
         self.tls.as_ref()
     }
 
-    pub(super) fn cookies(&self) -> Cookies {
+    pub(crate) fn cookies(&self) -> Cookies {
         self.cookies.clone()
     }
 

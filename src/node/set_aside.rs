@@ -1,6 +1,6 @@
 //! Lists, reads and removes the data that the nodes have set aside.
 
-mod restoring;
+pub(crate) mod restoring;
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tumen_actors::task;
 use tumen_core::NodeName;
 
 use super::cluster_client::ClusterClient;
-use crate::http::shapes::{SetAside, SetAsideList, SetAsideRemoval};
+use crate::reports::set_aside::{SetAside, SetAsideList, SetAsideRemoval};
 
 /// Body of a request for a node's list.
 pub(super) const ASK_SET_ASIDE: &[u8] = b"set-aside";

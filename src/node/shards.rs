@@ -16,54 +16,6 @@ mod keeper;
 mod sets;
 
 pub(crate) use self::client::ShardClient;
-pub(super) use self::declaration::{DeclaredSet, check_names, factory_of};
+pub(crate) use self::declaration::{DeclaredSet, check_names, factory_of};
 pub(super) use self::keeper::keep_sets;
 pub(super) use self::sets::Sets;
-use super::Node;
-use crate::error::Result;
-use crate::names::{Child, ChildClient};
-use crate::shards::Address;
-
-impl Node {
-    /// Returns a reference to the shard of a set that owns a key. Each message finds the owner when it is delivered, so the
-    /// reference stays valid through a resize. Messages wait meanwhile.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # #[derive(Default)] struct Consumer;
-    /// # #[tumen::child("consumer")] impl Consumer { fn lag(&self) -> u64 { 0 } }
-    /// # async fn f(node: Node) -> Result<()> {
-    /// let lag = node.shard::<Consumer>("orders", "ann").lag().await?;
-    /// # Ok(()) }
-    /// ```
-    pub fn shard<C: Child>(&self, set: impl AsRef<str>, key: impl AsRef<[u8]>) -> ChildClient<C> {
-        ChildClient::of_shard(self, Address::key(set.as_ref(), key.as_ref()))
-    }
-
-    /// Returns a reference to the shard of a set that has this index. Its calls fail while the set has no such shard.
-    pub fn shard_at<C: Child>(&self, set: impl AsRef<str>, index: u32) -> ChildClient<C> {
-        ChildClient::of_shard(self, Address::index(set.as_ref(), index))
-    }
-
-    /// Returns a reference for each index of a set, by the count that this node knows now.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # #[derive(Default)] struct Consumer;
-    /// # #[tumen::child("consumer")] impl Consumer { fn lag(&self) -> u64 { 0 } }
-    /// # async fn f(node: Node) -> Result<()> {
-    /// let mut lag = 0;
-    /// for shard in node.shards::<Consumer>("orders")? {
-    ///     lag += shard.lag().await?;
-    /// }
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// There is no such set, or the node can't know that yet.
-    pub fn shards<C: Child>(&self, set: impl AsRef<str>) -> Result<Vec<ChildClient<C>>> {
-        let set = set.as_ref();
-        let count = self.shard_client().sets.count_of(set)?;
-        Ok((0..count).map(|index| self.shard_at(set, index)).collect())
-    }
-}

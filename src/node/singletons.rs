@@ -29,10 +29,10 @@ use tumen_core::supervision::{Supervision, Trouble};
 
 pub(super) use self::declarations::{ASK_SINGLETONS, Declarations, report_undeclared};
 use self::deploys::Deploys;
+use super::application::ChildKind;
 use super::handle::Node;
 use crate::audit;
 use crate::error::Error;
-use crate::names::ChildKind;
 
 /// Interval at which a singleton is compared with its declarations.
 const REVIEW_EVERY: Duration = Duration::from_millis(500);
@@ -43,15 +43,15 @@ const RETRIES: Supervision = Supervision::new().pauses(RETRY_DELAY, Duration::fr
 
 /// A singleton that the cluster should run.
 #[derive(Clone, Debug)]
-pub(super) struct Singleton {
-    pub(super) name: Name,
-    pub(super) spec: Spec,
+pub(crate) struct Singleton {
+    pub(crate) name: Name,
+    pub(crate) spec: Spec,
     /// Its names in earlier versions of the program.
-    pub(super) former_names: Vec<Name>,
+    pub(crate) former_names: Vec<Name>,
 }
 
 /// Adds a former name to a singleton of the builder.
-pub(super) fn add_former_name(
+pub(crate) fn add_former_name(
     singletons: &mut [Result<Singleton, Error>],
     from: &[u8],
     to: &[u8],
@@ -67,7 +67,7 @@ pub(super) fn add_former_name(
 }
 
 /// Returns the factory of a kind. A singleton whose stored arguments this version can't read starts with the declared ones.
-pub(super) fn factory_of(kind: &ChildKind, singletons: &[Singleton]) -> ChildFactory {
+pub(crate) fn factory_of(kind: &ChildKind, singletons: &[Singleton]) -> ChildFactory {
     let declared: Vec<Singleton> =
         singletons.iter().filter(|it| it.spec.kind == kind.kind).cloned().collect();
     let start = Arc::clone(&kind.start);

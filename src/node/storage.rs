@@ -4,7 +4,7 @@ use tumen_actors::node::Runtime;
 use tumen_core::cluster::capacity::{Budget, Level};
 use tumen_core::sorting::CollectOrdered;
 
-use crate::http::shapes::{NodeStorage, ResourceRoom};
+use crate::reports::storage::{NodeStorage, ResourceRoom};
 
 /// Number of partitions whose size is shown. A cluster can have 65,536.
 const PARTITIONS_SHOWN: usize = 16;

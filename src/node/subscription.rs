@@ -45,7 +45,7 @@ pub struct Subscription<T> {
 }
 
 impl<T> Subscription<T> {
-    pub(super) fn new(events: impl Stream<Item = T> + Send + 'static) -> Self {
+    pub(crate) fn new(events: impl Stream<Item = T> + Send + 'static) -> Self {
         // A subscriber may poll again after the end.
         Self { events: Box::pin(events.fuse()) }
     }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cluster_client::ClusterClient;
+use super::health::{reason_shape, two_clusters};
 use super::readiness::Readiness;
-use crate::http::shapes::NodeView;
-use crate::http::{reason_shape, two_clusters};
+use crate::reports::views::NodeView;
 
 use tumen_actors::task;
 

@@ -11,7 +11,7 @@ use super::handle::Node;
 use super::knowledge::Explained;
 use super::room::wait_for_room;
 use crate::error::{Error, Result};
-use crate::worker::{AnyMessage, Message};
+use crate::message::{AnyMessage, Message};
 
 impl Node {
     /// Sends a message to the worker that serves `key`, and does not wait for it. A worker handles this node's casts in order,

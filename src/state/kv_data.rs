@@ -1,7 +1,5 @@
 //! Reads and writes the data of the worker `kv` for exports and imports.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use tumen_actors::task;
 use tumen_core::cluster::programs::PartitionKind;
@@ -10,11 +8,14 @@ use tumen_core::{Epoch, Kind, PartitionId};
 
 use super::{Imported, KvEntry, KvState, Octets};
 use crate::error::{Error, Result};
-use crate::http::shapes::{Gaps, MissingData};
-use crate::kv::{Change, CompareAndSet, Compared, Get, Kv, PAGE_LEN_MAX, Precondition, Put, Scan, Value};
-use crate::node::{Backups, Partition, PartitionClient, WorkerClient};
-use crate::worker::backup::decode_backup;
-use crate::worker::{Message, Worker};
+use crate::message::Message;
+use crate::message::backup::decode_backup;
+use crate::node::{Backups, Node, Partition, PartitionClient, WorkerClient};
+use crate::reports::gaps::{Gaps, MissingData};
+use crate::worker::Worker;
+use crate::worker::kv::{
+    Change, CompareAndSet, Compared, Get, Kv, PAGE_LEN_MAX, Precondition, Put, Scan, Value,
+};
 
 /// Number of keys that an import writes concurrently.
 const CONCURRENCY: usize = 64;
@@ -27,22 +28,20 @@ pub(crate) struct FailedImport {
     pub(crate) why: Error,
 }
 
-/// The part of a node that exports and imports the data of `kv`.
-pub(crate) struct KvData {
-    partitions: PartitionClient,
-    workers: WorkerClient,
-    backups: Arc<Backups>,
+/// The parts of a node with which it exports and imports the data of `kv`.
+pub(crate) struct KvData<'a> {
+    partitions: &'a PartitionClient,
+    workers: &'a WorkerClient,
+    backups: &'a Backups,
 }
 
-impl KvData {
-    pub(crate) const fn new(
-        partitions: PartitionClient,
-        workers: WorkerClient,
-        backups: Arc<Backups>,
-    ) -> Self {
-        Self { partitions, workers, backups }
+impl Node {
+    pub(crate) fn kv_data(&self) -> KvData<'_> {
+        KvData { partitions: self.partition_client(), workers: self.worker_client(), backups: self.backups() }
     }
+}
 
+impl KvData<'_> {
     /// Reads the data of `kv` in one partition from its primary.
     pub(crate) async fn export_partition(&self, partition: &Partition) -> Result<KvState> {
         let mut tries = 1;

@@ -8,11 +8,9 @@ use tumen_actors::tasks::Tasks;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::MessageId;
 
-use crate::entity::{EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
-use crate::names::Receive;
+use crate::message::{Message, encode_named};
 use crate::node::{ReplyBody, read_named_reply};
-use crate::worker::{Handle, Message, Query, encode_named};
 
 /// A reference to one instance of the worker, child or entity `A`, for its tasks. `cx.myself()` returns it.
 ///
@@ -156,9 +154,3 @@ pub struct AsChild;
 /// The `R` of [`Handles`] and [`Answers`] for an entity.
 #[non_exhaustive]
 pub struct AsEntity;
-
-impl<M: Message, W: Handle<M>> Handles<M, AsWorker> for W {}
-impl<M: Message, C: Receive<M>> Handles<M, AsChild> for C {}
-impl<M: Message, E: EntityHandler<M>> Handles<M, AsEntity> for E {}
-impl<M: Message, W: Query<M>> Answers<M, AsWorker> for W {}
-impl<M: Message, E: EntityAsyncQuery<M>> Answers<M, AsEntity> for E {}

@@ -29,7 +29,8 @@ use tumen_lab::network::{ALL_NODES, NetworkConditions, SimulatedNetwork};
 pub use self::injection::Injected;
 use self::injection::Injections;
 use super::TestArbiter;
-use crate::node::{Builder, Node, Simulation};
+use crate::builder::simulation::Simulation;
+use crate::node::{Builder, Node};
 
 /// Environment variable that replaces the seed of every cluster.
 const SEED_VARIABLE: &str = "TUMEN_TEST_SEED";

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::{Activity, ActorName, Role};
 
-use crate::worker::Message;
+use crate::message::Message;
 
 /// A failure for [`TestCluster::inject`](super::TestCluster::inject). It hits every handler and hook of every actor of the
 /// application, on all nodes, unless its methods narrow that.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use tumen_core::encoding::{self, Encoding, Rewrites, rewrite};
 
 use super::replicated::{Replicated, encoding_of};
-use super::stored::with_encoding;
 use crate::error::Result;
+use crate::stored_state::with_encoding;
 
 /// The state of a replicated worker.
 pub(super) trait AnyState {

@@ -8,25 +8,20 @@ use std::ops::Bound::Excluded;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use serde::{Deserialize, Serialize};
 use tumen_actors::table::{Scanned, Table};
 use tumen_core::cluster::restore::Clear;
-pub(crate) use tumen_core::cluster::restore::write_id;
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::partitions::entry::Change;
-use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::Row;
 
 use super::context::Context;
-use super::message::{EncodeError, check_key, decode, encode};
+use super::kv;
 use super::replicated::Replicated;
 use super::unknown::UnknownData;
 use crate::error::Error;
-use crate::kv;
-
-/// Encoding of all data in a backup, regardless of the cluster's members.
-pub(super) const ENCODING: Encoding = Encoding::Named;
+use crate::message::backup::{Part, Parts, ReadParts, WriteParts, decode_backup, encode_backup};
+use crate::message::{EncodeError, check_key};
 
 /// A replicated worker whose state `tumen backup` can write to files. Register it with
 /// `.replicated::<Carts>(|w| w.handles::<Add>().backs_up())`.
@@ -87,65 +82,6 @@ pub trait Backup: Replicated {
     fn values_table(&self) -> Option<&Table> {
         None
     }
-}
-
-/// Requests the parts after a key from a worker.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ReadParts {
-    /// The key. Empty to start at the first part.
-    pub(crate) after: Bytes,
-    /// Approximate limit for the total length of the parts in bytes. At least one part is returned.
-    pub(crate) len_max: u32,
-    /// `true` if the caller reads [`Parts::missing`]. For an older one, lost rows are an error.
-    #[serde(default)]
-    pub(crate) accepts_gaps: bool,
-}
-
-/// Some parts of a worker's state, in ascending order of their keys.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Parts {
-    pub(crate) parts: Vec<Part>,
-    /// `true` if further parts follow.
-    pub(crate) more: bool,
-    /// Rows of this partition that no replica can read, and data that this version doesn't know, for people.
-    #[serde(default)]
-    pub(crate) missing: Vec<String>,
-    /// Position of the log at which a worker's parts were read. The node that asked sets it.
-    #[serde(skip)]
-    pub(crate) position: LogPosition,
-    /// The place after which further parts follow. The node that asked sets it.
-    #[serde(skip)]
-    pub(crate) next: Option<Bytes>,
-}
-
-/// A part of a worker's state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Part {
-    pub(crate) key: Bytes,
-    /// The change, encoded with [`ENCODING`].
-    pub(crate) change: Bytes,
-}
-
-/// Commits these changes on a worker. Each is encoded with [`ENCODING`].
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct WriteParts {
-    pub(crate) changes: Vec<Bytes>,
-}
-
-/// Returns the id of the message [`ReadParts`] for this kind. The id determines the worker that handles a message, so it
-/// must depend on the kind.
-pub(crate) fn read_id(kind: &str) -> MessageId {
-    MessageId::of(&format!("tumen.backup.read:{kind}")).in_encoding(ENCODING)
-}
-
-/// Encodes [`ReadParts`], [`WriteParts`] and [`Parts`].
-pub(crate) fn encode_backup<T: Serialize>(value: &T) -> Result<Bytes, EncodeError> {
-    encode(value, ENCODING)
-}
-
-/// Decodes the output of [`encode_backup`].
-pub(crate) fn decode_backup<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, encoding::Error> {
-    decode(bytes, ENCODING)
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "as all queries take it")]
@@ -281,7 +217,10 @@ pub(super) fn write_parts<'a, W: Backup>(
 mod tests {
     use std::collections::BTreeMap;
 
+    use serde::{Deserialize, Serialize};
+
     use super::*;
+    use crate::message::backup::{read_id, write_id};
     use crate::node::Application;
     use crate::worker::testing::TestWorker;
     use crate::worker::{Worker, replicated_kind};

@@ -13,15 +13,15 @@ use tumen_actors::calls::{ChangeBuffer, WorkerInfo};
 use tumen_actors::supervision::StopSignal;
 use tumen_actors::tasks::Spawner;
 use tumen_core::encoding::Encoding;
+use tumen_core::names::FencingToken;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::Reply;
 use tumen_core::{Epoch, NodeName, PartitionId};
 
 use super::handle::Handle;
-use super::message::{Message, decode_message};
 use super::unknown::UnknownData;
 use crate::error::{Error, Result};
-use crate::methods::AnyHandler;
+use crate::message::{AnyHandler, Message, decode_message};
 use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, failure_of};
 use crate::tasks::{link_methods, task_methods};
@@ -135,7 +135,7 @@ impl<W> Context<W> {
     }
 
     /// Returns a fencing token that fits a `BIGINT`. Unlike [`Self::fence`], it also rises in a cluster that replaces this one.
-    pub fn fencing_token(&self) -> crate::names::FencingToken {
+    pub fn fencing_token(&self) -> FencingToken {
         self.node_handle().runtime().worker_table().fencing_token(self.fence())
     }
 

@@ -6,8 +6,9 @@ use tumen_core::supervision::Supervision;
 
 use super::context::Context;
 use super::handlers::WorkerHandlers;
-use super::message::Message;
 use crate::error::Result;
+use crate::message::Message;
+use crate::tasks::{AsWorker, Handles};
 
 /// A kind of worker. The primary of each partition runs one worker of each kind.
 ///
@@ -94,3 +95,5 @@ pub trait Handle<M: Message>: Worker {
     fn handle(&mut self, message: M, cx: &mut Context<Self>)
     -> impl Future<Output = Result<M::Reply>> + Send;
 }
+
+impl<M: Message, W: Handle<M>> Handles<M, AsWorker> for W {}

@@ -23,17 +23,18 @@ use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::table::RUNTIME_KIND;
 
-use super::backup::{self, Backup, ReadParts, WriteParts, read_id, read_parts, write_id, write_parts};
+use super::backup::{self, Backup, read_parts, write_parts};
 use super::context::{Context, RunHandler, handler_of};
 use super::handle::{Handle, Worker};
 use super::merge::{Merge, MergeFunction, merge_changes};
-use super::message::{Message, decode_message, encode, reply_to};
-use super::message_table::{MessageEntry, MessageTable, SameName, SortedMessages, find_message, rejected};
 use super::replicated::Query;
 use super::unknown::UnknownData;
 use crate::error::{Result, WorkerError};
-use crate::json::{JsonRoute, Receiver, describe_route};
-use crate::methods::AnyHandler;
+use crate::json::{JsonRoute, Receiver};
+use crate::message::backup::{ENCODING, ReadParts, WriteParts, read_id, write_id};
+use crate::message::table::{MessageEntry, MessageTable, SameName, SortedMessages, find_message, rejected};
+use crate::message::{AnyHandler, Message, decode_message, encode, reply_to};
+use crate::methods::describe_route;
 use crate::node::Application;
 
 /// Answers a message of one type without changing the worker.
@@ -299,7 +300,7 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
 fn backup_handlers<W: Backup>() -> [MessageEntry; 3] {
     let reads = MessageEntry {
         id: read_id(W::KIND),
-        encoding: backup::ENCODING,
+        encoding: ENCODING,
         name: "tumen.backup.read",
         message: TypeId::of::<ReadParts>(),
         type_name: "tumen::Backup",

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use tumen_actors::calls::MergeError;
 use tumen_core::encoding::Encoding;
 
-use super::message::encode;
 use super::replicated::Replicated;
+use crate::message::encode;
 
 /// A replicated worker whose diverged states can be merged without loss. Enable merging in the registration:
 /// `.replicated::<Carts>(|w| w.handles::<Add>().merges())`.

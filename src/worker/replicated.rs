@@ -19,9 +19,10 @@ use tumen_core::table::Row;
 
 use super::context::Context;
 use super::handle::Worker;
-use super::message::{Message, decode, encode};
-use super::stored::{self, StoredState};
 use crate::error::{Error, Result};
+use crate::message::{Message, decode, encode};
+use crate::stored_state::{self, StoredState};
+use crate::tasks::{Answers, AsWorker};
 
 /// A worker whose state is kept on all replicas of its partition.
 ///
@@ -109,7 +110,7 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
 
     /// The state, if it consists of rows in the replica's table. Only the built-in key-value store has such a state.
     #[doc(hidden)]
-    fn table_values(&mut self) -> Option<&mut crate::kv::Values> {
+    fn table_values(&mut self) -> Option<&mut super::kv::values::Values> {
         None
     }
 
@@ -121,7 +122,7 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// # Errors
     /// The state cannot be encoded. Existing replicas continue, but no new one can be created.
     fn snapshot(&self) -> Result<Bytes> {
-        stored::snapshot(self)
+        stored_state::snapshot(self)
     }
 
     /// Decodes a state that [`Self::snapshot`] has encoded.
@@ -129,7 +130,7 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// # Errors
     /// The state cannot be decoded. The replica is not created.
     fn restore(snapshot: &[u8]) -> Result<Self> {
-        stored::restore(snapshot)
+        stored_state::restore(snapshot)
     }
 
     /// Converts a state with a lower [`Self::STATE_VERSION`], which an earlier version of the application has stored. Every
@@ -324,3 +325,5 @@ fn not_replicated() -> Error {
 pub(super) const fn encoding_of<W: Replicated>(in_force: Encoding) -> Encoding {
     if W::IS_BUILT_IN { Encoding::Positional } else { in_force }
 }
+
+impl<M: Message, W: Query<M>> Answers<M, AsWorker> for W {}

@@ -24,15 +24,15 @@ use super::context::Context;
 use super::handlers::{
     AnswerQuery, PreparedKind, TypedWorker, WorkerHandlers, WorkerKindResult, prepare_kind,
 };
+use super::kv::values::Values;
 use super::merge::MergeFunction;
-use super::message::decode;
-use super::message_table::{MessageEntry, SortedMessages, find_message};
 use super::replicated::Replicated;
-use super::stored::{Reading, StoredState, with_encoding};
 use super::unknown::UnknownData;
 use crate::error::Error;
-use crate::kv::Values;
+use crate::message::decode;
+use crate::message::table::{MessageEntry, SortedMessages, find_message};
 use crate::node::{Application, NodeCell};
+use crate::stored_state::{Reading, StoredState, with_encoding};
 
 /// Converts a kind of replicated worker into an untyped value.
 pub(crate) fn replicated_kind<W: Replicated>(

@@ -11,7 +11,8 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::{Epoch, Generation, NodeName, PartitionId};
 
-use super::{Message, WorkerKindResult, decode, encode};
+use super::WorkerKindResult;
+use crate::message::{Message, decode, encode};
 
 pub(crate) fn worker_info() -> WorkerInfo {
     let fence = Fence { generation: Generation(1), partition: PartitionId::user(3), epoch: Epoch(7) };

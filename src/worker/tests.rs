@@ -11,10 +11,10 @@ use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId};
 
 use super::testing::{TestWorker, start_host};
 use super::{
-    Context, Handle, Merge, Message, Replicated, Worker, WorkerError, WorkerHandlers, replicated_kind,
-    worker_kind,
+    Context, Handle, Merge, Replicated, Worker, WorkerError, WorkerHandlers, replicated_kind, worker_kind,
 };
 use crate::error::{Error, Result};
+use crate::message::Message;
 use crate::node::Application;
 
 #[derive(Serialize, Deserialize)]
@@ -250,7 +250,8 @@ async fn a_worker_that_merges_says_what_is_missing_and_takes_it() {
         replicated_kind::<Seen>(&mut Application::without_node(), |w| w.handles::<Add>().merges()).unwrap();
     assert!(hosted.can_merge);
     let mut host = start_host(hosted).await.unwrap();
-    let add = |n| (MessageId::of(Add::name()), super::encode(&Add(n), Encoding::Positional).unwrap());
+    let add =
+        |n| (MessageId::of(Add::name()), crate::message::encode(&Add(n), Encoding::Positional).unwrap());
     let (message, body) = add(1);
     host.handle(message, body).await.unwrap();
 
@@ -283,7 +284,8 @@ async fn a_worker_that_does_not_merge_says_so() {
     let hosted = replicated_kind::<Seen>(&mut Application::without_node(), |w| w.handles::<Add>()).unwrap();
     assert!(!hosted.can_merge);
     let mut host = start_host(hosted).await.unwrap();
-    let add = |n| (MessageId::of(Add::name()), super::encode(&Add(n), Encoding::Positional).unwrap());
+    let add =
+        |n| (MessageId::of(Add::name()), crate::message::encode(&Add(n), Encoding::Positional).unwrap());
     let (message, body) = add(1);
     host.handle(message, body).await.unwrap();
     assert_eq!(host.changes_to_merge(&encoded_state([2])).unwrap_err().to_string(), "seen does not merge");

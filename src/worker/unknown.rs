@@ -20,7 +20,7 @@ use tumen_core::table::Payload;
 
 use super::any_state::AnyState;
 use super::replicated::Replicated;
-use super::stored::{Reading, with_encoding};
+use crate::stored_state::{Reading, with_encoding};
 
 /// Length of a state up to which its unknown data is merged, in bytes. That takes about 30 times as much memory.
 const STATE_LEN_MAX: usize = 4 << 20;

@@ -12,9 +12,9 @@ use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
 use tumen_core::PartitionId;
 
 use super::handle::{Handle, Worker};
-use super::message::Message;
 use super::replicated::{Query, Replicated};
 use crate::error::{Error, Result};
+use crate::message::Message;
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
 use crate::node::{Node, PreparedCall, ReplicaRead, ReplyBody, read_reply};

@@ -15,9 +15,9 @@ const CORE_ORDER: &str = "self_checks sorting sorted_map text time ids random ba
 const ACTORS_ORDER: &str = "actor_port upkeep log_limit subscription restore_pause node_supervisor capacity crashes trace call_chain \
                             supervision transport cluster alarm tasks calls replication partitions entities names exchange node";
 
-const SRC_ORDER: &str = "text json error audit logs https config arbiter cluster partitions methods replies tasks timers supervision \
-                         state worker collections index entity names topics shards kv admin node telemetry http testing old_names \
-                         prelude __private";
+const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \
+                         methods timers logs reports shards node admin cluster partitions supervision tasks replies worker kv state \
+                         entity index names contexts topics http builder testing old_names prelude __private";
 
 #[test]
 fn no_module_of_core_uses_a_higher_one() {

@@ -1,8 +1,9 @@
 //! An entity cancels its unfinished effects.
 
-use super::{Effect, EffectId, all_control_effects};
+use super::{Effect, EffectId};
 use crate::entity::{Entity, EntityContext, EntityMethods};
 use crate::error::{Error, Result};
+use crate::node::letters::effects::all_control_effects;
 
 /// The effects that a handler has cancelled. One that has ended before is in neither list, although its result may still be
 /// on its way.

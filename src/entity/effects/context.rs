@@ -1,15 +1,14 @@
-//! The context of a running effect, and its id.
+//! The context of a running effect.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use tumen_actors::clock::random_u128;
 use tumen_actors::entities::AttemptInfo;
 
 use crate::entity::{Entity, EntityRef};
 use crate::error::Result;
+use crate::node::letters::effect_id::EffectId;
 use crate::node::{Node, OwnNode};
 
 /// Context of an *effect*: a function of an entity that acts outside the cluster, while the entity handles other messages.
@@ -158,48 +157,5 @@ impl EffectContext {
 impl fmt::Debug for EffectContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "EffectContext({}, {:?})", self.id, self.key)
-    }
-}
-
-/// Identity of an effect. It is printed and serialised as 32 hexadecimal digits.
-///
-/// It is random, because any counter would go back with a deletion or a restore.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct EffectId(pub(crate) u128);
-
-impl EffectId {
-    pub(super) fn random() -> Self {
-        Self(random_u128())
-    }
-
-    /// Returns its bits, for example to build a UUID.
-    pub const fn as_u128(self) -> u128 {
-        self.0
-    }
-}
-
-impl fmt::Display for EffectId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
-    }
-}
-
-impl fmt::Debug for EffectId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "EffectId({self})")
-    }
-}
-
-impl Serialize for EffectId {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for EffectId {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        u128::from_str_radix(&String::deserialize(deserializer)?, 16)
-            .map(Self)
-            .map_err(serde::de::Error::custom)
     }
 }

@@ -11,8 +11,8 @@ use tumen_core::entities::condition::Condition;
 use super::EntityMethods;
 use crate::entity::{Entity, EntityContext, EntityHandler, EntityRef, Returned};
 use crate::error::{Error, Result};
+use crate::message::Message;
 use crate::methods::message::{Method, MethodMessage};
-use crate::worker::Message;
 
 impl<E: Entity> EntityContext<E> {
     /// [Sends](Self::send) a call of a method as a part of this transaction: `cx.send_to::<Account>(to).deposit(5)?`. If the

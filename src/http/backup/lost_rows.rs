@@ -16,10 +16,11 @@ use tumen_core::table::{Row, put_sized};
 
 use super::records::{PartRecord, text};
 use super::salvage::load_values;
-use crate::kv::{Change, Kv};
+use crate::message::backup::encode_backup;
 use crate::node::entity_copies::entity_parts;
+use crate::node::set_aside::restoring::FilePiece;
 use crate::worker::Worker;
-use crate::worker::backup::encode_backup;
+use crate::worker::kv::{Change, Kv};
 
 /// A part of a response, which follows its length (u32).
 #[derive(Serialize, Deserialize)]
@@ -30,23 +31,6 @@ pub(crate) enum Frame {
     /// The next cells of a table.
     Rows(Bytes),
     Snapshot(Box<Snapshot>),
-}
-
-/// The next bytes of a file that was set aside.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct FilePiece {
-    /// Relative to its entry.
-    pub(crate) path: String,
-    pub(crate) bytes: Bytes,
-    pub(crate) is_last: bool,
-}
-
-/// A place in the files of an entry.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub(crate) struct FilePlace {
-    /// Number of a file in the order of their paths.
-    pub(crate) file: usize,
-    pub(crate) offset: u64,
 }
 
 /// A result of [`compare`].

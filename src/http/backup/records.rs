@@ -13,8 +13,8 @@ use tumen_core::{GroupId, Kind, PartitionId};
 use super::text::TextBytes;
 use crate::error::{Error, Result};
 use crate::http::shapes::MissingData;
+use crate::message::backup::{Part, Parts};
 use crate::node::Node;
-use crate::worker::backup::{Part, Parts};
 
 /// Approximate number of bytes of changes in one page. A page is small so that it does not keep a runtime thread or a worker
 /// busy for long.

@@ -17,9 +17,10 @@ use tumen_core::{Kind, PartitionId};
 use super::records::{ChildRecord, Page, ValueRecord, text};
 use crate::error::{Error, Result};
 use crate::http::shapes::MissingData;
-use crate::kv::Kv;
+use crate::message::backup::Parts;
 use crate::node::entity_copies::entity_parts;
-use crate::worker::backup::{Parts, value_part};
+use crate::worker::backup::value_part;
+use crate::worker::kv::Kv;
 use crate::worker::{Backup, Replicated, Worker};
 
 /// Approximate length of a piece of records, in bytes.

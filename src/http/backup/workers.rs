@@ -17,8 +17,8 @@ use super::restoring::parse_records;
 use super::selection::Selection;
 use crate::error::{Error, Result};
 use crate::http::error_response::ErrorResponse;
+use crate::message::backup::{Part, Parts, ReadParts, decode_backup, encode_backup, read_id};
 use crate::node::Node;
-use crate::worker::backup::{Part, Parts, ReadParts, decode_backup, encode_backup, read_id};
 
 /// Approximate number of bytes of a salvaged state that are written at a time.
 const PAGE_LEN: u32 = 1 << 20;

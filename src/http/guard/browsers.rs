@@ -23,11 +23,11 @@ use tumen_actors::{call_chain, task};
 
 use super::{AdmittedByHook, Guard, forbidden, is_of_other_origin};
 use crate::http::access::{Access, Target};
-use crate::http::content;
-use crate::http::entity_events;
 use crate::http::error_response::ErrorResponse;
-use crate::http::role::{MayChange, Role};
+use crate::http::role::MayChange;
+use crate::http::{HttpOptions, content, entity_events};
 use crate::node::Node;
+use crate::node::token_role::Role;
 
 /// Time for which a browser keeps the answer to a preflight request.
 const PREFLIGHT_VALID_FOR: Duration = Duration::from_secs(600);
@@ -43,7 +43,7 @@ pub(in crate::http) async fn cors(State(node): State<Node>, request: Request, ne
     };
     let announced = announced.and_then(|method| Method::from_bytes(method.as_bytes()).ok());
     let method = announced.unwrap_or_else(|| request.method().clone());
-    if !node.json().access.lists_origin(request.headers())
+    if !HttpOptions::of(&node).access.lists_origin(request.headers())
         || Target::of(&method, request.uri(), &node).is_none()
     {
         return next.run(request).await;
@@ -63,7 +63,7 @@ pub(in crate::http) async fn cors(State(node): State<Node>, request: Request, ne
 
 /// Returns the target of a request to which the application's rules apply.
 pub(super) fn ruled_target(node: &Node, request: &Request) -> Option<Target> {
-    let rules = &node.json().access;
+    let rules = &HttpOptions::of(node).access;
     if rules.hook.is_none() && !rules.lists_origin(request.headers()) {
         return None;
     }
@@ -83,7 +83,7 @@ pub(super) async fn serve(
         return guard.reject(&request, rejection);
     }
 
-    if node.json().access.hook.is_none() {
+    if HttpOptions::of(&node).access.hook.is_none() {
         // The origin is listed, so its page counts as any other client does.
         request.headers_mut().remove(ORIGIN);
         return match guard.authorize(&mut request, required) {
@@ -92,7 +92,7 @@ pub(super) async fn serve(
         };
     }
 
-    if let Some(why) = node.json().access.refusal(&target) {
+    if let Some(why) = HttpOptions::of(&node).access.refusal(&target) {
         if guard.overrides_hook(&mut request, required) {
             return run_checked(request, next).await;
         }
@@ -101,7 +101,7 @@ pub(super) async fn serve(
 
     // A browser adds its cookies to the requests of any page, so the hook must never see those of a foreign one.
     let is_trusted =
-        node.json().access.lists_origin(request.headers()) || !is_of_other_page(request.headers());
+        HttpOptions::of(&node).access.lists_origin(request.headers()) || !is_of_other_page(request.headers());
     let (head, body) = request.into_parts();
     let access = Access { node, request: head.clone(), target, identity: Arc::default(), found_by: None };
     let identity = Arc::clone(&access.identity);

@@ -11,9 +11,9 @@ use super::Guard;
 use crate::error::{Error, Result};
 use crate::http::access::Access;
 use crate::http::error_response::ErrorResponse;
-use crate::http::role::Role;
 use crate::index::FoundRow;
 use crate::json::JsonRoute;
+use crate::node::token_role::Role;
 
 /// Number of decisions on one page that are under way together.
 const CONCURRENCY: usize = 64;

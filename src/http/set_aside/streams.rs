@@ -14,9 +14,10 @@ use tumen_core::table::KeyRange;
 
 use crate::http::app::{AppState, no_snapshot, node_name};
 use crate::http::error_response::ErrorResponse;
-use crate::http::lost_rows::{FilePlace, Frame};
+use crate::http::lost_rows::Frame;
 use crate::http::messages::segment;
 use crate::node::Node;
+use crate::node::set_aside::restoring::FilePlace;
 use crate::state::user_partition;
 
 /// Maximum wait for a primary that can read its rows.

@@ -8,7 +8,7 @@ use tumen_core::entities::{EntityRecord, WORKER_KIND};
 
 use super::{EntityCopies, read_record};
 use crate::error::{Error, Result};
-use crate::worker::{decode, encode};
+use crate::message::{decode, encode};
 
 impl EntityCopies {
     /// Reads a page in the way that older primaries know. `None`: the cluster has switched its format.

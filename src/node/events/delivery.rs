@@ -17,10 +17,10 @@ use tokio_util::sync::CancellationToken;
 use tumen_core::names::directory::DirectoryEvent;
 
 use super::Listener;
-use crate::http::shapes::Event;
 use crate::node::cluster_event::{ClusterEvent, EventKind};
 use crate::node::handle::Node;
 use crate::node::subscription::{News, Subscription, sealed};
+use crate::reports::events::Event;
 
 /// A function that is called with each event.
 pub(crate) type Callback = Box<dyn FnMut(&ClusterEvent) + Send>;

@@ -3,10 +3,10 @@
 
 use futures_util::StreamExt;
 
-use crate::http::shapes::Event;
 use crate::node::cluster_event::ClusterEvent;
 use crate::node::handle::Node;
 use crate::node::subscription::{News, Subscription, sealed};
+use crate::reports::events::Event;
 
 /// An event of a node, for [`Builder::on_event`](crate::Builder::on_event) and [`Node::subscribe`].
 #[doc(hidden)]
@@ -20,7 +20,7 @@ pub struct EventRecord {
 }
 
 impl EventRecord {
-    pub(in crate::node) fn of(event: &ClusterEvent) -> Self {
+    pub(crate) fn of(event: &ClusterEvent) -> Self {
         Self { number: event.number, event: Event::from(&event.kind) }
     }
 }

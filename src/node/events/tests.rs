@@ -10,9 +10,9 @@ use tumen_core::partitioner::Partitioner;
 
 use super::snapshot_diff::Moves;
 use super::*;
-use crate::http::shapes::Event;
 use crate::http::testing::{member, test_snapshot};
 use crate::node::cluster_event::RebalanceTrigger;
+use crate::reports::events::Event;
 
 fn node_name(name: &str) -> NodeName {
     NodeName::new(name).unwrap()

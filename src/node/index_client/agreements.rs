@@ -29,9 +29,9 @@ use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::{NodeName, PartitionId, SortedMap};
 
-use crate::index::split_value;
+use crate::index_values::rows::split_value;
+use crate::message::{decode, encode};
 use crate::node::partition_client::PartitionClient;
-use crate::worker::{decode, encode};
 
 /// Number of rows in the sample of one partition.
 const SAMPLE_SIZE: usize = 24;

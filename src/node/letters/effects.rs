@@ -2,14 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 use tumen_core::UnixMillis;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::entities::mail::Letter;
 use tumen_core::entities::mail::effect::{Progress, id_of};
 use tumen_core::entities::mail::requests::{LIST_EFFECTS, Listed};
 
+use super::effect_id::EffectId;
 use super::{Letters, key_of, needs_release, parse_id};
-use crate::entity::EffectId;
-use crate::entity::effects::all_control_effects;
 use crate::error::{Error, Result};
+use crate::node::Node;
 use crate::node::admin::Admin;
 
 /// An effect that has not ended.
@@ -142,4 +143,9 @@ fn pending(now: UnixMillis, partition: u32, listed: &Listed, is_running: bool) -
         paused_until_unix_ms: (!is_running && progress.not_before > now).then_some(progress.not_before.0),
         error: (!progress.error.is_empty()).then_some(progress.error),
     })
+}
+
+/// Returns whether every possible primary counts attempts, and obeys cancellations and holds.
+pub(crate) fn all_control_effects(node: &Node) -> bool {
+    node.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::EffectControl))
 }

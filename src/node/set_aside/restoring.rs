@@ -14,7 +14,6 @@ use tumen_actors::task;
 use tumen_core::NodeName;
 
 use super::SetAsideData;
-use crate::http::lost_rows::{FilePiece, FilePlace};
 
 /// Beginning of a request. An encoded [`Request`] follows.
 pub(super) const ASK_FOR_RESTORE: &[u8] = b"set-aside restore ";
@@ -139,4 +138,21 @@ fn names_in(dir: &Path, is_wanted: fn(&fs::FileType) -> bool) -> io::Result<Vec<
     }
     names.sort();
     Ok(names)
+}
+
+/// The next bytes of a file that was set aside.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FilePiece {
+    /// Relative to its entry.
+    pub(crate) path: String,
+    pub(crate) bytes: Bytes,
+    pub(crate) is_last: bool,
+}
+
+/// A place in the files of an entry.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct FilePlace {
+    /// Number of a file in the order of their paths.
+    pub(crate) file: usize,
+    pub(crate) offset: u64,
 }

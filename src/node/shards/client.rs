@@ -32,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// The part of a node that reaches shards.
 pub(crate) struct ShardClient {
-    pub(super) sets: Sets,
+    pub(crate) sets: Sets,
     pub(super) partitions: PartitionClient,
     pub(super) sender: Arc<MessageSender>,
     names: Arc<NameClient>,

@@ -13,7 +13,7 @@ use tumen_core::names::{Name, Spec};
 use tumen_core::supervision::Restart;
 
 use crate::error::{Error, Result};
-use crate::names::ChildKind;
+use crate::node::application::ChildKind;
 use crate::node::singletons::Singleton;
 
 /// Maximum length of a set's arguments in bytes. Its record has the size of other metadata.
@@ -21,15 +21,15 @@ const ARGS_LEN_MAX: usize = 15 << 10;
 
 /// A set that the cluster should run.
 #[derive(Clone, Debug)]
-pub(in crate::node) struct DeclaredSet {
-    pub(in crate::node) name: Name,
-    pub(in crate::node) count: u32,
-    pub(in crate::node) spec: Arc<Spec>,
+pub(crate) struct DeclaredSet {
+    pub(crate) name: Name,
+    pub(crate) count: u32,
+    pub(crate) spec: Arc<Spec>,
 }
 
 impl DeclaredSet {
     /// Checks a line of the builder. `child` is the specification with the public value.
-    pub(in crate::node) fn new(name: &str, count: u32, child: Result<(Spec, Bytes)>) -> Result<Self> {
+    pub(crate) fn new(name: &str, count: u32, child: Result<(Spec, Bytes)>) -> Result<Self> {
         let refusal = |why: String| Error::Registration(format!("the set of shards {name:?} {why}"));
         let (mut spec, value) = child?;
         Kind::new(name).map_err(|why| refusal(format!("has an invalid name: {why}")))?;
@@ -58,7 +58,7 @@ impl DeclaredSet {
 }
 
 /// Refuses a name that the builder uses twice.
-pub(in crate::node) fn check_names(sets: &[DeclaredSet], singletons: &[Singleton]) -> Result<()> {
+pub(crate) fn check_names(sets: &[DeclaredSet], singletons: &[Singleton]) -> Result<()> {
     for (at, DeclaredSet { name, .. }) in sets.iter().enumerate() {
         if sets[..at].iter().any(|it| it.name == *name) || singletons.iter().any(|it| it.name == *name) {
             return Err(Error::Registration(format!(
@@ -70,11 +70,7 @@ pub(in crate::node) fn check_names(sets: &[DeclaredSet], singletons: &[Singleton
 }
 
 /// Adapts the factory of a kind to shards. One whose stored arguments this version can't read starts with the declared ones.
-pub(in crate::node) fn factory_of(
-    kind: &ChildKind,
-    sets: &[DeclaredSet],
-    start: ChildFactory,
-) -> ChildFactory {
+pub(crate) fn factory_of(kind: &ChildKind, sets: &[DeclaredSet], start: ChildFactory) -> ChildFactory {
     let declared: Vec<DeclaredSet> = sets.iter().filter(|it| it.spec.kind == kind.kind).cloned().collect();
     let accepts_args = kind.accepts_args;
 

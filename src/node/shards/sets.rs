@@ -21,7 +21,7 @@ use crate::node::knowledge::{self, Explained};
 use crate::shards::{ShardInfo, ShardSet, ShardStatus};
 
 /// The part of a node that reads and changes sets.
-pub(in crate::node) struct Sets {
+pub(crate) struct Sets {
     pub(super) runtime: Runtime,
     pub(super) declared: Vec<DeclaredSet>,
     call_deadline: Duration,
@@ -101,7 +101,7 @@ impl Sets {
         self.table().meta(&known.key).is_some_and(|meta| meta == known.meta)
     }
 
-    pub(super) fn count_of(&self, set: &str) -> Result<u32> {
+    pub(crate) fn count_of(&self, set: &str) -> Result<u32> {
         let set = Name::new(set)?;
         let stored = self.get(&set).map(|known| known.record.wanted);
         stored.or_else(|| Some(self.declaration(&set)?.count)).ok_or_else(|| self.not_found(&set))

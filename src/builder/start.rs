@@ -3,67 +3,32 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket};
-use tokio_util::sync::CancellationToken;
 use tumen_actors::calls::{Kinds, WorkerKind};
 use tumen_actors::entities::{self, EntityKinds, Hosting};
 use tumen_actors::names::child::ChildKinds;
 use tumen_actors::node::Runtime;
 use tumen_actors::platform;
-use tumen_actors::task;
 use tumen_core::PlacementName;
 use tumen_core::assignment::Strategy;
 use tumen_core::cluster::loopback::is_served_by;
 use tumen_core::names::placement_registry::PlacementRegistry;
 use tumen_core::sorting::CollectOrdered;
 
-use super::application::Application;
-use super::backup::{self, Backups};
-use super::calls::WorkerClient;
-use super::certificates;
-use super::cluster_client::ClusterClient;
-use super::cluster_settings::{self, ClusterSettings};
-use super::cluster_wide::ConfigClient;
-use super::cuts::Cuts;
-use super::draining::NodeOrders;
-use super::entity_copies::EntityCopies;
-use super::entity_events::EventRequests;
-use super::entity_records::EntityClient;
-use super::events::{EventLog, delivery};
-use super::handle::{Inner, Node};
-use super::http_discovery::{self, HttpDiscovery};
-use super::index_client::IndexClient;
-use super::inquiries::Inquiries;
-use super::letters::Letters;
-use super::load::Loads;
-use super::message_names::{MessageNames, MessageSender};
-use super::name_client::NameClient;
-use super::partition_client::PartitionClient;
-use super::purge::Purges;
-use super::readiness::Readiness;
-use super::restores::Restores;
-use super::round_trips::RoundTrips;
-use super::secrets::Secrets;
-use super::set_aside::SetAsideData;
+use super::callbacks::CallbackGuard;
 use super::settings::{
     Addresses, ChildRegistrations, HostedCode, Placements, Ports, RuntimeHooks, Surroundings, connect,
     settings,
 };
-use super::shards::{self, Sets, ShardClient};
-use super::singletons;
-use super::subscription::{AssignmentsUpdated, Subscription};
-use super::topic::ExchangeGate;
-use super::views::Views;
 use crate::config::{Address, Config};
 use crate::error::{ChildError, Error, Result};
-use crate::http;
-use crate::state::KvData;
-use crate::supervision::{CallbackGuard, Restarts, Trees, follow_failures};
-use crate::timers::log::ScheduleLog;
+use crate::http::{self, HttpOptions};
+use crate::node::http_discovery::{self, HttpDiscovery};
+use crate::node::message_names::MessageNames;
+use crate::node::{Application, Ingredients, Node, Secrets, backup, shards, singletons};
 
 /// Number of connections that may wait to be accepted.
 const BACKLOG: u32 = 1024;
@@ -78,8 +43,9 @@ pub(super) fn start(
     children: ChildRegistrations,
     hooks: RuntimeHooks,
     application: Application,
+    http_options: HttpOptions,
 ) -> BoxFuture<'static, Result<Node>> {
-    Box::pin(start_node(config, kinds, strategies, children, hooks, application))
+    Box::pin(start_node(config, kinds, strategies, children, hooks, application, http_options))
 }
 
 async fn start_node(
@@ -89,20 +55,21 @@ async fn start_node(
     children: ChildRegistrations,
     mut hooks: RuntimeHooks,
     mut application: Application,
+    http_options: HttpOptions,
 ) -> Result<Node> {
     adapt_to_build();
     config.notes().iter().for_each(|note| tracing::warn!("{note}"));
 
     // A simulated node reaches no real server.
     if hooks.arbiter.is_none() && hooks.surroundings.is_none() {
-        hooks.arbiter = crate::arbiter::from_config(&config)?;
+        hooks.arbiter = config.open_arbiter()?;
     }
     config.check_arbiter(hooks.arbiter.is_some()).map_err(|why| Error::Registration(why.into()))?;
 
     config
         .check_seeds(hooks.discover.is_some() || hooks.arbiter.is_some() || hooks.surroundings.is_some())?;
     application.check()?;
-    application.own_routes.check().await?;
+    http_options.check().await?;
 
     let hosting = Arc::new(Hosting { runs_twice: application.runs_handlers_twice, ..Hosting::default() });
     let node_cell = application.node();
@@ -152,7 +119,7 @@ async fn start_node(
         }
     };
     let Ports { addresses, connect, listener, http } = ports;
-    if listener.is_some() && http.is_none() && !application.own_routes.is_empty() {
+    if listener.is_some() && http.is_none() && !http_options.own_routes.is_empty() {
         tracing::warn!(
             "the application's routes are not served, because the node has no HTTP port; set `http`"
         );
@@ -176,102 +143,29 @@ async fn start_node(
     runtime.log_last_crash();
     callback_guard.report_to(overseer);
 
-    let stopping = CancellationToken::new();
-    let partitions = PartitionClient::new(runtime.clone(), config.call_deadline);
-    let entity_copies = EntityCopies::new(partitions.clone());
-    let entities = EntityClient::new(partitions.clone(), entity_copies.clone(), entity_kinds);
-    let message_sender = Arc::new(MessageSender::new(runtime.clone(), message_names));
-    let config = Arc::new(config);
-    let cluster = ClusterClient::new(runtime.clone());
-    let cluster_settings = ClusterSettings::new(cluster.clone(), Arc::clone(&config));
-    let readiness =
-        Arc::new(Readiness::new(cluster.clone(), Arc::clone(&config), cluster_settings.clone(), http_seeds));
-    let round_trips = Arc::new(RoundTrips::new(cluster.clone()));
-    let workers = WorkerClient::new(partitions.clone(), Arc::clone(&message_sender));
-    let names = Arc::new(NameClient::new(
-        partitions.clone(),
-        Arc::clone(&message_sender),
-        Arc::clone(&config),
-        read_args,
-    ));
-    let backups = Arc::new(Backups::new(partitions.clone(), entity_copies.clone(), replicated_kinds));
-    let inquiries = Arc::new(Inquiries {
-        loads: Loads::new(cluster.clone(), entities.clone()),
-        views: Views::new(cluster.clone(), Arc::clone(&readiness)),
-        indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
-        purges: Purges::new(cluster.clone(), partitions.clone()),
-        declarations: singletons::Declarations::new(cluster.clone(), &singletons, &sets),
-        set_aside: SetAsideData::new(cluster.clone()),
-        trees: Trees::new(cluster.clone(), Arc::clone(&names)),
-        restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
-    });
-
-    let sets = Sets::new(runtime.clone(), sets, config.call_deadline);
-    let shard_client =
-        ShardClient::new(sets, partitions.clone(), Arc::clone(&message_sender), Arc::clone(&names));
-
-    let inner = Inner {
-        config_client: ConfigClient::new(runtime.clone(), config.call_deadline),
-        exchange: ExchangeGate::new(runtime.clone(), stopping.clone()),
-        orders: NodeOrders::new(cluster.clone()),
-        kv_data: KvData::new(partitions.clone(), workers.clone(), Arc::clone(&backups)),
-        event_requests: EventRequests::new(partitions.clone(), entities.clone(), stopping.clone()),
-        letters: Letters::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),
-        cuts: Cuts::new(partitions.clone(), entities.clone()),
-        restores: Restores::new(partitions.clone()),
+    let node = Node::assemble(Ingredients {
         config,
         runtime,
-        cluster,
-        cluster_settings,
-        readiness,
-        inquiries,
-        backups,
-        worker_client: workers,
-        name_client: names,
-        shard_client: Arc::new(shard_client),
-        partition_client: partitions,
-        entity_copies,
-        entity_client: entities,
+        entity_kinds,
+        replicated_kinds,
+        message_names,
+        read_args,
+        singletons,
+        sets,
         json: application.json,
-        own_routes: application.own_routes,
-        message_sender,
+        http_options: Box::new(http_options),
+        has_http_port: http.is_some(),
+        http_seeds,
         resources,
         secrets,
-        round_trips: Arc::clone(&round_trips),
-        stopping: stopping.clone(),
-        listener: Mutex::new(listener),
-        http: OnceLock::new(),
-        event_log: EventLog::new(),
-        schedule_log: ScheduleLog::new(),
-    };
-    let node = Node { inner: Arc::new(inner) };
-    node_cell.set(&node);
-
-    node.inner.inquiries.serve(node.runtime());
-    node.event_log().record_events(&node, stopping.clone());
-    delivery::start(&node, listeners, &stopping);
-
-    let rollout = super::rollout::follow(node.clone(), singletons.iter().map(|it| it.name.clone()).collect());
-    task::spawn(stopping.clone().run_until_cancelled_owned(rollout));
-    task::spawn(stopping.clone().run_until_cancelled_owned(singletons::report_undeclared(node.clone())));
-    task::spawn(stopping.clone().run_until_cancelled_owned(shards::keep_sets(node.clone())));
-    for singleton in singletons {
-        let keeping = singletons::keep_running(node.clone(), singleton);
-        task::spawn(stopping.clone().run_until_cancelled_owned(keeping));
-    }
-    let settings = cluster_settings::watch_settings(node.clone(), node.subscribe());
-    task::spawn(stopping.clone().run_until_cancelled_owned(settings));
-    task::spawn(stopping.clone().run_until_cancelled_owned(certificates::watch(node.clone())));
-    task::spawn(stopping.clone().run_until_cancelled_owned(follow_failures(node.clone())));
-    if http.is_some() {
-        task::spawn(stopping.clone().run_until_cancelled_owned(round_trips.measure()));
-    }
-    task::spawn(stopping.run_until_cancelled_owned(warn_about_node_count(node.clone(), node.subscribe())));
+        listener,
+        listeners,
+        node_cell,
+    });
 
     if let Some(listener) = http {
         let server = http::serve(&node, listener).map_err(system_error("cannot serve the HTTP port"))?;
-        // The server is set only here, so this cannot fail.
-        drop(node.inner.http.set(server));
+        node.keep_server(server);
     }
     Ok(node)
 }
@@ -331,22 +225,6 @@ fn placements(registered: Placements, guard: &CallbackGuard) -> Result<Placement
         named.map(|name| (name, placement)).map_err(|why| ChildError::PlacementName { name, why })
     });
     Ok(PlacementRegistry::new(named.collect::<Result<_, _>>()?)?)
-}
-
-/// Logs a warning if the cluster has too few nodes for the replicas, or too many for the partitions.
-async fn warn_about_node_count(node: Node, mut snapshots: Subscription<AssignmentsUpdated>) {
-    let mut warned = 0;
-    while let Some(AssignmentsUpdated { snapshot, .. }) = snapshots.next().await {
-        let nodes = u32::try_from(snapshot.servers().count()).unwrap_or(u32::MAX);
-        if nodes != warned {
-            warned = nodes;
-            // A node may have been started with other numbers than the cluster's, or with none.
-            let mut agreed = node.config().clone();
-            agreed.partitions = snapshot.users().spec.partitions;
-            agreed.replication = snapshot.users().spec.replication;
-            agreed.warnings_for(nodes).iter().for_each(|warning| tracing::warn!("{warning}"));
-        }
-    }
 }
 
 async fn bind(what: &'static str, address: &Address, is_dual_stack: bool) -> Result<TcpListener> {

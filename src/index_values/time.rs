@@ -17,10 +17,10 @@ const EPOCH_DAY: i128 = 719_468;
 
 /// Nanoseconds since 1970.
 #[derive(Clone, Copy)]
-pub(super) struct Time(i128);
+pub(crate) struct Time(i128);
 
 impl Time {
-    pub(super) fn of(time: SystemTime) -> Self {
+    pub(crate) fn of(time: SystemTime) -> Self {
         Self(match time.duration_since(UNIX_EPOCH) {
             Ok(after) => after.as_nanos() as i128,
             Err(before) => -(before.duration().as_nanos() as i128),
@@ -28,7 +28,7 @@ impl Time {
     }
 
     /// Reads a date with a time and an offset. TOML takes their form from RFC 3339.
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let Datetime { date, time, offset } = text.parse().ok()?;
         let time = time?;
         let offset_minutes = match offset? {
@@ -41,18 +41,18 @@ impl Time {
         Some(Self(seconds * SECOND_NANOS + i128::from(time.nanosecond.unwrap_or(0))))
     }
 
-    pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
+    pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
         let (bytes, rest) = from.strip_prefix(&[TAG])?.split_first_chunk::<12>()?;
         *from = rest;
         Some(Self(bytes.iter().fold(0, |number, byte| (number << 8) | i128::from(*byte)) - BIAS))
     }
 
-    pub(super) fn write(self, into: &mut Vec<u8>) {
+    pub(crate) fn write(self, into: &mut Vec<u8>) {
         into.push(TAG);
         into.extend_from_slice(&(self.0 + BIAS).to_be_bytes()[4..]);
     }
 
-    pub(super) fn to_system_time(self) -> Option<SystemTime> {
+    pub(crate) fn to_system_time(self) -> Option<SystemTime> {
         let nanos = self.0.abs();
         let distance = Duration::new((nanos / SECOND_NANOS).try_into().ok()?, (nanos % SECOND_NANOS) as u32);
         if self.0 < 0 { UNIX_EPOCH.checked_sub(distance) } else { UNIX_EPOCH.checked_add(distance) }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use super::ActorMethods;
-use super::delivery::{Deliver, Deliveries, deliveries};
 use crate::entity::{Entity, EntityContext, EntityHandler};
 use crate::error::Result;
+use crate::message::Message;
+use crate::methods::ActorMethods;
+use crate::methods::delivery::{Deliver, Deliveries, deliveries};
 use crate::names::{Child, ChildContext, Receive, Schedule};
-use crate::worker::{Context, Handle, Message, Worker};
+use crate::worker::{Context, Handle, Worker};
 
 /// A timer of the context `X` that isn't set yet. See [`Context::timer`].
 #[must_use = "a timer needs a time and a method, as in `.every(period).tick()?`"]

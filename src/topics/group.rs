@@ -16,15 +16,10 @@ use tumen_actors::task;
 use tumen_actors::transport::Deadline;
 use tumen_core::names::{ActorAddress, Name};
 
-use super::admin::Admin;
-use super::calls::EncodedMessage;
-use super::handle::Node;
-use super::message_names::is_unknown_type;
-use super::room::wait_for_room;
-use super::subscription::Subscription;
 use crate::error::{Error, Result};
+use crate::message::Message;
 use crate::names::{HostedActor, RemoteRef};
-use crate::worker::Message;
+use crate::node::{Admin, EncodedMessage, Node, Subscription, is_unknown_type, wait_for_room};
 
 /// A named group of actors that receive messages of type `M`. Clones are cheap.
 pub struct Group<M> {

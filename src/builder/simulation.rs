@@ -7,7 +7,6 @@ use tumen_actors::transport::{self, Cookie};
 use tumen_core::cluster::loopback::Loopback;
 use tumen_lab::network::SimulatedNetwork;
 
-use super::handle::Node;
 use super::settings::{Addresses, Ports, Surroundings};
 
 pub(crate) struct Simulation {
@@ -65,14 +64,5 @@ impl Simulation {
             ports: Ports { addresses, connect, listener: None, http: None },
             adapt: Box::new(adapt),
         }
-    }
-}
-
-impl Node {
-    /// Ends a simulated node as the end of its process would.
-    pub(crate) fn kill(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.inner.stopping.cancel();
-        let node = self.clone();
-        async move { node.runtime().kill().await }
     }
 }

@@ -6,17 +6,21 @@
 //!  time             `t` and 12 bytes
 //! ```
 
+pub(crate) mod rows;
+pub(crate) mod time;
+
 use std::collections::{BTreeSet, HashSet};
 use std::time::SystemTime;
 
-use super::PartType;
-use super::time::Time;
+use tumen_core::entities::index::PartType;
+
+use self::time::Time;
 use crate::collections::{AsKey, Key};
 
 const NONE: u8 = b'!';
 const NAN: u8 = b'#';
 /// Follows the tags of `None` and NaN, which are in no range, and precedes all others.
-pub(super) const ORDERED: u8 = b'$';
+pub(crate) const ORDERED: u8 = b'$';
 const FLOAT: u8 = b'f';
 const SIGN_BIT: u64 = 1 << 63;
 
@@ -27,7 +31,7 @@ const SIGN_BIT: u64 = 1 << 63;
 /// | an integer of up to 64 bits, `bool`, `SystemTime` | as in Rust |
 /// | `f32`, `f64` | NaN comes first. All NaNs are equal, and `-0.0` is stored as `0.0` |
 /// | `String`, `&str` | by their bytes |
-/// | an enum with [`IndexEnum`](super::IndexEnum) | by the names of its variants |
+/// | an enum with [`IndexEnum`](crate::index::IndexEnum) | by the names of its variants |
 /// | an `Option` of those, within a tuple | `None` comes first |
 #[diagnostic::on_unimplemented(
     message = "an index cannot sort by `{Self}`",
@@ -280,7 +284,7 @@ impl<T: IndexValues + ?Sized> IndexValues for &T {
 }
 
 /// Takes a `None` from the beginning of a row, if it has one.
-pub(super) fn read_none(from: &mut &[u8]) -> bool {
+pub(crate) fn read_none(from: &mut &[u8]) -> bool {
     read_tag(NONE, from)
 }
 

@@ -1,5 +1,12 @@
 //! The builder of a node: its settings, its workers and its strategy.
 
+mod callbacks;
+pub(crate) mod register;
+mod settings;
+#[cfg(feature = "testing")]
+pub(crate) mod simulation;
+mod start;
+
 use std::fmt;
 use std::future::Future;
 use std::path::Path;
@@ -19,23 +26,21 @@ use tumen_core::names::conflict::{Conflict, ConflictPolicy, Resolution};
 use tumen_core::names::placement::Placement;
 use tumen_core::partitioner::Partitioner;
 
-use super::application::Application;
-use super::cluster_event::ClusterEvent;
-#[allow(deprecated, reason = "`on_event` delivers it")]
-use super::events::record::EventRecord;
-use super::handle::Node;
-use super::settings::{ChildRegistrations, RuntimeHooks};
-use super::shards::DeclaredSet;
-use super::singletons::{Singleton, add_former_name};
+use self::settings::{ChildRegistrations, RuntimeHooks};
 use crate::arbiter::Arbiter;
 use crate::config::{Config, Layer, Source, Value};
 use crate::entity::{self, Entity, EntityHandlers};
 use crate::error::{Error, Result};
-use crate::http::{Access, Role};
-use crate::kv::Kv;
+use crate::http::{Access, HttpOptions, Role};
 use crate::methods::Register;
 use crate::names::echo::Echo;
 use crate::names::{Child, ChildHandlers, ChildSpec, child_kind};
+#[allow(deprecated, reason = "`on_event` delivers it")]
+use crate::node::EventRecord;
+use crate::node::shards::DeclaredSet;
+use crate::node::singletons::{Singleton, add_former_name};
+use crate::node::{Application, ClusterEvent, Node};
+use crate::worker::kv::Kv;
 use crate::worker::{Replicated, Worker, WorkerHandlers, WorkerKindResult, replicated_kind, worker_kind};
 
 /// Builder of a node. [`Node::builder`] creates it.
@@ -49,6 +54,7 @@ pub struct Builder<C = Settings> {
     children: ChildRegistrations,
     hooks: RuntimeHooks,
     application: Application,
+    http: HttpOptions,
 }
 
 /// Settings from code, and the other sources of settings.
@@ -106,7 +112,7 @@ impl Node {
 }
 
 impl Builder {
-    pub(super) fn new(cluster: String) -> Self {
+    fn new(cluster: String) -> Self {
         let config = Settings { code: Layer::new(Source::Builder), others: Vec::new() };
         let children = ChildRegistrations::NONE;
         let hooks = RuntimeHooks::NONE;
@@ -117,6 +123,7 @@ impl Builder {
             children,
             hooks,
             application: Application::new(),
+            http: HttpOptions::NONE,
         };
         builder.set_text("cluster", cluster)
     }
@@ -309,16 +316,16 @@ impl Builder {
     /// # Panics
     /// The method was called outside a tokio runtime.
     pub async fn start(self) -> Result<Node> {
-        let Self { config: Settings { code, others }, kinds, strategies, children, hooks, application } =
+        let Self { config: Settings { code, others }, kinds, strategies, children, hooks, application, http } =
             self;
         let config = Config::resolve(std::iter::once(code).chain(others))?;
         config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
-        Builder { config, kinds, strategies, children, hooks, application }.start().await
+        Builder { config, kinds, strategies, children, hooks, application, http }.start().await
     }
 }
 
 impl Builder<Config> {
-    pub(super) const fn configured(config: Config) -> Self {
+    const fn configured(config: Config) -> Self {
         Self {
             config,
             kinds: Vec::new(),
@@ -326,6 +333,7 @@ impl Builder<Config> {
             children: ChildRegistrations::NONE,
             hooks: RuntimeHooks::NONE,
             application: Application::new(),
+            http: HttpOptions::NONE,
         }
     }
 
@@ -338,8 +346,16 @@ impl Builder<Config> {
     /// The method was called outside a tokio runtime.
     pub async fn start(self) -> Result<Node> {
         let kinds = self.kinds.into_iter().collect::<Result<Vec<_>, _>>()?;
-        super::start::start(self.config, kinds, self.strategies, self.children, self.hooks, self.application)
-            .await
+        start::start(
+            self.config,
+            kinds,
+            self.strategies,
+            self.children,
+            self.hooks,
+            self.application,
+            self.http,
+        )
+        .await
     }
 }
 
@@ -406,7 +422,7 @@ impl<C> Builder<C> {
     }
 
     #[cfg(feature = "testing")]
-    pub(crate) fn simulated(mut self, simulation: super::Simulation) -> Self {
+    pub(crate) fn simulated(mut self, simulation: simulation::Simulation) -> Self {
         self.hooks.surroundings = Some(Box::new(|| simulation.into_surroundings()));
         self
     }
@@ -634,7 +650,7 @@ impl<C> Builder<C> {
     /// # Panics
     /// As [`axum::Router::merge`] does: an earlier call has added the same route, or both routers have a fallback.
     pub fn routes(mut self, routes: axum::Router) -> Self {
-        self.application.own_routes.add(None, routes);
+        self.http.own_routes.add(None, routes);
         self
     }
 
@@ -653,7 +669,7 @@ impl<C> Builder<C> {
     /// # Ok(()) }
     /// ```
     pub fn routes_for(mut self, role: Role, routes: axum::Router) -> Self {
-        self.application.own_routes.add(Some(role), routes);
+        self.http.own_routes.add(Some(role), routes);
         self
     }
 
@@ -668,7 +684,7 @@ impl<C> Builder<C> {
     /// # Ok(()) }
     /// ```
     pub fn allow_origins(mut self, origins: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.application.json.access.origins.extend(origins.into_iter().map(Into::into));
+        self.http.access.origins.extend(origins.into_iter().map(Into::into));
         self
     }
 
@@ -691,7 +707,7 @@ impl<C> Builder<C> {
     where
         F: Future<Output = Result<bool>> + Send + 'static,
     {
-        self.application.json.access.hook = Some(Arc::new(move |access| Box::pin(hook(access))));
+        self.http.access.hook = Some(Arc::new(move |access| Box::pin(hook(access))));
         self
     }
 
@@ -708,7 +724,7 @@ impl<C> Builder<C> {
     /// # Ok(()) }
     /// ```
     pub fn allow_sending(mut self, delay_max: Duration) -> Self {
-        self.application.json.access.delay_max = Some(delay_max);
+        self.http.access.delay_max = Some(delay_max);
         self
     }
 
@@ -723,7 +739,7 @@ impl<C> Builder<C> {
     /// # Ok(()) }
     /// ```
     pub fn allow_lookups(mut self) -> Self {
-        self.application.json.access.allows_lookups = true;
+        self.http.access.allows_lookups = true;
         self
     }
 

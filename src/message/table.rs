@@ -10,8 +10,8 @@ use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::sorting::SharedSort;
 
-use super::message::Message;
-use crate::methods::AnyHandler;
+use super::Message;
+use super::any_handler::AnyHandler;
 
 /// Registered message types.
 pub(crate) struct MessageTable {

@@ -3,6 +3,11 @@
 //! Users compile each generic function here once for each message, so these only call serde. Entities always have field
 //! names, and their functions leave out the other encoding.
 
+mod any_handler;
+pub(crate) mod backup;
+mod keyed_content;
+pub(crate) mod table;
+
 use std::cell::Cell;
 
 use bytes::{Bytes, BytesMut};
@@ -14,6 +19,8 @@ use tumen_core::partitions::content::Content;
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Reply};
 use tumen_core::partitions::routing::KEY_LEN_MAX;
 
+pub(crate) use self::any_handler::AnyHandler;
+pub(crate) use self::keyed_content::KeyedContent;
 use crate::error::{self, Error};
 
 /// A longer message keeps the buffer in which it was written. A shorter one is copied, so that the thread can use the same
@@ -54,7 +61,7 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     const IDEMPOTENT: bool = false;
 
     /// `true` if the key of the call travels with the message, so that a worker can read it with
-    /// [`Context::key`](super::Context::key). Default: `false`.
+    /// [`Context::key`](crate::worker::Context::key). Default: `false`.
     const WITH_KEY: bool = false;
 
     /// `true` if the message is always encoded without field names, regardless of the members' versions.

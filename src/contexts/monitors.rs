@@ -6,12 +6,13 @@ use futures_util::{Stream, StreamExt};
 use tumen_core::names::Name;
 use tumen_core::wire::stable_hash;
 
-use super::ChildContext;
 use crate::entity::{Entity, EntityContext};
 use crate::error::Result;
+use crate::message::Message;
+use crate::names::ChildContext;
 use crate::node::Down;
 use crate::tasks::{Handles, Myself};
-use crate::worker::{Context, Message};
+use crate::worker::Context;
 
 /// Length up to which a name is part of its monitor's name, in bytes.
 const SHOWN_LEN_MAX: usize = 200;

@@ -3,11 +3,11 @@
 use std::marker::PhantomData;
 use std::ops::Deref;
 
-use super::ActorMethods;
-use super::delivery::{Deliver, Deliveries, deliveries};
+use super::{Handles, Myself};
 use crate::error::Result;
-use crate::tasks::{Handles, Myself};
-use crate::worker::Message;
+use crate::message::Message;
+use crate::methods::ActorMethods;
+use crate::methods::delivery::{Deliver, Deliveries, deliveries};
 
 impl<A: ActorMethods> Deref for Myself<A> {
     type Target = A::CallsOf<Self>;

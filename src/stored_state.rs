@@ -11,7 +11,7 @@ use tumen_core::encoding::{self, DecodedValue, Encoding};
 use crate::error::{Error, Result};
 
 /// State of a worker that an earlier version of the application has stored.
-/// [`Replicated::migrate`](super::Replicated::migrate) converts it to the present state.
+/// [`Replicated::migrate`](crate::worker::Replicated::migrate) converts it to the present state.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredState<'a> {
     pub(crate) bytes: &'a [u8],
@@ -93,7 +93,7 @@ fn resolve(
 }
 
 thread_local! {
-    /// Encoding that the default implementations of [`Replicated::snapshot`](super::Replicated::snapshot) and `restore` use
+    /// Encoding that the default implementations of [`Replicated::snapshot`](crate::worker::Replicated::snapshot) and `restore` use
     /// on this thread. The runtime sets it for each call. Outside of the runtime it is the one without field names.
     static ENCODING: Cell<Encoding> = const { Cell::new(Encoding::Positional) };
     /// Set if one of them has run with field names.
@@ -111,7 +111,7 @@ impl Drop for EncodingGuard {
 
 /// Runs `operation` while the default implementations use this encoding. Also returns what the decoder has noticed, or `None`
 /// if none of them has run with field names.
-pub(super) fn with_encoding<T>(encoding: Encoding, operation: impl FnOnce() -> T) -> (T, Option<Reading>) {
+pub(crate) fn with_encoding<T>(encoding: Encoding, operation: impl FnOnce() -> T) -> (T, Option<Reading>) {
     let _guard = EncodingGuard(ENCODING.replace(encoding));
     READING.set(None);
     let value = operation();
@@ -119,7 +119,7 @@ pub(super) fn with_encoding<T>(encoding: Encoding, operation: impl FnOnce() -> T
 }
 
 /// Default implementation of `snapshot`.
-pub(super) fn snapshot<W: Serialize>(worker: &W) -> Result<Bytes> {
+pub(crate) fn snapshot<W: Serialize>(worker: &W) -> Result<Bytes> {
     match ENCODING.get() {
         Encoding::Positional => codec::encode_state(worker).map_err(|why| Error::rejected(why.to_string())),
         Encoding::Named => {
@@ -137,7 +137,7 @@ pub(super) fn snapshot<W: Serialize>(worker: &W) -> Result<Bytes> {
 }
 
 /// Default implementation of `restore`.
-pub(super) fn restore<W: Serialize + DeserializeOwned>(snapshot: &[u8]) -> Result<W> {
+pub(crate) fn restore<W: Serialize + DeserializeOwned>(snapshot: &[u8]) -> Result<W> {
     let read = match ENCODING.get() {
         Encoding::Positional => encoding::decode_positional(snapshot),
         Encoding::Named => decode_state(snapshot).map(|(worker, reading)| {
@@ -212,7 +212,7 @@ mod tests {
     /// Returns the stored form of a worker with this state, in a cluster that uses this encoding.
     fn stored<W: Replicated>(state: &W::Change, encoding: Encoding) -> StoredBytes {
         let mut machine = machine::<W>();
-        machine.apply(&crate::worker::encode(state, Encoding::Positional).unwrap()).unwrap();
+        machine.apply(&crate::message::encode(state, Encoding::Positional).unwrap()).unwrap();
         machine.write_state(encoding).unwrap()
     }
 

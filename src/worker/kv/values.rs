@@ -19,8 +19,9 @@ use tumen_core::table::values::ValueRow;
 use tumen_core::table::{Part, Row, Write, merge};
 
 use super::{CompareAndSet, Delete, Get, Kept, Kv, PAGE_LEN_MAX, Put, Scan, Value};
-use crate::worker::backup::{ReadParts, decode_backup, read_id};
-use crate::worker::{Message, Worker};
+use crate::message::Message;
+use crate::message::backup::{ReadParts, decode_backup, read_id};
+use crate::worker::Worker;
 
 /// Number of keys that one reader thread looks up.
 const READ_TOGETHER: usize = 16;

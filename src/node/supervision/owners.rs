@@ -8,8 +8,8 @@ use tumen_core::names::tree::DEPTH_MAX;
 use tumen_core::names::{Name, shards};
 use tumen_core::sorting::SharedSort;
 
-use super::TroubledActor;
 use super::tree::unescaped;
+use super::troubled::TroubledActor;
 use crate::node::Node;
 
 /// Lists children of any node within the limits of a query, the troubled ones first.

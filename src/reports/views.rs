@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::HealthReason;
+use super::health::HealthReason;
 
 /// Response to `GET /cluster/views`: the cluster as each node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

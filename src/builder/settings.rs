@@ -15,22 +15,21 @@ use tumen_actors::node::{ArbiterSettings, SeedDiscovery, Settings, TransportFact
 use tumen_actors::platform;
 use tumen_actors::transport::tls::Tls;
 use tumen_actors::transport::{self, Cookies};
-use tumen_core::GroupId;
 use tumen_core::assignment::{AssignError, Layout, Problem, Strategy};
 use tumen_core::cluster::coordinator;
 use tumen_core::cluster::loopback::Loopback;
 use tumen_core::cluster::snapshot::GroupSpec;
-use tumen_core::names;
 use tumen_core::names::placement::Placement;
 use tumen_core::names::placement_registry::PlacementRegistry;
+use tumen_core::{GroupId, names};
 
-use super::events::delivery::Callbacks;
-use super::shards::DeclaredSet;
-use super::singletons::Singleton;
 use crate::arbiter::Arbiter;
 use crate::config::{Config, Value};
 use crate::error::{ChildError, Result};
-use crate::names::ChildKind;
+use crate::node::application::ChildKind;
+use crate::node::events::delivery::Callbacks;
+use crate::node::shards::DeclaredSet;
+use crate::node::singletons::Singleton;
 
 /// Number of times per lease that the leader confirms its quorum.
 const ACKS_PER_LEASE: u32 = 6;

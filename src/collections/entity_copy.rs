@@ -1,0 +1,20 @@
+//! An entity with the items of its collections.
+
+use tumen_core::entities::events::{EventId, StoredEvent};
+use tumen_core::entities::{EntityRecord, events};
+
+use super::binding::CopiedItems;
+
+/// An entity as it was at one moment.
+pub(crate) struct EntityCopy {
+    pub(crate) record: EntityRecord,
+    pub(crate) items: CopiedItems,
+}
+
+impl EntityCopy {
+    /// Id of the last event whose change the copy contains.
+    pub(crate) fn last_event(&self) -> EventId {
+        let last = events::collection_of(&self.record).and_then(|id| self.items.get(&id)?.last());
+        last.and_then(StoredEvent::of).map_or(EventId::START, |event| event.id)
+    }
+}

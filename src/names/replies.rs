@@ -1,0 +1,49 @@
+//! The methods with which a child keeps a reply.
+
+use super::ChildContext;
+use crate::error::{Error, Result};
+use crate::replies::ReplyTo;
+
+impl<C> ChildContext<C> {
+    /// Passes the reply of the present call to `keep`, and returns the result for the handler. The caller waits until its
+    /// deadline, while the child handles other messages.
+    ///
+    /// ```
+    /// # use tumen::prelude::*;
+    /// # #[derive(Serialize, Deserialize)]
+    /// # struct Join(String);
+    /// # impl Message for Join { type Reply = String; }
+    /// struct Lobby(Option<(String, tumen::ReplyTo<String>)>);
+    /// # impl Child for Lobby {
+    /// #     const KIND: &'static str = "lobby";
+    /// #     type Args = ();
+    /// #     async fn start((): (), _: &mut ChildContext<Self>) -> Result<Self> { Ok(Self(None)) }
+    /// # }
+    ///
+    /// impl Receive<Join> for Lobby {
+    ///     async fn receive(&mut self, Join(name): Join, cx: &mut ChildContext<Self>) -> Result<String> {
+    ///         if let Some((opponent, reply)) = self.0.take() && reply.send(name.clone()) {
+    ///             return Ok(opponent);
+    ///         }
+    ///         cx.reply_later(|reply| self.0 = Some((name, reply)))
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// Always: [`Error::ReplyLater`], or as [`Self::keep_reply`].
+    pub fn reply_later<R: 'static>(&mut self, keep: impl FnOnce(ReplyTo<R>)) -> Result<R> {
+        keep(self.keep_reply()?);
+        Err(Error::ReplyLater)
+    }
+
+    /// Returns the reply of the present call. The handler then returns [`Error::ReplyLater`]. Any other result answers the
+    /// call, unless the reply was sent before.
+    ///
+    /// # Errors
+    /// [`CallError::Overloaded`]: 8,192 callers wait for this actor's replies. The caller learns that nothing changed, so keep
+    /// the reply first. Or no handler runs, it has kept its reply already, or `R` is not the message's `Reply`.
+    pub fn keep_reply<R: 'static>(&mut self) -> Result<ReplyTo<R>> {
+        self.replies.keep()
+    }
+}

@@ -1,0 +1,145 @@
+//! The methods with which a node starts a child of a known type.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tumen_actors::names::NameFailure;
+use tumen_core::names::directory::Refused;
+use tumen_core::names::{ChildStatus, Name, Owner, Spec};
+
+use super::arguments::{keep_stored_args, rewrite};
+use super::{Child, ChildRef, ChildSpec};
+use crate::audit;
+use crate::error::{Error, Result};
+use crate::node::Node;
+
+impl Node {
+    /// Starts a child of the kind `C` under a name and waits until it runs. The cluster chooses the node. The child is
+    /// always restarted when it ends; use [`Node::start_child_with`] for other policies. If several nodes start the same
+    /// child, it runs only once.
+    ///
+    /// The reference takes hand-written messages. [`Self::spawn_child`] returns one with the child's methods.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # struct Billing;
+    /// # impl Child for Billing {
+    /// #     const KIND: &'static str = "billing";
+    /// #     type Args = String;
+    /// #     async fn start(_: String, _: &mut ChildContext<Self>) -> Result<Self> { Ok(Self) }
+    /// # }
+    /// # #[derive(Serialize, Deserialize)]
+    /// # struct Charge { cents: u64 }
+    /// # impl Message for Charge { type Reply = u64; }
+    /// # impl Receive<Charge> for Billing {
+    /// #     async fn receive(&mut self, charge: Charge, _: &mut ChildContext<Self>) -> Result<u64> { Ok(charge.cents) }
+    /// # }
+    /// # async fn bill(node: &Node) -> Result<()> {
+    /// let billing = node.start_child::<Billing>("billing/eu", "EUR".into()).await?;
+    /// let total = billing.call(node, Charge { cents: 250 }).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::BadName`]: the name is invalid. [`Error::Name`]: the name is in use, no node can start the child, the start
+    /// failed, or the child is not to run ([`NameFailure::Ignored`]). Nothing is tracked then. The start has to finish
+    /// within [`Config::start_deadline`](crate::config::Config). After a [`NameFailure::StartTimeout`] the cluster still
+    /// tries to start the child, as it does after [`Error::ChildWaits`].
+    pub async fn start_child<C: Child>(&self, name: impl AsRef<[u8]>, args: C::Args) -> Result<ChildRef<C>> {
+        self.start_child_with(name, args, ChildSpec::new()).await
+    }
+
+    /// Starts a child with a specification of its restart policy and placement.
+    ///
+    /// # Errors
+    /// As [`Node::start_child`].
+    pub async fn start_child_with<C: Child>(
+        &self,
+        name: impl AsRef<[u8]>,
+        args: C::Args,
+        spec: ChildSpec,
+    ) -> Result<ChildRef<C>> {
+        let name = Name::new(name)?;
+        let (mut spec, value) = spec.of_child::<C>(&args)?;
+        drop(args);
+        keep_stored_args(self, &name, &mut spec, rewrite::<C>);
+        self.name_client().start(&name, spec, value).await?;
+        Ok(ChildRef::of(name))
+    }
+
+    /// Returns the child of the kind `C` with this name, and starts it if there is none. `args` is used for such a start only:
+    /// a child that exists keeps its own arguments. For a child that this node knows, no request is sent.
+    ///
+    /// # Errors
+    /// As [`Node::start_child`]. The name is in use only if an actor or a child of another kind holds it.
+    pub async fn get_or_start_child<C: Child>(
+        &self,
+        name: impl AsRef<[u8]>,
+        args: C::Args,
+    ) -> Result<ChildRef<C>> {
+        let name = Name::new(name)?;
+        let (spec, _) = ChildSpec::new().of_child::<C>(&args)?;
+        drop(args);
+        self.get_or_start(&name, spec).await?;
+        Ok(ChildRef::of(name))
+    }
+
+    async fn get_or_start(&self, name: &Name, spec: Spec) -> Result<()> {
+        let deadline = Instant::now() + self.config().start_deadline;
+        loop {
+            let spec = match self.name_client().child_info(name).filter(|child| child.spec.kind == spec.kind)
+            {
+                Some(child) if matches!(child.stage, ChildStatus::Running { .. }) => {
+                    return Ok(());
+                }
+                // A start with the child's own specification waits until it runs.
+                Some(child) if !matches!(child.stage, ChildStatus::Stopping { moves: false, .. }) => {
+                    Spec::clone(&child.spec)
+                }
+                _ => spec.clone(),
+            };
+
+            let kind = spec.kind.clone();
+            let started = self.name_client().start(name, spec, Bytes::new()).await;
+            let is_taken =
+                matches!(started, Err(Error::Name(NameFailure::Refused(Refused::AlreadyRegistered { .. }))));
+            let is_foreign =
+                self.names().table().claim(name).is_some_and(
+                    |claim| !matches!(claim.owner, Owner::Child(child) if child.spec.kind == kind),
+                );
+            if !is_taken || is_foreign || Instant::now() >= deadline {
+                return started.map(drop);
+            }
+
+            // Another node was faster, and this one learns of it in a moment.
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Starts a singleton, which is a child that is always restarted. The method is the same as [`Node::start_child`] under
+    /// a familiar name. Concurrent starts from any nodes result in one instance.
+    ///
+    /// # Errors
+    /// As [`Node::start_child`].
+    pub async fn start_singleton<C: Child>(
+        &self,
+        name: impl AsRef<[u8]>,
+        args: C::Args,
+    ) -> Result<ChildRef<C>> {
+        let name = Name::new(name)?;
+        let started = self.start_child(name.as_bytes(), args).await;
+        audit::record_program_call(self.name(), &format!("start singleton {name}"), &started);
+        started
+    }
+
+    /// Returns a reference to the child or singleton with this name. The method does not check that it exists. Calls wait
+    /// while it moves.
+    ///
+    /// # Errors
+    /// [`Error::BadName`]: the name is invalid.
+    pub fn singleton<C: Child>(&self, name: impl AsRef<[u8]>) -> Result<ChildRef<C>> {
+        ChildRef::named(name)
+    }
+}

@@ -1,0 +1,219 @@
+//! Creates the parts of a node around its runtime, and starts the node's own tasks.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+use tumen_actors::entities::EntityKinds;
+use tumen_actors::node::Runtime;
+use tumen_actors::task;
+use tumen_core::Kind;
+
+use super::application::NodeCell;
+use super::backup::Backups;
+use super::calls::WorkerClient;
+use super::cluster_client::ClusterClient;
+use super::cluster_settings::ClusterSettings;
+use super::cluster_wide::ConfigClient;
+use super::cuts::Cuts;
+use super::draining::NodeOrders;
+use super::entity_copies::EntityCopies;
+use super::entity_events::EventRequests;
+use super::entity_records::EntityClient;
+use super::events::delivery::Callbacks;
+use super::events::{EventLog, delivery};
+use super::handle::{Inner, Node};
+use super::http_discovery::HttpDiscovery;
+use super::index_client::IndexClient;
+use super::inquiries::Inquiries;
+use super::letters::Letters;
+use super::load::Loads;
+use super::message_names::{MessageNames, MessageSender};
+use super::name_client::NameClient;
+use super::partition_client::PartitionClient;
+use super::purge::Purges;
+use super::readiness::Readiness;
+use super::resources::Resources;
+use super::restores::Restores;
+use super::round_trips::RoundTrips;
+use super::secrets::Secrets;
+use super::set_aside::SetAsideData;
+use super::shards::{DeclaredSet, Sets, ShardClient};
+use super::singletons::Singleton;
+use super::subscription::{AssignmentsUpdated, Subscription};
+use super::supervision::restart::Restarts;
+use super::supervision::tree::{Trees, follow_failures};
+use super::topic::ExchangeGate;
+use super::views::Views;
+use super::{certificates, cluster_settings, rollout, shards, singletons};
+use crate::config::Config;
+use crate::json::{JsonInterface, ReadArgs};
+use crate::timers::log::ScheduleLog;
+
+/// What the start has checked, opened and started before the node's handle exists.
+pub(crate) struct Ingredients {
+    pub(crate) config: Config,
+    pub(crate) runtime: Runtime,
+    pub(crate) entity_kinds: EntityKinds,
+    pub(crate) replicated_kinds: BTreeMap<Kind, bool>,
+    pub(crate) message_names: MessageNames,
+    pub(crate) read_args: BTreeMap<Kind, ReadArgs>,
+    pub(crate) singletons: Vec<Singleton>,
+    pub(crate) sets: Vec<DeclaredSet>,
+    pub(crate) json: JsonInterface,
+    pub(crate) http_options: Box<dyn Any + Send + Sync>,
+    pub(crate) has_http_port: bool,
+    pub(crate) http_seeds: Option<HttpDiscovery>,
+    pub(crate) resources: Resources,
+    pub(crate) secrets: Secrets,
+    /// The cluster port.
+    pub(crate) listener: Option<std::net::TcpListener>,
+    pub(crate) listeners: Callbacks,
+    pub(crate) node_cell: NodeCell,
+}
+
+impl Node {
+    /// Creates the handle, passes it to the actors that wait for it, and starts the node's tasks.
+    pub(crate) fn assemble(ingredients: Ingredients) -> Self {
+        let Ingredients {
+            config,
+            runtime,
+            entity_kinds,
+            replicated_kinds,
+            message_names,
+            read_args,
+            singletons,
+            sets,
+            json,
+            http_options,
+            has_http_port,
+            http_seeds,
+            resources,
+            secrets,
+            listener,
+            listeners,
+            node_cell,
+        } = ingredients;
+
+        let stopping = CancellationToken::new();
+        let partitions = PartitionClient::new(runtime.clone(), config.call_deadline);
+        let entity_copies = EntityCopies::new(partitions.clone());
+        let entities = EntityClient::new(partitions.clone(), entity_copies.clone(), entity_kinds);
+        let message_sender = Arc::new(MessageSender::new(runtime.clone(), message_names));
+        let config = Arc::new(config);
+        let cluster = ClusterClient::new(runtime.clone());
+        let cluster_settings = ClusterSettings::new(cluster.clone(), Arc::clone(&config));
+        let readiness = Arc::new(Readiness::new(
+            cluster.clone(),
+            Arc::clone(&config),
+            cluster_settings.clone(),
+            http_seeds,
+        ));
+        let round_trips = Arc::new(RoundTrips::new(cluster.clone()));
+        let workers = WorkerClient::new(partitions.clone(), Arc::clone(&message_sender));
+        let names = Arc::new(NameClient::new(
+            partitions.clone(),
+            Arc::clone(&message_sender),
+            Arc::clone(&config),
+            read_args,
+        ));
+        let backups = Arc::new(Backups::new(partitions.clone(), entity_copies.clone(), replicated_kinds));
+        let inquiries = Arc::new(Inquiries {
+            loads: Loads::new(cluster.clone(), entities.clone()),
+            views: Views::new(cluster.clone(), Arc::clone(&readiness)),
+            indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
+            purges: Purges::new(cluster.clone(), partitions.clone()),
+            declarations: singletons::Declarations::new(cluster.clone(), &singletons, &sets),
+            set_aside: SetAsideData::new(cluster.clone()),
+            trees: Trees::new(cluster.clone(), Arc::clone(&names)),
+            restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
+        });
+
+        let sets = Sets::new(runtime.clone(), sets, config.call_deadline);
+        let shard_client =
+            ShardClient::new(sets, partitions.clone(), Arc::clone(&message_sender), Arc::clone(&names));
+
+        let inner = Inner {
+            config_client: ConfigClient::new(runtime.clone(), config.call_deadline),
+            exchange: ExchangeGate::new(runtime.clone(), stopping.clone()),
+            orders: NodeOrders::new(cluster.clone()),
+            event_requests: EventRequests::new(partitions.clone(), entities.clone(), stopping.clone()),
+            letters: Letters::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),
+            cuts: Cuts::new(partitions.clone(), entities.clone()),
+            restores: Restores::new(partitions.clone()),
+            config,
+            runtime,
+            cluster,
+            cluster_settings,
+            readiness,
+            inquiries,
+            backups,
+            worker_client: workers,
+            name_client: names,
+            shard_client: Arc::new(shard_client),
+            partition_client: partitions,
+            entity_copies,
+            entity_client: entities,
+            json,
+            http_options,
+            message_sender,
+            resources,
+            secrets,
+            round_trips,
+            stopping,
+            listener: Mutex::new(listener),
+            http: OnceLock::new(),
+            event_log: EventLog::new(),
+            schedule_log: ScheduleLog::new(),
+        };
+        let node = Self { inner: Arc::new(inner) };
+        node_cell.set(&node);
+
+        start_tasks(&node, singletons, listeners, has_http_port);
+        node
+    }
+}
+
+/// Starts the tasks that run outside the runtime until the node stops.
+fn start_tasks(node: &Node, singletons: Vec<Singleton>, listeners: Callbacks, has_http_port: bool) {
+    let stopping = node.stopping().clone();
+    node.inner.inquiries.serve(node.runtime());
+    node.event_log().record_events(node, stopping.clone());
+    delivery::start(node, listeners, &stopping);
+
+    let rollout = rollout::follow(node.clone(), singletons.iter().map(|it| it.name.clone()).collect());
+    task::spawn(stopping.clone().run_until_cancelled_owned(rollout));
+    task::spawn(stopping.clone().run_until_cancelled_owned(singletons::report_undeclared(node.clone())));
+    task::spawn(stopping.clone().run_until_cancelled_owned(shards::keep_sets(node.clone())));
+    for singleton in singletons {
+        let keeping = singletons::keep_running(node.clone(), singleton);
+        task::spawn(stopping.clone().run_until_cancelled_owned(keeping));
+    }
+    let settings = cluster_settings::watch_settings(node.clone(), node.subscribe());
+    task::spawn(stopping.clone().run_until_cancelled_owned(settings));
+    task::spawn(stopping.clone().run_until_cancelled_owned(certificates::watch(node.clone())));
+    task::spawn(stopping.clone().run_until_cancelled_owned(follow_failures(node.clone())));
+    if has_http_port {
+        let measuring = Arc::clone(&node.inner.round_trips).measure();
+        task::spawn(stopping.clone().run_until_cancelled_owned(measuring));
+    }
+    task::spawn(stopping.run_until_cancelled_owned(warn_about_node_count(node.clone(), node.subscribe())));
+}
+
+/// Logs a warning if the cluster has too few nodes for the replicas, or too many for the partitions.
+async fn warn_about_node_count(node: Node, mut snapshots: Subscription<AssignmentsUpdated>) {
+    let mut warned = 0;
+    while let Some(AssignmentsUpdated { snapshot, .. }) = snapshots.next().await {
+        let nodes = u32::try_from(snapshot.servers().count()).unwrap_or(u32::MAX);
+        if nodes != warned {
+            warned = nodes;
+            // A node may have been started with other numbers than the cluster's, or with none.
+            let mut agreed = node.config().clone();
+            agreed.partitions = snapshot.users().spec.partitions;
+            agreed.replication = snapshot.users().spec.replication;
+            agreed.warnings_for(nodes).iter().for_each(|warning| tracing::warn!("{warning}"));
+        }
+    }
+}

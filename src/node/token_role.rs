@@ -1,0 +1,36 @@
+//! The roles of HTTP tokens. The node keeps the tokens, and presents one when it looks for seeds.
+
+/// The permissions of an HTTP token.
+///
+/// ```text
+///  Client ─┬─▶ Write ─▶ Operate        each role includes those to its left
+///  Read ───┘
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Role {
+    /// Sends messages and queries to entities, and watches their events. It reads no states and no keys.
+    Client,
+    /// Sends every `GET` request, and queries.
+    Read,
+    /// Also writes keys, publishes, and sends all messages.
+    Write,
+    /// Does everything.
+    Operate,
+}
+
+impl Role {
+    /// Returns whether this role permits everything that `other` does.
+    pub fn includes(self, other: Self) -> bool {
+        self == other || self == Self::Operate || (self == Self::Write && other != Self::Operate)
+    }
+
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Client => "client",
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Operate => "operate",
+        }
+    }
+}

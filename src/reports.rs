@@ -1,0 +1,12 @@
+//! The reports that a node writes or reads itself. [`shapes`](crate::http::shapes) exports them with the other JSON types.
+
+pub(crate) mod cluster;
+pub(crate) mod error;
+pub(crate) mod events;
+pub(crate) mod gaps;
+pub(crate) mod health;
+pub(crate) mod losses;
+pub(crate) mod purge;
+pub(crate) mod set_aside;
+pub(crate) mod storage;
+pub(crate) mod views;

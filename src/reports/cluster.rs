@@ -1,0 +1,49 @@
+//! A cluster as one of its nodes knows it.
+
+use serde::{Deserialize, Serialize};
+
+/// Response to `GET /cluster`: the cluster as the answering node knows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cluster {
+    /// Name of the cluster. All its nodes are configured with it.
+    pub name: String,
+    /// Random identity of the cluster, 16 hexadecimal digits. It distinguishes two clusters with the same name. `null`
+    /// before the first snapshot.
+    pub id: Option<String>,
+    /// Version of the newest snapshot that the answering node knows. 0 before the first snapshot.
+    pub version: u64,
+    /// Term of the leader that the answering node follows.
+    pub term: u64,
+    /// Name of the leader. `null` if there is none.
+    pub leader: Option<String>,
+    /// Durability mode, which defines what the acknowledgement of a write guarantees: `async`, `sync` or `strong`.
+    pub mode: String,
+    /// The nodes, ordered by the bytes of their names.
+    pub nodes: Vec<Node>,
+}
+
+/// A node of a [`Cluster`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Node {
+    /// Name of the node. It survives restarts.
+    pub name: String,
+    /// State of the node: `up`, `silent`, `leaving`, `away`, `lost`, or `joining` before it is a committed member. The state is
+    /// `unreachable` if the answering node is cut off from the majority of the voters and from this node. It is `restarted`
+    /// if a new process of the node runs, which the leader has not admitted yet.
+    pub state: String,
+    /// `true` if the node is a voter, as last reported by the leader.
+    pub votes: bool,
+    /// Boot id, which identifies one process run of the node. In hexadecimal, because many readers would lose digits of a
+    /// JSON number.
+    pub boot: String,
+    /// Address of its cluster port, as `host:port`.
+    pub address: String,
+    /// Address of its HTTP interface, as `host:port`. `null` if it has none.
+    pub http: Option<String>,
+    /// Its failure domain. `null` if none is configured.
+    pub zone: Option<String>,
+    /// Its share of the partitions, relative to the weights of the other nodes.
+    pub weight: u32,
+    /// Kinds of worker that it hosts, sorted.
+    pub services: Vec<String>,
+}

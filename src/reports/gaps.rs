@@ -1,0 +1,30 @@
+//! Data that a backup or an export lacks.
+
+use serde::{Deserialize, Serialize};
+
+/// Data that a backup or an export lacks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MissingData {
+    /// Its partition, such as `partition-3` or `names-0`, or `cluster`.
+    pub partition: String,
+    /// The data and the reason, for people.
+    pub what: String,
+}
+
+impl MissingData {
+    /// Describes missing data of a partition.
+    pub fn new(partition: impl std::fmt::Display, what: impl Into<String>) -> Self {
+        Self { partition: partition.to_string(), what: what.into() }
+    }
+}
+
+/// A line among the records of `GET /backup/..?gaps=true`, and a further field of an incomplete export.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Gaps {
+    /// The data that cannot be read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<MissingData>,
+}
