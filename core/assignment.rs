@@ -20,9 +20,10 @@ mod rendezvous;
 mod rotation;
 pub mod scenarios;
 pub mod strategies;
+pub(crate) mod weights;
 
-use crate::cluster::member::{WEIGHT_DEFAULT, Zone};
-use crate::ids::NodeName;
+use crate::assignment::weights::WEIGHT_DEFAULT;
+use crate::ids::{NodeName, Zone};
 use crate::partitioner::PARTITIONS_MAX;
 
 pub use balanced::Balanced;

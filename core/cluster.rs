@@ -17,6 +17,7 @@
 //! founding           when a node founds a cluster, and its record of the former one
 //! draft              derives the next snapshot: promotions, epochs, handovers
 //! snapshot           one committed snapshot: members, epochs, replicas
+//! replica_set        the committed list of a partition's replicas that count for quorums
 //! local_view         what one node can confirm of a snapshot, by its lease and its sessions
 //! proposed_snapshot  a proposed snapshot, without what only steps change
 //! membership         discovers and suspects nodes (foca inside); makes no decisions
@@ -24,6 +25,7 @@
 //! lease              which nodes may serve, and until when
 //! silence            members without a lease that keep their memory for a grace
 //! requests           requests to the leader and to primaries
+//! frames             the messages of the lease and of the coordinator
 //! coordinator        when to make a new snapshot, and what must be released first
 //! departures         nodes that stop, leave or are drained on purpose
 //! drains             an operator's requests to move a node's replicas, and their progress
@@ -36,6 +38,7 @@
 //! reserved_keys      the configuration keys that are reserved for tumen
 //! restore            the record of an unfinished restore
 //! health             health of the cluster, with reasons and numbers
+//! trouble            what can be wrong with an actor
 //! voters             which nodes vote in Raft
 //! election           when a voter stands for election
 //! transport          when to dial again, how many bytes may be in flight, which requests have expired
@@ -59,6 +62,7 @@ pub mod feature;
 pub mod floor;
 pub mod format;
 pub mod founding;
+pub mod frames;
 pub mod greeting;
 pub mod health;
 pub mod kinds;
@@ -74,6 +78,7 @@ pub mod programs;
 pub mod proposed_snapshot;
 pub mod recovery;
 pub mod release;
+pub mod replica_set;
 pub mod requests;
 pub mod reserved_keys;
 pub mod restore;
@@ -86,5 +91,6 @@ pub mod snapshot;
 pub mod store_rollback;
 pub mod topics;
 pub mod transport;
+pub(crate) mod trouble;
 pub mod voters;
 pub mod weights;

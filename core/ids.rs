@@ -1,10 +1,15 @@
 //! Identifiers as newtypes, so that the compiler rejects an epoch in place of a version.
 
+pub mod name;
+
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+
+use crate::encoding::Encoding;
+use crate::wire::stable_hash;
 
 /// Reason why a name was rejected. Nothing changed; choose another name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -267,6 +272,96 @@ impl FromStr for PartitionId {
                 Some(Self { group, index }).filter(|id| id.to_string() == text)
             })
             .ok_or_else(|| ParsePartitionIdError(text.to_owned()))
+    }
+}
+
+/// A failure domain: a rack, a hall, a cloud's zone. Replicas of one partition are kept in different zones.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Zone(pub Arc<str>);
+
+impl fmt::Display for Zone {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
+    }
+}
+
+/// Position in a partition's log: the epoch of the primary that wrote the entry, and the entry's sequence number.
+///
+/// Positions are ordered by epoch first. If two entries have the same sequence number, the one of the newer epoch
+/// replaced the other.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct LogPosition {
+    /// Epoch of the primary that wrote the entry.
+    pub epoch: Epoch,
+    /// Sequence number of the entry, from 1. Zero: before the first entry.
+    pub sequence: u64,
+}
+
+impl LogPosition {
+    /// Position before the first entry.
+    pub const ZERO: Self = Self { epoch: Epoch::ZERO, sequence: 0 };
+
+    /// Position with this epoch and sequence number.
+    pub const fn new(epoch: Epoch, sequence: u64) -> Self {
+        Self { epoch, sequence }
+    }
+}
+
+impl fmt::Display for LogPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.epoch, self.sequence)
+    }
+}
+
+/// Index of a worker's kind in a list of replicated kinds: the cluster's in a log entry, otherwise the program's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct KindIndex(pub u16);
+
+/// Identity of a kind in a log entry. [`Numbering`](crate::cluster::kinds::Numbering) translates it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum KindId {
+    /// A kind with which the cluster began, or the entities.
+    Index(KindIndex),
+    /// A kind that was added later.
+    Name(Kind),
+}
+
+impl From<KindIndex> for KindId {
+    fn from(index: KindIndex) -> Self {
+        Self::Index(index)
+    }
+}
+
+/// Constant that distinguishes the two ids of a message. Its value is arbitrary, but must never change.
+const NAMED: u64 = 0x6e61_6d65_645f_6964;
+
+/// Id of a message type on the wire: XXH3-64 of its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct MessageId(pub u64);
+
+impl MessageId {
+    /// Id of the message type with this name.
+    #[inline]
+    pub fn of(name: &str) -> Self {
+        Self(stable_hash(name.as_bytes()))
+    }
+
+    /// Id of the same message type, and its reply, in the given encoding. A node without `Feature::NamedFields` does not
+    /// know the id for named fields, and therefore rejects such a message instead of misreading it.
+    #[must_use]
+    pub const fn in_encoding(self, encoding: Encoding) -> Self {
+        match encoding {
+            Encoding::Positional => self,
+            Encoding::Named => Self(self.0 ^ NAMED),
+        }
+    }
+}
+
+impl fmt::Display for MessageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
     }
 }
 

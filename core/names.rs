@@ -2,7 +2,6 @@
 //! node.
 //!
 //! ```text
-//! name                1 to 1,024 arbitrary bytes
 //! claim               the entry under a name: a plain holder, or a child with its specification and stage
 //! meta                cluster-wide metadata, under keys that are separate from names
 //! directory           replicated state of one partition of names, and the rules for claims in it
@@ -19,6 +18,7 @@
 //! era                 the time between two losses of a directory
 //! fences              fencing tokens that keep rising through such losses
 //! kept                what the arbiter keeps of a directory, and its restore
+//! cluster_copy        the arbiter's copy of all directories and of the configuration
 //! balance             the moves that spread children evenly
 //! tree                children that own children, and the orders that end and restart them together
 //! conflict            a name with a holder on each of two sides of the cluster, and which holder keeps it
@@ -48,6 +48,7 @@ use crate::partitioner::Partitioner;
 pub mod arguments;
 pub mod balance;
 pub mod claim;
+pub mod cluster_copy;
 pub mod commands;
 pub mod conflict;
 pub mod declaration;
@@ -57,7 +58,6 @@ pub mod fences;
 pub mod given_up;
 pub mod kept;
 pub mod meta;
-pub mod name;
 pub mod needs;
 pub mod placement;
 pub mod placement_registry;
@@ -74,15 +74,14 @@ pub mod tree;
 pub use claim::{ActorAddress, Child, ChildStatus, Claim, FencingToken, Owner, Reason, Spec};
 pub use directory::Directory;
 pub use meta::Meta;
-pub use name::{Name, NameLenError};
+
+pub use crate::cluster::directory_replicas::DIRECTORY_REPLICAS;
+pub use crate::ids::name::{self, Name, NameLenError};
 
 /// Number of partitions for names, the same in every cluster. Each partition has a directory of its own. Each one also
 /// costs every cluster idle heartbeats, and a promotion when its primary fails. 16 partitions are enough to keep the
 /// nodes that hold them busy.
 pub const DIRECTORIES: u32 = 16;
-
-/// Wanted number of replicas of each directory in a cluster of up to three nodes. A larger one has up to five.
-pub const DIRECTORY_REPLICAS: u32 = 3;
 
 /// Specification of the group of partitions for names, which all nodes derive from the cluster's mode. A majority of
 /// replicas holds each acknowledged name, and holds it on disk if the cluster's mode requires that of other data.

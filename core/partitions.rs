@@ -6,7 +6,6 @@
 //! reconcile      snapshot → workers to start and stop on this node
 //! request        contents of a call, and its possible errors
 //! refusal        the runtime's own refusals, read from their texts
-//! replica_set    replica set: the committed list of replicas that count for quorums
 //! replication    the replicated log
 //! identity       ids by which a repeated request is recognised
 //! entry          contents of one entry of a partition's log
@@ -29,7 +28,6 @@ pub mod message_names;
 pub mod reconcile;
 pub mod refusal;
 pub mod replica_check;
-pub mod replica_set;
 pub mod replication;
 pub mod request;
 pub mod request_stats;
@@ -39,3 +37,5 @@ pub mod session;
 pub(crate) mod test_snapshots;
 pub mod transaction;
 pub mod transfers;
+
+pub use crate::cluster::replica_set;

@@ -28,8 +28,9 @@ use serde::{Deserialize, Serialize};
 pub use self::actor::{Activity, ActorName, Role};
 pub use self::policy::Supervision;
 pub use self::streak::Streak;
-pub use self::troubles::{Case, Finding, Trouble, TroubleReport, TroubledKind, shortened};
+pub use self::troubles::{Case, Finding, TroubleReport, TroubledKind, shortened};
 use crate::backoff::Backoff;
+pub use crate::cluster::trouble::Trouble;
 use crate::time::Moment;
 
 /// Condition for the restart of a child that stopped.

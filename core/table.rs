@@ -2,13 +2,14 @@
 //!
 //! | Part | Rows | A change is |
 //! |---|---|---|
-//! | entities | [records](crate::entities::EntityRecord), and the items of their collections | a record, or a [`collections`] change |
+//! | entities | [records](EntityRecord), and the items of their collections | a record, or a [`collections`] change |
 //! | values | the keys of the built-in key-value store | a [`Row`], or a change of format 2 ([`values`]) |
 //! | runtime | [idempotency keys](crate::partitions::session::key_rows) | a [`Row`] |
 //!
 //! A replica applies a change without reading another row, and without the application's code.
 
 pub mod collections;
+pub mod entities;
 mod history;
 pub mod merging;
 mod payload;
@@ -25,7 +26,7 @@ pub use payload::{Payload, TableChange};
 pub use ranges::{KeyRange, KeyRanges};
 pub use row::Row;
 
-use crate::entities::EntityRecord;
+use self::entities::EntityRecord;
 
 /// Kind under which a state snapshot has the rows of the runtime. No worker may have it.
 pub const RUNTIME_KIND: &str = "tumen.rows";

@@ -1,60 +1,8 @@
-//! All values that nodes exchange, in versioned form, and a hash that is the same on every platform and in every
-//! version.
+//! What all encodings share: the protocol's version, and a hash that is the same on every platform and in every version.
 
-use std::collections::BTreeSet;
 use std::hash::Hasher;
-use std::time::Duration;
 
 use twox_hash::XxHash3_64;
-
-use serde::{Deserialize, Serialize};
-
-use crate::cluster::greeting::ClusterSummary;
-use crate::cluster::lease;
-use crate::ids::{ClusterId, NodeName, Term};
-
-/// A frame on the lease channel.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LeaseFrame {
-    /// A node requests a lease from the node that it considers the leader.
-    Request(lease::Request),
-    /// The reply of the leader, or of a node that is not the leader.
-    Reply(lease::Reply),
-    /// The sender needs a lease of this length. Sent to the leader, if all members have `Feature::LeaseSetting`.
-    Need(Duration),
-}
-
-/// A frame on the coordinator's channel.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CoordinatorFrame {
-    /// The leader requests the release of these partitions.
-    RequestRelease(Vec<lease::Release>),
-    /// A node was elected. Other nodes send their lease requests to it from now on.
-    AnnounceLeader {
-        /// The cluster, once it is founded. Terms of two clusters cannot be compared.
-        cluster: Option<ClusterId>,
-        /// The new leader.
-        leader: NodeName,
-        /// The term of its election.
-        term: Term,
-    },
-    /// The leader announces the voters, so that every node can display them. No decision depends on this frame.
-    AnnounceVoters {
-        /// The cluster.
-        cluster: Option<ClusterId>,
-        /// The leader's term.
-        term: Term,
-        /// The voters.
-        voters: BTreeSet<NodeName>,
-    },
-    /// A node announces its side of the cluster, in clusters with the `available` consistency policy.
-    AnnounceSide {
-        /// The side, if the node belongs to one.
-        side: Option<ClusterSummary>,
-        /// True if the sender's current snapshot still contains the receiver as a member that may serve.
-        receiver_may_serve: bool,
-    },
-}
 
 /// Protocol version of this build. A node rejects a peer with another version, and the error contains both versions.
 pub const PROTOCOL: u16 = 1;

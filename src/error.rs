@@ -10,6 +10,7 @@ use tumen_actors::calls::worker::KindsError;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::child::ChildTwice;
 use tumen_actors::node::{ConfigFailure, LeaderRequestError, NotRecovered, StartError};
+use tumen_core::cluster::capacity::KEYS_FULL;
 use tumen_core::cluster::configuration::{Invalid, Refused as NotWritten};
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::restore;
@@ -21,7 +22,6 @@ use tumen_core::names::placement_registry::NameTaken;
 use tumen_core::partitions::refusal::{self, Refusal};
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::{KEY_LEN_MAX, RouteError};
-use tumen_core::partitions::session::keys::KEYS_FULL;
 
 use self::config::ConfigErrors;
 pub use self::typed::TypedError;

@@ -24,6 +24,7 @@ use tumen_core::cluster::coordinator::{
 };
 use tumen_core::cluster::failed_starts;
 use tumen_core::cluster::format::SwitchStage;
+use tumen_core::cluster::frames::{CoordinatorFrame, LeaseFrame};
 use tumen_core::cluster::health::PausedFailback;
 use tumen_core::cluster::kinds::KnownKinds;
 use tumen_core::cluster::lease::{self, Release, Reply};
@@ -33,7 +34,6 @@ use tumen_core::cluster::requests::{ClusterReply, ClusterRequest, RequestResult}
 use tumen_core::cluster::snapshot::{GroupSpec, Snapshot};
 use tumen_core::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Term, Version};
 use tumen_core::partitions::replication::{LossNotAccepted, SealProgress};
-use tumen_core::wire::{CoordinatorFrame, LeaseFrame};
 use tumen_core::{Moment, SortedMap};
 
 use crate::clock::Clock;

@@ -13,13 +13,13 @@ use tokio::task::AbortHandle;
 use tumen_core::Moment;
 use tumen_core::cluster::arbiter::{Permit, has_outsiders};
 use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::frames::LeaseFrame;
 use tumen_core::cluster::lease::{
     Config, Decision, Effect, Holder, Need, Refusal, Release, Reply, Request, Tuner,
 };
 use tumen_core::cluster::recovery::Lineage;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{NodeBoot, NodeName, Version};
-use tumen_core::wire::LeaseFrame;
 
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;

@@ -14,9 +14,9 @@ use tumen_core::entities::events::{EVENT_LEN_MAX, new_collection};
 use tumen_core::entities::mail::effect::Ledger;
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::mail::{
-    BACKLOG_FULL, DelayedShares, Fill, Letter, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, Tray,
+    DelayedShares, Fill, Letter, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, Tray,
 };
-use tumen_core::partitions::refusal::{invalid, refused};
+use tumen_core::partitions::refusal::{BACKLOG_FULL, invalid, refused};
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::CollectionId;
 use tumen_core::trace_context::TraceContext;

@@ -17,12 +17,12 @@ use tokio::sync::broadcast::error::TryRecvError;
 use tumen_core::SortedMap;
 use tumen_core::cluster::control::ControlState;
 use tumen_core::cluster::departures::Departures;
+use tumen_core::cluster::frames::CoordinatorFrame;
 use tumen_core::cluster::recovery::Lineage;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::Topic;
 use tumen_core::cluster::voters::{self, MemberState};
 use tumen_core::ids::{Life, NodeBoot, NodeName, Version};
-use tumen_core::wire::CoordinatorFrame;
 
 use super::cluster_view::ClusterView;
 use super::lifecycle::{Lifecycle, StartError};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tumen_core::cluster::frames::{CoordinatorFrame, LeaseFrame};
 use tumen_core::cluster::greeting::PeerRefusal;
 use tumen_core::ids::NodeBoot;
-use tumen_core::wire::{CoordinatorFrame, LeaseFrame};
 
 use super::events::Event;
 use super::parts::NodeParts;

@@ -7,11 +7,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tumen_core::SortedMap;
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::format::SwitchStage;
+use tumen_core::cluster::frames::CoordinatorFrame;
 use tumen_core::cluster::member::NodeInfo;
 use tumen_core::cluster::sides::Neighbour;
 use tumen_core::cluster::snapshot::{GroupSpec, Snapshot};
 use tumen_core::ids::{GroupId, NodeBoot};
-use tumen_core::wire::CoordinatorFrame;
 
 use super::cluster_identity::ClusterIdentity;
 use crate::actor_port::ActorPort;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr};
 use tokio::runtime::Handle;
 use tumen_core::cluster::coordinator::{self, Coordinator};
+use tumen_core::cluster::frames::LeaseFrame;
 use tumen_core::cluster::membership;
-use tumen_core::wire::LeaseFrame;
 
 use super::environment::NodeEnvironment;
 use super::events::Event;

@@ -84,7 +84,7 @@ mod tests {
 
     use super::*;
     use crate::assignment::{Candidate, certify, check};
-    use crate::cluster::member::Zone;
+    use crate::ids::Zone;
 
     fn candidates(nodes: &[(u8, u32)]) -> Vec<Candidate> {
         (0..)

@@ -3,8 +3,8 @@
 //! It needs no previous layout and moves little, but does not limit the imbalance. `Balanced` does.
 
 use crate::assignment::live_nodes::{LiveNodes, UNCAPPED_ZONE};
+use crate::assignment::weights::WEIGHT_DEFAULT;
 use crate::assignment::{AssignError, Layout, Problem, Strategy};
-use crate::cluster::member::WEIGHT_DEFAULT;
 use crate::random::mix;
 
 /// Maximum number of points of one node. If the weights require more, the points of all nodes are reduced by the same

@@ -3,8 +3,7 @@
 
 use crate::SortedMap;
 use crate::assignment::{AssignError, Candidate, Layout, Problem};
-use crate::cluster::member::Zone;
-use crate::ids::NodeName;
+use crate::ids::{NodeName, Zone};
 use crate::wire::stable_hash;
 
 /// Number for all zones that can never be too full, because they have at most [`LiveNodes::zone_cap`] nodes. Replicas are

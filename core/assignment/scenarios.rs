@@ -4,9 +4,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::assignment::weights::WEIGHT_DEFAULT;
 use crate::assignment::{AssignError, Candidate, Certificate, Layout, Problem, Strategy, certify};
-use crate::cluster::member::{WEIGHT_DEFAULT, Zone};
-use crate::ids::NodeName;
+use crate::ids::{NodeName, Zone};
 use crate::random::mix;
 
 /// Size of a cluster.

@@ -7,8 +7,7 @@
 //!
 //! Each snapshot records the losses. So a node that knows an epoch also knows the losses before it.
 
-use crate::ids::{Epoch, PartitionId};
-use crate::partitions::identity::LogPosition;
+use crate::ids::{Epoch, LogPosition, PartitionId};
 
 /// Maximum number of recorded losses, which take about 15 bytes each. The oldest is forgotten first.
 pub(super) const LOSSES_MAX: usize = 4096;

@@ -7,7 +7,7 @@
 //!
 //! Raft still decides everything within a generation. A node serves while it has both its lease and a [`Permit`].
 
-mod copy;
+mod keeping;
 mod permit;
 mod proof;
 mod record;
@@ -15,7 +15,7 @@ mod watch;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::copy::{ClusterCopy, CopyTrouble, Keeping};
+pub use self::keeping::{CopyTrouble, Keeping};
 pub use self::permit::Permit;
 pub use self::proof::Sharing;
 pub use self::record::{ADDRESSES_MAX, Loss, Record};

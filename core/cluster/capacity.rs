@@ -22,6 +22,13 @@ pub use self::shortages::{LeftOut, Remedies, Shortages, TableLens, WriteLimits};
 
 /// Beginning of the text with which a primary refuses a write that needs room on a full node.
 pub const NODE_FULL: &str = "a node is full";
+/// Error text for a new key in a partition that has no room for it.
+pub const KEYS_FULL: &str = "the partition stores as many idempotency keys as it may: 256 MiB with their replies, or 65,536 keys and 64 MiB before \
+    `tumen cluster upgrade`";
+/// Default of a partition's number of idempotency keys that are no rows.
+pub(crate) const KEYS_MAX: usize = 1 << 16;
+/// Default of the total length of the replies that a partition keeps for its sessions, and again for those keys, in bytes.
+pub(crate) const REPLIES_LEN_MAX: usize = 64 << 20;
 /// Interval at which primaries read the reports, and a node that has little room measures it.
 pub const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// A node with less slack than this reports it, so that primaries pace their writes. In bytes.

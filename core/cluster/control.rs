@@ -18,9 +18,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::configuration::{self, Configuration, Written};
 use crate::cluster::proposed_snapshot::ProposedSnapshot;
+use crate::cluster::replica_set::{self, Change, ReplicaId};
 use crate::cluster::snapshot::{self, GroupPlan, GroupSpec, Snapshot};
 use crate::ids::{ClusterId, ClusterName, Epoch, Generation, GroupId, PartitionId, Revision, Version};
-use crate::partitions::replica_set::{self, Change, ReplicaId};
 use crate::time::UnixMillis;
 
 /// The state that the voters commit.

@@ -6,7 +6,9 @@ use super::member::Member;
 use super::snapshot::{GroupPlan, GroupSpec, Snapshot};
 use super::voters::VOTERS_MAX;
 use crate::ids::GroupId;
-use crate::names::DIRECTORY_REPLICAS;
+
+/// Wanted number of replicas of each directory in a cluster of up to three nodes. A larger one has up to five.
+pub const DIRECTORY_REPLICAS: u32 = 3;
 
 /// Returns the number of replicas that a group should have if `holders` nodes can store them.
 pub(super) fn wanted(group: GroupId, spec: &GroupSpec, holders: usize) -> u32 {

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use crate::SortedMap;
 use crate::cluster::member::Member;
+use crate::cluster::replica_set::ReplicaId;
 use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Revision};
-use crate::partitions::replica_set::ReplicaId;
 
 /// The nodes with a replica of one partition, the primary first.
 pub type Row = Vec<NodeName>;

@@ -13,6 +13,7 @@
 
 mod balance;
 mod change;
+mod damage;
 mod partitions;
 mod reason;
 #[cfg(test)]
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::balance::Balance;
 pub use self::change::Change;
+pub use self::damage::Stage;
 pub use self::partitions::{PartitionHealth, Standing, Told};
 use self::reason::ReasonKey;
 pub use self::reason::{About, CutLink, Lag, PausedFailback, Reason, Status, Troubled};
@@ -35,7 +37,6 @@ use crate::cluster::local_view::LocalView;
 use crate::cluster::member::{Member, Status as Membership};
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{ClusterId, Epoch, GroupId, NodeBoot, NodeName, PartitionId, Version};
-pub use crate::partitions::damage::Stage;
 use crate::time::Moment;
 
 /// Settings of the health monitor.

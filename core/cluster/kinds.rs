@@ -22,9 +22,8 @@ use super::member::Member;
 use super::snapshot::{Mode, Snapshot};
 use super::store_rollback::MARK_PREFIX;
 use crate::SortedMap;
-use crate::entities::WORKER_KIND;
-use crate::ids::{ClusterId, GroupId, Kind, NodeBoot, PartitionId};
-use crate::partitions::entry::{KindId, KindIndex};
+use crate::ids::{ClusterId, GroupId, Kind, KindId, KindIndex, NodeBoot, PartitionId};
+use crate::table::entities::WORKER_KIND;
 
 /// Prefix of the entries among a greeting's modes that carry the numbering. Older versions ignore them.
 const GREETING_PREFIX: &str = "tumen.kinds:";

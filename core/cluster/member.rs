@@ -2,30 +2,12 @@
 
 mod wire;
 
-use std::fmt;
-use std::sync::Arc;
-
 use serde::{Deserialize, Serialize};
 
 pub use self::wire::{Announcement, child_kinds_of, workers_of};
+pub use crate::assignment::weights::{WEIGHT_DEFAULT, WEIGHT_MAX};
+pub use crate::ids::Zone;
 use crate::ids::{Boot, NodeBoot, NodeName};
-
-/// A failure domain: a rack, a hall, a cloud's zone. Replicas of one partition are kept in different zones.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Zone(pub Arc<str>);
-
-impl fmt::Display for Zone {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&self.0)
-    }
-}
-
-/// The largest weight of a node. The smallest is 0, for a witness: a node that votes and holds no data.
-pub const WEIGHT_MAX: u32 = 1_000_000;
-
-/// Weight of a node that was started without one.
-pub const WEIGHT_DEFAULT: u32 = 100;
 
 /// A node's description of itself. Gossip carries it, and the cluster commits it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]

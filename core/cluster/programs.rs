@@ -8,7 +8,7 @@ use super::mark::Mark;
 use super::member::{Member, NodeInfo, workers_of};
 use super::snapshot::{Mode, Snapshot};
 use crate::SortedMap;
-use crate::entities::WORKER_KIND;
+use crate::table::entities::WORKER_KIND;
 
 /// A kind that runs in the users' partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

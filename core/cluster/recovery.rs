@@ -24,13 +24,13 @@ use crate::cluster::greeting::ClusterSummary;
 use crate::cluster::lease;
 use crate::cluster::mark::Mark;
 use crate::cluster::member::{Member, NodeInfo, Status};
+use crate::cluster::replica_set::{Record, ReplicaId};
 use crate::cluster::sides;
 use crate::cluster::snapshot::{Assignment, GroupPlan, Snapshot};
 use crate::ids::{
-    ClusterId, ConfigVersion, Epoch, Generation, Life, NodeName, PartitionId, Revision, Term, Version,
+    ClusterId, ConfigVersion, Epoch, Generation, Life, LogPosition, NodeName, PartitionId, Revision, Term,
+    Version,
 };
-use crate::partitions::identity::LogPosition;
-use crate::partitions::replica_set::{Record, ReplicaId};
 use crate::sorting::CollectOrdered;
 use crate::time::UnixMillis;
 

@@ -9,11 +9,10 @@ use crate::assignment::Certificate;
 use crate::cluster::control::InSyncUpdate;
 use crate::cluster::coordinator::{AskError, Departure, Preview};
 use crate::cluster::recovery::HeldReplica;
+use crate::cluster::replica_set::{LossNotAccepted, Record, ReplicaId, Report, SealProgress};
 use crate::cluster::settings::ClusterSetting;
 use crate::cluster::snapshot::Snapshot;
-use crate::ids::{ClusterId, Epoch, Generation, NodeName, PartitionId, Version};
-use crate::partitions::replica_set::{Record, ReplicaId};
-use crate::partitions::replication::{LogPosition, LossNotAccepted, Report, SealProgress};
+use crate::ids::{ClusterId, Epoch, Generation, LogPosition, NodeName, PartitionId, Version};
 
 /// A request to the leader. A node that does not lead answers [`AskError::NotLeader`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

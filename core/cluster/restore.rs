@@ -16,8 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::configuration::{Configuration, Json, Key};
 use crate::encoding::Encoding;
-use crate::ids::{ConfigVersion, Epoch, Generation};
-use crate::partitions::request::MessageId;
+use crate::ids::{ConfigVersion, Epoch, Generation, MessageId};
 
 /// The reserved key.
 const KEY: &str = "tumen:restore";
@@ -205,8 +204,8 @@ pub fn write_id(kind: &str) -> MessageId {
 mod tests {
     use super::*;
     use crate::cluster::configuration::{ExpectedVersion, Write};
+    use crate::ids::LogPosition;
     use crate::partitions::entry::Entry;
-    use crate::partitions::identity::LogPosition;
     use crate::partitions::session::Sessions;
 
     #[test]

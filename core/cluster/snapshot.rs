@@ -8,12 +8,12 @@
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::member::Member;
+use crate::cluster::replica_set::{Record, ReplicaId};
 use crate::ids::{
     ClusterId, ClusterName, Epoch, Generation, GroupId, NodeBoot, NodeName, PartitionId, Revision, Term,
     Version,
 };
 use crate::partitioner::Partitioner;
-use crate::partitions::replica_set::{Record, ReplicaId};
 use crate::time::UnixMillis;
 
 /// Guarantee of an acknowledged write. The cluster has one default.

@@ -15,7 +15,7 @@ use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
 use super::mail::{Letter, Number, Tray};
-use super::record::{EntityRecord, split_id};
+use super::{EntityRecord, split_id};
 use crate::table::{CollectionId, Row, collections, put_sized, take_sized};
 
 // A record begins with its format, so these bytes must differ from every format of a record.

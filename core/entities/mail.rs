@@ -43,8 +43,6 @@ pub const SENT_AT_ONCE_MAX: usize = 4096;
 pub const DELAYED_LEN_MAX: usize = 128 << 20;
 /// Length of a partition's dead letters at which further ones stay in their inboxes, in bytes.
 pub const DEAD_LEN_MAX: usize = 64 << 20;
-/// Beginning of every refusal because of a backlog. Callers recognise it by this text.
-pub const BACKLOG_FULL: &str = "a backlog of sent messages is full";
 
 /// Number of letters for one entity, or from one partition to another, that are [`Fill::Full`].
 const FULL_COUNT: usize = 16_384;

@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
-use super::record::split_id;
+use super::split_id;
 use crate::partitions::request::MessageId;
 
 /// An [`Envelope`] for a handler.

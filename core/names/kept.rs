@@ -1,4 +1,4 @@
-//! The contents of a directory that outlive its cluster in [the arbiter's copy](crate::cluster::arbiter::ClusterCopy), and their way back.
+//! The contents of a directory that outlive its cluster in [the arbiter's copy](super::cluster_copy::ClusterCopy), and their way back.
 //!
 //! ```text
 //!  empty ─ Part 0 ─▶ has the mark ─ Part 1 ─ ·· ─ last Part ─▶ serves

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::encoding::Encoding;
-use crate::ids::Kind;
+pub use crate::ids::{KindId, KindIndex};
 use crate::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use crate::partitions::request::{BODY_LEN_MAX, Reply};
 use crate::table::Payload;
@@ -31,25 +31,6 @@ pub const EXPIRED_MAX: usize = 1 << 10;
 /// Maximum length of an encoded entry in bytes: the largest changes, the largest reply, their headers, the name of
 /// their kind, and the note of a key. The changes of one entry come from one worker.
 pub const ENTRY_LEN_MAX: usize = CHANGES_LEN_MAX + CHANGES_MAX * 8 + BODY_LEN_MAX + 4096;
-
-/// Index of a worker's kind in a list of replicated kinds: the cluster's in a log entry, otherwise the program's.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct KindIndex(pub u16);
-
-/// Identity of a kind in a log entry. [`Numbering`](crate::cluster::kinds::Numbering) translates it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum KindId {
-    /// A kind with which the cluster began, or the entities.
-    Index(KindIndex),
-    /// A kind that was added later.
-    Name(Kind),
-}
-
-impl From<KindIndex> for KindId {
-    fn from(index: KindIndex) -> Self {
-        Self::Index(index)
-    }
-}
 
 /// One change of one worker's state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -10,36 +10,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
-use crate::ids::Epoch;
-use crate::partitions::request::MessageId;
-
-/// Position in a partition's log: the epoch of the primary that wrote the entry, and the entry's sequence number.
-///
-/// Positions are ordered by epoch first. If two entries have the same sequence number, the one of the newer epoch
-/// replaced the other.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct LogPosition {
-    /// Epoch of the primary that wrote the entry.
-    pub epoch: Epoch,
-    /// Sequence number of the entry, from 1. Zero: before the first entry.
-    pub sequence: u64,
-}
-
-impl LogPosition {
-    /// Position before the first entry.
-    pub const ZERO: Self = Self { epoch: Epoch::ZERO, sequence: 0 };
-
-    /// Position with this epoch and sequence number.
-    pub const fn new(epoch: Epoch, sequence: u64) -> Self {
-        Self { epoch, sequence }
-    }
-}
-
-impl fmt::Display for LogPosition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.epoch, self.sequence)
-    }
-}
+pub use crate::ids::LogPosition;
+use crate::ids::MessageId;
 
 /// Id of a client session: one client's session with one partition. It is the position of the entry that opened the
 /// session.
@@ -147,6 +119,7 @@ pub enum RequestIdentity {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::Epoch;
 
     #[test]
     fn a_key_is_bounded_and_bound_to_its_request() {

@@ -12,10 +12,7 @@ pub(super) use self::legacy::UNDECIDED;
 use super::identity::Fingerprint;
 use super::request::CallError;
 use super::session::KEY_REUSED;
-use super::session::keys::KEYS_FULL;
-use crate::cluster::capacity::NODE_FULL;
-use crate::entities::mail::BACKLOG_FULL;
-use crate::entities::mail::requests::{CUT_LOST, NEEDS_CUT, NO_SUCH_LETTER};
+use crate::cluster::capacity::{KEYS_FULL, NODE_FULL};
 
 /// Start of the text of [`Refusal::NotRunning`].
 pub const NOT_RUNNING: &str = "a worker does not run";
@@ -25,6 +22,17 @@ pub const NEEDS_IDENTITY: &str =
 /// Text of [`Refusal::NoSuchEntity`].
 pub const NO_SUCH_ENTITY: &str =
     "the entity does not exist, and this message is only for one that does; nothing changed";
+/// Beginning of every refusal because of a backlog. Callers recognise it by this text.
+pub const BACKLOG_FULL: &str = "a backlog of sent messages is full";
+/// Refusal of a backup without a cut, by a partition that has to do with messages.
+pub const NEEDS_CUT: &str = "entities send messages, so their backup needs a cut; nothing changed; use `tumen backup` of \
+    version 0.1.2 or later";
+/// Refusal of an order about a letter that doesn't exist.
+pub const NO_SUCH_LETTER: &str =
+    "there is no such message, or this order doesn't apply to it; nothing changed";
+/// Refusal of a step of a cut that the primary doesn't know.
+pub const CUT_LOST: &str = "a partition moved or was too slow while a consistent copy of the entities was read; nothing \
+    changed; repeat the command";
 /// Precedes the id of a message type that the receiver doesn't know.
 pub const BEFORE_ID: &str = "messages of type ";
 

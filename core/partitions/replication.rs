@@ -31,16 +31,14 @@ pub mod wire;
 
 use std::time::Duration;
 
-pub use self::report::{CopyReport, CopyState, Report, State};
 pub use log::{Body, Entry, Payload};
-pub use primary::{
-    AppendError, Awaited, BacklogProgress, Effect, LossNotAccepted, Phase, Primary, SealProgress,
-    StateSnapshotRejected,
-};
+pub use primary::{AppendError, Awaited, BacklogProgress, Effect, Phase, Primary, StateSnapshotRejected};
 pub use replica_log::{AckPolicy, DeferredReply, DiskWrite, ReplicaLog, SavedReplica, WriteNumber};
 
 pub use super::identity::LogPosition;
-pub use super::replica_set::{Change, Record, ReplicaId};
+pub use crate::cluster::replica_set::{
+    Change, CopyReport, CopyState, LossNotAccepted, Record, ReplicaId, Report, SealProgress, State,
+};
 use crate::cluster::snapshot::Mode;
 
 /// Settings of a partition's replication.

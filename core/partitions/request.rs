@@ -1,47 +1,12 @@
 //! Calls between nodes: header, errors and limits.
 
-use std::fmt;
-
 use bytes::{Buf, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::encoding::Encoding;
+pub use crate::ids::MessageId;
 use crate::ids::{Epoch, Generation, GroupId, PartitionId, Version};
 use crate::partitions::fence::Fence;
 use crate::partitions::identity::RequestIdentity;
-use crate::wire::stable_hash;
-
-/// Constant that distinguishes the two ids of a message. Its value is arbitrary, but must never change.
-const NAMED: u64 = 0x6e61_6d65_645f_6964;
-
-/// Id of a message type on the wire: XXH3-64 of its name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct MessageId(pub u64);
-
-impl MessageId {
-    /// Id of the message type with this name.
-    #[inline]
-    pub fn of(name: &str) -> Self {
-        Self(stable_hash(name.as_bytes()))
-    }
-
-    /// Id of the same message type, and its reply, in the given encoding. A node without `Feature::NamedFields` does not
-    /// know the id for named fields, and therefore rejects such a message instead of misreading it.
-    #[must_use]
-    pub const fn in_encoding(self, encoding: Encoding) -> Self {
-        match encoding {
-            Encoding::Positional => self,
-            Encoding::Named => Self(self.0 ^ NAMED),
-        }
-    }
-}
-
-impl fmt::Display for MessageId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
 
 /// Header of a call to one partition's worker. It contains the fence that the caller expects, the message type, which
 /// also determines the worker's kind, and an optional id that identifies repetitions of the call.

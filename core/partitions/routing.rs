@@ -5,7 +5,6 @@
 use crate::cluster::feature::Feature;
 use crate::cluster::release::Release;
 use crate::cluster::snapshot::{GroupPlan, Snapshot};
-use crate::entities;
 use crate::ids::{Epoch, Generation, GroupId, NodeBoot, PartitionId, Version};
 use crate::partitioner::{KeyError, Partitioner};
 use crate::partitions::fence::Fence;
@@ -127,11 +126,11 @@ impl RoutingTable {
                 .filter(|member| !member.info.has(Feature::Trees))
                 .map(|member| member.id().clone())
                 .collect(),
-            entity_obstacle: entities::obstacle(snapshot),
+            entity_obstacle: entity_obstacle(snapshot),
         }
     }
 
-    /// See [`entities::obstacle`].
+    /// The reason why a partition must not store its first entity, with the way out.
     pub fn entity_obstacle(&self) -> Option<&str> {
         self.entity_obstacle.as_deref()
     }
@@ -236,6 +235,23 @@ impl GroupRoutes {
 #[inline(always)]
 const fn check_len(key: &[u8]) -> Result<(), RouteError> {
     if key.len() > KEY_LEN_MAX { Err(RouteError::KeyTooLong(key.len())) } else { Ok(()) }
+}
+
+/// Returns the reason why a partition must not store its first entity under this snapshot, with the way out.
+fn entity_obstacle(snapshot: &Snapshot) -> Option<String> {
+    if !snapshot.group(GroupId::Users)?.spec.replicated {
+        // Its leader moves partitions without waiting for their state.
+        return Some("this cluster was founded without replicated state, so entities need tumen 0.1.2 or later on all nodes; nothing changed; retry after the deploy".into());
+    }
+    // It could not take the partition over, and without `Feature::KindNames` its replica would become unreadable.
+    let node = snapshot
+        .members
+        .iter()
+        .find(|member| member.status.may_serve() && member.info.blocks_entities())?
+        .name();
+    Some(format!(
+        "{node} runs a program without entities; nothing changed; retry when all nodes register them"
+    ))
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::capacity::{KEYS_MAX, REPLIES_LEN_MAX};
 use crate::cluster::restore;
 use crate::ids::{ConfigVersion, Generation};
 use crate::mark;
@@ -70,8 +71,8 @@ impl Default for SessionLimits {
             sessions_max: 4096,
             window: 4096,
             session_bytes_max: 16 << 20,
-            bytes_max: 64 << 20,
-            keys_max: 1 << 16,
+            bytes_max: REPLIES_LEN_MAX,
+            keys_max: KEYS_MAX,
             idle: Duration::from_secs(600),
             key_age: Duration::from_secs(3600),
         }

@@ -3,8 +3,7 @@
 use super::entry::{Changes, KindId};
 use super::refusal::{invalid, refused};
 use super::request::CallError;
-use crate::entities::EntityRecord;
-use crate::entities::mail::Moves;
+use crate::table::entities::EntityRecord;
 use crate::table::{CollectionId, Part, Payload, Row, collections};
 
 /// Upper bound of what the moves of one handler add to an entry besides their letters, in bytes.
@@ -76,9 +75,8 @@ impl<'a> Transaction<'a> {
         collections::clear(ids).map_or(Ok(()), |change| self.write_items(Payload::Encoded(change.into()), 0))
     }
 
-    /// Keeps room for letters, which get their numbers when the entry is logged. No write may follow.
-    pub fn reserve(&mut self, moves: &Moves) -> Result<(), CallError> {
-        let growth = moves.growth();
+    /// Keeps `growth` bytes for letters, which get their numbers when the entry is logged. No write may follow.
+    pub fn reserve(&mut self, growth: usize) -> Result<(), CallError> {
         self.grow(Part::Entities, growth)?;
         if self.changes.has_room(growth + MOVES_OVERHEAD) { Ok(()) } else { Err(too_long()) }
     }

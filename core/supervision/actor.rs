@@ -5,8 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::entities::WORKER_KIND;
+use crate::ids::name::Name;
 use crate::ids::{Kind, PartitionId};
-use crate::names::Name;
 use crate::partitions::request::MessageId;
 
 /// The way in which the runtime runs a piece of the application's code.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::partitions::identity::LogPosition;
+use crate::ids::LogPosition;
 
 /// Number of epochs that are remembered.
 const EPOCHS_MAX: usize = 64;

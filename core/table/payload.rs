@@ -6,9 +6,9 @@ use std::hash::{Hash, Hasher};
 use bytes::{Bytes, BytesMut};
 
 use super::collections::ItemChanges;
+use super::entities::EntityRecord;
 use super::values::ValueRow;
 use super::{Part, Row, Write};
-use crate::entities::EntityRecord;
 
 /// The contents of one change. Payloads with the same bytes are equal, whatever their form.
 #[derive(Clone, Debug)]

@@ -283,6 +283,7 @@ mod tests {
 
     use openraft::{CommittedLeaderId, EntryPayload};
     use tumen_core::cluster::control::Command;
+    use tumen_core::cluster::frames::CoordinatorFrame;
     use tumen_core::cluster::lease::Release;
     use tumen_core::cluster::member::{Member, NodeInfo, Status, Zone};
     use tumen_core::cluster::proposed_snapshot::ProposedSnapshot;
@@ -294,7 +295,6 @@ mod tests {
     use tumen_core::partitioner::Partitioner;
     use tumen_core::partitions::replica_set::ReplicaId;
     use tumen_core::time::UnixMillis;
-    use tumen_core::wire::CoordinatorFrame;
 
     use super::super::handle::COMMAND_LEN_MAX;
     use super::super::types::{Entry, Proposal, Vote};

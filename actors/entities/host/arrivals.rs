@@ -106,7 +106,7 @@ fn log_accepted(partition: &Partition, mail: &mut Mail, cuts: &Cuts, moves: Move
         }
         partition.check_first_entity()?;
         partition.log.check_room()?;
-        partition.records.begin_entry(&mut partition.records.room()).reserve(&moves)?;
+        partition.records.begin_entry(&mut partition.records.room()).reserve(moves.growth())?;
         mail.log_moves(partition, moves, "")?;
     }
     encode_reply(&Receipt { full: mail.inboxes.full().clone() })
@@ -151,6 +151,6 @@ fn posting(partition: &Partition, mail: &Mail, delivery: &mut Delivery) -> Resul
     }
     let moves = Moves { added: vec![(due.map_or(Tray::Inbox, Tray::Delayed), letter)], ..Moves::default() };
     partition.log.check_room()?;
-    partition.records.begin_entry(&mut partition.records.room()).reserve(&moves)?;
+    partition.records.begin_entry(&mut partition.records.room()).reserve(moves.growth())?;
     Ok(moves)
 }

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
-use tumen_core::entities::mail::requests::{CUT_LOST, CutPage, CutStep, Held};
+use tumen_core::entities::mail::requests::{CutPage, CutStep, Held};
+use tumen_core::partitions::refusal::CUT_LOST;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::mail::Mail;

@@ -6,8 +6,9 @@ use std::task::Poll;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tumen_core::UnixMillis;
-use tumen_core::entities::mail::requests::{Listed, NO_SUCH_LETTER, Search};
+use tumen_core::entities::mail::requests::{Listed, Search};
 use tumen_core::entities::mail::{DELAYED_LEN_MAX, DelayedShares, Letter, Moves, Number, Tray};
+use tumen_core::partitions::refusal::NO_SUCH_LETTER;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::Row;
 

@@ -104,7 +104,7 @@ impl EntityHost {
 
         let moves = plan_moves(taken, letters);
         if let Some(moves) = &moves {
-            entry.reserve(moves)?;
+            entry.reserve(moves.growth())?;
         }
         // The check for room comes last, so that it counts the record, the items and the letters together.
         self.partition.check_room(&entry)?;

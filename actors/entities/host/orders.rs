@@ -3,8 +3,9 @@
 use std::ops::Bound::{Excluded, Unbounded};
 
 use tumen_core::entities::mail::effect::Effect;
-use tumen_core::entities::mail::requests::{List, Listed, NO_SUCH_LETTER, Order, Search};
+use tumen_core::entities::mail::requests::{List, Listed, Order, Search};
 use tumen_core::entities::mail::{Letter, Moves, Number, Tray};
+use tumen_core::partitions::refusal::NO_SUCH_LETTER;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::sorting::SharedSort;
 

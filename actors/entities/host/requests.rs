@@ -8,9 +8,10 @@ use tumen_core::entities::export::Export;
 use tumen_core::entities::index::requests::{CHECK, FIND};
 use tumen_core::entities::mail::requests::{
     BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
-    LIST_EFFECTS, NEEDS_CUT, ORDER, SEND,
+    LIST_EFFECTS, ORDER, SEND,
 };
 use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
+use tumen_core::partitions::refusal::NEEDS_CUT;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::handler_batch::BATCH_LEN;

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::entities::mail::effect::{Cancellation, History, Progress, id_of};
 use tumen_core::entities::mail::requests::Posted;
-use tumen_core::entities::mail::{BACKLOG_FULL, Letter, Tray};
-use tumen_core::partitions::refusal::refused;
+use tumen_core::entities::mail::{Letter, Tray};
+use tumen_core::partitions::refusal::{BACKLOG_FULL, refused};
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::CollectionId;
 

@@ -16,9 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tumen_core::cluster::arbiter::{ArbiterConcern, ClusterCopy, CopyTrouble, Keeping, has_outsiders};
+use tumen_core::cluster::arbiter::{ArbiterConcern, CopyTrouble, Keeping, has_outsiders};
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::recovery::Lineage;
+use tumen_core::names::cluster_copy::ClusterCopy;
 use tumen_core::names::directories;
 use tumen_core::names::era::Era;
 

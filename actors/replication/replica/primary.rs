@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use tumen_core::cluster::capacity::KEYS_FULL;
 use tumen_core::cluster::restore;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::ids::{ConfigVersion, Epoch, NodeName};
@@ -16,7 +17,6 @@ use tumen_core::partitions::replication::{
 };
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::key_rows::{KeyRows, mark_deletion};
-use tumen_core::partitions::session::keys::KEYS_FULL;
 use tumen_core::partitions::session::open_requests::{OpenDecision, OpenRequests};
 use tumen_core::partitions::session::{RequestVerdict, SessionLimits, Sessions};
 use tumen_core::table::{Payload, Row};

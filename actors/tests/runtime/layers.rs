@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 // The modules of each crate, from the lowest to the highest.
 
-const CORE_ORDER: &str = "self_checks sorting sorted_map text time ids random backoff encoding partitioner trace_context storage \
-                          wire call_chain assignment cluster table partitions entities crashes supervision names exchange";
+const CORE_ORDER: &str = "self_checks sorting sorted_map text wire encoding time ids random backoff partitioner trace_context \
+                          storage assignment table cluster partitions entities supervision crashes names call_chain exchange";
 
 const ACTORS_ORDER: &str = "actor_port upkeep log_limit subscription restore_pause node_supervisor capacity crashes trace call_chain \
                             supervision transport cluster alarm tasks calls replication partitions entities names exchange node";

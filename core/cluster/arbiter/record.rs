@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::copy::Keeping;
+use super::keeping::Keeping;
 use crate::cluster::recovery::Lineage;
 use crate::ids::{ClusterId, ClusterName, Generation, Term};
 use crate::time::UnixMillis;

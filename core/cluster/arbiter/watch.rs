@@ -5,7 +5,7 @@ mod invariants;
 
 use std::time::Duration;
 
-use super::copy::Keeping;
+use super::keeping::Keeping;
 use super::proof::{Proof, Sharing};
 use super::record::{Loss, Record};
 use crate::cluster::recovery::Lineage;

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use super::{Level, NODE_FULL, Report, Resource};
 use crate::cluster::feature::Feature;
 use crate::cluster::health::Reason;
+use crate::cluster::replica_set::Record;
 use crate::cluster::snapshot::{Assignment, Snapshot};
 use crate::ids::{GroupId, NodeName, PartitionId};
-use crate::partitions::replication::Record;
 
 /// Number of checks in which all primaries together can use up a node's slack. It covers the delay of reports, and that a
 /// written byte takes memory twice.

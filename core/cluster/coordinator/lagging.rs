@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::member::Member;
 use crate::cluster::release::Release;
+use crate::cluster::replica_set::ReplicaId;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{NodeBoot, PartitionId};
-use crate::partitions::replica_set::ReplicaId;
 use crate::sorting::CollectOrdered;
 
 /// The partitions whose replica lags, for each boot that has reported them.

@@ -26,11 +26,10 @@ use crate::cluster::control::{Command, Outcome};
 use crate::cluster::draft::Draft;
 use crate::cluster::lease::Grantor;
 use crate::cluster::mark::Mark;
+use crate::cluster::replica_set::{LossNotAccepted, ReplicaId, SealProgress};
 use crate::cluster::requests::AcceptLossOutcome;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Term, Version};
-use crate::partitions::replica_set::ReplicaId;
-use crate::partitions::replication::{LossNotAccepted, SealProgress};
 use crate::time::Moment;
 
 /// Maximum number of losses that are being accepted together.

@@ -10,9 +10,9 @@ use super::{Coordinator, Effect, Now};
 use crate::cluster::control::InSyncUpdate;
 use crate::cluster::floor::Floor;
 use crate::cluster::member::Member;
+use crate::cluster::replica_set::{LossNotAccepted, SealProgress};
 use crate::cluster::settings::ClusterSetting;
 use crate::ids::{Epoch, NodeName, PartitionId, Term};
-use crate::partitions::replication::{LossNotAccepted, SealProgress};
 
 impl Coordinator {
     /// A node announced its departure, or an operator ordered it. It is carried out once the voters have committed it.

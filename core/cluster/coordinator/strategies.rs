@@ -15,10 +15,10 @@ use crate::cluster::control::Founding;
 use crate::cluster::draft::{Draft, Row};
 use crate::cluster::member::{Member, NodeInfo, Status};
 use crate::cluster::programs::Programs;
+use crate::cluster::replica_set::ReplicaId;
 use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Revision};
-use crate::partitions::replica_set::ReplicaId;
 use crate::sorting::SharedSort;
 
 /// Change of one partition between two snapshots.

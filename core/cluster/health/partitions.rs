@@ -8,9 +8,9 @@ use crate::SortedMap;
 use crate::cluster::floor;
 use crate::cluster::local_view::LocalView;
 use crate::cluster::member::Status as Membership;
+use crate::cluster::replica_set::{CopyReport, CopyState, Report, State};
 use crate::cluster::snapshot::{Assignment, GroupPlan, Mode, Snapshot};
 use crate::ids::{Epoch, GroupId, PartitionId};
-use crate::partitions::replication::{CopyReport, CopyState, Report, State};
 
 /// A primary's report about its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Config;
+use super::{Config, damage};
 use crate::cluster::arbiter::ArbiterConcern;
-use crate::cluster::capacity::{ByteSize, Resource};
+use crate::cluster::capacity::{ByteSize, KEYS_FULL, KEYS_MAX, REPLIES_LEN_MAX, Resource};
 use crate::cluster::disk_stalls::Stall;
 use crate::cluster::restore;
+use crate::cluster::trouble::Trouble;
 use crate::ids::{NodeName, PartitionId};
-use crate::partitions::damage;
-use crate::partitions::session::SessionLimits;
-use crate::partitions::session::keys::KEYS_FULL;
-use crate::supervision::Trouble;
 
 /// Maximum number of cut links in one text.
 const LINKS_NAMED_MAX: usize = 8;
@@ -518,10 +515,9 @@ impl Reason {
             }
             Self::PrimariesUneven { moves } | Self::CopiesUneven { moves } => vec![("moves", *moves)],
             Self::KeysFull(troubled) => {
-                let SessionLimits { keys_max, bytes_max, .. } = SessionLimits::default();
                 vec![
-                    ("bytes_limit", bytes_max as u64),
-                    ("limit", keys_max as u64),
+                    ("bytes_limit", REPLIES_LEN_MAX as u64),
+                    ("limit", KEYS_MAX as u64),
                     ("partitions", troubled.partitions),
                 ]
             }

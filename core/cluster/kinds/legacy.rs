@@ -4,8 +4,8 @@ use super::{KnownKinds, Numbering, Program};
 use crate::cluster::feature::Feature;
 use crate::cluster::member::{Member, NodeInfo, workers_of};
 use crate::cluster::snapshot::Snapshot;
-use crate::entities::WORKER_KIND;
 use crate::ids::{Kind, NodeName};
+use crate::table::entities::WORKER_KIND;
 
 /// Why a kind without a number can't run yet.
 pub(super) const NEEDS_KIND_NAMES: &str =

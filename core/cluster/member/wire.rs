@@ -21,8 +21,7 @@ use crate::cluster::loopback::Loopback;
 use crate::cluster::mark::Mark;
 use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::Snapshot;
-use crate::ids::{Epoch, GroupId, Kind, PartitionId};
-use crate::partitions::identity::LogPosition;
+use crate::ids::{Epoch, GroupId, Kind, LogPosition, PartitionId};
 
 /// First character of each entry that is not a kind of worker or child.
 const FACT: char = '+';

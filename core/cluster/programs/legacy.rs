@@ -3,7 +3,7 @@
 use super::PartitionKind;
 use crate::cluster::feature::Feature;
 use crate::cluster::member::NodeInfo;
-use crate::entities::WORKER_KIND;
+use crate::table::entities::WORKER_KIND;
 
 impl NodeInfo {
     /// Returns whether the node has no entities and could still become their primary, as a leader without

@@ -37,16 +37,6 @@ pub const DROP_DELAYED: MessageId = MessageId(0x656e_7469_7479_0061);
 /// A [`Search`]. The reply is a list of [`Listed`] effects without their bodies, each with `true` if it runs.
 pub const LIST_EFFECTS: MessageId = MessageId(0x656e_7469_7479_0062);
 
-/// Refusal of a backup without a cut, by a partition that has to do with messages.
-pub const NEEDS_CUT: &str = "entities send messages, so their backup needs a cut; nothing changed; use `tumen backup` of \
-    version 0.1.2 or later";
-/// Refusal of an order about a letter that doesn't exist.
-pub const NO_SUCH_LETTER: &str =
-    "there is no such message, or this order doesn't apply to it; nothing changed";
-/// Refusal of a step of a cut that the primary doesn't know.
-pub const CUT_LOST: &str = "a partition moved or was too slow while a consistent copy of the entities was read; nothing \
-    changed; repeat the command";
-
 /// Letters from one partition for another.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Batch {

@@ -32,7 +32,6 @@ use crate::time::Moment;
 
 pub use catching_up::{Awaited, BacklogProgress};
 pub use serving::AppendError;
-pub use takeover::{LossNotAccepted, SealProgress};
 
 /// Phase of a primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

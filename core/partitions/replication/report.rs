@@ -1,64 +1,8 @@
-//! State of one partition as its primary knows it, for display.
-
-use serde::{Deserialize, Serialize};
+//! How a primary describes its partition, for display.
 
 use super::log::Payload;
-use super::{LogPosition, Phase, Primary, Record, ReplicaId, SealProgress};
+use super::{CopyReport, CopyState, LogPosition, Phase, Primary, ReplicaId, Report, SealProgress, State};
 use crate::ids::NodeName;
-
-/// A primary's report about its partition.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
-    /// State of the partition.
-    pub state: State,
-    /// Replica set, as far as the primary knows.
-    pub record: Record,
-    /// Write quorum W: number of members that must hold a write.
-    pub write_quorum: usize,
-    /// Seal quorum S: number of members that must answer a new primary.
-    pub seal_quorum: usize,
-    /// The members of the replica set.
-    pub copies: Vec<CopyReport>,
-}
-
-/// State of a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum State {
-    /// The primary waits for other replicas before it serves, and enough of them may still answer.
-    Opening,
-    /// The partition is served.
-    Serving,
-    /// The primary has all entries, but no write is acknowledged, because fewer than W members are available.
-    Stalled,
-    /// The primary releases the partition.
-    Releasing,
-    /// Fewer members remain than a new primary needs, and no available node can change that.
-    Lost,
-}
-
-/// One member of the replica set.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyReport {
-    /// Id of the replica.
-    pub id: ReplicaId,
-    /// State of the replica.
-    pub state: CopyState,
-    /// Sequence number up to which it certainly has the log. If the partition is not open, the one that it reported.
-    pub sequence: Option<u64>,
-}
-
-/// State of a member, as far as the primary knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum CopyState {
-    /// The replica answered.
-    Here,
-    /// Its node is available, but has not answered yet.
-    Awaited,
-    /// Its node is not available.
-    Away,
-    /// Its node answered with another store id, so some or all of its data are lost.
-    Gone,
-}
 
 impl<E: Payload> Primary<E> {
     /// Report about the partition, if only the nodes in `alive` can answer.

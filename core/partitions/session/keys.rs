@@ -29,10 +29,6 @@ pub const WITH_NOTE: MessageId = MessageId(0x7475_6d65_6e2e_6b6e);
 /// Fingerprint of every note. The value is arbitrary, but must never change.
 pub(super) const NOTE: Fingerprint = Fingerprint(0x7475_6d65_6e2e_6e6f);
 
-/// Error text for a new key in a partition that has no room for it.
-pub const KEYS_FULL: &str = "the partition stores as many idempotency keys as it may: 256 MiB with their replies, or 65,536 keys and 64 MiB before \
-    `tumen cluster upgrade`";
-
 const OTHER_WAY: &str = "this idempotency key was used for another request: one of the two is a call, and the other a sent message; \
     nothing changed now, and the first may have taken effect; repeat a call as a call, and a sent message as a sent message";
 

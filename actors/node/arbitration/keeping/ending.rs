@@ -10,9 +10,10 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
-use tumen_core::cluster::arbiter::{ClusterCopy, has_outsiders};
+use tumen_core::cluster::arbiter::has_outsiders;
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::recovery::Lineage;
+use tumen_core::names::cluster_copy::ClusterCopy;
 use tumen_core::names::directories;
 
 use super::store::CopyFailure;

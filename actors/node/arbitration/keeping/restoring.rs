@@ -7,11 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{ClusterCopy, Keeping, Loss, Record};
+use tumen_core::cluster::arbiter::{Keeping, Loss, Record};
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::recovery::Lineage;
 use tumen_core::ids::{NodeBoot, PartitionId};
+use tumen_core::names::cluster_copy::ClusterCopy;
 use tumen_core::names::directories;
 use tumen_core::names::kept::Contents;
 use tumen_core::names::request::Request;

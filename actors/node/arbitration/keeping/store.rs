@@ -7,7 +7,7 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use futures_util::FutureExt;
 use lz4_flex::frame::{FrameDecoder, FrameEncoder, FrameInfo};
-use tumen_core::cluster::arbiter::ClusterCopy;
+use tumen_core::names::cluster_copy::ClusterCopy;
 
 use crate::cluster::arbiter::{Answer, CopyStore};
 use crate::{clock, codec, task, upkeep};

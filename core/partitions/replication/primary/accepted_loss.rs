@@ -5,7 +5,8 @@
 //!  stalled   fewer than W members are left for a write       continues with the primary's log, which has every write
 //! ```
 
-use super::{Effect, LossNotAccepted, Phase, Primary, SealProgress};
+use super::{Effect, Phase, Primary};
+use crate::cluster::replica_set::{LossNotAccepted, SealProgress};
 use crate::ids::{Life, NodeName};
 use crate::mark;
 use crate::partitions::replication::log::Payload;

@@ -7,10 +7,15 @@
 //!  high       0        1        2          3             3          W = max(⌊M/2⌋+1, ⌈high/2⌉)   S = M − W + 1
 //! ```
 
+mod report;
+mod seal_progress;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::report::{CopyReport, CopyState, Report, State};
+pub use self::seal_progress::{LossNotAccepted, SealProgress};
 use crate::ids::{Epoch, Life, NodeName, Revision};
 
 /// One replica of a partition: a node together with the id of the stored bytes.
