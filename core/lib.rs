@@ -1,26 +1,36 @@
 //! Decision logic of tumen: state machines over plain values, without async code, clocks or randomness.
 //!
-//! Events go in, and effects come out. Time arrives as a [`Moment`], randomness as a seed. The modules build on those
-//! below them:
+//! Events go in, and effects come out. Time arrives as a [`Moment`], randomness as a seed. Each module uses only those
+//! below it, which `actors/tests/runtime/layers.rs` checks:
 //!
 //! ```text
-//! wire          every value that crosses nodes, versioned
-//! entities      record · reminders · table: entities as replicas store them
-//! call_chain    the handlers that wait for a call
-//! exchange      users' topics and groups: subscriptions, members, delivery
-//! names         name · claim · directory · commands · running_children      who holds a name, and which child runs under it
-//! supervision   restart decisions for actors that stopped
-//! partitions    fence · routing · reconcile            which worker runs on which node, and which one may write
-//! cluster       membership · lease · snapshot · coordinator · control · configuration · topics
-//! assignment    balanced · rotation · consistent hash · rendezvous · certificate
-//! partitioner   key → partition, by hash or by range
-//! encoding      users' values as bytes, with the names of their fields
-//! backoff       waits that double
-//! random        numbers from a seed
-//! sorted_map    an ordered map with little generic code
-//! sorting       sorts, and the building of the standard ordered collections, with little generic code
-//! time · ids    newtypes
+//! exchange       users' topics and groups: subscriptions, members, delivery
+//! call_chain     the handlers that wait for a call
+//! names          claim · directory · commands · running_children: who holds a name, and which child runs under it
+//! crashes        finds the application's code that ends a process
+//! supervision    restart decisions for actors that stopped, and reports of their troubles
+//! entities       mail · events · index · export: what entities keep besides their records
+//! partitions     routing · reconcile · replication · session: which worker runs where, and the log that it writes
+//! cluster        membership · lease · snapshot · replica_set · coordinator · control · health · topics
+//! table          the rows of a replica: entities, collections, values
+//! assignment     balanced · rotation · consistent hash · rendezvous · certificate
+//! storage        the memory that storage may use, and its progress
+//! trace_context  the place of a span in a trace
+//! partitioner    key → partition, by hash or by range
+//! backoff        waits that double
+//! random         numbers from a seed
+//! ids            newtypes: names, epochs, log positions
+//! time           moments and wall-clock times as values
+//! encoding       users' values as bytes, with the names of their fields
+//! wire           the protocol's version, and a hash that never changes
+//! text           traits of types that wrap a checked text
+//! sorted_map     an ordered map with little generic code
+//! sorting        sorts, and the building of the standard ordered collections, with little generic code
+//! self_checks    `check!` and `mark!`: invariants and rare branches in tumen's own tests
 //! ```
+//!
+//! An item lies in the lowest module that needs it. A higher one re-exports it if callers look for it there, as
+//! [`entities`] does with [`EntityRecord`](entities::EntityRecord).
 
 // The other crates need this one, so the build ends here with a single message.
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
