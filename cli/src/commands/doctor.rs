@@ -41,6 +41,14 @@ struct NodeConfig {
     min_nodes: u32,
     bootstrap_expect: Option<u32>,
     create: String,
+    arbiter: Option<String>,
+}
+
+impl NodeConfig {
+    /// Returns whether the cluster may be complete with fewer nodes than replicas.
+    fn allows_few_nodes(&self) -> bool {
+        self.arbiter.is_some() || self.bootstrap_expect.is_some_and(|nodes| nodes < self.replication)
+    }
 }
 
 /// A detected problem.
@@ -81,9 +89,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     if !found.iter().any(|finding| matches!(finding.code, "too_few_copies" | "drain_lacks_nodes")) {
         found.extend(missing_replicas(client)?);
     }
-    let has_arbiter = cluster.nodes.iter().any(|node| Mark::Arbiter.is_among(&node.services));
-    let is_small = has_arbiter || config.bootstrap_expect.is_some_and(|nodes| nodes < config.replication);
-    if is_small && unready.is_none() && missing_replicas(client)?.is_none() {
+    if config.allows_few_nodes() && unready.is_none() && missing_replicas(client)?.is_none() {
         // The cluster is as large as it is meant to be.
         found.retain(|finding| finding.code != "too_few_copies");
     }
@@ -539,7 +545,21 @@ mod tests {
             min_nodes: 1,
             bootstrap_expect: None,
             create: "auto".into(),
+            arbiter: None,
         }
+    }
+
+    #[test]
+    fn an_arbiter_allows_fewer_nodes_than_replicas() {
+        let config = |arbiter: &str| -> NodeConfig {
+            let json =
+                format!(r#"{{"partitions":16,"replication":3,"min_nodes":1,"create":"auto"{arbiter}}}"#);
+            serde_json::from_str(&json).unwrap()
+        };
+
+        assert!(config(r#","arbiter":"postgres://db/app""#).allows_few_nodes());
+        assert!(!config(r#","arbiter":null"#).allows_few_nodes());
+        assert!(!config("").allows_few_nodes(), "an older node has no such setting");
     }
 
     fn codes(found: &[Finding]) -> Vec<&'static str> {
