@@ -325,6 +325,11 @@ impl<E: Payload> ReplicaLog<E> {
         self.last_contact = Some(now);
     }
 
+    /// Forgets up to where the log matches another one, because this node's primary turns to another source.
+    pub(super) const fn forget_matched(&mut self) {
+        self.matched = 0;
+    }
+
     /// Cuts the uncommitted entries after `sequence`.
     pub(super) fn cut_uncommitted_after(&mut self, sequence: u64) {
         self.truncate_after(sequence.max(self.commit_index));

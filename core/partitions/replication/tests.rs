@@ -576,3 +576,44 @@ fn the_log_is_kept_for_a_running_state_snapshot_up_to_a_limit() {
     let (last, start) = write_and_cut(&mut primary);
     assert_eq!(start.sequence, last.sequence - 3, "they have become larger than the state");
 }
+
+#[test]
+fn a_takeover_keeps_its_replica_if_the_second_source_lacks_the_entries_of_the_first() {
+    let config = Config::default();
+    let entry = |epoch| Entry { epoch: Epoch(epoch), body: Body::Data(data()) };
+    let committed = LogPosition::new(Epoch(1), 2);
+
+    // The own log begins after the committed entries. Only c has the entry of epoch 2.
+    let mut own = with_two_committed("a");
+    assert!(own.handle_state_snapshot_saved(committed, 0));
+    let mut c = with_two_committed("c");
+    let append = Request::Append {
+        fence: fence(2),
+        store_id: Life(1),
+        in_sync_store_id: Some(Life(1)),
+        prev: committed,
+        entries: vec![entry(2)],
+        commit_index: 2,
+    };
+    c.handle_request(NOW, &config, append);
+
+    // b sends a part of its uncommitted entries, and falls silent.
+    let mut primary = nominated(config.clone(), own, record(3, &[("a", 1), ("b", 1), ("c", 1)]));
+    primary.handle_reply(NOW, sealed(id("b", 1), &[], 3, LogPosition::new(Epoch(1), 9)));
+    let entries = vec![entry(1), entry(1)];
+    primary.handle_reply(NOW, Reply::Tail { fence: fence(3), replica: id("b", 1), prev: committed, entries });
+    for second in 1..12 {
+        primary.handle_timer(NOW + Duration::from_secs(second));
+    }
+    assert_eq!(primary.phase(), Phase::Sealing);
+
+    let later = NOW + Duration::from_secs(12);
+    let seal = Request::Seal { fence: fence(3), in_sync_store_id: Some(Life(1)) };
+    let effects = primary.handle_reply(later, c.handle_request(later, &config, seal).reply);
+    let [Effect::Send { request, .. }] = &effects[..] else { panic!("{effects:?}") };
+    let effects = primary.handle_reply(later, c.handle_request(later, &config, request.clone()).reply);
+
+    assert!(!effects.contains(&Effect::DiscardReplica), "{effects:?}");
+    assert_eq!(primary.phase(), Phase::Opening);
+    assert!(primary.own_replica().contains(LogPosition::new(Epoch(2), 3)));
+}

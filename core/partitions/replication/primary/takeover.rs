@@ -201,6 +201,8 @@ impl<E: Payload> Primary<E> {
         // Any S members are sufficient. The present source must seal the epoch again before it counts.
         let gone = source.id.clone();
         self.source = None;
+        // The next source may lack the entries of this one. Its answer would then look like a log that excludes ours.
+        self.own.forget_matched();
         self.renewing = false;
         self.phase = Phase::Sealing;
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id.as_ref() == Some(&gone)) {
