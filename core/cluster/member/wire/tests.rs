@@ -6,7 +6,7 @@ use crate::partitions::test_snapshots::{boot, test_snapshot};
 fn cluster(services: &[&[&str]]) -> Snapshot {
     let members: Vec<_> =
         ["a", "b"][..services.len()].iter().map(|name| (boot(name, 1), Status::Up)).collect();
-    let mut snapshot = test_snapshot(1, &members, &[]);
+    let mut snapshot = test_snapshot(1, &members, &[(GroupId::Users, vec![(vec![0], 1)])]);
     for (member, services) in snapshot.members.iter_mut().zip(services) {
         member.info.services = services.iter().map(ToString::to_string).collect();
     }
