@@ -41,8 +41,9 @@ impl<C> ChildContext<C> {
     /// call, unless the reply was sent before.
     ///
     /// # Errors
-    /// [`CallError::Overloaded`]: 8,192 callers wait for this actor's replies. The caller learns that nothing changed, so keep
-    /// the reply first. Or no handler runs, it has kept its reply already, or `R` is not the message's `Reply`.
+    /// [`CallError::Overloaded`](crate::CallError::Overloaded): 8,192 callers wait for this actor's replies. The caller learns
+    /// that nothing changed, so keep the reply first. Or no handler runs, it has kept its reply already, or `R` is not the
+    /// message's `Reply`.
     pub fn keep_reply<R: 'static>(&mut self) -> Result<ReplyTo<R>> {
         self.replies.keep()
     }

@@ -89,8 +89,9 @@ impl Node {
     /// members that leave.
     ///
     /// # Errors
-    /// [`Error::BadName`]: the name is invalid. [`Error::Name`] with [`NameFailure::NotVisible`]: a member did not confirm
-    /// within [`Config::call_deadline`](crate::config::Config).
+    /// [`Error::BadName`]: the name is invalid. [`Error::Name`] with
+    /// [`NameFailure::NotVisible`](tumen_actors::names::NameFailure::NotVisible): a member did not confirm within
+    /// [`Config::call_deadline`](crate::config::Config).
     pub async fn await_visible(&self, name: impl AsRef<[u8]>) -> Result<()> {
         let name = Name::new(name)?;
         Ok(self.names().await_visible(&name, self.config().call_deadline).await?)
@@ -113,11 +114,13 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::NotFound`]: the name is not registered. [`Error::Name`] with [`NameFailure::QueueFull`]: the queue of the
-    /// name has reached its limit. [`Error::Name`] with [`NameFailure::Overtaken`]: the message could not be delivered, but
-    /// later ones could. In these cases nothing changed. [`Error::Call`] contains a [`CallError`](crate::CallError), which
-    /// says whether anything may have changed. A call that may have been carried out is repeated only if a second execution
-    /// does no harm ([`Message::IDEMPOTENT`]). Such a repetition may arrive after later messages.
+    /// [`Error::NotFound`]: the name is not registered. [`Error::Name`] with
+    /// [`NameFailure::QueueFull`](tumen_actors::names::NameFailure::QueueFull): the queue of the name has reached its limit.
+    /// [`Error::Name`] with [`NameFailure::Overtaken`](tumen_actors::names::NameFailure::Overtaken): the message could not be
+    /// delivered, but later ones could. In these cases nothing changed. [`Error::Call`] contains a
+    /// [`CallError`](crate::CallError), which says whether anything may have changed. A call that may have been carried out is
+    /// repeated only if a second execution does no harm ([`Message::IDEMPOTENT`]). Such a repetition may arrive after later
+    /// messages.
     pub async fn call_name<M: Message>(&self, name: impl AsRef<[u8]>, message: M) -> Result<M::Reply> {
         let name = Name::new(name)?;
         self.name_client().call(&name, message, self.call_options()).await
@@ -133,8 +136,9 @@ impl Node {
     ///
     /// # Errors
     /// The message was not sent. [`Error::NotFound`]: the name is not registered. [`Error::Call`] with
-    /// [`CallError::Overloaded`](crate::CallError::Overloaded), or [`Error::Name`] with [`NameFailure::QueueFull`]: there
-    /// is no room; [`Node::cast_name_within`] waits for it.
+    /// [`CallError::Overloaded`](crate::CallError::Overloaded), or [`Error::Name`] with
+    /// [`NameFailure::QueueFull`](tumen_actors::names::NameFailure::QueueFull): there is no room; [`Node::cast_name_within`]
+    /// waits for it.
     pub fn cast_name<M: Message>(&self, name: impl AsRef<[u8]>, message: M) -> Result<()> {
         self.name_client().cast(&Name::new(name)?, message)
     }
@@ -156,8 +160,9 @@ impl Node {
 }
 
 impl Admin<'_> {
-    /// Moves a child to another node, if another one can run it. The child can hand data over ([`Child::on_handover`](crate::Child::on_handover)), and
-    /// calls to it wait meanwhile. The method returns when the move is decided, before it is complete.
+    /// Moves a child to another node, if another one can run it. The child can hand data over
+    /// ([`Child::on_handover`](crate::Child::on_handover)), and calls to it wait meanwhile. The method returns when the move is
+    /// decided, before it is complete.
     ///
     /// # Errors
     /// There is no child with this name, or the directory of the name does not answer.
