@@ -131,8 +131,9 @@ fn every_release_is_answered_with_a_newer_epoch() {
 #[test]
 #[ignore = "slow: .ci/system-tests runs it"]
 fn random_walks_keep_all_rules() {
-    let walks = 500 * (1 + u64::from(wider()));
-    let storm = storm::run(&storm::world(Mutant::None), 0..walks, 300);
+    let seeds = crate::storms::seeds(500 * (1 + u64::from(wider())));
+    let walks = seeds.end - seeds.start;
+    let storm = storm::run(&storm::world(Mutant::None), seeds, 300);
     eprintln!("{walks} walks, {} steps", storm.steps);
     assert_eq!(storm.broken, None);
 }
