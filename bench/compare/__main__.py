@@ -6,7 +6,7 @@
   python3 bench/compare messages    # calls and casts to one actor, beside Erlang/OTP, ractor and kameo
 
 It needs Linux, Python 3.11, cc, unshare and ip, and either root or user namespaces.
-docs/reference/benchmarks.md describes the method.
+bench/README.md describes the method.
 """
 
 import json
