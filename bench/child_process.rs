@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "needs cat: .ci/system-tests runs it"]
+    #[ignore = "needs cat: .ci/run simulated runs it"]
     fn a_child_ends_with_the_value_that_holds_it() {
         // `cat` ends when its standard input ends.
         let mut child = ChildProcess::spawn(Command::new("cat").stdout(Stdio::null())).unwrap();

@@ -303,7 +303,7 @@ fn thousands_of_operations_on_one_key_are_explained() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
+#[ignore = "slow: .ci/run simulated runs it"]
 fn one_wrong_answer_among_thousands_is_found() {
     for (seed, callers, operations) in
         [(0, 4, 4000), (0, 16, 400), (4, 12, 4000), (5, 16, 4000), (6, 12, 4000)]

@@ -154,7 +154,7 @@ fn bound<'a>(key: &'a [u8], random: &mut SmallRng) -> Bound<&'a [u8]> {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
+#[ignore = "slow: .ci/run simulated runs it"]
 fn primary_and_replica_agree_with_a_model_while_entries_are_logged_committed_and_lost() {
     let primary = Table::default();
     let replica = Table::default();

@@ -1,5 +1,7 @@
 //! State, order, rollback, lifecycle, reminders, listing and limits of entities.
 
+mod application;
+
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
@@ -9,105 +11,8 @@ use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen::{CallOptions, IdempotencyKey};
 
+use self::application::*;
 use crate::{SECOND, assert_fails};
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Account {
-    owner: String,
-    total: u64,
-    events: Vec<String>,
-}
-
-#[derive(Serialize, Deserialize)]
-enum Then {
-    Return,
-    Sleep(Duration),
-    Reject,
-    Panic,
-    Grow(usize),
-    Delete,
-    Remind(String, Duration),
-    RemindEvery(Duration),
-    CancelReminder,
-}
-
-messages! {
-    Add(u64, Then) -> u64;
-    Total -> u64;
-}
-
-impl Entity for Account {
-    const KIND: &'static str = "account";
-    const IDLE_AFTER: Duration = Duration::from_secs(2);
-    const HANDLE_WITHIN: Duration = Duration::from_secs(3);
-
-    fn create(key: &str) -> Self {
-        Self { owner: key.into(), ..Self::default() }
-    }
-
-    async fn on_activate(&mut self, _: &mut EntityContext<Self>) -> Result<()> {
-        self.events.push("on".into());
-        Ok(())
-    }
-
-    async fn on_deactivate(&mut self, _: &mut EntityContext<Self>) {
-        self.events.push("off".into());
-    }
-
-    async fn on_reminder(&mut self, name: &str, cx: &mut EntityContext<Self>) -> Result<()> {
-        self.total += 100;
-        if name == "flaky" && cx.entity::<Self>("tries").call(add(1)).await? < 3 {
-            return Err(Error::rejected("not yet"));
-        }
-        Ok(())
-    }
-}
-
-impl EntityHandler<Add> for Account {
-    async fn handle(&mut self, Add(amount, then): Add, cx: &mut EntityContext<Self>) -> Result<u64> {
-        self.total += amount;
-        match then {
-            Then::Return => {}
-            Then::Sleep(time) => sleep(time).await,
-            Then::Reject => {
-                cx.remind("rolled back", Duration::ZERO)?;
-                return Err(Error::rejected("no"));
-            }
-            Then::Panic => panic!("as requested"),
-            Then::Grow(len) => self.events.push("x".repeat(len)),
-            Then::Delete => cx.delete(),
-            Then::Remind(name, delay) => cx.remind(&name, delay)?,
-            Then::RemindEvery(period) => cx.remind_every("tick", period)?,
-            Then::CancelReminder => assert!(cx.reminder("tick").is_some() && cx.cancel_reminder("tick")),
-        }
-        Ok(self.total)
-    }
-}
-
-impl EntityQuery<Total> for Account {
-    fn query(&self, _: Total) -> Result<u64> {
-        Ok(self.total)
-    }
-}
-
-const fn add(amount: u64) -> Add {
-    Add(amount, Then::Return)
-}
-
-async fn start(nodes: usize, partitions: u32) -> TestCluster {
-    let setup = move |node: tumen::Builder| {
-        node.partitions(partitions).entity::<Account>(|e| e.handles::<Add>().queries::<Total>())
-    };
-    TestCluster::new(nodes).seed(1).start(setup).await
-}
-
-fn account(cluster: &TestCluster, key: impl Into<String>) -> EntityRef<Account> {
-    cluster.any_node().entity(key)
-}
-
-async fn stored(cluster: &TestCluster, key: &str) -> Option<Account> {
-    cluster.any_node().entities().get(key).await.unwrap()
-}
 
 #[tokio::test]
 async fn two_hundred_new_users_have_two_hundred_right_totals() {
@@ -234,28 +139,6 @@ async fn entities_are_listed_counted_and_exported_in_pages() {
     account(&cluster, "adam").call(add(1)).await.unwrap();
     account(&cluster, "admin").call(Add(0, Then::Delete)).await.unwrap();
     assert_eq!(accounts.keys("ad", "", 9).await.unwrap(), ["adam"], "a later listing sees later changes");
-}
-
-#[tokio::test]
-#[ignore = "slow: .ci/system-tests runs it"]
-async fn full_queues_refuse_immediately_and_recover() {
-    let cluster = start(1, 1).await;
-    let begun = Instant::now();
-    let call = async |key: String, nth: usize, time: Duration| {
-        // Calls with idempotency keys don't wait at their sender.
-        let idempotency_key = Some(IdempotencyKey::new(format!("{key} {nth}")).unwrap());
-        let then = if time.is_zero() { Then::Return } else { Then::Sleep(time) };
-        let result = account(&cluster, key)
-            .call_with(Add(1, then), CallOptions { idempotency_key, ..CallOptions::default() })
-            .await;
-        result.err().map(|why| assert!(why.code() == "overloaded" && begun.elapsed() < SECOND, "{why}"))
-    };
-    let one_key =
-        (0..4200).map(|nth| ("hot".to_owned(), nth, if nth == 0 { SECOND } else { Duration::ZERO }));
-    let many_keys = (0..2100).map(|nth| (nth.to_string(), 0, 2 * SECOND));
-    let results = join_all(one_key.chain(many_keys).map(|(key, nth, time)| call(key, nth, time))).await;
-    assert_eq!(results.iter().flatten().count(), (4200 - 1 - 4096) + (2100 + 1 - 2048));
-    assert_eq!(account(&cluster, "hot").call(add(0)).await.unwrap(), 4097);
 }
 
 #[tokio::test]

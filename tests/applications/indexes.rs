@@ -1,70 +1,15 @@
 //! Indexes: the forms of lookups, and the failures of an index function.
 
-mod builds;
-mod deploys;
+mod application;
 mod queries;
-mod storm;
 mod values;
 
 use futures_util::TryStreamExt;
-use tumen::Builder;
-use tumen::index::{Cursor, Lookup, Prefix, VALUES_MAX};
-use tumen::prelude::*;
+use tumen::index::{Cursor, Prefix, VALUES_MAX};
 use tumen::testing::TestCluster;
 
+use self::application::*;
 use crate::assert_fails;
-
-#[derive(Default, Serialize, Deserialize)]
-struct Invoice {
-    customer: String,
-    due_at: i64,
-    is_paid: bool,
-    tags: Vec<String>,
-}
-
-#[tumen::entity("invoice")]
-impl Invoice {
-    fn open(&mut self, customer: String, due_at: i64) {
-        self.customer = customer;
-        self.due_at = due_at;
-    }
-
-    fn pay(&mut self) {
-        self.is_paid = true;
-    }
-
-    fn label(&mut self, tags: Vec<String>) {
-        self.tags = tags;
-    }
-
-    fn cancel(&mut self, cx: &mut EntityContext<Self>) {
-        cx.delete();
-    }
-
-    #[index]
-    fn due(&self) -> Option<i64> {
-        (!self.is_paid).then_some(self.due_at)
-    }
-
-    #[index(version = 2)]
-    fn customer(&self) -> (&str, bool, i64) {
-        (&self.customer, self.is_paid, self.due_at)
-    }
-
-    #[index]
-    fn tag(&self) -> &[String] {
-        assert!(self.tags.iter().all(|tag| !tag.is_empty()), "a tag is empty");
-        &self.tags
-    }
-}
-
-fn billing(node: Builder) -> Builder {
-    node.register::<Invoice>()
-}
-
-async fn keys<V: Send + 'static>(lookup: Lookup<V>) -> String {
-    lookup.await.unwrap().keys().collect()
-}
 
 #[tokio::test]
 async fn a_caller_finds_values_ranges_and_prefixes_directly_after_each_reply() {

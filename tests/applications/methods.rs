@@ -1,14 +1,11 @@
 //! Entities whose messages are methods: calls, hooks and routes.
 
 mod children;
-mod compile_errors;
-mod deploys;
 mod entity_schedules;
 mod errors;
 mod forwarding;
 mod resources;
 mod sending;
-mod worker_deploys;
 mod workers;
 
 use std::time::Duration;

@@ -1,181 +1,20 @@
 //! Entities send messages to each other: once, in order, and back to the sender if they are rejected.
 
-pub(crate) mod backups;
-mod bank;
+mod application;
 mod limits;
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, MessageBacklog, Returned};
-use tumen_actors::call_chain::{current, traced};
+use tumen_actors::call_chain::traced;
 use tumen_actors::calls::call_durations::Outcome;
 use tumen_actors::trace::Step;
 use tumen_core::trace_context::TraceContext;
 
+use self::application::*;
 use crate::http_client::http;
 use crate::{SECOND, assert_fails};
-
-/// Notes what it gets, and passes notes on.
-#[derive(Default, Serialize, Deserialize)]
-struct Desk {
-    notes: Vec<String>,
-    is_broken: bool,
-    is_picky: bool,
-}
-
-messages! {
-    Note(String) -> ();
-    Pass(String, Vec<String>) -> ();
-    PassLater(String, Duration, String) -> ();
-    PassAndFail(String) -> ();
-    PassNovelty(String) -> ();
-    Novelty -> ();
-    Countdown(u32) -> ();
-    Set(bool, bool) -> ();
-    Leave(String) -> ();
-    Notes -> Vec<String>;
-}
-
-impl Entity for Desk {
-    const KIND: &'static str = "desk";
-    const RETRY_MESSAGES_FOR: Duration = Duration::from_secs(40);
-
-    async fn on_returned(&mut self, returned: Returned, _: &mut EntityContext<Self>) -> Result<()> {
-        assert!(returned.message::<Countdown>().is_none());
-        let Some(Note(note)) = returned.message().filter(|_| !self.is_picky) else {
-            return Err(Error::rejected("not mine"));
-        };
-        self.notes.push(format!("{note} from {}/{}: {}", returned.kind(), returned.key(), returned.reason()));
-        Ok(())
-    }
-}
-
-impl EntityHandler<Note> for Desk {
-    async fn handle(&mut self, Note(note): Note, _: &mut EntityContext<Self>) -> Result<()> {
-        let trace = current().trace().map(|trace| format!(" in {:x}", trace.trace_id));
-        self.notes.push(note.chars().take(20).collect::<String>() + &trace.unwrap_or_default());
-        match (self.is_broken, self.is_picky) {
-            (true, _) => Err(Error::failed("out of ink")),
-            (_, true) => Err(Error::rejected("no thanks")),
-            _ => Ok(()),
-        }
-    }
-}
-
-impl EntityHandler<Pass> for Desk {
-    async fn handle(&mut self, Pass(to, notes): Pass, cx: &mut EntityContext<Self>) -> Result<()> {
-        notes.into_iter().try_for_each(|note| cx.send::<Self>(&to, Note(note)))
-    }
-}
-
-impl EntityHandler<PassLater> for Desk {
-    async fn handle(
-        &mut self,
-        PassLater(to, delay, note): PassLater,
-        cx: &mut EntityContext<Self>,
-    ) -> Result<()> {
-        cx.send_after::<Self>(to, delay, Note(note))
-    }
-}
-
-impl EntityHandler<PassAndFail> for Desk {
-    async fn handle(&mut self, PassAndFail(to): PassAndFail, cx: &mut EntityContext<Self>) -> Result<()> {
-        cx.send::<Self>(to, Note("never".into()))?;
-        Err(Error::rejected("changed my mind"))
-    }
-}
-
-impl EntityHandler<PassNovelty> for Desk {
-    async fn handle(&mut self, PassNovelty(to): PassNovelty, cx: &mut EntityContext<Self>) -> Result<()> {
-        cx.send::<Self>(&to, Novelty)?;
-        cx.send::<Self>(&to, Note("after".into()))
-    }
-}
-
-impl EntityHandler<Novelty> for Desk {
-    async fn handle(&mut self, _: Novelty, _: &mut EntityContext<Self>) -> Result<()> {
-        self.notes.push("novelty".into());
-        Ok(())
-    }
-}
-
-impl EntityHandler<Countdown> for Desk {
-    async fn handle(&mut self, Countdown(left): Countdown, cx: &mut EntityContext<Self>) -> Result<()> {
-        self.notes.push(left.to_string());
-        let key = cx.key().to_owned();
-        if left > 0 { cx.send::<Self>(key, Countdown(left - 1)) } else { Ok(()) }
-    }
-}
-
-impl EntityHandler<Set> for Desk {
-    async fn handle(&mut self, Set(is_broken, is_picky): Set, _: &mut EntityContext<Self>) -> Result<()> {
-        (self.is_broken, self.is_picky) = (is_broken, is_picky);
-        Ok(())
-    }
-}
-
-impl EntityHandler<Leave> for Desk {
-    async fn handle(&mut self, Leave(to): Leave, cx: &mut EntityContext<Self>) -> Result<()> {
-        cx.delete();
-        cx.send::<Self>(to, Note("bye".into()))
-    }
-}
-
-impl EntityQuery<Notes> for Desk {
-    fn query(&self, _: Notes) -> Result<Vec<String>> {
-        Ok(self.notes.clone())
-    }
-}
-
-fn desks_of(node: Builder, knows_novelty: bool) -> Builder {
-    node.entity::<Desk>(|e| {
-        let e = e.handles_http::<Note>("note").handles_http::<Pass>("pass").handles::<PassLater>();
-        let e = e.handles::<PassAndFail>().handles::<PassNovelty>().handles::<Countdown>().handles::<Set>();
-        let e = e.handles::<Leave>().queries_http::<Notes>("notes");
-        if knows_novelty { e.handles::<Novelty>() } else { e }
-    })
-}
-
-fn desks(node: Builder) -> Builder {
-    desks_of(node, false)
-}
-
-fn desk(cluster: &TestCluster, key: &str) -> EntityRef<Desk> {
-    cluster.any_node().entity(key)
-}
-
-fn pass<const N: usize>(to: &str, notes: [&str; N]) -> Pass {
-    Pass(to.into(), notes.map(String::from).into())
-}
-
-async fn notes(cluster: &TestCluster, key: &str) -> Vec<String> {
-    sleep(SECOND / 2).await;
-    desk(cluster, key).query(Notes).await.unwrap()
-}
-
-async fn backlog(cluster: &TestCluster) -> MessageBacklog {
-    cluster.any_node().admin().message_backlog().await.unwrap()
-}
-
-/// Waits until no message has waited for half a second.
-async fn drain(cluster: &TestCluster) {
-    let begun = Instant::now();
-    let mut empty = 0;
-    while empty < 2 {
-        sleep(SECOND / 2).await;
-        let backlog = backlog(cluster).await;
-        empty = if backlog.waiting == 0 { empty + 1 } else { 0 };
-        assert!(begun.elapsed() < 20 * SECOND, "{backlog:?}");
-    }
-}
-
-async fn health(cluster: &TestCluster) -> String {
-    sleep(2 * SECOND).await;
-    http(cluster, 0, "GET /health/cluster", &[], "").await.1
-}
 
 #[tokio::test]
 async fn messages_leave_with_their_handler_or_not_at_all() {
@@ -215,54 +54,6 @@ async fn delayed_messages_come_on_time_through_a_restart_of_all_nodes() {
         assert_eq!(notes(&cluster, "ben").await, due);
     }
     assert_eq!(backlog(&cluster).await.delayed, 1);
-}
-
-#[tokio::test]
-#[ignore = "slow: .ci/system-tests runs it"]
-async fn a_rejected_message_returns_once_and_is_then_a_dead_letter_for_an_operator() {
-    let cluster = TestCluster::new(3).seed(3).start(desks).await;
-    let ann = desk(&cluster, "ann");
-    let ben = desk(&cluster, "ben");
-    ben.call(Set(false, true)).await.unwrap();
-    ann.call(pass("ben", ["1"])).await.unwrap();
-    assert_eq!(notes(&cluster, "ann").await, ["1 from desk/ben: no thanks"]);
-
-    ann.call(Set(false, true)).await.unwrap();
-    ann.call(pass("ben", ["2"])).await.unwrap();
-    ben.send(Note("3".into())).await.unwrap();
-    ben.send(Note("4".into())).await.unwrap();
-    assert!(health(&cluster).await.contains("nobody took 3 messages"));
-    cluster.crash(cluster.primary_of("ben")).await;
-    cluster.rolling_restart().await;
-    let node = cluster.node(1);
-    let mut dead = Vec::<tumen::UndeliveredMessage>::new();
-    while let Some(next) =
-        node.admin().dead_letters(dead.last().map_or("", |last| &last.id), 1).await.unwrap().pop()
-    {
-        dead.push(next);
-    }
-    dead.sort_by_key(|letter| letter.message.to_string());
-    let [second, third, fourth] = &dead[..] else { panic!("{dead:?}") };
-    assert_eq!(
-        (&*second.to, second.returned.as_deref(), &*second.error),
-        ("desk/ann", Some("no thanks"), "not mine")
-    );
-    assert_eq!((&third.from, third.message.as_str(), &*third.error), (&None, Some("3"), "no thanks"));
-
-    desk(&cluster, "ann").call(Set(false, false)).await.unwrap();
-    desk(&cluster, "ben").call(Set(false, false)).await.unwrap();
-    node.admin().retry_message(&second.id).await.unwrap();
-    assert_eq!(
-        http(&cluster, 0, &format!("POST /cluster/messages/{}/retry", third.id), &[], "").await.0,
-        204
-    );
-    assert_eq!(http(&cluster, 0, &format!("DELETE /cluster/messages/{}", fourth.id), &[], "").await.0, 204);
-    for id in [&*third.id, "9999-1", "x"] {
-        assert_eq!(node.admin().retry_message(id).await.unwrap_err().code(), "not_found");
-    }
-    assert_eq!(notes(&cluster, "ann").await[1..], ["2 from desk/ben: no thanks"]);
-    assert_eq!(notes(&cluster, "ben").await, ["3"]);
-    assert!(!health(&cluster).await.contains("dead_letters"));
 }
 
 #[tokio::test]

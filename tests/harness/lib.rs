@@ -76,7 +76,7 @@ fn built(name: &str) -> PathBuf {
     std::env::current_exe().unwrap().parent().unwrap().with_file_name(name)
 }
 
-/// Path of an example's program. `cargo test` builds the examples if it runs in the root folder without `--test`.
+/// Path of an example's program. `cargo build --examples` builds all of them.
 ///
 /// # Panics
 /// The example was not built.
@@ -115,7 +115,7 @@ pub fn storm_seeds(first: u64, long: u64) -> std::ops::Range<u64> {
     first..first + number("TUMEN_SEEDS", quick_or_long(1, long))
 }
 
-/// Chooses `shallow` in `cargo test`, and `deep` with `TUMEN_DEEP`. `.ci/system-tests` sets that for the tests in its list.
+/// Chooses `shallow` in `cargo test`, and `deep` with `TUMEN_DEEP`, which `.ci/full` sets.
 pub fn shallow_or_deep<T>(shallow: T, deep: T) -> T {
     if std::env::var_os("TUMEN_DEEP").is_some() { deep } else { shallow }
 }

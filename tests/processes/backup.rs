@@ -26,3 +26,15 @@ fn assert_failed((done, printed, errors): (bool, String, String), says: &str) {
 fn read_json(path: impl AsRef<Path>) -> Json {
     serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
 }
+
+#[test]
+fn the_largest_value_is_restored() {
+    let from = Apps::start_with(2, 4, |command, _| _ = command.env(app::WITH_LARGEST_VALUE, "1"));
+    assert_eq!(from.nodes[0].ask("fill 10"), "filled");
+    let dir = from.path("backup");
+    assert_done(from.tumen(&["backup", &dir]));
+
+    let into = Apps::start_with(1, 2, |command, _| _ = command.env(app::WITH_LARGEST_VALUE, "1"));
+    assert_done(into.tumen(&["restore", &dir]));
+    assert_eq!(into.nodes[0].ask("compare 10"), "equal");
+}

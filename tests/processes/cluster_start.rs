@@ -25,7 +25,7 @@ fn join_five(replication: usize) -> Cluster {
 }
 
 /// On a busy machine the new replicas catch up over more than a second, and each follow-up balances among those that have.
-/// So snapshots and epochs are counted on virtual time, in `tests/applications/cluster_size.rs`.
+/// So snapshots and epochs are counted on virtual time, in `tests/slow/cluster_size.rs`.
 #[test]
 fn a_burst_of_five_joins_changes_the_members_once() {
     let cluster = join_five(3);

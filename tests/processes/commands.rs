@@ -222,6 +222,8 @@ fn every_test_module_belongs_to_its_program() {
         "tests/load",
         "tests/processes",
         "tests/promises",
+        "tests/slow",
+        "actors/tests/faults",
         "actors/tests/runtime",
         "core/tests/logic",
         "core/tests/models",

@@ -175,7 +175,6 @@ async fn two_of_five(freeze_leader: bool, wait: Duration) {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow: .ci/system-tests runs it"]
 async fn writes_on_two_of_five_nodes_report_the_true_outcome() {
     for freeze_leader in [true, false] {
         for wait in tumen_harness::quick_or_long(vec![700], vec![0, 700, 10_000]) {
@@ -277,7 +276,6 @@ async fn one_of_several_concurrent_compare_and_sets_succeeds() {
 /// While leaders are lost one after the other, all acknowledged changes stay, and each watcher receives each change
 /// once.
 #[tokio::test(start_paused = true)]
-#[ignore = "slow: .ci/system-tests runs it"]
 async fn each_watcher_receives_each_version_once_despite_leader_changes() {
     let (world, nodes) = five().await;
     let received: Vec<_> = nodes.iter().map(watch_events).collect();

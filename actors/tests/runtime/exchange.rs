@@ -229,7 +229,6 @@ async fn a_frozen_node_costs_a_bounded_buffer_and_learns_how_much_it_missed() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_broken_session_counts_all_losses_and_a_restarted_node_receives_all_announcements() {
     let world = SimulatedNetwork::new(205, NetworkConditions::default());
     let nodes = named_cluster(&world, 3).await;

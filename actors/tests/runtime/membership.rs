@@ -138,7 +138,6 @@ async fn an_operator_takes_nodes_out_and_in() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_seed_that_is_silent_is_tried_for_ever() {
     let mut lab = Lab::new(7);
     lab.start("a", 1, Seeds::fixed([address("b"), address("c")])).await;

@@ -38,7 +38,7 @@ fn few_and_many_converge_from_one_seed() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
+#[ignore = "slow: .ci/run simulated runs it"]
 fn a_cold_start_of_three_hundred_takes_less_than_half_a_second() {
     let mut world = World::new(7);
     (0..300).for_each(|at| world.start(at, 1, &[0]));

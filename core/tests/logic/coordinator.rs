@@ -57,7 +57,6 @@ fn concurrent_requests_create_the_partitions_once() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn requested_partitions_are_created_although_a_proposal_is_lost() {
     for seed in 0..20 {
         let config = Config { create: CreatePolicy::Manual, ..Config::default() };
@@ -139,7 +138,6 @@ fn placements(world: &World) -> BTreeMap<PartitionId, (NodeBoot, Epoch, Vec<Node
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn with_manual_rebalance_a_join_moves_nothing_until_requested() {
     for replicated in [false, true] {
         let mut world = cluster_with_manual_rebalance(12, replicated);
@@ -316,7 +314,6 @@ fn a_drained_node_that_leaves_hands_over_its_replicas_and_is_removed() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn the_next_leader_knows_the_announced_departures() {
     for seed in 0..3 {
         let mut world = cluster_of(4, seed);
@@ -359,7 +356,6 @@ fn the_next_leader_knows_the_announced_departures() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn storms_never_make_two_primaries_and_always_clear() {
     for seed in crate::storms::seeds(20) {
         storm(seed);
@@ -435,7 +431,6 @@ fn replicated_cluster_of(nodes: usize, seed: u64) -> World {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn state_moves_before_primaries_do() {
     for seed in 0..20 {
         let mut world = replicated_cluster_of(3, seed);
@@ -514,7 +509,6 @@ fn a_single_replica_moves_only_with_its_state() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn storms_over_replicated_partitions_end_with_in_sync_replicas() {
     let given_up: usize = crate::storms::seeds(12).map(storm_of_replicated_partitions).sum();
     assert!(given_up > 0, "nothing was ever lost");
@@ -522,7 +516,6 @@ fn storms_over_replicated_partitions_end_with_in_sync_replicas() {
 
 /// In this storm the replica sets change while a snapshot waits for releases.
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn replica_sets_may_change_while_a_snapshot_waits_for_releases() {
     storm_of_replicated_partitions(671);
 }

@@ -323,7 +323,6 @@ fn explore(scenario: Scenario, mutant: Option<Mutant>) -> Result<bool, (Violatio
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn one_generation_serves_at_a_time_and_fences_rise() {
     use Scenario::*;
 

@@ -37,7 +37,6 @@ fn a_grant_is_shorter_by_the_age_of_the_acknowledgement() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn an_acknowledgement_counts_from_before_its_request() {
     let budget =
         Budget { ticks: 4, lease_requests: 1, grants: 1, acks: 1, elections: 1, proposals: 1, ..NONE };
@@ -45,7 +44,6 @@ fn an_acknowledgement_counts_from_before_its_request() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn a_leader_grants_nothing_before_its_own_first_entry() {
     let budget =
         Budget { ticks: 4, lease_requests: 1, grants: 1, acks: 1, elections: 1, proposals: 1, ..NONE };
@@ -71,7 +69,6 @@ fn a_leader_adds_the_clock_drift() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn a_grant_counts_only_once_its_snapshot_was_applied() {
     let budget =
         Budget { ticks: 4, lease_requests: 1, grants: 1, acks: 1, elections: 1, proposals: 1, ..NONE };
@@ -129,7 +126,6 @@ fn every_release_is_answered_with_a_newer_epoch() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn random_walks_keep_all_rules() {
     let seeds = crate::storms::seeds(500 * (1 + u64::from(wider())));
     let walks = seeds.end - seeds.start;

@@ -15,7 +15,7 @@ mod replication;
 #[path = "../logic/storms.rs"]
 mod storms;
 
-/// Maximum depth of the exploration with the real state machine. `.ci/system-tests` sets `TUMEN_DEEP`.
+/// Maximum depth of the exploration with the real state machine. `.ci/full` sets `TUMEN_DEEP`.
 fn depth() -> usize {
     let usual = if std::env::var_os("TUMEN_DEEP").is_some() { 10 } else { 7 };
     std::env::var("TUMEN_MODEL_DEPTH").map_or(usual, |n| n.parse().expect("TUMEN_MODEL_DEPTH is a number"))

@@ -10,7 +10,6 @@ use world::{Budget, CUT_AGREES, Mutant, NOT_DOUBLED, NOT_LOST, World};
 const NONE: Budget = Budget { sends: 1, failovers: 0, timeouts: 0, cuts: 0 };
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn every_message_counts_once_and_in_order() {
     for budget in [
         Budget { sends: 2, failovers: 2, timeouts: 1, cuts: 0 },

@@ -149,7 +149,7 @@ fn run(dir: &DataDir, seed: u64, steps: u64) {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
+#[ignore = "slow: .ci/run simulated runs it"]
 fn a_table_on_a_simulated_disk_agrees_with_one_in_memory() {
     (0..4).for_each(|seed| run(&DataDir::Simulated(SimulatedDisk::default()), seed, 1500));
 }

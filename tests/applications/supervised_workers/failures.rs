@@ -5,10 +5,6 @@ use tumen::supervision::ActorId;
 use super::*;
 use crate::assert_fails;
 
-fn is_troubled(node: &Node, kind: &str, detail: &str) -> bool {
-    node.admin().troubled_actors().iter().any(|actor| actor.kind == kind && actor.detail.contains(detail))
-}
-
 #[tokio::test]
 async fn a_panic_in_a_handler_or_a_timer_restarts_only_its_worker() {
     let cluster = start(1).await;
@@ -64,30 +60,6 @@ async fn a_change_that_panics_on_one_replica_counts_once_on_all() {
         for number in 0..3 {
             assert_eq!(cluster.node(number).read_replica("k", Read(false), SECOND).await.unwrap().value, 2);
         }
-    }
-}
-
-#[tokio::test]
-#[ignore = "slow: .ci/system-tests runs it"]
-async fn sound_kinds_serve_while_a_start_fails_panics_or_hangs() {
-    let cluster = start(1).await;
-    let node = cluster.node(0);
-    let faults = [(Act::Fail, "database is away"), (Act::Panic, "as ordered"), (Act::Hang, "within 7s")];
-    for (round, (fault, text)) in (1..).zip(faults) {
-        START.set(fault);
-        assert_fails(node.call("k", Add(1, Act::Panic)).await, "as ordered");
-        let error = node.call("k", Add(1, Act::Nothing)).await.unwrap_err();
-        assert!(matches!(error, Error::NotRunning(_)) && error.changed() == Some(false), "{error}");
-        cluster.advance(120 * SECOND).await;
-        until(text, || is_troubled(&node, "ledger", text)).await;
-        let begun = Instant::now();
-        assert_fails(node.call("k", Read(false)).await, text);
-        assert_eq!(node.call("k", Run(Act::Nothing)).await.unwrap(), round);
-        assert_eq!(node.entity::<Visitor>("k").call(Touch).await.unwrap(), round);
-        assert!(begun.elapsed() < TICK, "{:?}", begun.elapsed());
-        START.set(Act::Nothing);
-        until("it starts", || node.not_ready().is_none()).await;
-        assert_eq!(node.call("k", Read(false)).await.unwrap(), round);
     }
 }
 

@@ -14,6 +14,8 @@ use tumen::{Backup, Mode, Replicated};
 
 /// Environment variable that adds a kind of worker without backup support.
 pub const WITH_NOTES: &str = "BACKUP_WITH_NOTES";
+/// With this variable one value has the maximum length. A debug build on a busy machine takes a minute to restore it.
+pub(super) const WITH_LARGEST_VALUE: &str = "BACKUP_TEST_LARGEST_VALUE";
 
 /// Environment variable that adds entities.
 pub const WITH_DIARIES: &str = "BACKUP_WITH_DIARIES";
@@ -195,10 +197,10 @@ fn key(number: u64) -> Vec<u8> {
     }
 }
 
-/// The value for a number. One value has the maximum length.
+/// The value for a number. One value is large.
 fn value(number: u64) -> Value {
-    // A debug build on a busy machine takes a minute to restore the largest value.
-    let large = tumen_harness::shallow_or_deep(300_000, tumen::kv::VALUE_LEN_MAX);
+    let large =
+        if std::env::var_os(WITH_LARGEST_VALUE).is_some() { tumen::kv::VALUE_LEN_MAX } else { 300_000 };
     let len = if number == 7 { large } else { 20 };
     let bytes: Vec<u8> = (0..len).map(|at| u8::try_from((at as u64 * 31 + number) % 256).unwrap()).collect();
     Value { bytes: bytes.into(), content_type: format!("text/{number}") }

@@ -30,7 +30,6 @@ fn progress(world: &World, node: usize) -> Progress {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn a_drained_node_hands_over_what_others_can_hold_and_later_gets_its_share_again() {
     for (nodes, kept) in [(4, 0), (3, 16)] {
         for seed in 0..4 {
@@ -88,7 +87,6 @@ fn a_drained_node_that_was_frozen_is_drained_again() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn a_weight_changes_shares_until_the_node_is_started_with_another() {
     let mut world = replicated_cluster_of(4, 3);
     assert_eq!(replicas_per_node(&world)[&name(4)], 12);
@@ -143,7 +141,6 @@ fn unmoved(world: &World, before: &BTreeMap<PartitionId, Vec<NodeName>>, gone: &
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn with_manual_rebalance_lost_replicas_are_replaced_and_nothing_else_moves() {
     for replicated in [false, true] {
         let mut world = with_manual_rebalance(4, replicated);
@@ -216,7 +213,6 @@ fn with_manual_rebalance_a_rolling_restart_without_disks_keeps_all_replicas() {
 /// Nodes fail, freeze and return while they are drained, undrained and given other weights. In the end all partitions
 /// are served and have their replicas, and each node matches its latest request.
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn storms_of_drains_and_weights_end_as_requested() {
     for seed in crate::storms::seeds(4) {
         let mut world =

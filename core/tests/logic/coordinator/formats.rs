@@ -51,7 +51,6 @@ fn an_older_member_prevents_the_switch_even_if_it_is_stopped() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn of_a_switch_and_the_join_of_an_older_node_exactly_one_succeeds() {
     let mut switched = 0;
     for delay in [0, 1, 2, 5, 50, 100, 101, 102, 103, 105, 200, 600, 1000] {

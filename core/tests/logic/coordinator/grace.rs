@@ -43,7 +43,6 @@ fn there_is_no_grace_beside_an_older_member() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn only_the_partitions_of_a_failed_member_move_to_it_or_to_its_replacement() {
     for (nodes, replication) in [(3, 1), (3, 3), (4, 3), (5, 2), (5, 3), (7, 3)] {
         for heir in [2, 9] {
@@ -68,7 +67,6 @@ fn only_the_partitions_of_a_failed_member_move_to_it_or_to_its_replacement() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn the_layout_after_a_failover_is_balanced_and_no_rebalance_changes_it() {
     for seed in crate::storms::seeds(12) {
         let create = if seed.is_multiple_of(2) { World::new } else { World::replicated };

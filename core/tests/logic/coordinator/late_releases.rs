@@ -8,7 +8,6 @@ fn served_by_fourth(world: &World) -> usize {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn a_move_is_tried_again_and_makes_no_snapshot_until_it_succeeds() {
     for is_requested in [false, true] {
         let mut world = cluster_of(3, 1);

@@ -109,7 +109,6 @@ fn an_invalid_setting_or_one_that_a_member_does_not_know_is_refused() {
 /// Nodes fail, freeze and leave while settings change. No node serves in a former mode, and in the end the latest
 /// accepted setting is in force.
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn storms_of_settings_end_with_the_last_requested_one() {
     for seed in crate::storms::seeds(3) {
         let mut world = replicated_cluster_of(5, 100 + seed);

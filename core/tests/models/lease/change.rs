@@ -172,7 +172,6 @@ fn an_election_adds_nothing_to_the_time_of_a_failover() {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn random_walks_find_no_overlap() {
     let mut search = Search::new();
     let mut shortened = 0;

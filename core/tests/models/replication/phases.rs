@@ -371,7 +371,6 @@ fn run(case: Case) -> bool {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn all_replicas_agree_whatever_phase_the_primary_fails_after() {
     let mut cases = 0;
     let mut kept = 0;

@@ -197,7 +197,6 @@ fn walk(seed: u64, mutant: Mutant) -> Walk {
 }
 
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn random_walks_keep_all_rules() {
     let mut steps = 0;
     let mut opened = 0;
@@ -227,7 +226,6 @@ fn random_walks_keep_all_rules() {
 /// All mutants except `AdoptsTheLongest`. That one needs three epochs in a particular order, which the model finds and
 /// random walks do not.
 #[test]
-#[ignore = "slow: .ci/system-tests runs it"]
 fn storms_find_broken_rules_too() {
     for mutant in [
         Mutant::KeepsItsStoreIdWithoutItsBytes,

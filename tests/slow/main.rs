@@ -1,0 +1,76 @@
+//! Storms and slow cases of applications on a `TestCluster`. The main tests of each feature are in `applications`.
+
+#![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
+
+#[macro_use]
+#[path = "../applications/common.rs"]
+mod common;
+
+#[path = "../applications/clients.rs"]
+mod clients;
+#[path = "../applications/http_client.rs"]
+#[allow(dead_code, reason = "the program `applications` uses the rest")]
+mod http_client;
+
+mod arbiter;
+mod busy_keys;
+mod callers;
+mod cast_storm;
+mod cluster_size;
+mod collections;
+mod cut_links;
+mod deploys;
+mod disks;
+mod doubts;
+mod effects;
+mod entities;
+mod evolution;
+mod examples;
+mod failure_storm;
+mod fair_shares;
+mod flapping;
+mod fleet;
+mod format_switch;
+mod full_nodes;
+mod full_restart;
+mod histories;
+mod idempotency_keys;
+mod indexes;
+mod kinds;
+mod kinds_on_disk;
+mod labels;
+mod large_tables;
+mod lease_changes;
+mod lost_nodes;
+mod mailboxes;
+mod message_names;
+mod methods;
+mod paused_code;
+mod placement;
+mod quorums;
+mod refusals;
+mod releases;
+mod reminder_clocks;
+mod restores;
+mod rollouts;
+mod schedule_logs;
+mod sending;
+mod shards;
+mod singletons;
+mod slow_handlers;
+mod slow_links;
+mod slow_voters;
+mod stop_hooks;
+mod supervised_children;
+mod supervised_workers;
+mod tasks;
+mod test_kit;
+mod timer_rollback;
+mod trees;
+mod troubled_actors;
+mod unknown_changes;
+mod unreadable;
+mod watching;
+mod worker_casts;
+
+use self::common::{SECOND, assert_fails};

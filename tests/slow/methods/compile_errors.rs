@@ -1,0 +1,70 @@
+//! Mistakes get a compile error at their own line. The files in `mistakes` mark each such line with `//~` and a part of the
+//! error's text. `rustc` checks them against the library that was built for this test, which takes about a second.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+/// Other libraries in the folder are older, or are built from the same code with other features.
+fn newest_library(folder: &Path, name: &str) -> PathBuf {
+    let is_library = |path: &PathBuf| {
+        let file = path.file_name().unwrap().to_string_lossy();
+        file.starts_with(&format!("lib{name}-")) && file.ends_with(".rlib")
+    };
+    let libraries = folder.read_dir().unwrap().map(|entry| entry.unwrap().path()).filter(is_library);
+    libraries.max_by_key(|path| path.metadata().unwrap().modified().unwrap()).unwrap()
+}
+
+/// Returns the line and the whole text of each error.
+fn errors_of(file: &Path) -> Vec<(usize, String)> {
+    let program = std::env::current_exe().unwrap();
+    let output = tempfile::tempdir().unwrap();
+    let libraries = program.parent().unwrap();
+    let mut rustc = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
+    rustc.args(["--edition=2024", "--crate-type=lib", "--emit=metadata", "--error-format=json", "--out-dir"]);
+    rustc.arg(output.path()).arg(format!("-Ldependency={}", libraries.display()));
+    rustc.arg(format!("--extern=tumen={}", newest_library(libraries, "tumen").display()));
+    let report = String::from_utf8(rustc.arg(file).output().unwrap().stderr).unwrap();
+    let messages = report.lines().map(|line| serde_json::from_str::<Value>(line).expect(line));
+    let errors = messages.filter(|message| message["level"] == "error").filter_map(|error| {
+        let place = error["spans"].as_array()?.iter().find(|span| span["is_primary"] == true)?;
+        Some((place["line_start"].as_u64()? as usize, error["rendered"].as_str()?.to_owned()))
+    });
+    errors.collect()
+}
+
+fn check(name: &str) {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/slow/methods/mistakes").join(name);
+    let source = std::fs::read_to_string(&file).unwrap();
+    let errors = errors_of(&file);
+    let marked = source.lines().zip(1..).filter_map(|(text, line)| Some((line, text.split_once("//~ ")?.1)));
+    let marked: Vec<(usize, &str)> = marked.collect();
+    assert!(!marked.is_empty());
+    // The error quotes the line with its mark.
+    let has = |text: &str, part: &str| text.replace(&format!("//~ {part}"), "").contains(part);
+    let is_missing =
+        |(line, part): &&(usize, &str)| !errors.iter().any(|(at, text)| at == line && has(text, part));
+    let missing: Vec<_> = marked.iter().filter(is_missing).collect();
+    let others = errors.iter().filter(|(at, _)| !marked.iter().any(|(line, _)| line == at));
+    let others: String = others.map(|(_, text)| &**text).collect();
+    let at_missing = errors.iter().filter(|(at, _)| missing.iter().any(|(line, _)| line == at));
+    let instead: String = at_missing.map(|(_, text)| &**text).collect();
+    assert!(
+        missing.is_empty() && others.is_empty(),
+        "missing: {missing:?}\n{instead}\nat other lines:\n{others}"
+    );
+}
+
+#[test]
+fn the_macros_explain_what_they_refuse() {
+    check("refused.rs");
+    check("refused_actors.rs");
+    check("warnings.rs");
+}
+
+#[test]
+fn wrong_types_are_reported_in_the_users_code() {
+    check("types.rs");
+    check("actor_types.rs");
+}

@@ -1,0 +1,142 @@
+//! The probes of a rollout stop a release whose actors can't start, and keep the nodes in service during an outage.
+
+use tokio::time::{Instant, sleep};
+use tumen::prelude::*;
+use tumen::supervision::ActorId;
+use tumen::testing::{Hook, Injection, TestCluster};
+use tumen::{Builder, RebalancePolicy};
+
+use crate::SECOND;
+use crate::http_client::http;
+
+const SCRIPT: &str = "GET /ready?replicas=all&actors=tried";
+const MANIFEST: &str = "GET /ready?actors=tried";
+
+#[derive(Default)]
+struct Pool;
+
+#[tumen::worker("pool")]
+impl Pool {
+    fn ping(&mut self) {}
+}
+
+#[derive(Default)]
+struct Job;
+
+#[tumen::child("job")]
+impl Job {
+    fn ping(&mut self) {}
+}
+
+#[derive(Default)]
+struct Tenant;
+
+#[tumen::child("tenant")]
+impl Tenant {
+    fn ping(&mut self) {}
+}
+
+fn setup(node: Builder) -> Builder {
+    let node = node.partitions(3).register::<Pool>().register::<Job>().register::<Tenant>();
+    node.singleton::<Job>("billing", ()).singleton::<Job>("mail", ())
+}
+
+async fn start(policy: RebalancePolicy) -> TestCluster {
+    let cluster = TestCluster::new(3).seed(1).start(move |node| setup(node).rebalance(policy)).await;
+    cluster.node(0).start_child::<Tenant>("acme", ()).await.unwrap();
+    cluster
+}
+
+/// Probes a node until it passes. Returns the last answer if it doesn't.
+async fn probe(cluster: &TestCluster, number: usize, request: &str, seconds: u32) -> Result<(), String> {
+    let deadline = Instant::now() + seconds * SECOND;
+    loop {
+        match http(cluster, number, request, &[], "").await {
+            (200, _) => return Ok(()),
+            (_, why) if Instant::now() > deadline => return Err(why),
+            _ => sleep(SECOND / 10).await,
+        }
+    }
+}
+
+/// Deploys a release with a fault, expects a stop before the last node, and then deploys a sound release.
+async fn assert_stops(cluster: &TestCluster, request: &str, fault: fn() -> Injection, culprit: &str) {
+    let mut stop = None;
+    for number in 0..2 {
+        cluster.stop(number).await;
+        cluster.inject(fault().node(number).hook(Hook::Start));
+        cluster.restart(number).await;
+        if let Err(why) = probe(cluster, number, request, 9).await {
+            assert!(why.contains(culprit), "{why}");
+            stop = Some(number);
+            break;
+        }
+    }
+    let stop = stop.expect("the rollout would stop the last sound node");
+
+    let node = cluster.node(2);
+    for key in 0..8 {
+        node.worker::<Pool>(key.to_string()).ping().await.unwrap();
+    }
+    node.child::<Job>("billing").ping().await.unwrap();
+    node.child::<Job>("mail").ping().await.unwrap();
+    node.child::<Tenant>("acme").ping().await.unwrap();
+
+    cluster.end_failures();
+    cluster.restart(stop).await;
+    probe(cluster, stop, request, 60).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_worker_that_does_not_start_stops_the_rollout() {
+    let cluster = start(RebalancePolicy::default()).await;
+    assert_stops(&cluster, MANIFEST, || Injection::error().kind("pool"), "worker pool").await;
+}
+
+#[tokio::test]
+async fn a_script_waits_for_a_rebalance_if_no_new_node_has_started_a_worker() {
+    let cluster = start(RebalancePolicy::Manual).await;
+    cluster.restart(0).await;
+    probe(&cluster, 0, SCRIPT, 9).await.unwrap();
+    cluster.restart(1).await;
+    let why = probe(&cluster, 1, SCRIPT, 9).await.unwrap_err();
+    assert!(why.contains("tumen rebalance"), "{why}");
+
+    cluster.node(2).admin().rebalance_partitions().await.unwrap();
+    probe(&cluster, 1, SCRIPT, 30).await.unwrap();
+}
+
+#[tokio::test]
+async fn one_singleton_that_does_not_start_stops_the_rollout() {
+    let cluster = start(RebalancePolicy::default()).await;
+    assert_stops(&cluster, SCRIPT, || Injection::error().name("mail"), "singleton mail").await;
+}
+
+#[tokio::test]
+async fn a_kind_of_child_that_does_not_start_stops_the_rollout() {
+    let cluster = start(RebalancePolicy::default()).await;
+    assert_stops(&cluster, MANIFEST, || Injection::panic().kind("tenant"), "kind tenant").await;
+}
+
+#[tokio::test]
+async fn an_outage_for_everyone_leaves_all_nodes_in_the_load_balancer() {
+    let cluster = start(RebalancePolicy::default()).await;
+    probe(&cluster, 1, MANIFEST, 9).await.unwrap();
+    for kind in ["pool", "job"] {
+        cluster.inject(Injection::error().kind(kind).hook(Hook::Start));
+    }
+    let workers = (0..3).map(|partition| ActorId::worker("pool", partition));
+    for actor in workers.chain([ActorId::child("mail")]) {
+        cluster.node(0).admin().restart_actor(actor).await.unwrap();
+    }
+    sleep(3 * SECOND).await;
+
+    assert_eq!(http(&cluster, 1, MANIFEST, &[], "").await.0, 200);
+    for number in 0..3 {
+        assert_eq!(http(&cluster, number, "GET /ready", &[], "").await.0, 200);
+        assert_eq!(http(&cluster, number, SCRIPT, &[], "").await.0, 503);
+        // The other two are probed only now, as if they had started during the outage.
+        probe(&cluster, number, MANIFEST, 30).await.unwrap();
+    }
+    assert_eq!(http(&cluster, 0, "GET /ready?actors=all", &[], "").await.0, 400);
+}

@@ -1,0 +1,9 @@
+//! The slow tests of sets of shards.
+
+#[path = "../applications/shards/application.rs"]
+mod application;
+mod resizes;
+mod spreading;
+mod storm;
+
+pub(crate) use self::application::*;

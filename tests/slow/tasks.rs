@@ -1,0 +1,7 @@
+//! The slow tests of tasks.
+
+#[path = "../applications/tasks/application.rs"]
+mod application;
+mod ractor_actors;
+
+use self::application::*;
