@@ -14,8 +14,13 @@ concurrency:
 
 jobs:
   run:
+    name: ${{ matrix.steps }}
+    strategy:
+      fail-fast: false
+      matrix:
+        steps: [lint clippy, quick, simulated, console processes load]
     runs-on: ubuntu-latest
-    timeout-minutes: 180
+    timeout-minutes: 90
     # `.ci/run` installs its missing tools as root from Debian's packages.
     container:
       image: rust:1.95-trixie
@@ -24,5 +29,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: apt-get update -qq && apt-get install -qq --yes --no-install-recommends nodejs npm python3-venv
-      - run: .ci/run
+      - run: apt-get update -qq && apt-get install -qq --yes --no-install-recommends nodejs npm python3-venv zstd
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.steps }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: .ci/run ${{ matrix.steps }}
