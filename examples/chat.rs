@@ -84,6 +84,8 @@ async fn talk(mut socket: WebSocket, room: EntityRef<Room>, after: EventId) -> O
     let mut lines = room.watch(after);
     loop {
         let reply = tokio::select! {
+            // Lines go first, so a client that keeps sending still receives.
+            biased;
             watched = lines.next() => match watched?.ok()? {
                 Watched::Event { id, event } => json!({ "id": id.to_string(), "line": event }),
                 Watched::Missed { id } => json!({ "id": id.to_string(), "missed": true }),

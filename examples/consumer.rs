@@ -90,8 +90,9 @@ async fn follow(number: u32, file: PathBuf, node: Node, shard: Myself<Consumer>)
     let mut offset = tally.offset().await?;
 
     while !shard.is_stopping() {
-        // Short reads of a local file. A slow source needs an asynchronous client.
-        let batch = read(&file, offset)?;
+        // A read blocks its thread, which other actors need.
+        let path = file.clone();
+        let batch = tokio::task::spawn_blocking(move || read(&path, offset)).await??;
         demonstrate(&file, &reader)?;
 
         if batch.lines.is_empty() {
@@ -122,6 +123,7 @@ fn read(file: &Path, offset: u64) -> io::Result<Batch> {
     Ok(batch)
 }
 
+/// Leave this out of your program. It blocks inside the task, so that its list shows exactly when the task ran.
 fn demonstrate(file: &Path, reader: &str) -> io::Result<()> {
     assert!(fs::remove_file(file.with_extension("panic")).is_err(), "as requested");
 

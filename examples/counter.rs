@@ -46,6 +46,7 @@ async fn main() -> Result<()> {
     };
 
     tokio::select! {
+        biased;
         stopped = node.run_until_signal() => stopped,
         () = counting => Ok(()),
     }

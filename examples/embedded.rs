@@ -67,6 +67,7 @@ async fn serve(node: &Node) -> anyhow::Result<()> {
     let server = tokio::spawn(server.into_future());
 
     tokio::select! {
+        biased;
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}
         ended = node.ended() => ended?,

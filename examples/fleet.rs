@@ -41,6 +41,7 @@ impl Meter {
         // An error restarts the singleton, which connects again.
         cx.spawn("count", async move {
             tokio::select! {
+                biased;
                 () = meter.stopping() => Ok(()),
                 ended = count(id, fence, &node) => ended.map_err(|why| Error::failed(format!("{why:#}"))),
             }

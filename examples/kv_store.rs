@@ -63,6 +63,7 @@ async fn main() -> Result<()> {
         .await?;
 
     tokio::select! {
+        biased;
         stopped = node.run_until_signal() => return stopped,
         told = serve(&node) => told?,
     }

@@ -37,6 +37,7 @@ async fn main() -> Result<()> {
         .await?;
 
     tokio::select! {
+        biased;
         stopped = node.run_until_signal() => stopped,
         shown = show(&node) => shown,
     }

@@ -7,6 +7,7 @@
 //! ```
 //!
 //! The files in `shards/of-NODE` are working copies. tumen's log and replicas make the data durable, so SQLite needn't sync.
+//! Each statement blocks its thread, because `apply` can't await. So keep statements short, and the files on a local disk.
 
 use std::path::PathBuf;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};

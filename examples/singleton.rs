@@ -23,9 +23,10 @@ impl Tickets {
 
     #[http]
     async fn draw(&mut self, cx: &ChildContext<Self>) -> Result<String> {
-        self.0 += 1;
-        cx.save(&self.0).await?; // a majority has the number before anyone sees it
-        Ok(format!("ticket {}, given out on {} under the fence {}", self.0, cx.node(), cx.fence()))
+        let next = self.0 + 1;
+        cx.save(&next).await?; // a majority has the number before anyone sees it
+        self.0 = next;
+        Ok(format!("ticket {next}, given out on {} under the fence {}", cx.node(), cx.fence()))
     }
 }
 

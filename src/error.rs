@@ -285,7 +285,7 @@ impl Error {
     /// ```no_run
     /// # use tumen::prelude::*;
     /// # async fn f() -> Result<()> {
-    /// let prices = std::fs::read_to_string("prices.csv").map_err(Error::failed)?;
+    /// let prices = tokio::net::TcpStream::connect("prices:4000").await.map_err(Error::failed)?;
     /// # Ok(()) }
     /// ```
     pub fn failed(why: impl Display) -> Self {

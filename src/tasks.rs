@@ -31,6 +31,7 @@ macro_rules! task_methods {
         /// let stopping = cx.stopping();
         /// cx.spawn("follow", async move {
         ///     tokio::select! {
+        ///         biased;
         ///         () = stopping => Ok(()),
         ///         result = follow_queue() => result,
         ///     }

@@ -98,6 +98,7 @@ impl<A> Myself<A> {
     /// # async fn next_record() -> String { String::new() }
     /// # async fn f(shard: tumen::Myself<impl Worker>) -> Result<()> {
     /// tokio::select! {
+    ///     biased;
     ///     () = shard.stopping() => return Ok(()),
     ///     record = next_record() => println!("{record}"),
     /// }

@@ -103,6 +103,7 @@ impl Consumer {
             // It is safe to stop at any point. After an error the shard restarts.
             cx.spawn(&subject, async move {
                 tokio::select! {
+                    biased;
                     () = stopping => Ok(()),
                     ended = following => ended,
                 }
