@@ -58,6 +58,9 @@ pub(super) enum UrlError {
     #[cfg(feature = "postgres")]
     #[error("has only one of sslcert and sslkey; set both")]
     UnpairedCertificate,
+    #[cfg(feature = "postgres")]
+    #[error("{why} (it takes parameters from {variables})")]
+    WithVariables { why: Box<Self>, variables: String },
 }
 
 /// Why the client of a store cannot be created from the node's files and environment.

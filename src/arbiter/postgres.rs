@@ -27,6 +27,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod variables;
 mod verifier;
 
 const CREATE_TABLE: &str =
@@ -52,6 +53,7 @@ impl Location for DatabaseUrl {
     }
 
     fn open(&self, cluster: &ClusterName, window: Duration) -> Result<Arc<dyn Arbiter>, OpenError> {
+        self.variables.log();
         self.read_credentials()?;
         Ok(Arc::new(Row::new(self.clone(), window, cluster.to_string(), None)))
     }

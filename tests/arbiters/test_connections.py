@@ -16,9 +16,10 @@ def setUpModule():
     create_certificates()
 
 
-def create_self_signed(name, common_name):
+def create_self_signed(name, common_name, extensions=(AUTHORITY,)):
     """The first recipe in the manual of Postgres: an authority's certificate without alternative names."""
-    run(f"openssl req -x509 {KEY} -subj /CN={common_name} -keyout {name}.key -out {name}.crt -addext {AUTHORITY}")
+    added = " ".join(f"-addext {extension}" for extension in extensions)
+    run(f"openssl req -x509 {KEY} -subj /CN={common_name} -keyout {name}.key -out {name}.crt {added}")
 
 
 def issue(name, common_name, issuer, *extensions):
@@ -46,7 +47,7 @@ class Case(unittest.TestCase):
 
     def compare(self, server, string, refusal=None, **variables):
         """Checks that psql and a pod both connect, or that both fail and the pod logs this `refusal`."""
-        with self.subTest(string):
+        with self.subTest(string, **variables):
             assignments = [f"{name}={value}" for name, value in variables.items()]
             psql = ["env", *assignments, "psql", "--no-password", string, "--command", "SELECT 1"]
             if refusal:
@@ -63,6 +64,7 @@ class Case(unittest.TestCase):
                     wait_for(f"the table of {pod.name}", lambda: server.sql("SELECT to_regclass('tumen_arbiter')"))
             finally:
                 pod.kill()
+            return pod
 
 
 class Strings(Case):
@@ -136,6 +138,67 @@ class Strings(Case):
         ):
             server = self.start_server(name, port, certificate=name)
             self.compare(server, f"{self.URL}?port={port}&sslmode=verify-full&sslrootcert=ca.crt", refusal)
+
+    def compare_chain(self, certificate, host, roots, refusal=None):
+        """Compares `verify-full` with each of these files as `sslrootcert`."""
+        server = self.start_server(certificate, 5440, certificate=certificate)
+        url = f"{self.URL}?host={host}&hostaddr=127.0.0.1&sslmode=verify-full"
+        for root in roots:
+            self.compare(server, f"{url}&sslrootcert={root}.crt", refusal)
+        server.kill()
+
+    def test_the_constraints_of_a_root_above_a_trusted_intermediate(self):
+        create_self_signed("narrow", "narrow", [AUTHORITY, "nameConstraints=critical,permitted;DNS:in.test"])
+        issue("narrow-between", "between", "narrow", AUTHORITY)
+        for host, refusal in ("db.in.test", None), ("db.out.test", "NameConstraintViolation"):
+            issue(host, "db", "narrow-between", f"subjectAltName=DNS:{host}")
+            self.compare_chain(host, host, ["narrow", "narrow-between"], refusal)
+
+    def test_the_new_key_of_an_authority(self):
+        last = f"{AUTHORITY},pathlen:0"
+        create_self_signed("top", "top", [last])
+        issue("middle", "middle", "ca", last)
+        for name, root in ("top", "top"), ("middle", "ca"):
+            issue(f"{name}-new", name, name, last)
+            issue(f"{name}-db", "db", f"{name}-new", "subjectAltName=DNS:db.test")
+            self.compare_chain(f"{name}-db", "db.test", [root, f"{name}-new"])
+
+        issue("further", "further", "top-new", AUTHORITY)
+        issue("too-deep", "db", "further", "subjectAltName=DNS:db.test")
+        self.compare_chain("too-deep", "db.test", ["top", "further"], "InvalidPurpose")
+
+    def test_names_that_end_in_a_dot(self):
+        issue("dotted", "db", "ca", "subjectAltName=DNS:db.test.,DNS:*.all.test.,DNS:plain.test")
+        server = self.start_server("dotted", 5440, certificate="dotted")
+        url = f"{self.URL}?hostaddr=127.0.0.1&sslmode=verify-full&sslrootcert=ca.crt&host="
+        for host in "db.test.", "db.all.test.", "plain.test":
+            self.compare(server, url + host)
+        self.compare(server, f"{url}db.test", "not valid for name")
+
+    def test_forms_that_webpki_refuses(self):
+        issue("policy", "policy", "ca", AUTHORITY, "certificatePolicies=critical,1.2.3.4")
+        issue("long", "long", "ca", f"{AUTHORITY},pathlen:1000")
+        for issuer, *extensions in ["policy"], ["long"], ["ca", AUTHORITY]:
+            issue(f"by-{issuer}", "db", issuer, "subjectAltName=DNS:db.test", *extensions)
+            self.compare_chain(f"by-{issuer}", "db.test", ["ca"])
+
+    def test_variables(self):
+        server = self.start_server("variables", 5440)
+        url = self.URL.replace("localhost", "127.0.0.1")
+        full = {"PGSSLMODE": "verify-full", "PGSSLROOTCERT": "ca.crt"}
+        self.compare(server, url, **full)
+        self.compare(server, self.URL, "not valid for name", **full)
+        self.compare(server, f"{self.URL}?sslmode=verify-ca", **full)
+        self.compare(server, url, "PGSSLMODE", PGSSLMODE="verify-full")
+        self.compare(server, url, "UnknownIssuer", PGSSLMODE="require", PGSSLROOTCERT="other-ca.crt")
+
+        login = "host=127.0.0.1 port=5440 dbname=postgres user="
+        self.compare(server, f"{login}certified", PGSSLCERT="certified.crt", PGSSLKEY="certified.key")
+        self.compare(server, f"{login}plain", "no pg_hba.conf entry", PGREQUIRESSL="1")
+        self.compare(server, f"{login}postgres", "channel binding", PGCHANNELBINDING="require")
+
+        pod = self.compare(server, url, PGSSLCRL="none.crl")
+        self.assertRegex(pod.log.read_text(), "WARN.*PGSSLCRL")
 
 
 class Failover(Case):

@@ -1,4 +1,4 @@
-//! One X.509 certificate, with the checks that libpq and OpenSSL make of it.
+//! One X.509 certificate, with the checks of libpq and OpenSSL that webpki can't make.
 
 use std::net::IpAddr;
 
@@ -35,16 +35,17 @@ const KNOWN_EXTENSIONS: [ObjectIdentifier; 10] = [
 
 /// The fields of a certificate in DER. Each is decoded only when it is needed, so an odd one harms only its own check.
 pub(super) struct Certificate<'a> {
+    pub(super) der: &'a [u8],
     /// The part that the issuer has signed.
-    pub(super) signed: &'a [u8],
+    signed: &'a [u8],
     /// The public key with its algorithm.
     pub(super) key_info: &'a [u8],
     signature_algorithm: &'a [u8],
     signature: &'a [u8],
     is_version_1: bool,
-    issuer: &'a [u8],
+    pub(super) issuer: &'a [u8],
     validity: &'a [u8],
-    subject: &'a [u8],
+    pub(super) subject: &'a [u8],
     extensions: Extensions,
 }
 
@@ -69,6 +70,7 @@ impl<'a> Certificate<'a> {
         let signature_algorithm = content(algorithm)?;
         let signature = bits(signature)?;
         Some(Self {
+            der,
             signed,
             key_info,
             signature_algorithm,
@@ -111,8 +113,7 @@ impl<'a> Certificate<'a> {
     }
 
     /// Checks that a server may present this certificate.
-    pub(super) fn check_server(&self, now: UnixTime) -> Result<(), CertificateError> {
-        self.check_any(now)?;
+    pub(super) fn check_server(&self) -> Result<(), CertificateError> {
         match self.key_usage()? {
             Some(usage)
                 if !(usage.digital_signature() || usage.key_encipherment() || usage.key_agreement()) =>
@@ -124,16 +125,10 @@ impl<'a> Certificate<'a> {
     }
 
     /// Checks that this certificate may issue a chain with `below` further authorities. A `root` is trusted and ends the chain.
-    pub(super) fn check_authority(
-        &self,
-        is_root: bool,
-        below: u64,
-        now: UnixTime,
-    ) -> Result<(), CertificateError> {
-        self.check_any(now)?;
+    pub(super) fn check_authority(&self, is_root: bool, below: u64) -> Result<(), CertificateError> {
         let usage = self.key_usage()?;
         let is_authority = match self.extension(rfc5280::ID_CE_BASIC_CONSTRAINTS) {
-            Some(constraints) => authorities_below_max(constraints).is_some_and(|max| below <= max),
+            Some(_) => self.authorities_below_max().is_some_and(|max| below <= max),
             None => is_root && (self.is_version_1 || usage.is_some()),
         };
         if !is_authority || usage.is_some_and(|usage| !usage.key_cert_sign()) {
@@ -177,8 +172,17 @@ impl<'a> Certificate<'a> {
         Err(CertificateError::NotValidForNameContext { expected: expected.to_owned(), presented })
     }
 
-    /// Makes the checks that apply to each certificate of a chain.
-    fn check_any(&self, now: UnixTime) -> Result<(), CertificateError> {
+    /// Reads the basic constraints. `None`: the certificate is no authority. The library's type has only 8 bits for the limit.
+    pub(super) fn authorities_below_max(&self) -> Option<u64> {
+        let fields = elements(self.extension(rfc5280::ID_CE_BASIC_CONSTRAINTS)?)?;
+        if !bool::from_der(fields.first()?).ok()? {
+            return None;
+        }
+        fields.get(1).map_or(Some(u64::MAX), |limit| u64::from_der(limit).ok())
+    }
+
+    /// Checks the dates, the critical extensions and the purposes.
+    pub(super) fn check_terms(&self, now: UnixTime) -> Result<(), CertificateError> {
         let validity = Validity::from_der(self.validity).map_err(|_| CertificateError::BadEncoding)?;
         if now.as_secs() < validity.not_before.to_unix_duration().as_secs() {
             return Err(CertificateError::NotValidYet);
@@ -220,24 +224,16 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// Reads the basic constraints. `None`: the certificate is no authority. The library's type has only 8 bits for the limit.
-fn authorities_below_max(constraints: &[u8]) -> Option<u64> {
-    let fields = elements(constraints)?;
-    if !bool::from_der(fields.first()?).ok()? {
-        return None;
-    }
-    fields.get(1).map_or(Some(u64::MAX), |limit| u64::from_der(limit).ok())
-}
-
 fn parse_address(octets: &[u8]) -> Option<IpAddr> {
     let version_4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
     version_4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()
 }
 
-/// A leading `*.` stands for exactly one label.
+/// A leading `*.` stands for exactly one label. A pattern that ends in a dot needs a host that does.
 fn matches_host(pattern: &str, host: &str) -> bool {
-    let host = host.strip_suffix('.').unwrap_or(host);
+    let host = if pattern.ends_with('.') { host } else { host.trim_end_matches('.') };
     match pattern.strip_prefix("*.") {
+        Some("") => false,
         Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),
         None => host.eq_ignore_ascii_case(pattern),
     }

@@ -56,6 +56,15 @@ impl Parameters {
         Ok(parameters)
     }
 
+    /// Adds a parameter, unless the string has it, even with an empty value. Returns whether it was added.
+    pub(super) fn set_default(&mut self, name: &str, value: String) -> bool {
+        let is_missing = !self.0.contains_key(name);
+        if is_missing {
+            self.0.insert(name.to_owned(), value.into_bytes());
+        }
+        is_missing
+    }
+
     /// Removes a parameter. An empty value selects the default, as a missing one does.
     pub(super) fn take_bytes(&mut self, name: &str) -> Option<Vec<u8>> {
         self.0.remove(name).filter(|value| !value.is_empty())

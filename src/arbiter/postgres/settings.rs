@@ -10,6 +10,7 @@ use tokio_postgres::config::{SslNegotiation, TargetSessionAttrs};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::parameters::Parameters;
+use super::variables::Variables;
 use super::{describe, tls};
 use crate::arbiter::error::{OpenError, UrlError};
 use crate::arbiter::url::read_line;
@@ -34,6 +35,7 @@ pub(in crate::arbiter) struct DatabaseUrl {
     /// All that the servers share. It has no host.
     pub(super) config: Config,
     pub(super) tls: tls::Settings,
+    pub(super) variables: Variables,
     password_file: Option<PathBuf>,
 }
 
@@ -49,15 +51,28 @@ pub(super) struct Server {
 
 impl DatabaseUrl {
     pub(in crate::arbiter) fn parse(base: &str, query: &str) -> Result<Self, UrlError> {
-        Self::new(Parameters::from_url(base, query)?, std::env::home_dir().as_deref())
+        Self::new(Parameters::from_url(base, query)?, std::env::home_dir().as_deref(), &read_variable)
     }
 
     pub(in crate::arbiter) fn parse_keywords(text: &str) -> Result<Self, UrlError> {
-        Self::new(Parameters::from_keywords(text)?, std::env::home_dir().as_deref())
+        Self::new(Parameters::from_keywords(text)?, std::env::home_dir().as_deref(), &read_variable)
     }
 
-    /// `home` has libpq's default files.
-    pub(super) fn new(mut parameters: Parameters, home: Option<&Path>) -> Result<Self, UrlError> {
+    /// `home` has libpq's default files, and `environment` its variables.
+    pub(super) fn new(
+        mut parameters: Parameters,
+        home: Option<&Path>,
+        environment: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Self, UrlError> {
+        let variables = Variables::apply(&mut parameters, environment);
+        Self::check(parameters, home, variables.clone()).map_err(|why| variables.explain(why))
+    }
+
+    fn check(
+        mut parameters: Parameters,
+        home: Option<&Path>,
+        variables: Variables,
+    ) -> Result<Self, UrlError> {
         let tls = tls::Settings::take(&mut parameters, home)?;
         let servers = take_servers(&mut parameters, tls.mode);
         let password_file = parameters.take("password_file").map(PathBuf::from);
@@ -73,7 +88,7 @@ impl DatabaseUrl {
             let advice = "sslnegotiation=direct needs require, verify-ca or verify-full";
             return Err(UrlError::Invalid { name: "sslmode", advice });
         }
-        Ok(Self { servers, config, tls, password_file })
+        Ok(Self { servers, config, tls, variables, password_file })
     }
 
     /// Returns a URL with only the servers and the database.
@@ -103,6 +118,10 @@ impl fmt::Display for Server {
         let Self { host, port, .. } = self;
         if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
     }
+}
+
+fn read_variable(name: &str) -> Option<String> {
+    std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }
 
 fn take_servers(parameters: &mut Parameters, mode: tls::Mode) -> Result<Vec<Server>, UrlError> {

@@ -1,10 +1,9 @@
 //! Verifies a server as libpq does.
 //!
-//! The verifier of rustls follows the rules of the web, which differ in both directions. It refuses what the manual of Postgres
-//! creates: version 1, an authority's certificate on a server, and a host in the common name. And it accepts a root that has
-//! expired or is no authority.
-
-use std::collections::VecDeque;
+//! webpki, the verifier of rustls, judges each chain that it can. It stops at the first trusted certificate, while OpenSSL continues
+//! to the root. So this file puts the chain in order, and gives webpki only its top as the anchor.
+//!
+//! Our own checks cover what webpki skips, which is the anchor and key usage, and the chains of [`is_beyond_webpki`].
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -27,62 +26,93 @@ pub(super) struct Verifier {
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// A way from the server's certificate to a trusted one.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Chain {
-    /// All its rules are checked.
-    Complete,
-    /// It constrains names, or ends at a trusted certificate that is no root. rustls must accept it too.
-    NeedsRustls,
+/// A certificate that may be part of the chain.
+struct Candidate<'a> {
+    certificate: Certificate<'a>,
+    is_trusted: bool,
 }
 
 impl Verifier {
-    /// Searches breadth first, so it visits each authority once, with the fewest others below it.
-    fn find_chain(
+    /// Returns the certificates from the server's to the highest trusted one.
+    fn find_chain<'a>(
         &self,
-        server: &Certificate<'_>,
-        intermediates: &[CertificateDer<'_>],
-        roots: &[CertificateDer<'_>],
+        server: Certificate<'a>,
+        sent: &'a [CertificateDer<'_>],
+        trusted: &'a [CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<Chain, CertificateError> {
-        server.check_server(now)?;
-        let trusted: Vec<_> = roots.iter().filter_map(|der| Certificate::parse(der)).collect();
-        if server.is_self_issued() && trusted.iter().any(|root| root.signed == server.signed) {
-            return Ok(Chain::Complete);
+    ) -> Option<Vec<Certificate<'a>>> {
+        if server.is_self_issued() && trusted.iter().any(|der| **der == *server.der) {
+            return Some(vec![server]);
         }
 
-        let sent: Vec<_> =
-            intermediates.iter().take(INTERMEDIATES_MAX).filter_map(|der| Certificate::parse(der)).collect();
-        let mut unvisited: Vec<_> = trusted.iter().map(|it| (it, true)).collect();
-        unvisited.extend(sent.iter().map(|it| (it, false)));
-
-        let mut reached = VecDeque::from([(server, 0, Chain::Complete)]);
-        let mut reaches_trusted = false;
-        let mut refusal = CertificateError::UnknownIssuer;
-        while let Some((certificate, below, chain)) = reached.pop_front() {
-            let issuers = unvisited.extract_if(.., |(it, _)| it.has_issued(certificate, self.algorithms.all));
-            for (issuer, is_trusted) in issuers {
-                let is_root = is_trusted && issuer.is_self_issued();
-                if let Err(why) = issuer.check_authority(is_root, below, now) {
-                    refusal = why;
-                    continue;
-                }
-
-                let chain = if issuer.constrains_names() { Chain::NeedsRustls } else { chain };
-                if is_root {
-                    return Ok(chain);
-                }
-                reaches_trusted |= is_trusted;
-                reached.push_back((issuer, below + 1, chain));
-            }
+        let mut unused = Vec::new();
+        for (list, is_trusted) in [(trusted, true), (&sent[..sent.len().min(INTERMEDIATES_MAX)], false)] {
+            let parsed = list.iter().filter_map(|der| Certificate::parse(der));
+            unused.extend(parsed.map(|certificate| Candidate { certificate, is_trusted }));
         }
+        let chain = self.climb(Candidate { certificate: server, is_trusted: false }, &mut unused, now)?;
 
-        // A missing root is forgiven, and one that was found invalid is not.
-        if reaches_trusted && refusal == CertificateError::UnknownIssuer {
-            return Ok(Chain::NeedsRustls);
-        }
-        Err(refusal)
+        // A missing root is forgiven. One whose signature doesn't verify is not, because its constraints would be skipped.
+        let top = chain.last()?;
+        let has_root = unused.iter().any(|it| it.is_trusted && it.certificate.subject == top.issuer);
+        (top.is_self_issued() || !has_root).then_some(chain)
     }
+
+    /// Searches depth first, and uses each candidate once.
+    fn climb<'a>(
+        &self,
+        Candidate { certificate, is_trusted }: Candidate<'a>,
+        unused: &mut Vec<Candidate<'a>>,
+        now: UnixTime,
+    ) -> Option<Vec<Certificate<'a>>> {
+        let algorithms = self.algorithms.all;
+        let mut issuers: Vec<_> =
+            unused.extract_if(.., |it| it.certificate.has_issued(&certificate, algorithms)).collect();
+        // An authority has several certificates once it is renewed, or signed by another one.
+        issuers.sort_by_key(|Candidate { certificate: it, is_trusted }| {
+            (it.check_terms(now).is_err(), !is_trusted, !(*is_trusted && it.has_issued(it, algorithms)))
+        });
+
+        let above = issuers.into_iter().find_map(|issuer| self.climb(issuer, unused, now));
+        let mut chain = above.or_else(|| is_trusted.then(Vec::new))?;
+        chain.insert(0, certificate);
+        Some(chain)
+    }
+
+    fn ask_webpki(
+        &self,
+        issued: &[Certificate<'_>],
+        anchor: &Certificate<'_>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let mut store = RootCertStore::empty();
+        store.add(anchor.der.into())?;
+        let issued: Vec<_> = issued.iter().map(|it| CertificateDer::from(it.der)).collect();
+        let server = ParsedCertificate::try_from(&issued[0])?;
+        verify_server_cert_signed_by_trust_anchor(&server, &store, &issued[1..], now, self.algorithms.all)
+    }
+}
+
+/// Returns whether webpki refuses these certificates below an anchor for a form that libpq accepts: version 1, critical policies,
+/// an authority's certificate on the server, a path length above 255, or one that holds because a new key doesn't count.
+fn is_beyond_webpki(issued: &[Certificate<'_>]) -> bool {
+    let is_unreadable = issued.iter().any(|it| ParsedCertificate::try_from(&it.der.into()).is_err());
+    let has_odd_length = (0..).zip(&issued[1..]).any(|(below, it)| {
+        it.authorities_below_max().is_some_and(|max| max != u64::MAX && !(below..=255).contains(&max))
+    });
+    is_unreadable || issued[0].authorities_below_max().is_some() || has_odd_length
+}
+
+/// Checks that each certificate is meant for its place in the chain.
+fn check_roles(chain: &[Certificate<'_>]) -> Result<(), CertificateError> {
+    chain[0].check_server()?;
+    let mut below = 0;
+    for (at, issuer) in chain.iter().enumerate().skip(1) {
+        issuer.check_authority(at + 1 == chain.len() && issuer.is_self_issued(), below)?;
+        // An authority's new key is no further authority (RFC 5280, 4.2.1.9).
+        below += u64::from(!issuer.is_self_issued());
+    }
+    Ok(())
 }
 
 impl ServerCertVerifier for Verifier {
@@ -95,26 +125,23 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
-        let server = parse(certificate)?;
-        let chain = self.find_chain(&server, intermediates, roots, now)?;
-        if self.checks_name {
-            server.check_name(name)?;
+        let chain = self.find_chain(parse(certificate)?, intermediates, roots, now).unwrap_or_default();
+        let (anchor, issued) = chain.split_last().ok_or(CertificateError::UnknownIssuer)?;
+        anchor.check_terms(now)?;
+        check_roles(&chain)?;
+
+        // Only webpki applies constraints on names, and it applies none to the common name.
+        let needs_webpki = !anchor.is_self_issued() || chain[1..].iter().any(Certificate::constrains_names);
+        if issued.is_empty() || (is_beyond_webpki(issued) && !needs_webpki) {
+            issued.iter().try_for_each(|it| it.check_terms(now))?;
+        } else {
+            self.ask_webpki(issued, anchor, now)?;
         }
 
-        if chain == Chain::NeedsRustls {
-            let server = ParsedCertificate::try_from(certificate)?;
-            let mut store = RootCertStore::empty();
-            store.add_parsable_certificates(roots.iter().cloned());
-            verify_server_cert_signed_by_trust_anchor(
-                &server,
-                &store,
-                intermediates,
-                now,
-                self.algorithms.all,
-            )?;
-            // rustls applies no constraint to the common name, so that one must not count.
-            if self.checks_name {
-                verify_server_name(&server, name)?;
+        if self.checks_name {
+            match ParsedCertificate::try_from(certificate).and_then(|it| verify_server_name(&it, name)) {
+                Err(_) if !needs_webpki => chain[0].check_name(name)?,
+                verdict => verdict?,
             }
         }
         Ok(ServerCertVerified::assertion())

@@ -53,6 +53,11 @@ impl Subject {
         self.with(&SubjectAltName(vec![dns(name)]))
     }
 
+    fn only_for(self, domain: &str) -> Self {
+        let permitted = GeneralSubtree { base: dns(domain), minimum: 0, maximum: None };
+        self.with(&NameConstraints { permitted_subtrees: Some(vec![permitted]), excluded_subtrees: None })
+    }
+
     fn expired(self) -> Self {
         Self { last_year: 2001, ..self }
     }
@@ -107,6 +112,9 @@ fn verify(
     let now = UnixTime::since_unix_epoch(Duration::from_secs(2_000_000_000));
     match verifier.verify_server_cert(&chain[0], &chain[1..], &host.try_into().unwrap(), &[], now) {
         Ok(_) => Ok(()),
+        Err(Error::InvalidCertificate(CertificateError::InvalidPurposeContext { .. })) => {
+            Err(CertificateError::InvalidPurpose)
+        }
         Err(Error::InvalidCertificate(why)) => Err(why),
         Err(other) => panic!("{other}"),
     }
@@ -192,9 +200,7 @@ fn each_certificate_of_a_chain_must_be_meant_for_its_place() {
 
 #[test]
 fn no_certificate_escapes_the_constraints_on_names() {
-    let permitted = GeneralSubtree { base: dns("inside"), minimum: 0, maximum: None };
-    let limited = between()
-        .with(&NameConstraints { permitted_subtrees: Some(vec![permitted]), excluded_subtrees: None });
+    let limited = between().only_for("inside");
     for outside in
         [server(), server().named("db"), server().with(&KeyUsage(KeyUsages::DigitalSignature.into()))]
     {
@@ -227,6 +233,11 @@ fn the_common_name_counts_only_without_a_name_of_the_same_kind() {
         (server().named("*.shop.test"), "db.shop.test.", true),
         (server().named("*.shop.test"), "a.db.shop.test", false),
         (server().named("*.shop.test"), "shop.test", false),
+        (server().named("db.shop.test."), "db.shop.test.", true),
+        (server().named("*.shop.test."), "db.shop.test.", true),
+        (Subject::new("db.", 1), "db.", true),
+        (server().named("db.shop.test."), "db.shop.test", false),
+        (server().named("*."), "db.", false),
     ] {
         assert_eq!(verify(host, &[subject.by(&root())], &[root().by(&root())]).is_ok(), passes, "{host}");
     }
@@ -242,4 +253,60 @@ fn no_changed_or_cut_certificate_passes() {
         assert!(verify("db", &[changed.into()], &roots).is_err(), "{at}");
         assert!(verify("db", &[whole[..at].to_vec().into()], &roots).is_err(), "{at}");
     }
+}
+
+#[test]
+fn a_root_constrains_names_wherever_its_intermediates_are() {
+    let root = root().only_for("inside");
+    let lower = Subject::new("lower", 4).authority(None);
+    for upper in [between(), Subject::new("root", 5).authority(None)] {
+        let both = [lower.by(&upper), upper.by(&root)];
+        for trusted in [&both[..0], &both[..1], &both[1..], &both[..]] {
+            let roots = [trusted, &[root.by(&root)]].concat();
+            let chain = |own: Subject| [&[own.by(&lower)], &both[..]].concat();
+            assert_eq!(verify("db.inside", &chain(server().named("db.inside")), &roots), Ok(()));
+            for outside in [server(), server().named("db"), server().named("db").authority(None)] {
+                assert!(verify("db", &chain(outside), &roots).is_err());
+            }
+        }
+    }
+}
+
+#[test]
+fn the_new_key_of_an_authority_adds_nothing_to_the_path_length() {
+    let old = Subject::new("ca", 4).authority(Some(0));
+    let new = Subject::new("ca", 5).authority(Some(0));
+    for own in [server(), server().named("db")] {
+        assert_eq!(verify_three(&own, &new, &old), Ok(()));
+        assert_eq!(verify("db", &[own.by(&new)], &[old.by(&old), new.by(&old)]), Ok(()));
+        assert_eq!(
+            verify("db", &[own.by(&new), new.by(&old), old.by(&root())], &[root().by(&root())]),
+            Ok(())
+        );
+
+        let longer = [own.by(&between()), between().by(&new), new.by(&old)];
+        assert_eq!(verify("db", &longer, &[old.by(&old)]), Err(CertificateError::InvalidPurpose));
+    }
+}
+
+#[test]
+fn a_second_signer_of_an_authority_does_no_harm() {
+    let former = Subject::new("former", 4).authority(None).expired();
+    let chain = [server().named("db").by(&between()), between().by(&former), between().by(&root())];
+    assert_eq!(verify("db", &chain, &[root().by(&root())]), Ok(()));
+
+    let roots = [former.by(&former), root().by(&former), root().by(&root())];
+    let chain = [server().named("db").by(&between()), between().expired().by(&root()), between().by(&root())];
+    assert_eq!(verify("db", &chain, &roots), Ok(()));
+}
+
+#[test]
+fn webpki_judges_an_ordinary_chain() {
+    // Only its errors have a context.
+    let verdict = verify_three(&server().named("db"), &between().expired(), &root());
+    assert!(matches!(verdict, Err(CertificateError::ExpiredContext { .. })), "{verdict:?}");
+    assert_eq!(
+        verify_three(&server().named("db"), &between(), &root().expired()),
+        Err(CertificateError::Expired)
+    );
 }

@@ -16,7 +16,7 @@ pub(super) fn parse(text: &str, home: Option<&Path>) -> Result<DatabaseUrl, UrlE
         }
         None => Parameters::from_keywords(text)?,
     };
-    DatabaseUrl::new(parameters, home)
+    DatabaseUrl::new(parameters, home, &|_| None)
 }
 
 fn accept(text: &str) -> DatabaseUrl {
@@ -118,4 +118,38 @@ fn the_files_in_the_home_are_not_passed_over() {
     assert_eq!(url.tls.authorities, Authorities::Default(root));
     assert!(matches!(url.read_credentials(), Err(OpenError::RevocationList(_))));
     assert!(parse("//db?sslmode=disable", Some(home.path())).unwrap().read_credentials().is_ok());
+}
+
+fn with_variables(query: &str, variables: &str) -> Result<DatabaseUrl, UrlError> {
+    let pairs: Vec<_> = variables.split(' ').filter_map(|pair| pair.split_once('=')).collect();
+    let read = |name: &str| pairs.iter().find(|pair| pair.0 == name).map(|pair| pair.1.to_owned());
+    DatabaseUrl::new(Parameters::from_url("db", query)?, None, &read)
+}
+
+#[test]
+fn variables_supply_what_the_string_lacks() {
+    for (query, variables, mode) in [
+        ("", "PGSSLMODE=verify-full PGSSLROOTCERT=a", Mode::VerifyFull),
+        ("", "PGSSLROOTCERT=system", Mode::VerifyFull),
+        ("sslrootcert=", "PGSSLROOTCERT=system", Mode::Prefer),
+        ("ssl=true", "PGSSLMODE=disable", Mode::Require),
+        ("", "PGSSLMODE= PGREQUIRESSL=1", Mode::Require),
+        ("", "PGREQUIRESSL=0", Mode::Prefer),
+        ("sslrootcert=a", "PGSSLMODE=verify-ca PGREQUIRESSL=1", Mode::VerifyCa),
+    ] {
+        assert_eq!(with_variables(query, variables).unwrap().tls.mode, mode, "{query} {variables}");
+    }
+}
+
+#[test]
+fn a_wrong_or_unsupported_variable_is_named() {
+    let heeded = "PGSSLMODE PGSSLCERT PGSSLKEY PGSSLCERTMODE PGSSLSNI PGSSLNEGOTIATION PGSSLMINPROTOCOLVERSION \
+        PGSSLMAXPROTOCOLVERSION PGCHANNELBINDING";
+    for name in heeded.split(' ') {
+        let why = with_variables("", &format!("{name}=a")).err().expect(name).to_string();
+        assert!(why.contains(name), "{why}");
+    }
+
+    let url = with_variables("", "PGSSLCRL=a PGSSLCRLDIR= PGSERVICE=a").unwrap();
+    assert_eq!(url.variables.ignored, ["PGSSLCRL", "PGSERVICE"]);
 }
