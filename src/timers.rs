@@ -98,7 +98,11 @@ impl Timers {
         }
 
         let body = body.map_err(|why| refused(&format!("its message {why}")))?;
-        let delay = schedule.next_delay(None).ok_or_else(|| refused("it would never fire"))?;
+        let Some(delay) = schedule.next_delay(None) else {
+            // All dates of its cron expression have passed.
+            self.cancel(name);
+            return Ok(());
+        };
 
         if !self.cancel(name) && self.all().len() >= TIMERS_MAX {
             return Err(refused(&format!("an actor has at most {TIMERS_MAX} timers; cancel one")));

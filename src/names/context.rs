@@ -191,7 +191,7 @@ impl<C> ChildContext<C> {
     /// `"CRON_TZ=Europe/Berlin 30 4 * * MON"` follows a [time zone](crate::Schedule::cron_in).
     ///
     /// # Errors
-    /// As [`Self::after`], or the expression is invalid, ambiguous or never matches.
+    /// As [`Self::after`], or the expression is invalid, ambiguous or matches no date. Dates that have passed are no error.
     #[cfg(feature = "cron")]
     pub fn cron<M: Message>(&mut self, name: &str, expression: &str, message: M) -> Result<()>
     where

@@ -60,6 +60,7 @@ impl<C> ChildContext<C> {
     ///
     /// A run that fails or is interrupted is repeated with the same [id](ScheduledRun::id), until it has had 5 attempts and the
     /// next one is due. The last of several missed runs is made up, unless [`Schedule::skip_if_later_than`] forbids it.
+    /// That holds too once all dates of a cron expression have passed, which is no error.
     ///
     /// # Errors
     /// The schedule was not set: its times or its name (1 to 128 letters, digits and `._-@:`) are invalid, the message cannot be
@@ -107,8 +108,8 @@ impl<C> ChildContext<C> {
         let node = self.node_handle();
         let stored = || stored_times(node, &key_of(self.name()), name);
         let times = times.check(&stored).map_err(|why| why.to_string())?;
-        let now = node.runtime().lease_guard().clock().unix().0;
-        if times.after(now, now) == u64::MAX {
+        // The clock has no say: a child that could start yesterday must start today, and may have a run to make up.
+        if times.after(0, 0) == u64::MAX {
             return Err("it would never run".into());
         }
 

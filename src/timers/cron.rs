@@ -30,6 +30,9 @@ impl CronSchedule {
         let refused = |why| Error::refused(format!("the timer was not set: {why}"));
         let times = CronTimes::parse(expression).map_err(refused)?;
         times.check_unambiguous().map_err(refused)?;
+        if times.next_after(0).is_none() {
+            return Err(refused(InvalidCron::NoDate));
+        }
         Ok(Self { times, clock, last: 0 })
     }
 
@@ -64,6 +67,8 @@ pub(crate) enum InvalidCron {
     Zone(String),
     #[error("its cron expression is ambiguous: {0}")]
     Ambiguous(String),
+    #[error("it would never fire")]
+    NoDate,
 }
 
 /// The times that an expression matches.

@@ -76,10 +76,16 @@ impl ScheduleLog {
             Some(Remark::Changed(rule)) => Some(*rule),
             _ => None,
         };
-        if self.children.admit(times) {
-            tracing::info!(target: TARGET, name, schedule, times, rule, next = next(), "schedule set");
-        } else {
+        if !self.children.admit(times) {
             tracing::debug!(target: TARGET, name, schedule, times, rule, next = next(), "schedule set");
+            return;
+        }
+
+        let next = next();
+        if next.is_empty() {
+            tracing::warn!(target: TARGET, name, schedule, times, "schedule will not run, all its dates have passed");
+        } else {
+            tracing::info!(target: TARGET, name, schedule, times, rule, next, "schedule set");
         }
     }
 

@@ -185,3 +185,16 @@ async fn a_stored_schedule_that_would_be_refused_is_named_and_continues() {
     assert_fails(job.set("other".into(), times.into()).await, "MON,TUE,WED,THU,FRI in Quartz");
     assert_fails(job.set_timer(times.into()).await, "MON,TUE,WED,THU,FRI in Quartz");
 }
+
+#[tokio::test]
+async fn new_times_whose_dates_have_passed_are_a_warning() {
+    let (cluster, _other, _guard) = start().await;
+    let job = cluster.node(0).child::<Job>("job");
+    job.set("work".into(), "0 0 9 * * * 2020".into()).await.unwrap();
+    assert_lines(&lines().await, &[&["WARN", "work", "dates have passed"]]);
+
+    job.set_timer("0 0 9 * * * 2020".into()).await.unwrap();
+    assert_lines(&lines().await, &[&["WARN", "timer", "dates have passed"]]);
+    assert_fails(job.set_timer("0 0 9 29 2 * 2027".into()).await, "never");
+    assert_fails(job.set("work".into(), "0 0 9 29 2 * 2027".into()).await, "never");
+}
