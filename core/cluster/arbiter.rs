@@ -45,6 +45,8 @@ pub enum ArbiterConcern {
     CopyLarge,
     /// The arbiter's copy of the children lacks changes, because it is too large or its store fails.
     CopyBehind,
+    /// Entities or replicated state are only in the memory of one node, so even its orderly restart loses them.
+    DataAtRisk,
 }
 
 impl ArbiterConcern {
@@ -59,6 +61,7 @@ impl ArbiterConcern {
             Self::TakenOver => "arbiter_takeover",
             Self::CopyLarge => "arbiter_copy_large",
             Self::CopyBehind => "arbiter_copy_behind",
+            Self::DataAtRisk => "arbiter_data_at_risk",
         }
     }
 }
@@ -71,4 +74,11 @@ pub fn is_outsider(node: &NodeInfo) -> bool {
 /// Returns whether a member is an outsider. A lost one counts, because it may still vote.
 pub fn has_outsiders(snapshot: &Snapshot) -> bool {
     snapshot.members.iter().any(|member| is_outsider(&member.info))
+}
+
+/// Returns whether the cluster's entities and replicated state end with the one member that still serves.
+pub fn is_data_at_risk(snapshot: &Snapshot) -> bool {
+    let is_in_memory = snapshot.servers().all(|member| member.info.shows(Mark::InMemory));
+    let serving = snapshot.servers().filter(|member| member.status.may_serve());
+    snapshot.users().spec.replicated && is_in_memory && serving.count() == 1
 }

@@ -169,7 +169,7 @@ impl ClusterCopy {
     pub const fn loss_after(&self, former: &Record) -> Option<Loss> {
         if former.keeping.is_behind() {
             Some(Loss::CopyBehind)
-        } else if self.is_final && !former.has_data {
+        } else if self.is_final {
             None
         } else {
             Some(Loss::LastChanges)

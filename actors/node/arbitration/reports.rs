@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{Action, ArbiterConcern, Obstacle};
+use tumen_core::cluster::arbiter::{Action, ArbiterConcern, Obstacle, is_data_at_risk};
 use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::recovery::Lineage;
 
@@ -64,6 +64,12 @@ impl Arbitration {
             add(concern, details);
         }
         drop(state);
+
+        if !self.may_lose_data && parts.view.snapshots.newest().is_some_and(|it| is_data_at_risk(&it)) {
+            let details = "entities, replicated state and the key-value store are only in the memory of one node, and are lost \
+                           when it stops or restarts; the arbiter keeps no copy of them";
+            add(ArbiterConcern::DataAtRisk, details.to_owned());
+        }
         parts.view.health.report_arbiter(reasons);
     }
 

@@ -42,6 +42,7 @@ struct NodeConfig {
     bootstrap_expect: Option<u32>,
     create: String,
     arbiter: Option<String>,
+    data_dir: Option<String>,
 }
 
 impl NodeConfig {
@@ -146,6 +147,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     // Neither is a long lease that no user chose, but it explains slow failovers.
     let long_lease =
         settings::lease(client)?.filter(|lease| matches!(&*lease.reason, "lengthened" | "inherited"));
+    let in_memory = arbiter::memory_note(&cluster, &config);
 
     if json {
         let mut report = serde_json::json!({ "findings": found });
@@ -157,6 +159,9 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         }
         if let Some(lease) = &long_lease {
             report["lease"] = serde_json::json!(lease);
+        }
+        if let Some(note) = in_memory {
+            report["in_memory"] = serde_json::json!(note);
         }
         print_line(report)?;
     } else {
@@ -172,6 +177,9 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         }
         if let Some(lease) = long_lease {
             print_line(format_args!("note: the lease is {}", lease.message))?;
+        }
+        if let Some(note) = in_memory {
+            print_line(format_args!("note: {note}"))?;
         }
         for (name, why) in &survey.not_asked {
             print_line(format_args!("note: the view of {name} is missing: {why}"))?;
@@ -546,6 +554,7 @@ mod tests {
             bootstrap_expect: None,
             create: "auto".into(),
             arbiter: None,
+            data_dir: None,
         }
     }
 

@@ -57,6 +57,8 @@ pub enum Loss {
     CopyBehind,
     /// It founded an empty cluster, because the record did not vouch for the copy.
     CopyUnused,
+    /// All nodes stopped in good order. The copy has all but their entities and replicated state.
+    Data,
 }
 
 impl Loss {
@@ -69,6 +71,7 @@ impl Loss {
             Self::LastChanges => "last-changes",
             Self::CopyBehind => "copy-behind",
             Self::CopyUnused => "copy-unused",
+            Self::Data => "data",
         }
     }
 }
@@ -101,11 +104,22 @@ impl fmt::Display for Loss {
                  replicated data are gone; it did not restore the arbiter's copy, because nodes that keep none have run since, \
                  the record was deleted, or an operator founded the cluster"
             }
+            Self::Data => {
+                "all former nodes stopped, and any entities, replicated state and keys of the key-value store that they had \
+                 are gone; only a data directory keeps these"
+            }
         })
     }
 }
 
 impl Record {
+    /// Returns whether a founder with this `claim` lacks entities or replicated state that this record's holder may have had.
+    pub const fn loses_data_to(&self, claim: &Self) -> bool {
+        // An older node releases the record without naming the loss, so the founder's own program counts too.
+        let had_data = matches!(self.loss, Some((Loss::Data, _))) || claim.has_data;
+        self.has_data || (self.window.is_zero() && had_data)
+    }
+
     /// Reads the text of a record. `None`: it is none, or has a later format.
     pub fn parse(text: &str) -> Option<Self> {
         let field =
@@ -122,6 +136,7 @@ impl Record {
             Loss::LastChanges,
             Loss::CopyBehind,
             Loss::CopyUnused,
+            Loss::Data,
         ];
         let loss = losses.into_iter().find(|loss| field("loss") == Some(loss.name()));
         let cluster = ClusterId(u64::from_str_radix(field("id")?, 16).ok()?);

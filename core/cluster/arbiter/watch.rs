@@ -383,7 +383,9 @@ impl Watch {
         let ours = own.role.lineage().filter(|ours| self.is_held_by(*ours))?;
         Some(Record {
             window: Duration::ZERO,
+            // The data ends with this node, so waiting for an operator would save nothing.
             has_data: false,
+            loss: own.has_data.then_some((Loss::Data, own.time)),
             addresses: Vec::new(),
             ..self.renewal(own, ours)
         })

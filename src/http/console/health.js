@@ -17,6 +17,7 @@ const ADVICE = {
   arbiter_failing: "Repair the arbiter or this node's access to it. The cluster then continues by itself.",
   arbiter_paused: "Repair the arbiter. The cluster then continues by itself, so do not recover it.",
   arbiter_waiting: "Check that the nodes reach each other.",
+  arbiter_data_at_risk: "Set `data_dir`, or run more nodes and replace them one by one. `arbiter_may_lose_data` accepts the risk.",
   arbiter_off: "Finish the deploy that adds or removes the arbiter.",
   arbiter_went_back: "Keep the record from deletion, and replicate its store synchronously.",
   arbiter_copy_behind: "Keep a node running until the copy is stored again. The leader's log has the reason.",

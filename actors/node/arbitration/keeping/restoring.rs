@@ -113,7 +113,9 @@ pub(in crate::node::arbitration) fn amend_claim(
 
     if is_founder {
         let loss = match (copy, former) {
-            (Some(copy), Some(former)) => copy.loss_after(former),
+            (Some(copy), Some(former)) => {
+                copy.loss_after(former).or(former.loses_data_to(&claim).then_some(Loss::Data))
+            }
             _ if found.is_some_and(|it| it.len > 0) => Some(Loss::CopyUnused),
             (_, Some(_)) => Some(Loss::Cluster),
             (_, None) => None,

@@ -1,8 +1,8 @@
 //! Findings about the arbiter. They explain why a cluster pauses, so they come first.
 
-use tumen::http::shapes::HealthReason;
+use tumen::http::shapes::{Cluster, HealthReason};
 
-use super::Finding;
+use super::{Finding, NodeConfig};
 use crate::commands::client::{CliError, Client};
 use crate::commands::health;
 
@@ -16,6 +16,10 @@ const ADVICE: &[(&str, &str)] = &[
     (
         "arbiter_waiting",
         "Check that the nodes reach each other. `tumen cluster recover --dry-run` shows the data of a survivor.",
+    ),
+    (
+        "arbiter_data_at_risk",
+        "Set `data_dir`, or run more nodes and replace them one by one. `arbiter_may_lose_data` accepts the risk.",
     ),
     ("arbiter_off", "Finish the deploy that adds or removes the arbiter."),
     (
@@ -41,6 +45,15 @@ pub(in crate::commands) fn reasons(client: &Client) -> Result<Vec<HealthReason>,
 /// Returns the advice for a reason about the arbiter.
 pub(super) fn advice(code: &str) -> Option<&'static str> {
     ADVICE.iter().find(|(known, _)| *known == code).map(|(_, advice)| *advice)
+}
+
+/// Returns what pods without disks lose if all of them stop. That is no finding, because rolling deploys keep the data.
+pub(super) fn memory_note(cluster: &Cluster, config: &NodeConfig) -> Option<&'static str> {
+    let mut kinds = cluster.nodes.iter().flat_map(|node| &node.services);
+    let has_workers = kinds.any(|kind| !kind.starts_with("child:"));
+    (has_workers && config.arbiter.is_some() && config.data_dir.is_none()).then_some(
+        "without `data_dir`, any entities and replicated state are lost when all nodes stop, as in a Recreate deploy",
+    )
 }
 
 /// Drops the findings that blame voters or nodes, if the arbiter has stopped the contacted node.
