@@ -73,7 +73,9 @@ impl Verifier {
             (it.check_terms(now).is_err(), !is_trusted, !(*is_trusted && it.has_issued(it, algorithms)))
         });
 
-        let above = issuers.into_iter().find_map(|issuer| self.climb(issuer, unused, now));
+        // A valid issuer may still lead to a root that has expired.
+        let ways = issuers.into_iter().filter_map(|issuer| self.climb(issuer, unused, now));
+        let above = ways.min_by_key(|way| way.iter().any(|it| it.check_terms(now).is_err()));
         let mut chain = above.or_else(|| is_trusted.then(Vec::new))?;
         chain.insert(0, certificate);
         Some(chain)

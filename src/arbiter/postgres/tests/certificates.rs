@@ -294,6 +294,7 @@ fn a_second_signer_of_an_authority_does_no_harm() {
     let former = Subject::new("former", 4).authority(None).expired();
     let chain = [server().named("db").by(&between()), between().by(&former), between().by(&root())];
     assert_eq!(verify("db", &chain, &[root().by(&root())]), Ok(()));
+    assert_eq!(verify("db", &chain, &[former.by(&former), root().by(&root())]), Ok(()));
 
     let roots = [former.by(&former), root().by(&former), root().by(&root())];
     let chain = [server().named("db").by(&between()), between().expired().by(&root()), between().by(&root())];
