@@ -11,6 +11,7 @@
 //! given_up            the record of a child that exceeded it
 //! schedules           the record of a child's schedules, and when their runs begin
 //! saved               the record of a child's saved state
+//! ending              the one rule for when saved state and schedules end
 //! declaration         the record of a builder's singleton, and its rename
 //! shards              the record of a set of shards, its resize, and its even distribution
 //! records             what these records have in common
@@ -53,6 +54,7 @@ pub mod commands;
 pub mod conflict;
 pub mod declaration;
 pub mod directory;
+pub mod ending;
 pub mod era;
 pub mod fences;
 pub mod given_up;

@@ -64,7 +64,7 @@ pub use tumen_core::supervision::Restart;
 #[doc(inline)]
 pub use crate::error::ChildError;
 #[doc(inline)]
-pub use crate::node::{ChildCounts, ChildInfo, Down, NameEvent, Registration};
+pub use crate::node::{ChildCounts, ChildInfo, ChildState, Down, NameEvent, Registration};
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions exported these names here")]

@@ -82,13 +82,16 @@ pub struct ShardSet {
     pub count: u32,
     /// The count on which the builders have agreed last.
     pub declared: u32,
+    /// The count that [`Admin::resume_shards`](crate::Admin::resume_shards) sets. `None`: the set is not paused.
+    pub resumes_with: Option<u32>,
     /// True while instances with the former count are ending.
     pub is_resizing: bool,
     /// The reason why no shard can run, such as an older node.
     pub waits_for: Option<String>,
     /// The shards, by index.
     pub shards: Vec<ShardInfo>,
-    /// Indexes from `count` on that still have a saved state. See [`Admin::purge_shards`](crate::Admin::purge_shards).
+    /// Indexes from `count` on that still have saved state or schedules, or whose children do. See
+    /// [`Admin::purge_shards`](crate::Admin::purge_shards).
     pub removed_with_state: Vec<u32>,
 }
 

@@ -17,12 +17,13 @@ use tumen_core::cluster::recovery::Lineage;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, PartitionId};
 use tumen_core::names::conflict::Resolution;
-use tumen_core::names::directory::{Change, DirectoryEvent, Refused, TransferCheck};
+use tumen_core::names::directory::{Change, Refused, TransferCheck};
+use tumen_core::names::ending::{self, Register};
 use tumen_core::names::kept::Part;
 use tumen_core::names::request::{DirectoryReply, EntryState, Request, TransferredClaim};
 use tumen_core::names::restart_limit::is_same_child;
 use tumen_core::names::{
-    Directory, FencingToken, Name, Reason, Spec, declaration, era, fences, records, saved, schedules,
+    Directory, FencingToken, Name, Reason, Spec, declaration, era, fences, saved, schedules,
 };
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -374,6 +375,9 @@ impl Primary {
         if let Some(result) = tumen_core::names::shards::validate_request(&self.directory, request) {
             return result.map_err(|refused| (Vec::new(), refused));
         }
+        if let Some(changes) = ending::validate_request(&self.directory, request) {
+            return Ok(changes);
+        }
         match request {
             Request::TransferClaim(transferred) => self.validate_transfer(transferred),
             Request::InTree { record, request } => {
@@ -434,12 +438,7 @@ impl Primary {
             Request::KeepRunning { name, spec, value, from } => {
                 directory.validate_keep_running(name, spec, value, from)?
             }
-            Request::Terminate { name }
-                if directory.get(name).is_none() && declaration::is_renamed(directory, name) =>
-            {
-                declaration::validate_forget(directory, name)
-            }
-            Request::Terminate { name } => directory.validate_terminate(name)?.into_iter().collect(),
+            Request::Terminate { name } => return Err(Refused::NotFound(name.clone())),
             Request::Move { name } => directory.validate_move(name).into_iter().collect(),
             Request::PutSchedules { name, number, value } => {
                 schedules::validate_put(directory, name, *number, value)?.into_iter().collect()
@@ -494,13 +493,13 @@ impl Primary {
             }
         }
         for change in changes {
-            if let Some(of_tree) = self.directory.tree_change_for(change, is_own) {
-                self.commit(&of_tree)?;
+            let of_state = ending::changes_for(&self.directory, change);
+            let of_tree = self.directory.tree_change_for(change, is_own);
+            for change in of_state.iter().chain(&of_tree).chain([change]) {
+                if self.may_log(change) {
+                    self.commit(change)?;
+                }
             }
-            for removal in records::with_dismissal(&self.directory, change) {
-                self.commit(&removal)?;
-            }
-            self.commit(change)?;
             if let Change::Unassigned { name, .. } | Change::Released { name, .. } = change {
                 self.apply_next_spec(name)?;
             }
@@ -510,20 +509,19 @@ impl Primary {
 
     fn commit(&mut self, change: &Change) -> Result<(), CallError> {
         let directory = &mut self.directory;
-        let mut events = Vec::new();
         self.change_buffer
-            .commit(encode_body(change), || events = directory.apply(change))
-            .map_err(|why| CallError::Rejected(why.to_string()))?;
-        for event in events {
-            if let DirectoryEvent::Unregistered { name, reason, kind: Some(_), will_restart: false, .. } =
-                event
-            {
-                for removal in records::after_release(&self.directory, &name, &reason) {
-                    self.commit(&removal)?;
-                }
-            }
+            .commit(encode_body(change), || drop(directory.apply(change)))
+            .map_err(|why| CallError::Rejected(why.to_string()))
+    }
+
+    /// Returns false for the note about an owner's end while that could reach the wrong children: those that a restore brings, or
+    /// those that a successor starts on an older node.
+    fn may_log(&self, change: &Change) -> bool {
+        if !matches!(change, Change::MetaPut { key, .. } if Register::of(key) == Some(Register::Ended)) {
+            return true;
         }
-        Ok(())
+        !self.context.lease_guard.restore_pause().blocks_timers()
+            && self.context.snapshots.newest().is_some_and(|it| ending::older_member(&it).is_none())
     }
 }
 

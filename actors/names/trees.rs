@@ -11,8 +11,9 @@ use tumen_core::SortedMap;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::ids::NodeName;
 use tumen_core::names::directory::Refused;
+use tumen_core::names::ending::{self, Cause};
 use tumen_core::names::request::Request;
-use tumen_core::names::restart_limit::is_same_child;
+use tumen_core::names::restart_limit::{is_same_child, keeps_state};
 use tumen_core::names::tree::{Action, DEPTH_MAX, Entry, Link, Order, Phase, Record, Rules, Stage};
 use tumen_core::names::{Claim, Name, Spec, directory_of};
 
@@ -51,7 +52,7 @@ pub struct WantedChild {
 /// Reason why an owned child was not started.
 #[derive(Debug, thiserror::Error)]
 pub enum TreeFailure {
-    /// These members don't support trees. Nothing changed.
+    /// These members don't support trees, or can't keep the child's state. Nothing changed.
     #[error("members run an older version")]
     OlderNodes(Vec<NodeName>),
     /// The tree has reached its maximum depth.
@@ -60,6 +61,11 @@ pub enum TreeFailure {
     /// The instance that wants the child is no longer the owner.
     #[error("this instance of the owner is ending, and cannot start children; nothing changed")]
     OwnerEnds,
+    /// The end of a former owner has not reached the directories of all its children.
+    #[error(
+        "the former children of this owner have not ended yet; nothing changed; retry, and see `tumen doctor`"
+    )]
+    Clearing,
     /// The failure of any start.
     #[error(transparent)]
     Name(#[from] NameFailure),
@@ -82,6 +88,11 @@ impl Trees {
         let link = self.link_to(owner, rules, deadline).await?;
 
         if self.table.claim(name).is_none() {
+            if keeps_state(&wanted.spec)
+                && let Some(older) = self.older_member()
+            {
+                return Err(TreeFailure::OlderNodes(vec![older]));
+            }
             match self.start_linked(wanted, link.clone(), deadline).await {
                 Err(TreeFailure::Name(NameFailure::Refused(Refused::AlreadyRegistered { .. }))) => {}
                 started => return started,
@@ -116,7 +127,7 @@ impl Trees {
                     self.children.respecify(name, &wanted.spec, deadline).await?;
                     break;
                 }
-                self.send(entry.order(Action::End), deadline).await?;
+                self.send(entry.order(self.replacement_for(wanted)), deadline).await?;
             } else if !self.table.forest(|forest| forest.is_orphan(name)) {
                 break;
             }
@@ -127,6 +138,21 @@ impl Trees {
         self.start_linked(wanted, link, deadline).await
     }
 
+    /// Returns how a child ends whose name its owner needs. Another kind could not read its state.
+    fn replacement_for(&self, WantedChild { name, spec, .. }: &WantedChild) -> Action {
+        if self.older_member().is_some() {
+            return Action::End;
+        }
+        let has_other_kind = self.table.claim(name).is_some_and(|claim| claim.kind() != Some(&spec.kind));
+        Action::Stop(if has_other_kind { Cause::Replaced } else { Cause::Suspended })
+    }
+
+    /// Returns a member that would delete the state of children whose owner is suspended.
+    pub fn older_member(&self) -> Option<NodeName> {
+        let snapshot = self.link.snapshots.newest()?;
+        ending::older_member(&snapshot).cloned()
+    }
+
     /// Returns whether a child only restarts for a new specification. An owner without any saved state is replaced with its
     /// tree instead, because its former arguments may have decided which children it has.
     fn keeps_records(&self, WantedChild { name, spec, .. }: &WantedChild) -> bool {
@@ -135,7 +161,7 @@ impl Trees {
         has_same_kind && self.children.is_upgraded() && (has_state || self.descendants(name).is_empty())
     }
 
-    /// Returns whether the end of an owner would delete the saved state of a child below it.
+    /// Returns whether a child that runs below an owner has saved state.
     pub fn has_saved_state_below(&self, owner: &Name) -> bool {
         self.descendants(owner).keys().any(|name| self.table.saved_state(name).is_some())
     }
@@ -182,20 +208,28 @@ impl Trees {
     /// Ends a child for good, and uses the rest of the time to wait for the children below it.
     pub(super) async fn terminate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
         let deadline = Instant::now() + within;
-        let below = self.descendants(name);
+        let below = self.table.forest(|forest| forest.all_below(name));
         self.children.terminate(name, within).await?;
+        self.wait_for_end(below, deadline).await;
+        Ok(())
+    }
+
+    /// Waits until the children that were below a terminated owner have ended with their state, at most until the deadline.
+    pub async fn wait_for_end(&self, below: SortedMap<Name, Option<u64>>, deadline: Instant) {
         // A handler may belong to one of these children, and a restore keeps them.
         if !crate::call_chain::current().is_empty() || self.restore_pause.blocks_timers() {
-            return Ok(());
+            return;
         }
+
+        let reaches_suspended = self.older_member().is_none();
         for (name, id) in below {
-            while self.table.tree_entry(&name).is_some_and(|it| it.record.id == id)
+            while (self.table.tree_entry(&name).is_some_and(|it| Some(it.record.id) == id)
+                || (reaches_suspended && self.table.forest(|forest| forest.is_suspended(&name))))
                 && Instant::now() < deadline
             {
                 tokio::time::sleep(CHECK_EVERY).await;
             }
         }
-        Ok(())
     }
 
     /// Returns the children below an owner, with their ids.
@@ -234,6 +268,14 @@ impl Trees {
         deadline: Instant,
     ) -> Result<Link, TreeFailure> {
         self.wait_for_claim(owner, deadline).await?;
+        // Otherwise a new child could get a state that is to end with the owner's predecessor.
+        while self.table.forest(|forest| forest.is_clearing(&owner.name)) && self.older_member().is_none() {
+            if Instant::now() >= deadline {
+                return Err(TreeFailure::Clearing);
+            }
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+
         let claim = self.claim_of(owner).ok_or(TreeFailure::OwnerEnds)?;
         if self.table.tree_entry(&owner.name).is_none() {
             self.check_members()?;

@@ -60,11 +60,13 @@ pub enum Feature {
     CastRuns,
     /// The node knows labels and sets of shards.
     Shards,
+    /// The node keeps the saved state of children whose owner is suspended.
+    KeptState,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -91,6 +93,7 @@ impl Feature {
         Self::IndexSamples,
         Self::CastRuns,
         Self::Shards,
+        Self::KeptState,
     ];
 }
 

@@ -29,6 +29,8 @@ pub enum Trouble {
     Undeclared,
     /// It requires labels, and no node that could run it has them.
     WaitsForNode,
+    /// An escalation or a replacement has deleted its saved state or schedules.
+    StateDropped,
 }
 
 impl Trouble {
@@ -50,6 +52,7 @@ impl Trouble {
             Self::CrashesNode => "actor_crashes_node",
             Self::Undeclared => "actor_undeclared",
             Self::WaitsForNode => "actor_waits_for_node",
+            Self::StateDropped => "actor_state_dropped",
         }
     }
 }
@@ -68,6 +71,7 @@ impl fmt::Display for Trouble {
             Self::CrashesNode => "crashes its node",
             Self::Undeclared => "is declared by no member",
             Self::WaitsForNode => "waits for a node",
+            Self::StateDropped => "has lost its saved state",
         })
     }
 }

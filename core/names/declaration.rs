@@ -14,14 +14,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeBoot;
 use crate::names::directory::{Change, Refused};
-use crate::names::saved::{self, Saved};
+use crate::names::ending::{self, Cause};
+use crate::names::saved::Saved;
 use crate::names::tree::Stage;
 use crate::names::{Claim, Directory, FencingToken, Meta, Name, Spec, records, schedules};
 
 /// Prefix of the records' keys.
 pub const KEY_PREFIX: &str = "tumen:declared/";
-/// The records that pass to the new name.
-const INHERITED: [&str; 2] = [schedules::KEY_PREFIX, saved::KEY_PREFIX];
 
 /// A name that a builder has declared.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,7 +81,7 @@ pub fn validate_retire(directory: &Directory, name: &Name, to: &Name, is_inherit
     let mut changes = vec![put(name, Some(to.clone()))];
     match directory.validate_terminate(name) {
         Ok(end) => changes.extend(end),
-        Err(_) if is_inherited => changes.extend(records::removals(directory, name, &INHERITED)),
+        Err(_) if is_inherited => changes.extend(ending::end(directory, name, Cause::Inherited)),
         Err(_) => {}
     }
     changes
@@ -101,18 +100,19 @@ pub fn validate_inherit(directory: &Directory, heir: &Heir) -> Result<Vec<Change
 
     let mut changes = directory.validate_keep_running(name, &heir.spec, &Bytes::new(), &heir.from)?;
     changes.push(put(name, None));
+    // A former name has only what an unfinished rename has left.
+    if heir.state.is_some() && !is_renamed(directory, name) {
+        changes.extend(ending::end(directory, name, Cause::Replaced));
+    }
     if let Some(record) = &heir.schedules {
-        changes.extend(directory.validate_put_meta(&schedules::key_of(name), record)?);
+        let key = schedules::key_of(name);
+        directory.validate_put_meta(&key, record)?;
+        changes.push(Change::MetaPut { key, value: record.clone() });
     }
     if let Some(state) = &heir.state {
         changes.push(Saved::brought(name.clone(), state.clone()).validate_put(directory)?);
     }
     Ok(changes)
-}
-
-/// Makes a former name free for other children.
-pub fn validate_forget(directory: &Directory, name: &Name) -> Vec<Change> {
-    records::removals(directory, name, &[KEY_PREFIX, schedules::KEY_PREFIX, saved::KEY_PREFIX])
 }
 
 /// Removes the record of a singleton that a program starts by a call. A builder that declares it writes the record again.

@@ -19,8 +19,7 @@ use crate::names::directory::{Change, restarts_without_node};
 use crate::names::saved::{self, Saved};
 use crate::names::tree::{self, Phase};
 use crate::names::{
-    ChildStatus, Claim, Directory, FencingToken, Meta, Name, Reason, Spec, declaration, era, fences, records,
-    schedules,
+    ChildStatus, Claim, Directory, FencingToken, Meta, Name, Reason, Spec, ending, era, fences, records,
 };
 
 /// Prefix of the mark's key. It begins as that of the era does, which older versions leave out of lists and backups too.
@@ -69,13 +68,11 @@ impl Contents {
         let mut children = Vec::new();
         for (name, claim) in claims {
             let Some(child) = claim.child() else { continue };
-            let saved = records::decode::<Saved>(meta.remove(&saved::key_of(name)).as_ref());
             if !restarts_without_node(child) {
-                for key in [schedules::key_of(name), declaration::key_of(name), tree::key_of(name)] {
-                    meta.remove(&key);
-                }
+                ending::end_with_node(name, claim, &mut meta);
                 continue;
             }
+            let saved = records::decode::<Saved>(meta.remove(&saved::key_of(name)).as_ref());
 
             // An instance that has started has used up the state of its move.
             let awaits_start = matches!(child.status, ChildStatus::Waiting | ChildStatus::Starting { .. });

@@ -8,8 +8,7 @@ use crate::encoding;
 use crate::names::directory::{Change, Refused};
 use crate::names::name::NAME_LEN_MAX;
 use crate::names::{
-    Directory, FencingToken, Meta, Name, Reason, declaration, directory_of, era, fences, given_up, saved,
-    schedules, shards, tree,
+    Directory, FencingToken, Meta, Name, declaration, directory_of, era, fences, given_up, tree,
 };
 use crate::wire::stable_hash;
 
@@ -23,42 +22,6 @@ pub fn is_internal(key: &[u8]) -> bool {
         declaration::KEY_PREFIX,
     ];
     prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
-}
-
-/// Returns the changes that remove the records of a child whose name has become free.
-pub fn after_release(directory: &Directory, child: &Name, reason: &Reason) -> Vec<Change> {
-    // A child that won a conflict keeps the records of its name, and a renamed one passes them on.
-    if directory.get(child).is_some() || declaration::is_renamed(directory, child) {
-        return Vec::new();
-    }
-
-    // A shard may return with the next resize. Only an operator deletes its records.
-    if shards::parse(child).is_some() {
-        return Vec::new();
-    }
-
-    // An operator may start it again, or repeat the restore that brought its state.
-    let may_return = match reason {
-        Reason::GivenUp(_) => directory.meta(&given_up::key_of(child)).is_some(),
-        other => matches!(other, Reason::StartFailed(_)),
-    };
-    let mut changes = removals(directory, child, &[schedules::KEY_PREFIX, declaration::KEY_PREFIX]);
-    if !may_return {
-        changes.extend(removals(directory, child, &[saved::KEY_PREFIX]));
-    }
-    changes
-}
-
-/// Returns the changes that remove the records of a given-up child, if `change` dismisses one.
-pub fn with_dismissal(directory: &Directory, change: &Change) -> Vec<Change> {
-    if let Change::MetaRemoved { key, number } = change
-        && let Some(meta) = directory.meta(key)
-        && meta.number == *number
-        && let Some(dismissed) = given_up::GivenUp::decode(key, &meta.value)
-    {
-        return after_release(directory, &dismissed.name, &Reason::Normal);
-    }
-    Vec::new()
 }
 
 pub(super) fn removals(directory: &Directory, child: &Name, prefixes: &[&str]) -> Vec<Change> {

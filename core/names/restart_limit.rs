@@ -2,11 +2,17 @@
 //!
 //! Every version stores 5 restarts in 30 s for a child whose user set nothing, and nodes compare whole specifications. So
 //! exactly these values mean that there is no limit. If a user sets them, the stored window is one nanosecond longer.
+//!
+//! The window's last digits also say that a child keeps its state through an escalation. A specification can gain no field, and
+//! in this form older versions carry the setting through their logs, backups and copies.
 
 use std::time::Duration;
 
 use crate::names::arguments::Arguments;
 use crate::names::claim::Spec;
+
+/// Nanoseconds beyond whole microseconds in the window of a child that keeps its state.
+const KEEPS_STATE_NANOS: u32 = 2;
 
 /// A child that needs more than `restarts_max` restarts within `window` is given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,9 +45,24 @@ impl RestartLimit {
     }
 
     fn as_written(spec: &Spec) -> Self {
-        let stored = Self { restarts_max: spec.restarts_max, window: spec.window };
+        let stored = Self { restarts_max: spec.restarts_max, window: stored_window(spec.window, false) };
         if stored == Self::SET_ALIKE { Self::UNSET } else { stored }
     }
+}
+
+/// Returns whether a child keeps its saved state and schedules through an escalation.
+pub const fn keeps_state(spec: &Spec) -> bool {
+    spec.window.subsec_nanos() % 1000 == KEEPS_STATE_NANOS
+}
+
+/// Returns the window that a specification stores, so that [`keeps_state`] reads this setting.
+pub const fn stored_window(window: Duration, keeps_state: bool) -> Duration {
+    let rest = match window.subsec_nanos() % 1000 {
+        _ if keeps_state => KEEPS_STATE_NANOS,
+        KEEPS_STATE_NANOS => 0,
+        rest => rest,
+    };
+    Duration::new(window.as_secs(), window.subsec_micros() * 1000 + rest)
 }
 
 /// Returns whether two specifications describe the same child, whichever versions wrote them.
@@ -49,6 +70,7 @@ pub fn is_same_child(one: &Spec, other: &Spec) -> bool {
     let has_same_limit = RestartLimit::as_written(one) == RestartLimit::as_written(other)
         || RestartLimit::of(one) == RestartLimit::of(other);
     has_same_limit
+        && keeps_state(one) == keeps_state(other)
         && one.kind == other.kind
         && one.restart == other.restart
         && one.placing == other.placing

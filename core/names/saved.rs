@@ -7,7 +7,8 @@ use crate::encoding;
 use crate::names::directory::{Change, Refused};
 use crate::names::{ActorAddress, Directory, FencingToken, Name, records};
 
-pub(super) const KEY_PREFIX: &str = "tumen:saved/";
+/// Prefix of the records' keys.
+pub const KEY_PREFIX: &str = "tumen:saved/";
 /// The sequence number after which an instance can save no more.
 const OVERRULED: u64 = u64::MAX;
 

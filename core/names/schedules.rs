@@ -1,4 +1,4 @@
-//! The stored record of a child's schedules. Only the present instance can write it, and it ends when the name becomes free.
+//! The stored record of a child's schedules. Only the present instance can write it, and it [ends](super::ending) with the saved state.
 //!
 //! It is metadata under a reserved key in the child's directory, so replicas and backups of every version keep it.
 

@@ -21,8 +21,9 @@ use crate::cluster::feature::Feature;
 use crate::cluster::snapshot::Snapshot;
 use crate::encoding;
 use crate::ids::NodeName;
+use crate::names::ending::Register;
 use crate::names::restart_limit::is_same_child;
-use crate::names::{Claim, Directory, Name, Spec, directory_of_bytes, records, saved, tree};
+use crate::names::{Claim, Directory, Name, Spec, directory_of_bytes, records, saved, schedules, tree};
 
 /// Prefix of the records' keys.
 pub const KEY_PREFIX: &str = "tumen:shards/";
@@ -44,8 +45,11 @@ pub struct Record {
     pub wanted: u32,
     /// The count of all instances that run.
     pub count: u32,
-    /// True while a member doesn't know sets. As a primary it would run the shards as ordinary children, so there are none.
+    /// True while a member doesn't know sets. As a primary it would run the shards as ordinary children, so none runs.
     pub awaits_upgrade: bool,
+    /// The count before the present pause. A primary of an older version forgets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused_from: Option<u32>,
 }
 
 impl Record {
@@ -73,6 +77,20 @@ impl Record {
     /// Returns whether a shard with this specification has to end, and may not start.
     pub fn bars(&self, index: u32, spec: &Spec) -> bool {
         self.is_resizing() || index >= self.count || !is_same_child(spec, &self.spec)
+    }
+
+    /// Returns the count with which a paused set resumes. `None`: it is not paused.
+    pub fn resumes_with(&self) -> Option<u32> {
+        (self.wanted == 0).then(|| self.paused_from.unwrap_or(self.declared))
+    }
+
+    const fn want(&mut self, count: u32) {
+        if count > 0 {
+            self.paused_from = None;
+        } else if self.wanted > 0 {
+            self.paused_from = Some(self.wanted);
+        }
+        self.wanted = count;
     }
 
     const fn next_count(&self) -> u32 {
@@ -119,12 +137,13 @@ pub fn set_of(name: &Name) -> Option<(Name, u32)> {
     Some((Name::new(set).ok()?, index))
 }
 
-/// Returns how the keys of the states begin that the shards of a set have saved.
-pub fn saved_prefix(set: &Name) -> String {
-    format!("{}{set}{INFIX}", saved::KEY_PREFIX)
+/// Returns how the keys of the saved states, schedules and notes of a set's shards begin.
+pub fn state_prefixes(set: &Name) -> [String; 3] {
+    [saved::KEY_PREFIX, schedules::KEY_PREFIX, Register::Suspended.prefix()]
+        .map(|prefix| format!("{prefix}{set}{INFIX}"))
 }
 
-/// Returns the index of the shard whose saved state or schedules are under this key.
+/// Returns the index of the shard whose record is under such a key.
 pub fn index_in_key(key: &Name) -> Option<u32> {
     let (_, rest) = std::str::from_utf8(key.as_bytes()).ok()?.split_once('/')?;
     let (name, _) = rest.rsplit_once('/')?;

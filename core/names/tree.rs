@@ -17,9 +17,10 @@ use std::fmt::Write;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use self::forest::{Entry, Forest, Plan, Stage};
+pub use self::forest::{Entry, Forest, NoteEntry, Plan, Stage};
 use crate::encoding;
 use crate::ids::PartitionId;
+use crate::names::ending::Cause;
 use crate::names::{FencingToken, Name, directory_of, directory_of_bytes};
 use crate::wire::stable_hash;
 
@@ -89,7 +90,7 @@ pub enum Phase {
 pub struct Order {
     /// Name of the child.
     pub name: Name,
-    /// Number of its record, or for [`Action::Enrol`] of its claim. With another number the order has no effect.
+    /// Number of its record or note, or for [`Action::Enrol`] of its claim. With another number the order has no effect.
     pub version: FencingToken,
     /// The change.
     pub action: Action,
@@ -110,6 +111,12 @@ pub enum Action {
     Resume,
     /// Ends the running instance with this failure, and with it all children.
     Fail(String),
+    /// As `Fail`, but the children keep their state. This and the following need `Feature::KeptState`.
+    FailKeepingState(String),
+    /// As `End`, with the cause that decides about the child's state.
+    Stop(Cause),
+    /// Removes a note that no child needs any more.
+    Forget,
 }
 
 impl Record {

@@ -23,7 +23,8 @@ pub(super) async fn mark(State(node): State<Node>, request: Request, next: Next)
     let is_probe = matches!(path, [Some("ready"), ..]);
     let reads_names = matches!(
         path,
-        [Some("registry" | "children" | "singletons" | "meta"), ..] | [Some("cluster"), Some("shards"), ..]
+        [Some("registry" | "children" | "singletons" | "meta"), ..]
+            | [Some("cluster"), Some("shards" | "child-states"), ..]
     );
     let reads_tables = reads_names
         || matches!(

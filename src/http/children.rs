@@ -136,6 +136,32 @@ async fn read_request(app: &AppState, body: Body) -> Result<StartRequest, ErrorR
     Ok(StartRequest { child, needs, args })
 }
 
+pub(super) async fn states(
+    State(app): State<AppState>,
+    uri: Uri,
+) -> Result<Json<shapes::ChildStates>, ErrorResponse> {
+    let (prefix, limit) = list_query(&uri)?;
+    let prefix = text_of(&prefix);
+    let mut kept = app.node.admin().kept_states();
+    let mut dropped = app.node.admin().dropped_states();
+
+    let mut more = false;
+    for states in [&mut kept, &mut dropped] {
+        states.retain(|state| state.name.starts_with(&prefix));
+        more |= states.len() > limit;
+        states.truncate(limit);
+    }
+    if kept.is_empty() && dropped.is_empty() {
+        knowledge::check_all_names(app.node.runtime())?;
+    }
+    Ok(Json(shapes::ChildStates { kept, dropped, more }))
+}
+
+pub(super) async fn dismiss_dropped(State(app): State<AppState>) -> Result<StatusCode, ErrorResponse> {
+    app.node.admin().dismiss_dropped_states().await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
 pub(super) async fn balance(State(app): State<AppState>) -> Json<ChildBalance> {
     Json(app.node.admin().child_balance())
 }

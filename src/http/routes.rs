@@ -74,6 +74,10 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
             get(shards::show).merge(put(shards::resize)).merge(delete(shards::remove)),
         )
         .route("/cluster/shards/{name}/purge", post(shards::purge))
+        .route("/cluster/shards/{name}/pause", post(shards::pause))
+        .route("/cluster/shards/{name}/resume", post(shards::resume))
+        .route("/cluster/child-states", get(children::states))
+        .route("/cluster/child-states/dropped", delete(children::dismiss_dropped))
         .route("/cluster/storage", get(storage::list))
         .route("/cluster/tree", get(actors::tree))
         .route("/cluster/views", get(health::views))

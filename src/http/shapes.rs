@@ -54,7 +54,8 @@ pub use format::{ClusterFormat, ClusterUpgraded};
 pub use losses::{LossReport, PartitionIds};
 pub use messages::UndeliveredMessages;
 pub use names::{
-    AllMeta, Child, Children, Meta, Moving, Registered, RegisteredWorker, Registry, StartChild, Workers,
+    AllMeta, Child, ChildStates, Children, Meta, Moving, Registered, RegisteredWorker, Registry, StartChild,
+    Workers,
 };
 pub use process::{LogLevel, Reloaded, SetLogLevel};
 pub use seeds::{Seeds, UnreachedSeed};

@@ -1,4 +1,4 @@
-//! `/cluster/shards`: lists, resizes and removes sets of shards. Applications may have `/shards` for routes of their own.
+//! `/cluster/shards`: lists, pauses, resizes and removes sets of shards. Applications may have `/shards` for routes of their own.
 
 use axum::Json;
 use axum::body::Body;
@@ -45,6 +45,14 @@ pub(super) async fn resize(
     let name = segment(&uri, 2)?;
     let Resize { count } = json_body::read_order(&app, body).await?.parse(r#"{"count":16}"#)?;
     Ok(Json(app.node.admin().resize(name, count).await?))
+}
+
+pub(super) async fn pause(State(app): State<AppState>, uri: Uri) -> Result<Json<ShardSet>, ErrorResponse> {
+    Ok(Json(app.node.admin().pause_shards(segment(&uri, 2)?).await?))
+}
+
+pub(super) async fn resume(State(app): State<AppState>, uri: Uri) -> Result<Json<ShardSet>, ErrorResponse> {
+    Ok(Json(app.node.admin().resume_shards(segment(&uri, 2)?).await?))
 }
 
 pub(super) async fn purge(

@@ -30,7 +30,8 @@ pub struct SavedState {
 
 impl<C> ChildContext<C> {
     /// Replaces the child's saved state, and waits until a majority of its replicas has it. Each later instance reads it with
-    /// [`Self::saved`], also after a crash. It is part of backups, and is deleted when the child has ended for good.
+    /// [`Self::saved`], also after a crash. It is part of backups, and is deleted when the child or its owner is terminated, or
+    /// ends and is not to restart.
     ///
     /// The value is stored with the names of its fields, in at most [`VALUE_LEN_MAX`] bytes. Fields that only another version
     /// of the program knows stay.

@@ -9,7 +9,7 @@ use tumen_core::names::Spec;
 use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
 use tumen_core::names::needs::{Needs, stored_placing};
 use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::restart_limit::RestartLimit;
+use tumen_core::names::restart_limit::{RestartLimit, stored_window};
 use tumen_core::names::tree::Rules;
 use tumen_core::supervision::Restart;
 
@@ -40,6 +40,7 @@ pub struct ChildSpec {
     needs: Needs,
     value: Bytes,
     rules: Rules,
+    keeps_state: bool,
 }
 
 impl Default for ChildSpec {
@@ -64,6 +65,7 @@ impl ChildSpec {
             needs: Needs::NONE,
             value: Bytes::new(),
             rules: Rules { escalates: false, all_for_one: false },
+            keeps_state: false,
         }
     }
 
@@ -163,11 +165,29 @@ impl ChildSpec {
     /// owner then fails, and all its children end. Without [`Self::restarts_max`] or [`Self::window`], this happens at the
     /// child's first failure.
     ///
+    /// The owner starts clean: **the saved state and schedules of its children are deleted**, and health names them. See
+    /// [`Self::escalate_keeping_state`].
+    ///
     /// ```
     /// let spec = tumen::ChildSpec::new().restarts_max(3).escalate();
     /// ```
     pub const fn escalate(mut self) -> Self {
         self.rules.escalates = true;
+        self
+    }
+
+    /// As [`Self::escalate`], but the owner's children keep their saved state and schedules, and continue with them when it starts
+    /// them again. This child also keeps them if a sibling escalates with a clean start. They are deleted when the owner is
+    /// terminated.
+    ///
+    /// A new child with this setting is refused while a member has a version before 0.1.9.
+    ///
+    /// ```
+    /// let spec = tumen::ChildSpec::new().restarts_max(3).escalate_keeping_state();
+    /// ```
+    pub const fn escalate_keeping_state(mut self) -> Self {
+        self.rules.escalates = true;
+        self.keeps_state = true;
         self
     }
 
@@ -191,13 +211,14 @@ impl ChildSpec {
 
     /// Returns the runtime's specification with a kind and its arguments, and the public value.
     pub(crate) fn of(self, kind: Kind, args: Bytes) -> Result<(Spec, Bytes)> {
-        let Self { restart, restarts_max, window, placing, needs, value, rules } = self;
+        let Self { restart, restarts_max, window, placing, needs, value, rules, keeps_state } = self;
         if rules != Rules::default() {
             return Err(Error::refused(
                 "`escalate` and `all_for_one` need an owner; nothing changed; start the child with `cx.start_child_with`",
             ));
         }
         let RestartLimit { restarts_max, window } = RestartLimit::stored(restarts_max, window);
+        let window = stored_window(window, keeps_state);
         let placing =
             placing.map_err(|why| Error::refused(format!("the child's placement is invalid: {why}")))?;
         let placing = stored_placing(needs, placing)

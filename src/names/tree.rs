@@ -30,7 +30,7 @@ impl<C> ChildContext<C> {
         self.start_child_with(name, args, ChildSpec::new())
     }
 
-    /// Like [`Self::start_child`], with a specification. See [`ChildSpec::all_for_one`] and [`ChildSpec::escalate`].
+    /// Like [`Self::start_child`], with a specification. See [`ChildSpec::all_for_one`] and [`ChildSpec::escalate_keeping_state`].
     ///
     /// # Errors
     /// As [`Self::start_child`].
@@ -112,6 +112,6 @@ pub(crate) fn tree_error(failure: TreeFailure) -> Error {
     match failure {
         TreeFailure::OlderNodes(older) => AskError::OlderNodes(older).into(),
         TreeFailure::Name(failure) => failure.into(),
-        TreeFailure::TooDeep | TreeFailure::OwnerEnds => Error::refused(failure),
+        TreeFailure::TooDeep | TreeFailure::OwnerEnds | TreeFailure::Clearing => Error::refused(failure),
     }
 }

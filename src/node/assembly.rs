@@ -14,6 +14,7 @@ use tumen_core::Kind;
 use super::application::NodeCell;
 use super::backup::Backups;
 use super::calls::WorkerClient;
+use super::child_states::report_dropped;
 use super::cluster_client::ClusterClient;
 use super::cluster_settings::ClusterSettings;
 use super::cluster_wide::ConfigClient;
@@ -187,6 +188,7 @@ fn start_tasks(node: &Node, singletons: Vec<Singleton>, listeners: Callbacks, ha
     task::spawn(stopping.clone().run_until_cancelled_owned(rollout));
     task::spawn(stopping.clone().run_until_cancelled_owned(singletons::report_undeclared(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(shards::keep_sets(node.clone())));
+    task::spawn(stopping.clone().run_until_cancelled_owned(report_dropped(node.clone())));
     for singleton in singletons {
         let keeping = singletons::keep_running(node.clone(), singleton);
         task::spawn(stopping.clone().run_until_cancelled_owned(keeping));

@@ -23,7 +23,8 @@ pub struct ChildCounts {
 
 impl Node {
     /// Terminates a child and waits until it has ended. Its saved state is deleted, and its name becomes free. A child that was
-    /// given up is no longer reported in health.
+    /// given up is no longer reported in health. For a name without a child, this deletes its
+    /// [kept state](crate::Admin::kept_states).
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -33,7 +34,7 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// There is no child with this name, or the directory of the name does not answer.
+    /// The name has neither a child nor a kept state, or the directory of the name does not answer.
     pub async fn terminate_child(&self, name: impl AsRef<[u8]>) -> Result<()> {
         let name = Name::new(name)?;
         self.names().terminate(&name, self.config().call_deadline).await.explained(self.runtime())

@@ -30,6 +30,7 @@ mod http_lookups;
 mod http_schemas;
 mod identities;
 mod indexes;
+mod kept_state;
 mod later_replies;
 mod lease_interfaces;
 mod locations;

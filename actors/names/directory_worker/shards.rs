@@ -48,10 +48,10 @@ impl Primary {
             Step::Add(name) => {
                 // A full directory gets the shard at a later order.
                 let changes = self.directory.validate_keep_running(&name, &record.spec, &Bytes::new(), from);
-                changes.iter().flatten().try_for_each(|change| self.commit(change))
+                self.commit_all(&changes.unwrap_or_default(), false)
             }
-            Step::Replace(name) => {
-                let changes = self.directory.replacement(&name, &record.spec, from);
+            Step::Replace(name, spec) => {
+                let changes = self.directory.replacement(&name, &spec, from);
                 changes.iter().flatten().try_for_each(|change| self.commit(change))
             }
         }

@@ -3,8 +3,10 @@
 use std::ops::Bound;
 
 use parking_lot::RwLock;
-use tumen_core::names::tree::{self, Entry, Forest, Record, Stage};
-use tumen_core::names::{Meta, Name};
+use tumen_core::names::ending::{Note, Register};
+use tumen_core::names::tree::{self, Entry, Forest, NoteEntry, Record, Stage};
+use tumen_core::names::{Meta, Name, directories, schedules};
+use tumen_core::sorting::SharedSort;
 
 use super::{NameEntry, NameTable, ShardState, Step};
 use crate::watch;
@@ -19,18 +21,18 @@ pub(super) struct TreeIndex {
 impl TreeIndex {
     /// Follows a step. The shard has its claims already, but not its metadata.
     pub(super) fn handle_step(&self, shard: &ShardState, step: &Step) {
-        if shard.tree_meta().next().is_none() && !step.meta.iter().any(|(key, _)| tree::is_key(key)) {
+        let is_indexed = |key| tree::is_key(key) || Register::of(key).is_some();
+        if shard.tree_meta().next().is_none() && !step.meta.iter().any(|(key, _)| is_indexed(key)) {
             return;
         }
         self.update(|forest| {
             for (key, _) in &step.meta {
                 // A step may change a key twice.
                 let last = step.meta.iter().rfind(|(other, _)| other == key).and_then(|(_, it)| it.as_ref());
-                if let Some(entry) = last.and_then(|meta| shard.tree_entry(key, meta)) {
-                    forest.insert(entry);
-                } else if let Some(former) = shard.meta.get(key).and_then(|it| Record::decode(key, &it.value))
-                {
-                    forest.remove(&former.name);
+                if let Some(meta) = last {
+                    shard.index(forest, key, meta);
+                } else if let Some(former) = shard.meta.get(key) {
+                    unindex(forest, key, former);
                 }
             }
             for (name, _) in &step.claims {
@@ -41,14 +43,11 @@ impl TreeIndex {
 
     /// Follows a replacement of the shard's contents, which readers of the forest see as one change.
     pub(super) fn replace<T>(&self, shard: &mut ShardState, replace: impl FnOnce(&mut ShardState) -> T) -> T {
-        let former = shard.tree_entries();
+        let former: Vec<_> = shard.tree_meta().map(|(key, meta)| (key.clone(), meta.clone())).collect();
         let result = replace(shard);
-        let present = shard.tree_entries();
         self.update(|forest| {
-            for entry in former {
-                forest.remove(&entry.record.name);
-            }
-            present.into_iter().for_each(|entry| forest.insert(entry));
+            former.iter().for_each(|(key, meta)| unindex(forest, key, meta));
+            shard.tree_meta().for_each(|(key, meta)| shard.index(forest, key, meta));
         });
         result
     }
@@ -62,19 +61,33 @@ impl TreeIndex {
     }
 }
 
+fn unindex(forest: &mut Forest, key: &Name, meta: &Meta) {
+    if let Some((register, note)) = Note::decode(key, &meta.value) {
+        forest.remove_note(register, &note.child);
+    } else if let Some(record) = Record::decode(key, &meta.value) {
+        forest.remove(&record.name);
+    }
+}
+
 impl ShardState {
     fn tree_meta(&self) -> impl Iterator<Item = (&Name, &Meta)> {
-        let from = (Bound::Included(tree::KEY_PREFIX.as_bytes()), Bound::Unbounded);
-        self.meta.range::<[u8], _>(from).take_while(|(key, _)| tree::is_key(key))
+        self.meta_under(tree::KEY_PREFIX).chain(self.meta_under(Register::Suspended.prefix()))
     }
 
-    fn tree_entries(&self) -> Vec<Entry> {
-        self.tree_meta().filter_map(|(key, meta)| self.tree_entry(key, meta)).collect()
+    fn meta_under(&self, prefix: &'static str) -> impl Iterator<Item = (&Name, &Meta)> {
+        let from = (Bound::Included(prefix.as_bytes()), Bound::Unbounded);
+        self.meta
+            .range::<[u8], _>(from)
+            .take_while(move |(key, _)| key.as_bytes().starts_with(prefix.as_bytes()))
     }
 
-    fn tree_entry(&self, key: &Name, meta: &Meta) -> Option<Entry> {
-        let record = Record::decode(key, &meta.value)?;
-        Some(Entry { stage: self.stage_of(&record.name), version: meta.number, record })
+    fn index(&self, forest: &mut Forest, key: &Name, meta: &Meta) {
+        let version = meta.number;
+        if let Some((register, note)) = Note::decode(key, &meta.value) {
+            forest.insert_note(register, NoteEntry { stage: self.stage_of(&note.child), version, note });
+        } else if let Some(record) = Record::decode(key, &meta.value) {
+            forest.insert(Entry { stage: self.stage_of(&record.name), version, record });
+        }
     }
 
     fn stage_of(&self, name: &Name) -> Stage {
@@ -96,6 +109,29 @@ impl NameTable {
     /// Returns the name of a child's owner.
     pub fn owner_of(&self, name: &Name) -> Option<Name> {
         Some(self.tree_entry(name)?.record.link?.owner)
+    }
+
+    /// Returns the notes of a register, sorted by the names of their children.
+    pub fn notes(&self, register: Register) -> Vec<Note> {
+        let mut notes = Vec::new();
+        for directory in directories() {
+            self.read(directory, |shard| {
+                let stored = shard.meta_under(register.prefix());
+                notes.extend(stored.filter_map(|(key, meta)| Some(Note::decode(key, &meta.value)?.1)));
+            });
+        }
+        notes.shared_sort_by(|one, other| one.child.cmp(&other.child));
+        notes
+    }
+
+    /// Returns whether a name has saved state or schedules.
+    pub fn has_state(&self, name: &Name) -> bool {
+        self.saved_state(name).is_some() || self.meta(&schedules::key_of(name)).is_some()
+    }
+
+    /// Returns whether a running or suspended child below an owner has saved state or schedules.
+    pub fn has_state_below(&self, owner: &Name) -> bool {
+        self.forest(|forest| forest.all_below(owner)).keys().any(|name| self.has_state(name))
     }
 
     pub(in crate::names) fn subscribe_unsettled(&self) -> watch::Receiver<()> {

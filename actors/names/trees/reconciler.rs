@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 use tumen_core::ids::PartitionId;
+use tumen_core::names::directories;
 use tumen_core::names::tree::{Action, Order, Plan};
 
 use super::{Trees, enrolment};
@@ -52,7 +53,12 @@ impl Trees {
             return;
         }
 
-        let current = self.catch_up(first.iter().flat_map(|plan| &plan.reads).copied().collect()).await;
+        let mut reads: BTreeSet<PartitionId> = first.iter().flat_map(|plan| &plan.reads).copied().collect();
+        // Any directory may have a child that needs the note. If one doesn't answer, that child only keeps its state.
+        if first.iter().flat_map(|plan| &plan.orders).any(|order| order.action == Action::Forget) {
+            reads.extend(directories());
+        }
+        let current = self.catch_up(reads).await;
         let planned: BTreeSet<Order> = first.into_iter().flat_map(|plan| plan.orders).collect();
         let mut orders = Vec::new();
         for plan in self.plan().into_iter().filter(|plan| plan.reads.is_subset(&current)) {
@@ -84,9 +90,15 @@ impl Trees {
     }
 
     fn plan(&self) -> Vec<Plan> {
+        // The records of a half-restored directory lack their claims.
+        if self.table.awaits_copy() {
+            return Vec::new();
+        }
+
         let led = self.link.agents.iter().map(|agent| *agent.key()).collect();
         let has_older_members = self.check_members().is_err();
-        let mut plans = self.table.forest(|forest| forest.plan(&led, has_older_members));
+        let all_keep_state = self.older_member().is_none();
+        let mut plans = self.table.forest(|forest| forest.plan(&led, has_older_members, all_keep_state));
         // An owner may be missing only until it is restored, or claimed again.
         let is_restoring = self.restore_pause.blocks_timers();
         let reclaims = &self.directories.reclaims;
@@ -107,7 +119,8 @@ impl Trees {
 
     /// A restored owner that has started no child yet has no record. It needs one to keep its restored children.
     fn enrolment_for(&self, plan: &Plan) -> Option<Order> {
-        let ends_restored = plan.is_restored && plan.orders.iter().any(|order| order.action == Action::End);
+        let ends_restored =
+            plan.is_restored && plan.orders.iter().any(|order| matches!(order.action, Action::Stop(_)));
         if !ends_restored {
             return None;
         }

@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use serde_json::value::RawValue;
 use tumen::config::Value;
 use tumen::http::shapes::{
-    AllMeta, Child, Children, Echoed, Meta, Moving, Registered, Registry, StartChild, Workers,
+    AllMeta, Child, ChildStates, Children, Echoed, Meta, Moving, Registered, Registry, StartChild, Workers,
 };
 use tumen_core::names::needs::Needs;
 use tumen_core::names::placement::PlacementStrategy;
@@ -16,6 +16,8 @@ use tumen_core::supervision::Restart;
 
 use super::client::{CliError, Client, CommonArgs, encoded};
 use super::output::{print_line, show, table};
+
+const STATES_PATH: &str = "/cluster/child-states";
 
 /// Options of the lists.
 #[derive(Debug, Args)]
@@ -106,7 +108,15 @@ pub(super) enum ChildrenCommand {
     /// --timeout.
     Start(Box<StartArgs>),
     /// Stop a child for good and wait until it has ended. For a child that was given up, remove its report from health.
+    ///
+    /// This deletes the saved state and the schedules of the child and of all children below it, also those that are only kept.
     Stop(NameArgs),
+    /// List the saved states and schedules that are kept for ended children, and those that an escalation has dropped.
+    ///
+    /// The next child with such a name continues with a kept state. `stop` deletes it.
+    States(ListArgs),
+    /// End the report of dropped states in health. This deletes no state.
+    Dismiss(CommonArgs),
     /// Move a child to another node.
     Move(NameArgs),
     /// Send text to a child of the kind echo and print its reply. The text `crash` makes it panic, and `stop` makes it end.
@@ -198,10 +208,10 @@ impl ChildrenArgs {
     pub(super) const fn common(&self) -> &CommonArgs {
         match &self.command {
             None => &self.list.common,
-            Some(ChildrenCommand::List(list)) => &list.common,
+            Some(ChildrenCommand::List(list) | ChildrenCommand::States(list)) => &list.common,
             Some(ChildrenCommand::Start(start)) => &start.common,
             Some(ChildrenCommand::Stop(one) | ChildrenCommand::Move(one)) => &one.common,
-            Some(ChildrenCommand::Echo { common, .. }) => common,
+            Some(ChildrenCommand::Echo { common, .. } | ChildrenCommand::Dismiss(common)) => common,
         }
     }
 }
@@ -306,6 +316,11 @@ pub(super) fn run_children(
             })?;
             Ok(())
         }
+        Some(ChildrenCommand::States(list)) => show(&client.get(&list.path(STATES_PATH))?, json, state_table),
+        Some(ChildrenCommand::Dismiss(_)) => {
+            client.delete(&format!("{STATES_PATH}/dropped"))?;
+            Ok(print_line(if json { r#"{"dismissed":true}"# } else { "the dropped states are dismissed" })?)
+        }
         Some(ChildrenCommand::Move(NameArgs { name, .. })) => {
             let path = format!("{}/move", name_path(root, name));
             show(&client.post(&path, &serde_json::json!({}))?, json, move_text)
@@ -314,6 +329,20 @@ pub(super) fn run_children(
             show(&client.post_text(&format!("{}/echo", name_path(root, name)), text)?, json, echo_text)
         }
     }
+}
+
+fn state_table(ChildStates { kept, dropped, more, .. }: &ChildStates) -> String {
+    let count = kept.len() + dropped.len();
+    if count == 0 {
+        return "no state is kept or dropped".to_owned();
+    }
+
+    let or_dash = |text: &Option<String>| text.as_deref().unwrap_or("-").to_owned();
+    let all = kept.iter().map(|it| ("kept", it)).chain(dropped.iter().map(|it| ("dropped", it)));
+    let rows = all.map(|(fate, it)| {
+        [it.name.clone(), or_dash(&it.kind), or_dash(&it.owner), fate.to_owned(), it.reason.clone()]
+    });
+    with_hint(table(["NAME", "KIND", "OWNER", "STATE", "REASON"], rows), count, *more)
 }
 
 /// An older node would ignore the fields for labels, and start the child on any node.

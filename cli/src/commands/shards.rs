@@ -1,4 +1,4 @@
-//! `tumen shards`: lists, resizes and removes sets of shards.
+//! `tumen shards`: lists, pauses, resizes and removes sets of shards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,7 +42,12 @@ enum ShardsCommand {
         /// Number of shards, up to 1,024. 0 pauses the set.
         count: u32,
     },
-    /// Delete the saved state and the schedules of the shards that a resize has removed, for good. In a paused set those are all.
+    /// End all shards of a set and the children that they own. The set keeps its count, saved state and schedules.
+    Pause(SetArgs),
+    /// Start a paused set with the count that it had, and wait until all its shards run.
+    Resume(SetArgs),
+    /// Delete the saved state and the schedules of the shards that a resize has removed and of their children, for good. In a
+    /// paused set those are all.
     Purge(DeleteArgs),
     /// Stop all shards of a set and delete it with their saved state, for good.
     ///
@@ -72,7 +77,12 @@ impl ShardsArgs {
         match &self.command {
             None => &self.common,
             Some(ShardsCommand::List(common)) => common,
-            Some(ShardsCommand::Show(set) | ShardsCommand::Resize { set, .. }) => &set.common,
+            Some(
+                ShardsCommand::Show(set)
+                | ShardsCommand::Pause(set)
+                | ShardsCommand::Resume(set)
+                | ShardsCommand::Resize { set, .. },
+            ) => &set.common,
             Some(ShardsCommand::Purge(args) | ShardsCommand::Remove(args)) => &args.set.common,
         }
     }
@@ -88,6 +98,8 @@ impl ShardsArgs {
                 let body = json!({ "count": count });
                 show(&client.waiting_at_least(CHANGE_WITHIN).put(&set.path(), &body)?, json, set_text)
             }
+            Some(ShardsCommand::Pause(set)) => change(client, set, "pause"),
+            Some(ShardsCommand::Resume(set)) => change(client, set, "resume"),
             Some(ShardsCommand::Purge(args)) => purge(client, args),
             Some(ShardsCommand::Remove(args)) => remove(client, args),
         }
@@ -100,10 +112,16 @@ impl SetArgs {
     }
 }
 
+fn change(client: &Client, set: &SetArgs, verb: &str) -> Result<(), CliError> {
+    let response =
+        client.waiting_at_least(CHANGE_WITHIN).post(&format!("{}/{verb}", set.path()), &json!({}))?;
+    show(&response, set.common.json, set_text)
+}
+
 fn purge(client: &Client, DeleteArgs { yes, set }: &DeleteArgs) -> Result<(), CliError> {
     if !yes {
         confirmation::require_terminal("--yes")?;
-        confirm(client, set, "the saved state of its removed shards")?;
+        confirm(client, set, "the saved state of its removed or paused shards, and of their children")?;
     }
 
     let response = client.post::<ShardsPurged>(&format!("{}/purge", set.path()), &json!({}))?;
@@ -143,11 +161,13 @@ fn sets_text(sets: &[ShardSet]) -> String {
 
     let mut lines =
         vec![table(["SET", "KIND", "COUNT", "DECLARED", "STATE", "NODES"], sets.iter().map(set_row))];
-    for ShardSet { name, waits_for, removed_with_state, .. } in sets {
+    for ShardSet { name, count, resumes_with, waits_for, removed_with_state, .. } in sets {
         if let Some(reason) = waits_for {
             lines.push(format!("{name} waits: {reason}"));
         }
-        if !removed_with_state.is_empty() {
+        if let Some(former @ 1..) = resumes_with {
+            lines.push(format!("{name} is paused and keeps its state; `tumen shards resume {name}` starts its {former} shards"));
+        } else if *count > 0 && !removed_with_state.is_empty() {
             lines.push(format!(
                 "{name} keeps the saved state of the removed shards {}; `tumen shards purge {name}` deletes it",
                 ranges(removed_with_state)

@@ -210,6 +210,7 @@ impl Feature {
             Self::IndexSamples => "index-samples",
             Self::CastRuns => "cast-runs",
             Self::Shards => "shards",
+            Self::KeptState => "kept-state",
         }
     }
 }

@@ -4,9 +4,10 @@ use std::ops::Bound;
 
 use super::validation::already_registered;
 use super::{Change, Directory, Refused};
+use crate::names::ending::{self, Cause, Note, Register};
 use crate::names::given_up::{self, GivenUp};
 use crate::names::tree::{self, Action, Order, Phase, Record, Stage};
-use crate::names::{Claim, Name, Reason};
+use crate::names::{Claim, FencingToken, Name, Reason};
 
 impl Directory {
     /// Returns the record of a child that is in a tree.
@@ -61,35 +62,62 @@ impl Directory {
         let key = tree::key_of(name);
         let is_current = self.meta(&key).is_some_and(|meta| meta.number == *version);
         if !is_current {
-            return Ok(Vec::new());
+            return Ok(self.validate_order_for_note(name, *version, action));
         }
         let Some(mut record) = record else { return Ok(Vec::new()) };
 
         let child = if record.phase.has_ended() { None } else { self.get(name).and_then(Claim::child) };
         let stage = Stage::of(child);
-        let mut stop = None;
+        let mut changes = Vec::new();
         match action {
-            Action::End if stage == Stage::Gone => {
-                let keys = [key, given_up::key_of(name)];
-                return Ok(keys.iter().filter_map(|key| self.validate_remove_meta(key).ok()).collect());
+            // A primary of an older version has given the name to another child.
+            Action::End | Action::Stop(_) if stage == Stage::Gone && self.get(name).is_some() => {
+                return Ok(self.leftovers(name));
             }
-            Action::End => return Ok(self.validate_terminate(name)?.into_iter().collect()),
+            Action::End => return Ok(ending::stop(self, name, Cause::Terminated)),
+            Action::Stop(cause) => return Ok(ending::stop(self, name, *cause)),
             Action::Bind(id) => record.link.iter_mut().for_each(|link| link.owner_id = *id),
             Action::Resume => record.phase = Phase::Active,
             Action::Hold => {
                 record.phase = Phase::Held;
-                stop = self.validate_move(name);
+                changes.extend(self.validate_move(name));
             }
-            Action::Fail(why) if stage == Stage::Running => {
+            Action::Fail(why) | Action::FailKeepingState(why) if stage == Stage::Running => {
                 // With another id it has no children. So they end, and their failure is passed up only once.
                 record.id = record.id.wrapping_add(1);
                 record.phase = Phase::Failing(why.clone());
-                stop = self.validate_move(name);
+                changes.extend(self.validate_move(name));
+                if matches!(action, Action::Fail(_)) {
+                    let note = Note { cause: Cause::Escalated, ..Note::of(self, name, Cause::Escalated) };
+                    changes.push(note.put(Register::Ended));
+                }
             }
-            Action::Fail(_) | Action::Enrol(_) => return Ok(Vec::new()),
+            Action::Fail(_) | Action::FailKeepingState(_) | Action::Enrol(_) | Action::Forget => {
+                return Ok(Vec::new());
+            }
         }
 
-        Ok([put(&record)].into_iter().chain(stop).collect())
+        Ok([put(&record)].into_iter().chain(changes).collect())
+    }
+
+    fn validate_order_for_note(&self, name: &Name, version: FencingToken, action: &Action) -> Vec<Change> {
+        let keys = [Register::Suspended, Register::Ended].map(|register| register.key_of(name));
+        let Some(key) = keys.into_iter().find(|key| self.meta(key).is_some_and(|it| it.number == version))
+        else {
+            return Vec::new();
+        };
+
+        match (action, Stage::of(self.get(name).and_then(Claim::child))) {
+            (Action::Stop(cause), Stage::Gone | Stage::Ending) => ending::stop(self, name, *cause),
+            (Action::Forget, _) => vec![Change::MetaRemoved { key, number: version }],
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the changes that take an ended child out of its tree, and out of those that were given up.
+    pub(in crate::names) fn leftovers(&self, name: &Name) -> Vec<Change> {
+        let keys = [tree::key_of(name), given_up::key_of(name)];
+        keys.iter().filter_map(|key| self.validate_remove_meta(key).ok()).collect()
     }
 
     /// Returns the change of a record that is logged together with `change`, before it. `is_own`: the primary has decided

@@ -5,16 +5,20 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{COUNT_MAX, INFIX, Record, index_in_key, is_key, key_of, name_of, set_of, shards_in};
+use super::{COUNT_MAX, Record, index_in_key, is_key, key_of, name_of, set_of, shards_in, state_prefixes};
+use crate::ids::Kind;
 use crate::names::directory::{Change, Refused};
+use crate::names::ending::{self, Cause};
 use crate::names::request::Request;
-use crate::names::{Child, Directory, Name, Reason, Spec, given_up, saved, schedules};
+use crate::names::{Child, Directory, Name, Reason, Spec, given_up};
 use crate::sorting::SharedSort;
 
 /// Approximate number of bytes after which one log entry takes no further shard.
 const ENTRY_LEN_MAX: usize = 512 << 10;
 /// Bytes that a shard takes in the log, apart from its arguments and its handed state.
 const SHARD_LEN: usize = 1024;
+/// A kind that no node can start.
+const PARKED: &str = "tumen.parked-shard";
 
 /// An order for a set. Each is idempotent, and is followed by the set's [next steps](next_steps).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +36,7 @@ pub enum Order {
     },
     /// An operator sets the number of shards.
     Resize(u32),
-    /// Deletes the saved state and the schedules of removed shards.
+    /// Deletes the saved state and the schedules of removed shards, and of the children below them.
     Purge,
     /// Deletes a set that has no shards, with all its records.
     Remove,
@@ -45,8 +49,8 @@ pub enum Step {
     Log(Change),
     /// Add the shard with this name.
     Add(Name),
-    /// Give the waiting shard with this name the record's specification.
-    Replace(Name),
+    /// Give the waiting shard with this name this specification.
+    Replace(Name, Arc<Spec>),
 }
 
 /// Returns the changes of an order. `awaits_upgrade` becomes that field of the record.
@@ -71,11 +75,11 @@ pub fn validate_order(
             // A command holds until a deploy changes the count.
             if record.declared != *count {
                 record.declared = *count;
-                record.wanted = *count;
+                record.want(*count);
             }
             record.spec = Arc::clone(spec);
         }
-        Order::Resize(count) => record.wanted = (*count).min(COUNT_MAX),
+        Order::Resize(count) => record.want((*count).min(COUNT_MAX)),
         Order::Purge => return Ok(purge(directory, &record)),
         Order::Remove if record.wanted == 0 && record.count == 0 => {
             let mut changes = purge(directory, &record);
@@ -144,12 +148,18 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
     };
     for (index, name, claim) in &shards {
         let Some(child) = claim.child() else { continue };
-        if *index >= next.count {
+        if next.awaits_upgrade && directory.tree_record(name).is_some() {
+            // The older member would delete the state of children without an owner. So the shard keeps its name, but can't run.
+            if child.spec.kind.as_str() != PARKED && has_room(child.handed.len()) {
+                let kind = Kind::new(PARKED).expect("a short name");
+                steps.push(Step::Replace(name.clone(), Arc::new(Spec { kind, ..Spec::clone(&child.spec) })));
+            }
+        } else if *index >= next.count {
             let released =
                 Change::Released { name: name.clone(), number: claim.number, reason: Reason::Normal };
             steps.push(Step::Log(released));
         } else if next.bars(*index, &child.spec) && has_room(child.handed.len()) {
-            steps.push(Step::Replace(name.clone()));
+            steps.push(Step::Replace(name.clone(), Arc::clone(&next.spec)));
         }
     }
 
@@ -171,29 +181,36 @@ fn new_record(directory: &Directory, set: &Name, spec: &Arc<Spec>, count: u32) -
     }
     let name = set.clone();
     let spec = Arc::clone(spec);
-    Ok(Record { name, spec, declared: count, wanted: count, count: 0, awaits_upgrade: false })
+    Ok(Record {
+        name,
+        spec,
+        declared: count,
+        wanted: count,
+        count: 0,
+        awaits_upgrade: false,
+        paused_from: None,
+    })
 }
 
 /// A restore is a resize to the count of the backup. The builders decide the arguments of an existing set.
 fn validate_restore(directory: &Directory, key: &Name, value: &[u8]) -> Result<Vec<Change>, Refused> {
-    let Record { name, spec, declared, wanted, .. } =
+    let Record { name, spec, declared, wanted, paused_from, .. } =
         Record::decode(key, value).ok_or_else(|| Refused::NotFound(key.clone()))?;
     let present = match Record::read(directory, &name) {
         Some(present) => present,
         None => new_record(directory, &name, &spec, declared)?,
     };
-    put(directory, &Record { declared, wanted, ..present })
+    put(directory, &Record { declared, wanted, paused_from, ..present })
 }
 
 fn purge(directory: &Directory, record: &Record) -> Vec<Change> {
-    let is_removed = |index| index >= record.count.max(record.wanted);
-    let mut changes = Vec::new();
-    for prefix in [saved::KEY_PREFIX, schedules::KEY_PREFIX] {
-        let prefix = format!("{prefix}{}{INFIX}", record.name);
-        let keys = directory.meta_under(&prefix).filter(|(key, _)| index_in_key(key).is_some_and(is_removed));
-        changes.extend(keys.map(|(key, meta)| Change::MetaRemoved { key: key.clone(), number: meta.number }));
+    let mut indexes = BTreeSet::new();
+    for prefix in state_prefixes(&record.name) {
+        indexes.extend(directory.meta_under(&prefix).filter_map(|(key, _)| index_in_key(key)));
     }
-    changes
+
+    let removed = indexes.range(record.count.max(record.wanted)..).map(|index| name_of(&record.name, *index));
+    removed.flat_map(|name| ending::end(directory, &name, Cause::Terminated)).collect()
 }
 
 fn put(directory: &Directory, record: &Record) -> Result<Vec<Change>, Refused> {

@@ -2,11 +2,16 @@
 //!
 //! Orders follow from the records alone, so any node can continue the work of one that died.
 
+mod notes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::notes::NoteEntry;
+use self::notes::Notes;
 use super::{Action, Order, Phase, Record};
 use crate::SortedMap;
 use crate::ids::PartitionId;
+use crate::names::ending::{Cause, Register};
 use crate::names::{Child, ChildStatus, FencingToken, Name, directory_of};
 
 /// Maximum number of orders in one plan. The next plan has the following ones.
@@ -69,7 +74,7 @@ impl Entry {
 }
 
 /// Orders for the children of one owner.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Plan {
     /// The owner, if the orders depend on its absence or bind children to it.
     pub missing_owner: Option<Name>,
@@ -104,6 +109,9 @@ pub struct Forest {
     unsettled: BTreeSet<FamilyId>,
     /// Records whose claims were released without them, as a primary of an older version does.
     strays: BTreeSet<Name>,
+    notes: Notes,
+    /// Suspended children without a state, and without children below them.
+    needless: BTreeSet<Name>,
 }
 
 impl Forest {
@@ -146,8 +154,25 @@ impl Forest {
         Some(entry)
     }
 
+    /// Adds or replaces a note.
+    pub fn insert_note(&mut self, register: Register, entry: NoteEntry) {
+        let name = entry.note.child.clone();
+        let owner = entry.note.owner.clone();
+        self.remove_note(register, &name);
+        self.notes.insert(register, entry);
+        owner.iter().chain([&name]).for_each(|name| self.review_note(name));
+    }
+
+    /// Removes a note.
+    pub fn remove_note(&mut self, register: Register, name: &Name) {
+        let owner = self.notes.remove(register, name);
+        owner.iter().chain([name]).for_each(|name| self.review_note(name));
+    }
+
     /// Follows a change of the claim under a name.
     pub fn set_stage(&mut self, name: &Name, stage: Stage) {
+        self.notes.set_stage(name, stage);
+        self.review_note(name);
         match self.entries.get_mut(name) {
             Some(entry) if entry.stage != Stage::Gone && stage != Stage::Gone => entry.stage = stage,
             Some(entry) => {
@@ -160,6 +185,8 @@ impl Forest {
 
     /// Updates [`Self::unsettled`] for the families below a child, and for its own.
     fn review(&mut self, name: &Name, own: Option<FamilyId>) {
+        own.iter().map(|id| &id.owner).chain([name]).for_each(|name| self.review_note(name));
+
         let ids: Vec<FamilyId> = self.families_of(name).map(|(id, _)| id.clone()).chain(own).collect();
         for id in ids {
             let family = self.families.get(&id);
@@ -169,6 +196,44 @@ impl Forest {
                 self.unsettled.remove(&id);
             }
         }
+    }
+
+    fn review_note(&mut self, name: &Name) {
+        let is_needless =
+            self.notes.suspended(name).is_some_and(|it| it.stage == Stage::Gone && !it.note.has_state)
+                && !self.entries.contains_key(name)
+                && self.families_of(name).next().is_none()
+                && self.notes.suspended_below(name).next().is_none();
+        if is_needless {
+            self.needless.insert(name.clone());
+        } else {
+            self.needless.remove(name);
+        }
+    }
+
+    /// Returns whether the end of an owner with this name has not reached all its children yet.
+    pub fn is_clearing(&self, owner: &Name) -> bool {
+        self.notes.ended().contains_key(owner)
+    }
+
+    /// Returns whether a child is suspended, or is about to be.
+    pub fn is_suspended(&self, name: &Name) -> bool {
+        self.notes.suspended(name).is_some()
+    }
+
+    /// Returns all names below an owner, also the suspended ones. Those that have a child come with its id.
+    pub fn all_below(&self, owner: &Name) -> SortedMap<Name, Option<u64>> {
+        let mut found = SortedMap::new();
+        let mut next = vec![owner];
+        while let Some(owner) = next.pop() {
+            let members = self.families_of(owner).flat_map(|(_, family)| family.members.values().flatten());
+            for name in members.chain(self.notes.suspended_below(owner).map(|it| &it.note.child)) {
+                if found.insert(name.clone(), self.get(name).map(|it| it.record.id)).is_none() {
+                    next.push(name);
+                }
+            }
+        }
+        found
     }
 
     /// Returns the child with this name, if it is in a tree.
@@ -201,30 +266,77 @@ impl Forest {
 
     /// True if no tree needs an order.
     pub fn is_settled(&self) -> bool {
-        self.unsettled.is_empty() && self.strays.is_empty()
+        self.unsettled.is_empty()
+            && self.strays.is_empty()
+            && self.needless.is_empty()
+            && self.notes.ended().is_empty()
     }
 
     /// Returns the orders that the primary of the directories `led` is to send. While `has_older_members`, some primaries
     /// may accept no orders, so siblings restart alone and failures are not passed up yet.
-    pub fn plan(&self, led: &BTreeSet<PartitionId>, has_older_members: bool) -> Vec<Plan> {
-        let strays = self.strays.iter().filter(|name| led.contains(&directory_of(name)));
-        let orders = strays.take(ORDERS_MAX).map(|name| self.entries[name].order(Action::End)).collect();
-        let mut plans =
-            vec![Plan { missing_owner: None, is_restored: false, reads: BTreeSet::new(), orders }];
+    ///
+    /// Unless `all_keep_state`, an owner may have been terminated without a note.
+    pub fn plan(
+        &self,
+        led: &BTreeSet<PartitionId>,
+        has_older_members: bool,
+        all_keep_state: bool,
+    ) -> Vec<Plan> {
+        let is_led = |name: &&Name| led.contains(&directory_of(name));
+        let strays = self.strays.iter().filter(is_led).take(ORDERS_MAX);
+        let orders = strays.map(|name| self.entries[name].order(Action::Stop(Cause::Suspended))).collect();
+        let mut plans = vec![Plan { orders, ..Plan::default() }];
+
         for id in &self.unsettled {
             plans.push(match self.owner(id) {
                 Some(owner) => self.plan_restarts(owner, &self.families[id], led, has_older_members),
-                None => self.plan_without_owner(id, led),
+                None if id.id.is_some() && self.is_clearing(&id.owner) => continue,
+                None => self.plan_without_owner(id, led, all_keep_state),
             });
         }
-        plans.retain(|plan| !plan.orders.is_empty());
+        plans.extend(self.notes.ended().values().map(|owner| self.plan_after_end(owner, led)));
+        for name in self.needless.iter().filter(is_led).take(ORDERS_MAX) {
+            let orders = self.notes.suspended(name).map(|it| it.order(Action::Forget)).into_iter().collect();
+            plans.push(Plan { missing_owner: Some(name.clone()), orders, ..Plan::default() });
+        }
+
+        // An older primary would delete what this escalation is to keep, so it waits.
+        plans.retain(|plan| match plan.orders.first() {
+            Some(order) => all_keep_state || !matches!(order.action, Action::FailKeepingState(_)),
+            None => false,
+        });
         plans
     }
 
-    fn plan_without_owner(&self, id: &FamilyId, led: &BTreeSet<PartitionId>) -> Plan {
+    /// Passes the cause of an owner's end to its children, and then forgets it.
+    fn plan_after_end(&self, owner: &NoteEntry, led: &BTreeSet<PartitionId>) -> Plan {
+        let name = &owner.note.child;
+        let cause = owner.note.cause;
+        let families = self.families_of(name).filter(|(id, _)| self.has_lost_owner(id));
+        let orphans = (families.flat_map(|(_, family)| family.members.values().flatten()))
+            .map(|name| &self.entries[name])
+            .filter(|entry| entry.stage != Stage::Ending)
+            .map(|entry| entry.order(Action::Stop(cause)));
+        let suspended = (self.notes.suspended_below(name))
+            .filter(|entry| !entry.note.outlasts(cause))
+            .map(|entry| entry.order(Action::Stop(cause)));
+
+        let mut stops = orphans.chain(suspended).peekable();
+        let forget = stops.peek().is_none().then(|| owner.order(Action::Forget));
+        let own = stops.chain(forget).filter(|order| led.contains(&directory_of(&order.name)));
+        Plan { reads: [directory_of(name)].into(), orders: own.take(ORDERS_MAX).collect(), ..Plan::default() }
+    }
+
+    fn plan_without_owner(&self, id: &FamilyId, led: &BTreeSet<PartitionId>, all_keep_state: bool) -> Plan {
         let is_restored = id.id.is_none();
-        let adopter = if is_restored { self.get(&id.owner) } else { None };
-        let action = adopter.map_or(Action::End, |owner| Action::Bind(Some(owner.record.id)));
+        let action = match self.get(&id.owner) {
+            Some(adopter) if is_restored => Action::Bind(Some(adopter.record.id)),
+            _ if all_keep_state || is_restored || self.is_suspended(&id.owner) => {
+                Action::Stop(Cause::Suspended)
+            }
+            Some(owner) if id.id == Some(owner.record.id.wrapping_sub(1)) => Action::Stop(Cause::Escalated),
+            _ => Action::End,
+        };
         let members = self.members_in(&self.families[id], led).filter(|entry| entry.stage != Stage::Ending);
         Plan {
             missing_owner: Some(id.owner.clone()),
@@ -245,12 +357,16 @@ impl Forest {
         let unsettled = || family.unsettled.iter().map(|name| &self.entries[name]);
         let own = || unsettled().filter(|entry| led.contains(&directory_of(&entry.record.name)));
         let escalated = own().find_map(|entry| match &entry.record.phase {
-            Phase::Escalated(why) if owner.stage == Stage::Running && !has_older_members => Some(why),
+            Phase::Escalated(why) if owner.stage == Stage::Running && !has_older_members => {
+                let keeps =
+                    self.notes.suspended(&entry.record.name).is_some_and(|it| it.note.outlasts_escalation);
+                Some(if keeps { Action::FailKeepingState(why.clone()) } else { Action::Fail(why.clone()) })
+            }
             _ => None,
         });
 
-        let orders = if let Some(why) = escalated {
-            vec![owner.order(Action::Fail(why.clone()))]
+        let orders = if let Some(failure) = escalated {
+            vec![owner.order(failure)]
         } else if !has_older_members && unsettled().any(|entry| entry.record.phase == Phase::Failed) {
             let takes_part = |entry: &&Entry| entry.exists() && entry.record.rules().all_for_one;
             let has_ended =

@@ -8,6 +8,7 @@ mod assignment_balanced;
 mod assignment_strategies;
 mod coordinator;
 mod names_storm;
+mod parked_shards;
 mod partitioner_hash;
 mod sessions;
 mod storms;

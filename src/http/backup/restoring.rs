@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::trees::WantedChild;
 use tumen_core::cluster::configuration::{ExpectedVersion, Json};
+use tumen_core::names::ending::Register;
 use tumen_core::names::records::is_internal;
 use tumen_core::names::restart_limit::is_same_child;
 use tumen_core::names::saved::{self, Saved};
@@ -225,6 +226,8 @@ async fn restore_meta(
         Some(found) if shards::is_key(&key) => compare_sets(&key, &found.value, &value),
         // A singleton of the new cluster has begun a wait of its own.
         Some(_) if schedules::is_key(&key) => PresentValue::Nothing,
+        // A note only describes a state.
+        Some(_) if Register::of(&key).is_some() => PresentValue::Nothing,
         Some(_) => PresentValue::Other,
     };
     let written = must_write(&present, existing);
@@ -289,8 +292,7 @@ async fn restore_child(
 
     let written = must_write(&present, existing);
     if written && matches!(present, PresentValue::Other) && node.name_client().child_info(&name).is_some() {
-        if has_same_owner() && node.names().is_upgraded() && node.names().table().saved_state(&name).is_some()
-        {
+        if has_same_owner() && node.names().is_upgraded() && node.names().table().has_state(&name) {
             node.names().respecify(&name, &spec, node.config().start_deadline).await?;
         } else {
             terminate_keeping_state(node, &name).await?;
@@ -315,13 +317,14 @@ async fn restore_child(
     }
 }
 
-/// The child's saved state is that of the backup already.
+/// The child's saved state and schedules are those of the backup already.
 async fn terminate_keeping_state(node: &Node, name: &Name) -> Result<()> {
-    let key = saved::key_of(name);
-    let restored = node.names().meta(&key);
+    let keys = [saved::key_of(name), schedules::key_of(name)];
+    let restored = keys.map(|key| Some((node.names().meta(&key)?.value, key)));
     node.terminate_child(name.as_bytes()).await?;
-    if let Some(restored) = restored {
-        node.names().put_meta(&key, restored.value, node.config().call_deadline).await?;
+    for record in restored {
+        let Some((value, key)) = record else { continue };
+        node.names().put_meta(&key, value, node.config().call_deadline).await?;
     }
     Ok(())
 }

@@ -54,6 +54,7 @@ const ADVICE = {
   actor_overloaded: "Send less to this actor, or make its handlers faster.",
   actor_fails_to_start: "Mend the cause. The start is tried again by itself, or at once by `tumen actors restart kind KIND`.",
   actor_given_up: "Mend the cause and run `tumen actors restart kind KIND`, or dismiss it with `tumen children stop NAME`.",
+  actor_state_dropped: "`tumen children states` lists the children. Restore a backup if you need their state, then run `tumen children dismiss`.",
   actor_undeclared: "Declare it again, or delete it and its saved state with `tumen singletons stop NAME`.",
   actor_lacks_kind: "Register the kind on that node, or drain the node.",
   actor_waits_for_node: "Start a node with these labels, or end the child with `tumen children stop NAME`.",

@@ -84,6 +84,18 @@ pub struct Children {
     pub more: bool,
 }
 
+/// Response to `GET /cluster/child-states?prefix=P&limit=N`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ChildStates {
+    /// See [`Admin::kept_states`](crate::Admin::kept_states).
+    pub kept: Vec<crate::names::ChildState>,
+    /// See [`Admin::dropped_states`](crate::Admin::dropped_states).
+    pub dropped: Vec<crate::names::ChildState>,
+    /// True if the limit has cut one of the lists.
+    pub more: bool,
+}
+
 /// Body of `POST /children` and `POST /singletons`. The response is the running [`Child`], with status 201, or 200 if it was
 /// running before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -283,8 +283,11 @@ impl Driver {
             progress.adjust(&**times, now);
         }
         // The schedules of other versions of the program stay while there is room, because a deploy moves the child back and forth.
-        if record.len() > SCHEDULES_MAX {
-            record.retain(|name, _| declared.contains_key(name));
+        while record.len() > SCHEDULES_MAX
+            && let Some(schedule) = record.keys().find(|name| !declared.contains_key(*name)).cloned()
+        {
+            tracing::warn!(name = %self.child, schedule, "schedule that no instance sets is forgotten, another needs its room");
+            record.remove(&schedule);
         }
     }
 

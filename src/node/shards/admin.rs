@@ -1,10 +1,10 @@
-//! Lists, resizes and removes sets.
+//! Lists, pauses, resizes and removes sets.
 
 use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
 use tumen_core::names::Name;
-use tumen_core::names::shards::{COUNT_MAX, Order};
+use tumen_core::names::shards::{COUNT_MAX, Order, name_of};
 
 use super::Sets;
 use super::keeper::FOLLOW_EVERY;
@@ -26,7 +26,8 @@ impl Admin<'_> {
     }
 
     /// Gives a set another number of shards, and waits until they run. All instances end in good order first, and messages wait
-    /// meanwhile. A count of 0 pauses the set. Saved state stays with its index, also that of removed shards.
+    /// meanwhile. A count of 0 [pauses](Self::pause_shards) the set. Saved state stays with its index, also that of removed
+    /// shards and of the children that they own.
     ///
     /// The count holds until a deploy changes the declared one. A shard's own call returns without waiting for the restart.
     ///
@@ -41,13 +42,45 @@ impl Admin<'_> {
     /// don't run within the start deadline, the cluster keeps trying.
     pub async fn resize(&self, set: impl AsRef<str>, count: u32) -> Result<ShardSet> {
         let set = Name::new(set.as_ref())?;
+        self.sets().check_keeps_state(&set, count)?;
         let resized = self.resize_set(&set, count).await;
         audit::record_program_call(self.node.name(), &format!("resize {set} to {count} shards"), &resized);
         resized
     }
 
-    /// Deletes the saved state and the schedules of the shards that a resize has removed. For a paused set, these are all
-    /// shards. Returns the indexes that had a state.
+    /// Ends all shards of a set and the children that they own, until [`Self::resume_shards`] or another count. The set keeps all
+    /// saved state and schedules, and remembers its count.
+    ///
+    /// ```no_run
+    /// # async fn f(node: tumen::Node) -> tumen::Result<()> {
+    /// node.admin().pause_shards("orders").await?;
+    /// node.admin().resume_shards("orders").await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Self::resize`].
+    pub async fn pause_shards(&self, set: impl AsRef<str>) -> Result<ShardSet> {
+        self.resize(set, 0).await
+    }
+
+    /// Gives a paused set the count that it had before, and waits until its shards run. Any other set keeps its count.
+    ///
+    /// # Errors
+    /// As [`Self::resize`], or the set has never had a shard.
+    pub async fn resume_shards(&self, set: impl AsRef<str>) -> Result<ShardSet> {
+        let set = set.as_ref();
+        let known = self.changeable(&Name::new(set)?).await?;
+        match known.record.resumes_with().unwrap_or(known.record.wanted) {
+            0 => {
+                Err(Error::invalid(format!("the set {set} has no former count; nothing changed; resize it")))
+            }
+            count => self.resize(set, count).await,
+        }
+    }
+
+    /// Deletes the saved state and the schedules of the shards that a resize has removed, and of the children that they owned. For
+    /// a paused set, these are all shards. Returns the indexes that had a state.
     ///
     /// # Errors
     /// There is no such set, it is resizing, or its directory does not answer.
@@ -59,7 +92,7 @@ impl Admin<'_> {
         }
 
         let indexes = self.sets().indexes_with_state(&set, known.record.wanted);
-        let purged = self.sets().send(&set, Order::Purge).await;
+        let purged = self.delete(&set, &indexes, Order::Purge).await;
         audit::record_program_call(self.node.name(), &format!("purge the removed shards of {set}"), &purged);
         purged.map(|()| indexes)
     }
@@ -78,7 +111,7 @@ impl Admin<'_> {
         }
 
         self.resize_set(&set, 0).await?;
-        let removed = self.sets().send(&set, Order::Remove).await;
+        let removed = self.delete(&set, &self.sets().indexes_with_state(&set, 0), Order::Remove).await;
         audit::record_program_call(self.node.name(), &format!("remove the set {set}"), &removed);
         removed?;
         match self.sets().get(&set) {
@@ -87,6 +120,30 @@ impl Admin<'_> {
             }
             None => Ok(()),
         }
+    }
+
+    /// Sends an order that deletes the state of these shards, and waits until that has reached the children below them.
+    async fn delete(&self, set: &Name, indexes: &[u32], order: Order) -> Result<()> {
+        let sets = self.sets();
+        let trees = self.node.names().trees();
+        let shards: Vec<Name> = indexes.iter().map(|index| name_of(set, *index)).collect();
+        if let Some(older) = trees.older_member()
+            && shards.iter().any(|shard| sets.table().has_state_below(shard))
+        {
+            return Err(Error::refused(format!(
+                "{older} can't delete the kept state of the children below {set}; nothing was deleted; upgrade it first"
+            )));
+        }
+
+        let below: Vec<_> =
+            sets.table().forest(|forest| shards.iter().map(|it| forest.all_below(it)).collect());
+        sets.send(set, order).await?;
+
+        let deadline = Instant::now() + self.node.config().call_deadline;
+        for children in below {
+            trees.wait_for_end(children, deadline).await;
+        }
+        Ok(())
     }
 
     async fn resize_set(&self, set: &Name, count: u32) -> Result<ShardSet> {

@@ -195,7 +195,9 @@ impl ShardClient {
 
         let record = &known.record;
         if record.wanted == 0 {
-            return Err(Absence::Halted("it is paused, because its count is 0".to_owned()));
+            return Err(Absence::Halted(
+                "it is paused, because its count is 0; `tumen shards resume` starts it again".to_owned(),
+            ));
         }
         if let Target::Index(index) = target
             && index >= record.wanted

@@ -119,6 +119,9 @@ impl<'a> Keeper<'a> {
             if is_same || is_restoring || !self.node.inquiries().declarations.all_agree_on(key).await {
                 return Ok(Progress::Complete);
             }
+            if record.declared != *count {
+                self.sets.check_keeps_state(name, *count)?;
+            }
             tracing::info!(set = %name, count, "set of shards restarts as all nodes declare it");
         }
 

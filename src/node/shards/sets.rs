@@ -10,7 +10,6 @@ use tumen_actors::node::Runtime;
 use tumen_core::SortedMap;
 use tumen_core::call_chain::child_label;
 use tumen_core::names::request::Request;
-use tumen_core::names::saved::Saved;
 use tumen_core::names::shards::{self, Order, Record};
 use tumen_core::names::{ChildStatus, Claim, Meta, Name, directory_of, given_up};
 use tumen_core::sorting::SharedSort;
@@ -156,6 +155,7 @@ impl Sets {
             kind: spec.kind.to_string(),
             count,
             declared,
+            resumes_with: known.as_ref().and_then(|known| known.record.resumes_with()),
             is_resizing: known.as_ref().is_some_and(|known| known.record.is_resizing()),
             waits_for: self.obstacle(set),
             shards: (0..count).map(|index| self.describe_shard(index, &name_of(index))).collect(),
@@ -180,19 +180,37 @@ impl Sets {
         ShardInfo { index, name: name.to_string(), node, status }
     }
 
-    /// Returns the indexes from `first` on that have a saved state, in order.
+    /// Returns the indexes from `first` on that have saved state or schedules, also in their children, in order.
     pub(super) fn indexes_with_state(&self, set: &Name, first: u32) -> Vec<u32> {
+        let table = self.table();
         let mut indexes = Vec::new();
-        for (key, meta) in self.table().select_meta(shards::saved_prefix(set).as_bytes(), usize::MAX) {
-            if let Some(index) = shards::index_in_key(&key)
-                && index >= first
-                && Saved::decode(&key, &meta.value).is_some_and(|saved| !saved.state.is_empty())
-            {
-                indexes.push(index);
-            }
+        for prefix in shards::state_prefixes(set) {
+            let records = table.select_meta(prefix.as_bytes(), usize::MAX);
+            indexes.extend(records.iter().filter_map(|(key, _)| shards::index_in_key(key)));
         }
+        indexes.retain(|index| *index >= first);
         indexes.shared_sort_by(Ord::cmp);
+        indexes.dedup();
+
+        indexes.retain(|index| {
+            let name = shards::name_of(set, *index);
+            table.has_state(&name) || table.has_state_below(&name)
+        });
         indexes
+    }
+
+    /// Refuses a count at which an older member would delete the state of the children that removed shards own.
+    pub(super) fn check_keeps_state(&self, set: &Name, count: u32) -> Result<()> {
+        if let Some(older) = self.runtime.names().trees().older_member()
+            && let Some(known) = self.get(set)
+            && known.names.iter().skip(count as usize).any(|name| self.table().has_state_below(name))
+        {
+            return Err(Error::refused(format!(
+                "the children that the shards of {set} own would lose their saved state; nothing changed; upgrade {older} to \
+                 tumen 0.1.9 first"
+            )));
+        }
+        Ok(())
     }
 
     /// Waits until this node has all that the directory of a set has logged.

@@ -158,13 +158,9 @@ fn declared_by_others(node: &Node) -> Vec<Name> {
 fn report(node: &Node, name: &Name) -> Option<Reported> {
     let child = node.name_client().child_info(name)?;
     let detail = if node.names().trees().has_saved_state_below(name) {
-        "it is kept, and can't be renamed, because the children that it owns would lose their saved state"
-            .to_owned()
+        "it is kept, and can't be renamed, because the children that it owns have saved state".to_owned()
     } else {
-        format!(
-            "it is kept; `tumen singletons stop {name}` deletes it with its schedules and saved state, and so does \
-             `renamed_singleton` if the new name runs already"
-        )
+        format!("it is kept; `tumen singletons stop {name}` deletes it with its schedules and saved state")
     };
     Some(node.runtime().lease_guard().overseer().report(
         actor_name(name, &child.spec),

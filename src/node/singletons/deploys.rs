@@ -132,6 +132,10 @@ impl<'a> Deploys<'a> {
         }
 
         for other in self.other_names() {
+            // This name runs already and inherits nothing, so an operator has to choose between the two states.
+            if self.has_child(&other) && self.table.saved_state(&other).is_some() {
+                continue;
+            }
             if !self.is_retired(&other) && self.may_retire(&other).await && !self.is_renamed() {
                 self.retire(&other, true).await?;
             }
@@ -192,9 +196,7 @@ impl<'a> Deploys<'a> {
     }
 
     fn is_retired(&self, other: &Name) -> bool {
-        let has_records =
-            self.table.saved_state(other).is_some() || self.table.meta(&schedules::key_of(other)).is_some();
-        self.is_former_name(other) && !self.has_child(other) && !has_records
+        self.is_former_name(other) && !self.has_child(other) && !self.table.has_state(other)
     }
 
     fn is_former_name(&self, name: &Name) -> bool {

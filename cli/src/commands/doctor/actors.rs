@@ -7,7 +7,7 @@ use tumen::supervision::Trouble;
 use super::Finding;
 use super::survey::Survey;
 
-const ADVICE: [(Trouble, &str); 10] = [
+const ADVICE: [(Trouble, &str); 11] = [
     (
         Trouble::Blocking,
         "Move blocking work to `spawn_blocking`. If the handler never returns, restart its node.",
@@ -37,6 +37,10 @@ const ADVICE: [(Trouble, &str); 10] = [
     (
         Trouble::WaitsForNode,
         "Start a node with these labels, or end the child with `tumen children stop NAME`.",
+    ),
+    (
+        Trouble::StateDropped,
+        "`tumen children states` lists the children. Restore a backup if you need their state, then run `tumen children dismiss`.",
     ),
     (Trouble::CrashesNode, "Deploy a fix. `tumen actors restart kind KIND` lets the code run again."),
 ];
