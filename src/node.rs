@@ -85,7 +85,6 @@ pub(crate) use application::{Application, NodeCell, OwnNode};
 pub(crate) use backup::Backups;
 pub(crate) use calls::{EncodedMessage, PreparedCall, ReplyBody, WorkerClient, read_named_reply, read_reply};
 pub(crate) use changed_methods::call_instead;
-pub use child_states::ChildState;
 pub(crate) use cluster_client::ClusterClient;
 pub(crate) use entity_records::EntityClient;
 pub(crate) use events::NotStored;
@@ -115,6 +114,7 @@ pub(crate) use self::server::Server;
 pub use self::{
     admin::Admin,
     calls::WithPosition,
+    child_states::ChildState,
     cluster_event::{
         ClusterEvent, EventKind, MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
     },

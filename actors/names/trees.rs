@@ -123,9 +123,16 @@ impl Trees {
                 // An instance that was replaced must not end the children of its successor.
                 self.directories.catch_up(directory_of(&owner.name), deadline).await?;
                 self.claim_of(owner).ok_or(TreeFailure::OwnerEnds)?;
-                if present.matches(&link) && self.keeps_records(wanted) {
+                if present.matches(&link)
+                    && (self.keeps_records(wanted) || self.member_that_drops(wanted).is_some())
+                {
                     self.children.respecify(name, &wanted.spec, deadline).await?;
                     break;
+                }
+                if present.owner_id == link.owner_id
+                    && let Some(older) = self.member_that_drops(wanted)
+                {
+                    return Err(TreeFailure::OlderNodes(vec![older]));
                 }
                 self.send(entry.order(self.replacement_for(wanted)), deadline).await?;
             } else if !self.table.forest(|forest| forest.is_orphan(name)) {
@@ -145,6 +152,14 @@ impl Trees {
         }
         let has_other_kind = self.table.claim(name).is_some_and(|claim| claim.kind() != Some(&spec.kind));
         Action::Stop(if has_other_kind { Cause::Replaced } else { Cause::Suspended })
+    }
+
+    /// Returns an older member, if the replacement of a child by the same kind would delete state because of it.
+    fn member_that_drops(&self, WantedChild { name, spec, .. }: &WantedChild) -> Option<NodeName> {
+        let older = self.older_member()?;
+        let has_same_kind = self.table.claim(name).is_some_and(|claim| claim.kind() == Some(&spec.kind));
+        let has_state = self.table.has_state(name) || self.table.has_state_below(name);
+        (has_same_kind && has_state && self.children.is_upgraded()).then_some(older)
     }
 
     /// Returns a member that would delete the state of children whose owner is suspended.
