@@ -10,8 +10,12 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: { name: fleet }
 rules:
-  # The first pod creates the Lease. Keep it out of your manifests, so that no deploy resets it.
-  - { apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [fleet], verbs: [get, create, update] }
+  # The pods create the Leases. Keep them out of your manifests, so that no deploy resets them.
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    # The record, and the parts of the copy of the children.
+    resourceNames: [fleet, fleet-copy-1, fleet-copy-2, fleet-copy-3, fleet-copy-4]
+    verbs: [get, create, update]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

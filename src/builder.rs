@@ -240,6 +240,7 @@ impl Builder {
         bootstrap_expect(u32) |n| n.show();
         arbiter_window(Duration) |time| time.show();
         arbiter_may_lose_data(bool) |is_allowed| is_allowed.show();
+        arbiter_copy(bool) |is_kept| is_kept.show();
         min_nodes(u32) |n| n.show();
         initial_format(u32) |n| n.show();
         create(CreatePolicy) |when| when.show();

@@ -331,6 +331,9 @@ settings_table! {
         /// Lets a takeover give up writes to entities and replicated state. Otherwise a cluster that can have such data waits
         /// for `tumen cluster recover`. The key-value store of `tumen node` is such data.
         plain arbiter_may_lose_data: bool = "false";
+        /// Keeps a copy of the children, saved state, schedules, metadata and configuration in the arbiter. Once all members
+        /// have `false`, they erase the copy, and without a data directory all of these end with the last node.
+        plain arbiter_copy: bool = "true";
     }
 }
 

@@ -34,6 +34,7 @@ pub(super) use self::takeover::release;
 use super::parts::NodeParts;
 use super::recovering;
 use super::settings::Settings;
+use crate::cluster::arbiter::CopyStore;
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
 use crate::opaque::Opaque;
 use crate::transport::Cookies;
@@ -54,6 +55,8 @@ pub(super) struct Arbitration {
     state: Mutex<State>,
     /// `None` for a caller, and if the arbiter keeps no copy of the children.
     keeper: Option<Keeper>,
+    /// The store of a copy that is turned off, until a task takes it.
+    unwanted_copy: Mutex<Option<CopyStore>>,
 }
 
 struct State {
@@ -110,10 +113,12 @@ impl Arbitration {
             admits_outsiders: false,
             peer_up_at: None,
         };
-        let copy_store = if settings.is_caller { None } else { arbiter.store.copy_store() };
+        let mut copy_store = if settings.is_caller { None } else { arbiter.store.copy_store() };
+        let unwanted_copy = if arbiter.keeps_copy { None } else { copy_store.take() };
         let keeper = copy_store.map(|store| Keeper::new(store, window));
         Some(Self {
             keeper,
+            unwanted_copy: unwanted_copy.into(),
             window,
             may_lose_data: arbiter.may_lose_data,
             cookies: arbiter.cookies.clone(),

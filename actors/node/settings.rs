@@ -46,6 +46,8 @@ pub struct ArbiterSettings {
     pub window: Duration,
     /// True if the node may give up entities and replicated state by itself.
     pub may_lose_data: bool,
+    /// False if the user has turned the copy of the children off.
+    pub keeps_copy: bool,
     /// The node's cookies. It takes over no record of a cluster that had none of them.
     pub cookies: Cookies,
 }

@@ -62,11 +62,13 @@ pub enum Feature {
     Shards,
     /// The node keeps the saved state of children whose owner is suspended.
     KeptState,
+    /// The node reads an arbiter's copy that is stored in parts.
+    CopyParts,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -94,6 +96,7 @@ impl Feature {
         Self::CastRuns,
         Self::Shards,
         Self::KeptState,
+        Self::CopyParts,
     ];
 }
 

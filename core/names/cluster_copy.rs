@@ -19,6 +19,7 @@ use crate::cluster::recovery::Lineage;
 use crate::cluster::reserved_keys::is_reserved;
 use crate::cluster::restore::Restore;
 use crate::ids::{ConfigVersion, LogPosition, PartitionId};
+use crate::time::UnixMillis;
 
 /// The content of the copy. This is stored data: it never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,6 +138,22 @@ impl ClusterCopy {
         is_valid.then_some(&*found.contents)
     }
 
+    /// Returns whether a copy with this `time` is from before the generation `ours`, as after a restore of the store.
+    ///
+    /// Clusters have no order, so the times decide between two of them: a cluster's claim and snapshots are later than all
+    /// records and snapshots of the one before.
+    pub fn precedes(
+        &self,
+        time: Option<UnixMillis>,
+        ours: Lineage,
+        snapshot_time: Option<UnixMillis>,
+    ) -> bool {
+        if self.holder.cluster == ours.cluster {
+            return self.holder.is_succeeded_by(&ours);
+        }
+        time < snapshot_time
+    }
+
     /// Returns whether the copy has more of a directory than a survivor of the generation `ours` that is at `position`.
     pub fn is_ahead_of(&self, ours: Lineage, directory: PartitionId, position: LogPosition) -> bool {
         if self.holder == ours {
@@ -166,10 +183,10 @@ impl ClusterCopy {
     }
 
     /// Returns what a cluster has lost that begins with this copy, after the record `former`.
-    pub const fn loss_after(&self, former: &Record) -> Option<Loss> {
+    pub fn loss_after(&self, former: &Record) -> Option<Loss> {
         if former.keeping.is_behind() {
             Some(Loss::CopyBehind)
-        } else if self.is_final {
+        } else if self.is_final && self.holder == former.holder {
             None
         } else {
             Some(Loss::LastChanges)

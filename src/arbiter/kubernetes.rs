@@ -1,4 +1,5 @@
-//! The record and the copy of the children as two annotations of a Kubernetes Lease, which a pod reaches with its service account.
+//! The record and the head of the copy as two annotations of a Kubernetes Lease, which a pod reaches with its service account.
+//! Each part of the copy has a Lease of its own, so that no renewal writes it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep_until};
+use tumen_actors::cluster::arbiter::PART_PLACES;
 use tumen_actors::task;
 use tumen_actors::transport::tls::read_certificates;
 use tumen_core::ClusterName;
@@ -30,6 +32,7 @@ mod tests;
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const ANNOTATION: &str = "tumen/record";
 const COPY_ANNOTATION: &str = "tumen/copy";
+const PART_ANNOTATION: &str = "tumen/part";
 const HOLDER: &str = "tumen";
 
 /// The longest copy in bytes. All annotations of an object have 256 KiB together, and the record must always fit.
@@ -86,8 +89,7 @@ impl Location for LeaseUrl {
         };
 
         let name = self.name.clone();
-        let url =
-            format!("https://{server}/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases/{name}");
+        let url = format!("https://{server}/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases/");
         let client = Client::new(name, url, self.credentials.clone(), window);
         client.new_agent(0)?;
         Ok(Arc::new(Lease::new(client)))
@@ -107,6 +109,7 @@ fn is_object_name(name: &str) -> bool {
 /// One annotation. The text is its own version, because a `resourceVersion` can repeat after a restore of etcd.
 struct Lease {
     client: Arc<Client>,
+    name: String,
     /// The Lease of the last answer, and its time. With it a swap is one request, and so bears a server that is twice as slow.
     last_read: Arc<Mutex<Option<(Instant, Json)>>>,
     annotation: &'static str,
@@ -149,14 +152,34 @@ impl Arbiter for Lease {
 
     fn copy_store(&self) -> Option<CopyStore> {
         let client = Arc::clone(&self.client);
-        let copy = Self { client, last_read: Arc::clone(&self.last_read), annotation: COPY_ANNOTATION };
-        Some(CopyStore::new(copy, COPY_LEN_MAX))
+        let copy = Self {
+            client,
+            name: self.name.clone(),
+            last_read: Arc::clone(&self.last_read),
+            annotation: COPY_ANNOTATION,
+        };
+        Some(CopyStore::new(copy, COPY_LEN_MAX).with_parts(|number| self.part(number)))
     }
 }
 
 impl Lease {
     fn new(client: Client) -> Self {
-        Self { client: Arc::new(client), last_read: Arc::default(), annotation: ANNOTATION }
+        Self {
+            name: client.name.clone(),
+            client: Arc::new(client),
+            last_read: Arc::default(),
+            annotation: ANNOTATION,
+        }
+    }
+
+    fn part(&self, number: usize) -> Self {
+        let name = self.client.part_name(number);
+        Self {
+            client: Arc::clone(&self.client),
+            name,
+            last_read: Arc::default(),
+            annotation: PART_ANNOTATION,
+        }
     }
 
     fn text_of<'a>(&self, lease: &'a Json) -> Option<&'a str> {
@@ -165,7 +188,7 @@ impl Lease {
 
     /// Returns the Lease, or an empty one without a version if there is none.
     async fn fetch(&self) -> Result<Json, String> {
-        let name = &self.client.name;
+        let name = &self.name;
         let (status, body) = self.request(None).await?;
         // A proxy's 404 proves nothing about the Lease.
         if status == StatusCode::NOT_FOUND && body["details"]["kind"] == "leases" {
@@ -174,7 +197,7 @@ impl Lease {
             );
         }
         if body["kind"] != "Lease" {
-            return Err(self.client.describe_refusal(status, &body));
+            return Err(self.client.describe_refusal(name, status, &body));
         }
 
         match body["spec"]["holderIdentity"].as_str() {
@@ -197,7 +220,7 @@ impl Lease {
             }
             StatusCode::CONFLICT => Ok(false),
             StatusCode::UNPROCESSABLE_ENTITY if lacks_version => Ok(false),
-            _ => Err(self.client.describe_refusal(status, &body)),
+            _ => Err(self.client.describe_refusal(&self.name, status, &body)),
         }
     }
 
@@ -214,7 +237,8 @@ impl Lease {
 
             let client = Arc::clone(&self.client);
             let lease = lease.cloned();
-            let sending = task::spawn_blocking_io(move || client.send(lease.as_ref()));
+            let name = self.name.clone();
+            let sending = task::spawn_blocking_io(move || client.send(&name, lease.as_ref()));
             let (status, body) = sending.await.map_err(|why| why.to_string())??;
             // After another status the server may have stored the Lease, and a repetition would pass for a conflict.
             if status != StatusCode::TOO_MANY_REQUESTS || self.client.pause().is_none() {
@@ -224,9 +248,11 @@ impl Lease {
     }
 }
 
-/// The blocking requests for one Lease.
+/// The blocking requests for the Leases of one cluster.
 struct Client {
+    /// Name of the record's Lease.
     name: String,
+    /// The URL of a Lease, up to its name.
     url: String,
     credentials: PathBuf,
     window: Duration,
@@ -257,12 +283,16 @@ impl Client {
         }
     }
 
+    fn part_name(&self, number: usize) -> String {
+        format!("{}-copy-{number}", self.name)
+    }
+
     fn pause(&self) -> Option<Pause> {
         self.pause.lock().clone().filter(|pause| pause.until > Instant::now())
     }
 
     /// Sends PUT with a Lease, and otherwise GET.
-    fn send(&self, lease: Option<&Json>) -> Result<(StatusCode, Json), String> {
+    fn send(&self, name: &str, lease: Option<&Json>) -> Result<(StatusCode, Json), String> {
         // The kubelet replaces the token before it expires.
         let token = read_line(&self.credentials.join("token")).map_err(|why| why.to_string())?;
         let bearer = format!("Bearer {token}");
@@ -274,11 +304,12 @@ impl Client {
             }
         };
 
+        let url = format!("{}{name}", self.url);
         let sent = match lease {
-            Some(lease) => agent.put(&self.url).header("authorization", bearer).send_json(lease),
-            None => agent.get(&self.url).header("authorization", bearer).call(),
+            Some(lease) => agent.put(&url).header("authorization", bearer).send_json(lease),
+            None => agent.get(&url).header("authorization", bearer).call(),
         };
-        let describe = |why: ureq::Error| format!("no answer from {}: {why}", self.url);
+        let describe = |why: ureq::Error| format!("no answer from {url}: {why}");
         let mut response = sent.map_err(describe)?;
         let body = response.body_mut().read_to_vec().map_err(describe)?;
         let body = serde_json::from_slice(&body).unwrap_or_default();
@@ -291,7 +322,7 @@ impl Client {
             && let Some(wait) = parse_retry_after(header.to_str().unwrap_or_default(), SystemTime::now())
         {
             let reason =
-                format!("{}; the node waits for its Retry-After", self.describe_refusal(status, &body));
+                format!("{}; the node waits for its Retry-After", self.describe_refusal(name, status, &body));
             *self.pause.lock() = Some(Pause { until: Instant::now() + wait, reason });
         }
         Ok((status, body))
@@ -310,14 +341,21 @@ impl Client {
         Ok(Agent::with_parts(config.build(), DefaultConnector::default(), resolver))
     }
 
-    fn describe_refusal(&self, status: StatusCode, body: &Json) -> String {
+    fn describe_refusal(&self, name: &str, status: StatusCode, body: &Json) -> String {
         let message = body["message"].as_str().unwrap_or("its body is not the expected Lease");
         let advice = match status {
             StatusCode::UNAUTHORIZED => "; check the token of the pod's service account",
+            StatusCode::FORBIDDEN if name != self.name => {
+                let names: Vec<_> = (1..=PART_PLACES).map(|number| self.part_name(number)).collect();
+                &format!(
+                    "; the pod's service account needs get, create and update for the Leases {}",
+                    names.join(", ")
+                )
+            }
             StatusCode::FORBIDDEN => "; the pod's service account needs get, create and update for it",
             _ => "",
         };
-        format!("the API server answered {status} for the Lease {}: {message}{advice}", self.name)
+        format!("the API server answered {status} for the Lease {name}: {message}{advice}")
     }
 }
 

@@ -1,15 +1,22 @@
-//! The record as a row of the table `tumen_arbiter`, and the copy of the children as another one.
+//! The record as a row of the table `tumen_arbiter`, and the copy of the children as further ones.
 //!
-//! Each call is one message and one implicit transaction. So it needs no session behind a pooler, and a node that freezes
-//! holds no lock.
+//! ```text
+//!  BEGIN ─ bind the values to settings of the transaction ─ the statement, which reads them, and COMMIT
+//! ```
+//!
+//! Each call is one transaction and one round trip, so it needs no session behind a pooler. Only its last message takes locks, so
+//! a node that freezes holds none. That message has no values, so the server logs none if it fails or is slow.
 
 use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join3;
 use parking_lot::Mutex;
 use tokio_postgres::error::SqlState;
+use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error, SimpleQueryMessage, SimpleQueryRow};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::ClusterName;
 
@@ -33,8 +40,22 @@ mod verifier;
 const CREATE_TABLE: &str =
     "CREATE TABLE IF NOT EXISTS tumen_arbiter (cluster text PRIMARY KEY, record text NOT NULL)";
 
+/// A standby refuses `READ WRITE`. A pooler may lead to one at any time, and its record may be old.
+///
 /// A server that waits for a lock doesn't notice that its client has left, so retries would use up its connections.
-const LIMIT_WAITING: &str = "SET LOCAL lock_timeout = '1s'";
+const BEGIN: &str = "BEGIN; SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE; SET LOCAL lock_timeout = '1s'; \
+                     SET LOCAL idle_in_transaction_session_timeout = '10s'";
+
+const BIND: &str = "SELECT set_config('tumen.key', $1, true) IS NULL, set_config('tumen.expected', $2, true) IS NULL, \
+                    set_config('tumen.text', $3, true) IS NULL";
+
+/// Outside its transaction the setting is empty, and must name no row.
+const KEY: &str = "nullif(current_setting('tumen.key'), '')";
+const EXPECTED: &str = "current_setting('tumen.expected')";
+const TEXT: &str = "current_setting('tumen.text')";
+
+/// Number of characters of a text of the copy that are its version.
+const START_LEN: usize = 64;
 
 /// A swap must survive a crash of the server, whatever the database's default is.
 const COMMIT_DURABLY: &str = "set_config('synchronous_commit', 'on', true)";
@@ -42,7 +63,7 @@ const COMMIT_DURABLY: &str = "set_config('synchronous_commit', 'on', true)";
 /// Follows the cluster's name in the key of the copy. No name contains a slash.
 const COPY_SUFFIX: &str = "/copy";
 
-/// The longest copy in bytes. Each change writes all of it, also to the server's log.
+/// The longest copy in bytes. A stop and a takeover write all of it.
 const COPY_LEN_MAX: usize = 8 << 20;
 
 impl Location for DatabaseUrl {
@@ -55,20 +76,41 @@ impl Location for DatabaseUrl {
     fn open(&self, cluster: &ClusterName, window: Duration) -> Result<Arc<dyn Arbiter>, OpenError> {
         self.variables.log();
         self.read_credentials()?;
-        Ok(Arc::new(Row::new(self.clone(), window, cluster.to_string(), None)))
+        let line = Line::new(self.clone(), window, Purpose::Record, Arc::default());
+        Ok(Arc::new(Row { line, key: cluster.to_string() }))
     }
 }
 
-/// One row, with a connection of its own. The text gives the version, because a counter would repeat after a restore.
+/// One row. The text gives the version, because a counter would repeat after a restore.
 struct Row {
+    line: Arc<Line>,
+    key: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Record,
+    Copy,
+}
+
+/// One connection after another. The copy has a line of its own, so that it delays no renewal.
+struct Line {
     url: DatabaseUrl,
     window: Duration,
+    purpose: Purpose,
     connector: tokio::sync::Mutex<Connector>,
-    key: String,
-    /// Number of characters that are the version. `None`: all.
-    version_len: Option<usize>,
-    /// The connection of the last call. A call that fails or is dropped closes its own.
-    idle: Mutex<Option<Connection>>,
+    /// The connection of the last call, with the `failover` of that time. A call that fails or is dropped closes its own.
+    idle: Mutex<Option<(Connection, CancellationToken)>>,
+    /// Cancelled and replaced when the record has needed a new connection. The copy's may then lead to a former primary.
+    failover: Arc<Mutex<CancellationToken>>,
+}
+
+/// The values of [`BIND`].
+#[derive(Clone, Copy, Default)]
+struct Values<'a> {
+    key: &'a str,
+    expected: &'a str,
+    text: &'a str,
 }
 
 struct Connection {
@@ -78,81 +120,142 @@ struct Connection {
 
 impl Arbiter for Row {
     fn read(&self) -> Answer<'_, Option<Record>> {
-        Box::pin(async move {
-            let cluster = quote(&self.key);
-            let statement = format!("SELECT record FROM tumen_arbiter WHERE cluster = {cluster}");
-            let Some(row) = self.run(&statement).await? else { return Ok(None) };
-            let version_len = self.version_len.unwrap_or(usize::MAX);
-            let version = |text: &str| text.chars().take(version_len).collect::<String>();
-            Ok(row.try_get("record")?.map(|text| Record::new(text, version(text))))
-        })
+        Box::pin(async { Ok(self.select("record").await?) })
+    }
+
+    fn read_start(&self) -> Answer<'_, Option<Record>> {
+        Box::pin(async { Ok(self.select(&self.version()).await?) })
     }
 
     fn compare_and_swap<'a>(&'a self, expected: Option<&'a str>, text: &'a str) -> Answer<'a, bool> {
-        let cluster = quote(&self.key);
-        let version =
-            self.version_len.map_or_else(|| "record".to_owned(), |len| format!("left(record, {len})"));
-        let text = quote(text);
-        let change = match expected.map(quote) {
-            Some(expected) => {
-                format!(
-                    "UPDATE tumen_arbiter SET record = {text} WHERE cluster = {cluster} AND {version} = {expected}"
-                )
-            }
+        let version = self.version();
+        let change = match expected {
+            Some(_) => format!(
+                "UPDATE tumen_arbiter SET record = {TEXT} WHERE cluster = {KEY} AND {version} = {EXPECTED}"
+            ),
             None => format!(
-                "INSERT INTO tumen_arbiter (cluster, record) VALUES ({cluster}, {text}) ON CONFLICT (cluster) DO NOTHING"
+                "INSERT INTO tumen_arbiter (cluster, record) VALUES ({KEY}, {TEXT}) ON CONFLICT (cluster) DO NOTHING"
             ),
         };
         let statement = format!("{change} RETURNING {COMMIT_DURABLY}");
-        Box::pin(async move { Ok(self.run(&statement).await?.is_some()) })
+        let values = Values { key: &self.key, expected: expected.unwrap_or_default(), text };
+        Box::pin(async move { Ok(self.line.run(&statement, values).await?.is_some()) })
     }
 
     fn copy_store(&self) -> Option<CopyStore> {
+        let Line { url, window, failover, .. } = &*self.line;
+        let line = Line::new(url.clone(), *window, Purpose::Copy, Arc::clone(failover));
+        let row = |key| Self { line: Arc::clone(&line), key };
         let key = format!("{}{COPY_SUFFIX}", self.key);
-        Some(CopyStore::new(Self::new(self.url.clone(), self.window, key, Some(64)), COPY_LEN_MAX))
+        Some(
+            CopyStore::new(row(key.clone()), COPY_LEN_MAX)
+                .with_parts(|number| row(format!("{key}/{number}"))),
+        )
     }
 }
 
 impl Row {
-    fn new(url: DatabaseUrl, window: Duration, key: String, version_len: Option<usize>) -> Self {
+    /// Returns the expression for the version.
+    fn version(&self) -> String {
+        match self.line.purpose {
+            Purpose::Record => "record".to_owned(),
+            Purpose::Copy => format!("left(record, {START_LEN})"),
+        }
+    }
+
+    async fn select(&self, expression: &str) -> Result<Option<Record>, String> {
+        let statement = format!("SELECT {expression} FROM tumen_arbiter WHERE cluster = {KEY}");
+        let values = Values { key: &self.key, ..Values::default() };
+        let Some(row) = self.line.run(&statement, values).await? else { return Ok(None) };
+
+        let text = row.try_get(0).map_err(|why| describe(&why))?;
+        let version_len = if self.line.purpose == Purpose::Copy { START_LEN } else { usize::MAX };
+        Ok(text.map(|text| Record::new(text, text.chars().take(version_len).collect::<String>())))
+    }
+}
+
+impl Line {
+    fn new(
+        url: DatabaseUrl,
+        window: Duration,
+        purpose: Purpose,
+        failover: Arc<Mutex<CancellationToken>>,
+    ) -> Arc<Self> {
         let connector = Connector::new(url.clone(), window).into();
-        Self { url, window, connector, key, version_len, idle: Mutex::new(None) }
+        Arc::new(Self { url, window, purpose, connector, idle: Mutex::new(None), failover })
     }
 
     /// Runs a statement, and returns its row once it has committed.
-    async fn run(&self, statement: &str) -> Result<Option<SimpleQueryRow>, String> {
+    async fn run(&self, statement: &str, values: Values<'_>) -> Result<Option<SimpleQueryRow>, String> {
         let idle = self.idle.lock().take();
-        let connection = match idle {
-            Some(connection) if !connection.client.is_closed() => connection,
-            Some(_) => self.connector.lock().await.connect(Start::AtLast).await?,
+        let start = match idle {
+            Some((connection, failover)) if !connection.client.is_closed() && !failover.is_cancelled() => {
+                return self.run_on(connection, failover, statement, values).await;
+            }
+            Some(_) => Start::AtLast,
             // The last call has failed. Its server may still accept connections, and fail again.
-            None => self.connector.lock().await.connect(Start::AfterLast).await?,
+            None => Start::AfterLast,
         };
 
-        let mut result = connection.query(statement).await;
-        // Only now, so that a role without the right to create tables can use one that exists.
-        if result.as_ref().is_err_and(|why| why.code() == Some(&SqlState::UNDEFINED_TABLE)) {
-            let created = connection.query(CREATE_TABLE).await;
-            // Another node may have created it at the same moment.
-            result = connection.query(statement).await;
-            if let (Err(why), Err(_)) = (&created, &result) {
-                return Err(format!("cannot create the table tumen_arbiter in Postgres: {}", describe(why)));
-            }
+        let connection = self.connector.lock().await.connect(start).await?;
+        if self.purpose == Purpose::Record {
+            std::mem::take(&mut *self.failover.lock()).cancel();
         }
+        let failover = self.failover.lock().clone();
+        self.run_on(connection, failover, statement, values).await
+    }
 
-        let row = result.map_err(|why| format!("Postgres: {}", describe(&why)))?;
-        *self.idle.lock() = Some(connection);
+    async fn run_on(
+        &self,
+        connection: Connection,
+        failover: CancellationToken,
+        statement: &str,
+        values: Values<'_>,
+    ) -> Result<Option<SimpleQueryRow>, String> {
+        let outcome = failover.run_until_cancelled(connection.query_table(statement, values)).await;
+        let row = outcome
+            .ok_or("Postgres: the request was given up, because the server may have failed over")??;
+        *self.idle.lock() = Some((connection, failover));
         Ok(row)
     }
 }
 
 impl Connection {
-    async fn query(&self, statement: &str) -> Result<Option<SimpleQueryRow>, Error> {
-        // A standby refuses `READ WRITE`. A pooler may lead to one at any time, and its record may be old.
-        let transaction = format!(
-            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE; {LIMIT_WAITING}; {statement}"
-        );
-        self.first_row(&transaction).await
+    async fn query_table(
+        &self,
+        statement: &str,
+        values: Values<'_>,
+    ) -> Result<Option<SimpleQueryRow>, String> {
+        let mut result = self.query(statement, values).await;
+        // Only now, so that a role without the right to create tables can use one that exists.
+        if result.as_ref().is_err_and(|why| why.code() == Some(&SqlState::UNDEFINED_TABLE)) {
+            let created = self.query(CREATE_TABLE, Values::default()).await;
+            // Another node may have created it at the same moment.
+            result = self.query(statement, values).await;
+            if let (Err(why), Err(_)) = (&created, &result) {
+                return Err(format!("cannot create the table tumen_arbiter in Postgres: {}", describe(why)));
+            }
+        }
+        result.map_err(|why| format!("Postgres: {}", describe(&why)))
+    }
+
+    async fn query(&self, statement: &str, values: Values<'_>) -> Result<Option<SimpleQueryRow>, Error> {
+        // The client sends each request at its first poll. A typed one prepares no statement, which a pooler might lose.
+        let (begun, bound, row) = join3(
+            self.client.batch_execute(BEGIN),
+            self.client.execute_typed(
+                BIND,
+                &[(&values.key, Type::TEXT), (&values.expected, Type::TEXT), (&values.text, Type::TEXT)],
+            ),
+            self.first_row(&format!("{statement}; COMMIT")),
+        )
+        .await;
+
+        let outcome = begun.and(bound).and(row);
+        if outcome.is_err() {
+            drop(self.client.batch_execute("ROLLBACK").await);
+        }
+        outcome
     }
 
     async fn first_row(&self, statements: &str) -> Result<Option<SimpleQueryRow>, Error> {
@@ -162,11 +265,6 @@ impl Connection {
             _ => None,
         }))
     }
-}
-
-/// Returns a literal of SQL, as `quote_literal` does. A message with several statements can't have parameters.
-fn quote(text: &str) -> String {
-    format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''"))
 }
 
 /// The client's error names only its kind, and has the reason as its source.

@@ -158,6 +158,7 @@ pub(super) fn settings(
             store,
             window: config.arbiter_window,
             may_lose_data: config.arbiter_may_lose_data,
+            keeps_copy: config.arbiter_copy,
             cookies,
         }),
         consistency: config.consistency,

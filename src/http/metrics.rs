@@ -245,6 +245,16 @@ fn put_node(page: &mut Page, node: &Node) {
         let length = Seconds(u64::try_from(lease.length.as_micros()).unwrap_or(u64::MAX));
         page.sample(&[("reason", lease.reason.code())], length);
     }
+
+    if let Some((len, age)) = runtime.arbiter_copy() {
+        page.gauge("tumen_arbiter_copy_bytes", "Size of the arbiter's copy of the children.", len as u64);
+        page.family(
+            "tumen_arbiter_copy_age_seconds",
+            Kind::Gauge,
+            "Time since the arbiter's copy last had all changes.",
+        );
+        page.sample(&[], Seconds(u64::try_from(age.as_micros()).unwrap_or(u64::MAX)));
+    }
 }
 
 fn put_cluster(page: &mut Page, node: &Node) {

@@ -86,6 +86,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/indexes", get(indexes::list))
         .route("/cluster/indexes/verify", post(indexes::verify))
         .route("/cluster/lease", get(settings::lease))
+        .route("/cluster/arbiter", get(settings::arbiter))
         .route("/cluster/messages", get(letters::backlog))
         .route("/cluster/messages/check", get(letters::check))
         .route("/cluster/messages/failing", get(letters::failing))

@@ -1,6 +1,6 @@
 //! `/cluster/settings`: the settings of the users' partitions on which the whole cluster agreed. `GET` returns them together
 //! with the different values with which the answering node was started. `PUT /cluster/settings/{name}` changes one while the
-//! cluster runs. `GET /cluster/lease` explains the lease in force.
+//! cluster runs. `GET /cluster/lease` explains the lease in force, and `GET /cluster/arbiter` checks the rights in the arbiter.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -106,6 +106,10 @@ pub(super) async fn lease(State(app): State<AppState>) -> Result<Json<shapes::Cl
         older_nodes: lease.older_nodes.iter().map(ToString::to_string).collect(),
         message: lease_message(&lease),
     }))
+}
+
+pub(super) async fn arbiter(State(app): State<AppState>) -> Json<shapes::ClusterArbiter> {
+    Json(shapes::ClusterArbiter { parts_refused: app.node.runtime().arbiter_parts_refusal().await })
 }
 
 fn lease_message(lease: &LeaseStatus) -> String {

@@ -59,7 +59,9 @@ pub use names::{
 };
 pub use process::{LogLevel, Reloaded, SetLogLevel};
 pub use seeds::{Seeds, UnreachedSeed};
-pub use settings::{ClusterLease, ClusterSetting, ClusterSettingChanged, ClusterSettings, SetClusterSetting};
+pub use settings::{
+    ClusterArbiter, ClusterLease, ClusterSetting, ClusterSettingChanged, ClusterSettings, SetClusterSetting,
+};
 pub use shards::{ShardSets, ShardsPurged};
 
 /// Response to `GET /ledger`: the results of all requests that partitions on the answering node have received since it

@@ -330,7 +330,7 @@ impl Node {
     /// the node cannot hand over everything by then.
     ///
     /// Before that, the node keeps serving for [`Config::stop_delay`](crate::config::Config) while it reports that it is not
-    /// ready.
+    /// ready. Afterwards [`Self::ended`] returns an error if the node could not store the arbiter's last copy.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -376,8 +376,16 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::Ended`] names the actor's failure. Other nodes take over the node's partitions after its lease has expired.
+    /// [`Error::System`]: the node was stopped, and could not store the last copy of the children in its arbiter.
     pub async fn ended(&self) -> Result<()> {
-        self.runtime().ended().await.map_or(Ok(()), |why| Err(Error::Ended(why)))
+        self.runtime().ended().await.map_or_else(|| self.stop_outcome(), |why| Err(Error::Ended(why)))
+    }
+
+    /// Returns an error if the stop may have lost what the arbiter was to keep.
+    pub(super) fn stop_outcome(&self) -> Result<()> {
+        let Some(why) = self.runtime().last_copy_failure() else { return Ok(()) };
+        let what = "the node has stopped without storing the last copy of the children, so their latest changes may be lost";
+        Err(Error::System { what, why: std::io::Error::other(why) })
     }
 }
 

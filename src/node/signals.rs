@@ -84,7 +84,7 @@ impl Node {
     /// the example `embedded` does.
     ///
     /// # Errors
-    /// The operating system does not permit waiting for signals, or the node ended by itself. See [`Node::ended`].
+    /// The operating system does not permit waiting for signals, the node ended by itself, or its stop has failed. See [`Node::ended`].
     pub async fn run_until_signal(&self) -> Result<()> {
         self.run(Signals::new()?).await
     }
@@ -108,7 +108,7 @@ impl Node {
         tracing::info!(node = %self.id(), "node stopping");
         let mut stopping = pin!(self.stop());
         tokio::select! {
-            () = &mut stopping => Ok(()),
+            () = &mut stopping => self.stop_outcome(),
             () = signals.stop() => {
                 tracing::warn!("process ended by a second signal before the node had stopped");
                 std::process::exit(130)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tumen_actors::cluster::arbiter::PART_PLACES;
 
 use crate::arbiter::{Answer, Arbiter, CopyStore, Record};
 
@@ -32,17 +33,26 @@ pub struct TestArbiter {
     store: Arc<Mutex<Store>>,
     /// Number of the node that uses this clone.
     node: Option<usize>,
-    /// True if this clone reads and swaps the copy.
-    is_for_copy: bool,
+    /// The text of the copy that this clone reads and swaps. `None`: it has the record.
+    place: Option<usize>,
 }
 
 #[derive(Debug, Default)]
 struct Store {
     text: Option<String>,
-    copy: Option<String>,
+    copy: [Option<String>; PART_PLACES + 1],
     is_down: bool,
     loses_answers: bool,
     cut_off: BTreeSet<usize>,
+}
+
+impl Store {
+    const fn text_at(&mut self, place: Option<usize>) -> &mut Option<String> {
+        match place {
+            Some(place) => &mut self.copy[place],
+            None => &mut self.text,
+        }
+    }
 }
 
 impl TestArbiter {
@@ -64,7 +74,7 @@ impl TestArbiter {
     /// Ends all faults.
     pub fn heal(&self) {
         let mut store = self.store.lock();
-        *store = Store { text: store.text.take(), copy: store.copy.take(), ..Store::default() };
+        *store = Store { text: store.text.take(), copy: std::mem::take(&mut store.copy), ..Store::default() };
     }
 
     /// Returns the text of the record.
@@ -77,14 +87,17 @@ impl TestArbiter {
         self.store.lock().text = text;
     }
 
-    /// Returns the text of the copy of the children. It changes with each write.
+    /// Returns the text of the copy of the children, with a further line for each part. It changes with each write.
     pub fn copy(&self) -> Option<String> {
-        self.store.lock().copy.clone()
+        let lines = self.store.lock().copy.clone().map(Option::unwrap_or_default).join("\n");
+        Some(lines.trim_end().to_owned()).filter(|text| !text.is_empty())
     }
 
     /// Replaces or deletes that copy. Without it and the record, the next cluster begins empty.
     pub fn set_copy(&self, text: Option<String>) {
-        self.store.lock().copy = text;
+        let text = text.unwrap_or_default();
+        let mut lines = text.lines();
+        self.store.lock().copy.fill_with(|| lines.next().filter(|it| !it.is_empty()).map(str::to_owned));
     }
 
     pub(super) fn has_outage(&self) -> bool {
@@ -107,7 +120,7 @@ impl TestArbiter {
 
     fn swap(&self, expected: Option<&str>, text: &str) -> Result<bool, &'static str> {
         let mut store = self.store.lock();
-        let stored = if self.is_for_copy { &mut store.copy } else { &mut store.text };
+        let stored = store.text_at(self.place);
         let is_expected = stored.as_deref() == expected;
         if is_expected {
             *stored = Some(text.to_owned());
@@ -120,7 +133,7 @@ impl Arbiter for TestArbiter {
     fn read(&self) -> Answer<'_, Option<Record>> {
         Box::pin(async {
             self.travel().await?;
-            let text = if self.is_for_copy { self.copy() } else { self.record() };
+            let text = self.store.lock().text_at(self.place).clone();
             let record = text.map(|text| Record::new(&text, &text));
             self.travel().await?;
             Ok(record)
@@ -137,6 +150,7 @@ impl Arbiter for TestArbiter {
     }
 
     fn copy_store(&self) -> Option<CopyStore> {
-        Some(CopyStore::new(Self { is_for_copy: true, ..self.clone() }, COPY_LEN_MAX))
+        let at = |place| Self { place: Some(place), ..self.clone() };
+        Some(CopyStore::new(at(0), COPY_LEN_MAX).with_parts(at))
     }
 }

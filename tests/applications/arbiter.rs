@@ -1,6 +1,7 @@
 //! Pods with an arbiter continue after any loss, and never run a singleton twice.
 
 mod application;
+mod copies;
 mod keeping;
 
 use std::time::UNIX_EPOCH;

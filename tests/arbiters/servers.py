@@ -63,6 +63,13 @@ def create_certificates():
         )
 
 
+def metric(address, name):
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(f"http://{address}/metrics", timeout=5) as response:
+        lines = response.read().decode().splitlines()
+    return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
+
+
 class Process:
     def __init__(self, name, words, variables=None):
         self.name = name
@@ -190,6 +197,11 @@ class Pod(Process):
                 return json.load(response)
         except urllib.error.HTTPError as error:
             raise OSError(error.read().decode()) from None
+
+    def doctor(self):
+        words = [Path(os.environ["TARGET_DIR"], "debug/tumen"), "doctor"]
+        variables = ENVIRONMENT | {"TUMEN_HTTP": f"http://{self.http}"}
+        return subprocess.run(words, env=variables, capture_output=True, text=True, timeout=60).stdout
 
     def wait_for_log(self, text):
         wait_for(f"{text!r} in the log of {self.name}", lambda: text in self.log.read_text())

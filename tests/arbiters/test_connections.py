@@ -218,6 +218,7 @@ class Failover(Case):
 
         pods = [start_pod(""), start_pod("?target_session_attrs=primary")]
         cluster = pods[0].get("/cluster")["id"]
+        wait_for("a copy", lambda: "copy=true" in primary.sql("TABLE tumen_arbiter"))
 
         primary.signal_all(signal.SIGSTOP)
         self.addCleanup(primary.signal_all, signal.SIGCONT)
@@ -227,6 +228,14 @@ class Failover(Case):
         record = standby.sql("TABLE tumen_arbiter")
         wait_for("a renewal", lambda: standby.sql("TABLE tumen_arbiter") != record)
         print(f"\n    the record was renewed {time.monotonic() - promoted:.1f} s after the promotion", end=" ")
+
+        copy = "SELECT record FROM tumen_arbiter WHERE cluster = 'shop/copy'"
+        before = standby.sql(copy)
+        wait_for("a change", lambda: pods[0].put("/meta/cursor", 1))
+        changed = time.monotonic()
+        wait_for("the next copy", lambda: standby.sql(copy) != before)
+        print(f"\n    the copy was written {time.monotonic() - changed:.1f} s after the next change", end=" ")
+        self.assertLess(time.monotonic() - changed, 5)
 
         # A new pod begins at the frozen host.
         pods.append(start_pod(""))

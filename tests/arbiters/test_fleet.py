@@ -1,12 +1,13 @@
 """Two pods whose singleton writes to a database, with each kind of arbiter. Times are printed, and not checked."""
 
 import json
+import random
 import signal
 import time
 import unittest
 from pathlib import Path
 
-from servers import FOLDER, ApiServer, Pod, Postgres, Process, create_certificates, wait_for
+from servers import FOLDER, ApiServer, Pod, Postgres, Process, create_certificates, metric, wait_for
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 WINDOW_SECONDS = 10
@@ -91,6 +92,41 @@ class Fleet:
         self.assertEqual(pod.get("/meta/cursor")["value"], 2)
         pod.wait_for_log("the last few seconds")
 
+    def test_the_copy_writes_bytes_as_the_changes_do(self):
+        pod = self.join()
+        values = self.fill(pod, self.KEYS)
+        # The copy begins anew, so that the changes above don't reach its largest part during the measurement.
+        self.delete_head()
+        wait_for("a copy in parts", lambda: (self.head() or "").startswith("tumen-copy=2"))
+        print(f"\n    the copy has {metric(pod.http, 'tumen_arbiter_copy_bytes'):.0f} bytes", end=" ")
+
+        def change():
+            key = random.choice(list(values))
+            values[key] = random.randbytes(8).hex() + values[key][16:]
+            pod.put(key, values[key])
+
+        self.assertLess(self.daily_gigabytes("no change", 20, lambda: None), 0.5)
+        self.assertLess(self.daily_gigabytes("one change a second", 60, change), 0.5)
+        time.sleep(3)
+        self.assert_restored_after_a_crash(values)
+
+    def test_a_deleted_copy_is_written_again(self):
+        values = self.fill(self.join(), 100)
+        for delete in self.delete_head, self.delete_parts:
+            delete()
+            time.sleep(WINDOW_SECONDS)
+            self.assertTrue(self.head())
+        self.assert_restored_after_a_crash(values)
+
+    def test_a_last_copy_that_fails_makes_the_stop_fail(self):
+        pod = self.join()
+        self.server.kill()
+        self.addCleanup(self.server.start)
+        pod.put("/meta/cursor", 1)
+        pod.kill(signal.SIGTERM)
+        self.assertEqual(pod.process.returncode, 1)
+        pod.wait_for_log("without storing the last copy")
+
     def test_the_singleton_pauses_while_the_arbiter_is_down(self):
         pod = self.join()
         self.join()
@@ -126,6 +162,29 @@ class Fleet:
         self.delete_record()
         self.wait_for_renewal()
         self.report("the deleted record was written again")
+
+    def fill(self, pod, count):
+        values = {f"/meta/key-{number}": random.randbytes(50).hex() for number in range(count)}
+        for key, value in values.items():
+            pod.put(key, value)
+        time.sleep(4)
+        return values
+
+    def assert_restored_after_a_crash(self, values):
+        for pod in self.running():
+            pod.kill()
+        pod = self.join()
+        self.assertEqual({key: pod.get(key)["value"] for key in values}, values)
+
+    def daily_gigabytes(self, load, seconds, step):
+        before = self.logged_bytes()
+        begun = time.monotonic()
+        for _ in range(seconds):
+            step()
+            time.sleep(1)
+        rate = (self.logged_bytes() - before) / (time.monotonic() - begun) * 86400 / 1e9
+        print(f"\n    the store logs {rate:.3f} GB a day with {load}", end=" ", flush=True)
+        return rate
 
     def start_pod(self, **variables):
         self.pods.append(Pod({"DATABASE_URL": self.database.url} | self.variables | variables))
@@ -167,6 +226,7 @@ class Fleet:
 
 
 class Row(Fleet, unittest.TestCase):
+    KEYS = 2000
     REVOKED = "password authentication failed"
     URL = "postgres://shop@127.0.0.1:5433/postgres?password_file=password&sslmode=verify-full&sslrootcert=ca.crt"
 
@@ -225,6 +285,18 @@ class Row(Fleet, unittest.TestCase):
         pod.wait_for_log("lock timeout")
         self.wait_for_renewal()
 
+    def logged_bytes(self):
+        return int(self.server.sql("SELECT pg_current_wal_insert_lsn() - '0/0'"))
+
+    def head(self):
+        return self.server.sql("SELECT record FROM tumen_arbiter WHERE cluster = 'shop/copy'")
+
+    def delete_head(self):
+        self.server.sql("DELETE FROM tumen_arbiter WHERE cluster = 'shop/copy'")
+
+    def delete_parts(self):
+        self.assertTrue(self.server.sql("DELETE FROM tumen_arbiter WHERE cluster LIKE 'shop/copy/_' RETURNING 1"))
+
     def record(self):
         exists = self.server.sql("SELECT to_regclass('tumen_arbiter')")
         return exists and self.server.sql("SELECT record FROM tumen_arbiter WHERE cluster = 'shop'")
@@ -244,6 +316,7 @@ class Row(Fleet, unittest.TestCase):
 
 
 class Lease(Fleet, unittest.TestCase):
+    KEYS = 1200
     REVOKED = "401 Unauthorized"
     MOUNTED = FOLDER / "run/secrets/kubernetes.io/serviceaccount"
 
@@ -299,6 +372,20 @@ class Lease(Fleet, unittest.TestCase):
         self.expect_refusal("needs get, create and update", "kubernetes://other")
         self.expect_refusal("needs get, create and update", "kubernetes://fleet?namespace=kube-system")
 
+    def test_a_role_for_one_lease_gets_the_whole_copy(self):
+        change = [{"op": "replace", "path": "/rules/0/resourceNames", "value": ["fleet"]}]
+        self.server.kubectl("patch role fleet --type json --patch", json.dumps(change))
+        self.addCleanup(self.server.kubectl, "apply --filename", DEPLOY / "fleet-arbiter.yaml")
+        pod = self.join()
+        values = self.fill(pod, 100)
+        self.wait_for_health()
+        self.assertIn("fleet-copy-1, fleet-copy-2, fleet-copy-3, fleet-copy-4", pod.doctor())
+        self.assert_restored_after_a_crash(values)
+
+        self.server.kubectl("apply --filename", DEPLOY / "fleet-arbiter.yaml")
+        wait_for("a small Lease", lambda: len(self.record()) < 2000)
+        self.assertNotIn("fleet-copy-1", self.running()[0].doctor())
+
     def test_a_wrong_certificate_is_refused_until_its_authority_is_mounted(self):
         (self.MOUNTED / "ca.crt").write_text((FOLDER / "other-ca.crt").read_text())
         self.start_pod().wait_for_log("UnknownIssuer")
@@ -324,6 +411,19 @@ class Lease(Fleet, unittest.TestCase):
             return sorted(pod["spec"].get("nodeName", "") for pod in pods if pod["status"].get("conditions"))
 
         wait_for(f"one pod on each of {hosts}", lambda: placement() == [""] * pending + hosts)
+
+    def logged_bytes(self):
+        return metric("127.0.0.1:2379", "etcd_disk_wal_write_bytes_total")
+
+    def head(self):
+        return json.loads(self.record()).get("tumen/copy")
+
+    def delete_head(self):
+        self.server.kubectl("annotate lease fleet tumen/copy-")
+
+    def delete_parts(self):
+        parts = [f"fleet-copy-{number}" for number in range(1, 5)]
+        self.assertTrue(self.server.kubectl("delete lease --ignore-not-found", *parts))
 
     def record(self):
         return self.server.kubectl("get lease fleet --ignore-not-found --output jsonpath={.metadata.annotations}")

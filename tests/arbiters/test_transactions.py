@@ -112,6 +112,23 @@ class Transactions(unittest.TestCase):
         wait_for("the thawed pod", lambda: self.other.get("/health/cluster")["status"] == "healthy")
         self.wait_for_writes("its former pod had rejoined")
 
+    def test_no_text_of_the_arbiter_reaches_the_log(self):
+        logging = "ALTER ROLE plain SET log_parameter_max_length_on_error = -1;"
+        self.start_pods(logging + "ALTER ROLE plain SET log_statement = 'mod';")
+        self.addCleanup(self.database.sql, "ALTER ROLE plain RESET ALL")
+        copy = "SELECT record FROM tumen_arbiter WHERE cluster = 'shop/copy'"
+        before = wait_for("a copy", lambda: self.database.sql(copy))
+
+        locker = Process("locker", ["psql", self.database.url, "--command", f"{copy} FOR UPDATE; SELECT pg_sleep(6)"])
+        time.sleep(1)
+        self.voter.put("/meta/password", "a secret")
+        locker.process.wait()
+        wait_for("the next copy", lambda: self.database.sql(copy) != before)
+
+        log = self.database.log.read_text()
+        self.assertTrue("due to lock timeout" in log)
+        self.assertEqual([start for start in ("tumen-copy=", "tumen=1") if start in log], [])
+
     def start_pods(self, statement=""):
         self.database.sql(TABLES + statement)
         # A role's settings apply to new connections.

@@ -9,15 +9,24 @@
 //! The node that renews the record also stores the copy. It has a task and a store of its own for that, so it delays no renewal.
 
 mod ending;
+mod patch;
+mod places;
 mod restoring;
+mod status;
 mod store;
+#[cfg(test)]
+mod tests;
+mod text;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tumen_core::Moment;
 use tumen_core::cluster::arbiter::{ArbiterConcern, CopyTrouble, Keeping, has_outsiders};
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::mark::Mark;
+use tumen_core::cluster::member::{NodeInfo, Status};
 use tumen_core::cluster::recovery::Lineage;
 use tumen_core::names::cluster_copy::ClusterCopy;
 use tumen_core::names::directories;
@@ -25,8 +34,9 @@ use tumen_core::names::era::Era;
 
 pub(in crate::node) use self::ending::store_last_copy;
 pub(super) use self::ending::store_late_changes;
+use self::places::{CopyFailure, Overwrite};
 pub(super) use self::restoring::{amend_claim, holds_back};
-use self::store::{CopyFailure, Store};
+use self::store::{Form, Store, Stored};
 use super::Arbitration;
 use crate::cluster::arbiter::CopyStore;
 use crate::node::parts::NodeParts;
@@ -37,13 +47,16 @@ use crate::{task, upkeep};
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The longest one, while the copy fits.
 const PAUSE_MAX: Duration = Duration::from_secs(4);
-/// Between those two, the pause keeps the writes below this many bytes a second.
+/// Between those two, the pause limits the encoding, and any writes of the whole copy, to this many bytes a second.
 const BYTES_PER_SECOND: u32 = 256 << 10;
 /// Pause after a copy that was too large.
 const PAUSE_IF_OUTGROWN: Duration = Duration::from_secs(10);
 
 /// Number of lost races in a row that are no trouble. The winner has stored a copy too, unless the store only reports conflicts.
 const OUTRUN_MAX: u32 = 3;
+
+/// Number of windows after a takeover for which the copy stays whole, so that a release that crashes at once can be rolled back.
+const WHOLE_FOR_WINDOWS: u32 = 2;
 
 /// A node's use of the arbiter's copy.
 pub(super) struct Keeper {
@@ -52,6 +65,18 @@ pub(super) struct Keeper {
     obstacle: Mutex<Option<CopyFailure>>,
     /// What this node had when its cluster ended.
     last: Mutex<Option<ClusterCopy>>,
+    /// Why that is not stored, if the node has no disk.
+    last_failure: Mutex<Option<CopyFailure>>,
+    /// `None` while another node writes the copy.
+    progress: Mutex<Option<Progress>>,
+}
+
+#[derive(Clone, Copy)]
+struct Progress {
+    /// Length of the stored copy as one text.
+    len: usize,
+    /// The last time at which it had all changes.
+    current_at: Moment,
 }
 
 /// How a node that stores the copy expects its cluster to go on.
@@ -68,15 +93,18 @@ enum Outlook {
 pub(super) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitration>) {
     parts.lifecycle.spawn_until_stopping(follow(Arc::clone(parts), Arc::clone(arbitration)));
     parts.lifecycle.spawn_until_stopping(restoring::follow(Arc::clone(parts), Arc::clone(arbitration)));
+    if let Some(user) = arbitration.unwanted_copy.lock().take() {
+        parts.lifecycle.spawn_until_stopping(erase(Arc::clone(parts), user, arbitration.window));
+    }
 }
 
-/// Stores a copy whenever something has changed.
+/// Stores a copy whenever something has changed, or the store has lost it.
 async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
     let Some(keeper) = &arbitration.keeper else { return };
     let mut own: Option<ClusterCopy> = None;
-    let mut is_stored = false;
+    let mut stored: Option<Stored> = None;
     let mut stored_at = parts.clock.now();
-    let mut went_back_at = None;
+    let mut checked_at = parts.clock.now();
     let mut pause = PAUSE_MIN;
     let mut outrun = 0;
     loop {
@@ -84,31 +112,48 @@ async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
         let Some(ours) = renewed_lineage(&parts) else {
             own = None;
             stored_at = parts.clock.now();
+            // During an outage no other node writes the copy, so its age keeps rising here.
+            if parts.runtime.lease_guard.is_open() {
+                *keeper.progress.lock() = None;
+            }
             continue;
         };
+
+        // The check also finds a dead connection before a change needs it.
+        if let Some(last) = &stored
+            && parts.clock.now().since(checked_at) >= arbitration.window / 4
+        {
+            checked_at = parts.clock.now();
+            if keeper.store.holds(last).await != Ok(true) {
+                stored = None;
+            }
+        }
 
         let former = own.take().filter(|it| it.holder == ours).unwrap_or_else(|| ClusterCopy::new(ours));
         let (current, has_changed) = refresh(&parts, former).await;
         let current = own.insert(current);
 
-        // A store that has lost the record may have lost the copy too.
-        let last_gone_back = arbitration.state.lock().went_back_at;
-        is_stored &= std::mem::replace(&mut went_back_at, last_gone_back) == last_gone_back;
         let keeping = arbitration.keeping();
-        is_stored &= !has_changed && keeping.has_copy && !keeping.is_behind();
-        if is_stored {
-            stored_at = parts.clock.now();
+        let form = keeper.form(&parts, &arbitration);
+        let is_current = !has_changed && keeping.has_copy && !keeping.is_behind();
+        stored = stored.filter(|it| is_current && it.has_form(form));
+        if let Some(stored) = &stored {
+            stored_at = keeper.note_current(&parts, stored);
             continue;
         }
 
+        keeper.progress.lock().get_or_insert(Progress { len: 0, current_at: stored_at });
         let outlook = if parts.lifecycle.is_stopping() { Outlook::Unknown } else { Outlook::Continues };
-        let outcome = keeper.store(&parts, current, outlook).await;
-        outrun = if outcome == Err(CopyFailure::Outrun) { outrun + 1 } else { 0 };
+        let mut outcome = keeper.store(&parts, &arbitration, current, outlook).await;
+        if outcome.is_err() && form == Form::Parts && !keeper.store.takes_parts() {
+            outcome = keeper.store(&parts, &arbitration, current, outlook).await;
+        }
+
+        outrun = if matches!(outcome, Err(CopyFailure::Outrun)) { outrun + 1 } else { 0 };
         match &outcome {
-            Ok(len) => {
-                is_stored = true;
-                stored_at = parts.clock.now();
-                let size = u32::try_from(*len).unwrap_or(u32::MAX);
+            Ok(stored) => {
+                stored_at = keeper.note_current(&parts, stored);
+                let size = u32::try_from(stored.header.len).unwrap_or(u32::MAX);
                 pause = (Duration::from_secs(1) * size / BYTES_PER_SECOND).clamp(PAUSE_MIN, PAUSE_MAX);
             }
             Err(CopyFailure::TooLarge { .. }) => pause = PAUSE_IF_OUTGROWN,
@@ -119,8 +164,27 @@ async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
             }
             Err(_) => {}
         }
-        is_stored &= arbitration.record_outcome(&parts, keeper, ours, &outcome).await;
+        if arbitration.record_outcome(&parts, keeper, ours, &outcome).await {
+            stored = outcome.ok();
+        }
     }
+}
+
+/// Empties the store once all members have the copy turned off. Nothing would restore that copy, and it may contain secrets.
+async fn erase(parts: Arc<Opaque<NodeParts>>, user: CopyStore, window: Duration) {
+    let store = Store::new(user, window);
+    loop {
+        upkeep::pause(window).await;
+        if is_turned_off(&parts) && store.erase(|| is_turned_off(&parts)).await.is_ok() {
+            return;
+        }
+    }
+}
+
+fn is_turned_off(parts: &NodeParts) -> bool {
+    let Some(snapshot) = parts.view.snapshots.newest() else { return false };
+    let mut serving = snapshot.servers().filter(|it| it.status.may_serve());
+    renewed_lineage(parts).is_some() && !serving.any(|it| it.info.shows(Mark::KeepsCopy))
 }
 
 /// Returns this node's generation, if the node serves in it and has lately renewed its record.
@@ -172,37 +236,74 @@ async fn refresh(parts: &NodeParts, mut copy: ClusterCopy) -> (ClusterCopy, bool
 
 impl Keeper {
     pub(super) fn new(user: CopyStore, window: Duration) -> Self {
-        Self { store: Store { user, within: window }, obstacle: Mutex::new(None), last: Mutex::new(None) }
+        Self {
+            store: Store::new(user, window),
+            obstacle: Mutex::new(None),
+            last: Mutex::new(None),
+            last_failure: Mutex::new(None),
+            progress: Mutex::new(None),
+        }
     }
 
-    /// Brings the stored copy up to `own`, and returns its length.
+    /// Notes that the stored copy has all changes, and returns the time.
+    fn note_current(&self, parts: &NodeParts, stored: &Stored) -> Moment {
+        let current_at = parts.clock.now();
+        *self.progress.lock() = Some(Progress { len: stored.header.len, current_at });
+        current_at
+    }
+
+    /// The copy is whole whenever an earlier release may be the next to read it.
+    fn form(&self, parts: &NodeParts, arbitration: &Arbitration) -> Form {
+        let is_older = |node: &NodeInfo| node.shows(Mark::KeepsCopy) && !node.has(Feature::CopyParts);
+        let snapshot = parts.view.snapshots.newest();
+        let has_older_peer = parts.members.sessions().up().iter().any(|it| is_older(&it.info))
+            || snapshot
+                .is_some_and(|it| it.servers().any(|it| it.status != Status::Away && is_older(&it.info)));
+
+        let since_adoption =
+            arbitration.state.lock().watch.known().and_then(|it| it.keeping.since_adoption(it.time));
+        let is_new = since_adoption.is_some_and(|time| time < arbitration.window * WHOLE_FOR_WINDOWS);
+        if has_older_peer || is_new || parts.lifecycle.is_stopping() || !self.store.takes_parts() {
+            return Form::Whole;
+        }
+        Form::Parts
+    }
+
+    /// Brings the stored copy up to `own`.
     async fn store(
         &self,
         parts: &NodeParts,
+        arbitration: &Arbitration,
         own: &ClusterCopy,
         outlook: Outlook,
-    ) -> Result<usize, CopyFailure> {
+    ) -> Result<Stored, CopyFailure> {
         if !own.is_complete() {
             return Err(CopyFailure::Incomplete);
         }
 
         let mut found = self.store.read().await?;
-        let (mut next, is_news) = match found.copy.take() {
+        let (mut next, is_news, reason) = match found.copy.take() {
             Some(mut stored) if stored.holder == own.holder => {
                 let is_news = stored.merge(own);
-                (stored, is_news)
+                (stored, is_news, Overwrite::Update)
             }
             // The permit is checked after the read. So that copy is no successor's, and a later one makes the swap fail.
-            _ if serves_in(parts, own.holder) => (own.clone(), true),
+            _ if serves_in(parts, own.holder) => (own.clone(), true, Overwrite::Replacement),
             _ => return Err(CopyFailure::Incomplete),
         };
 
         let was_final = next.is_final;
         next.is_final = outlook == Outlook::Ends || (outlook == Outlook::Unknown && was_final);
-        if !is_news && next.is_final == was_final {
-            return Ok(found.len);
+        let form = self.form(parts, arbitration);
+        if !is_news && next.is_final == was_final && found.stored.has_form(form) {
+            return Ok(found.stored);
         }
-        self.store.swap(&found, next).await
+
+        // The record's time rises from one cluster to the next, whatever the clocks say.
+        let record_time =
+            arbitration.state.lock().watch.known().filter(|it| it.holder == own.holder).map(|it| it.time);
+        let time = record_time.or(found.time()).unwrap_or_default();
+        self.store.replace(found, next, time, form, reason).await
     }
 
     /// Returns why the copy keeps this node from taking over.
@@ -228,7 +329,7 @@ impl Keeper {
             return None;
         }
 
-        let len_max = self.store.user.len_max;
+        let len_max = self.store.len_max;
         let advice = "keep fewer children or less in them, or use an arbiter with more room";
         Some(match keeping.trouble? {
             CopyTrouble::Large => (
@@ -267,15 +368,16 @@ impl Arbitration {
         parts: &NodeParts,
         keeper: &Keeper,
         ours: Lineage,
-        outcome: &Result<usize, CopyFailure>,
+        outcome: &Result<Stored, CopyFailure>,
     ) -> bool {
         let trouble = match outcome {
-            Ok(len) if *len > keeper.store.user.len_max / 4 * 3 => Some(CopyTrouble::Large),
+            Ok(stored) if stored.header.len > keeper.store.len_max / 4 * 3 => Some(CopyTrouble::Large),
             Ok(_) => None,
             Err(CopyFailure::TooLarge { .. }) => Some(CopyTrouble::Outgrown),
             Err(_) => Some(CopyTrouble::Failing),
         };
-        let after = |before: Keeping| Keeping { has_copy: before.has_copy || outcome.is_ok(), trouble };
+        let after =
+            |before: Keeping| Keeping { has_copy: before.has_copy || outcome.is_ok(), trouble, ..before };
         let before = self.keeping();
         if after(before) == before {
             return true;

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{Action, ArbiterConcern, Obstacle, is_data_at_risk};
+use tumen_core::cluster::arbiter::{Action, ArbiterConcern, Keeping, Loss, Obstacle, is_data_at_risk};
 use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::recovery::Lineage;
 
 use super::Arbitration;
 use super::store::Failure;
 use crate::node::parts::NodeParts;
+use crate::transport::tls::format_minute;
 
 /// Time for which health names a past event. No operator has to acknowledge it.
 const REPORTED_FOR: Duration = Duration::from_secs(600);
@@ -55,7 +56,7 @@ impl Arbitration {
             if let Some((loss, at)) = record.loss
                 && Duration::from_millis(record.time.0.saturating_sub(at.0)) < REPORTED_FOR
             {
-                add(ArbiterConcern::TakenOver, loss.to_string());
+                add(ArbiterConcern::TakenOver, describe_loss(loss, record.keeping));
             }
         }
         if let Some((concern, details)) =
@@ -99,4 +100,15 @@ impl Arbitration {
     pub(in crate::node) fn has_written(&self) -> bool {
         self.state.lock().watch.has_written()
     }
+}
+
+/// Names a loss with the time of the copy, which is old if the store was restored from a backup.
+pub(super) fn describe_loss(loss: Loss, keeping: Keeping) -> String {
+    if !matches!(loss, Loss::Partitions | Loss::Data)
+        && let Some(seconds) = keeping.found_time.map(|time| time.0 / 1000)
+        && let Some(minute) = format_minute(seconds)
+    {
+        return format!("{loss}; the arbiter's copy was from {minute}:{:02} UTC", seconds % 60);
+    }
+    loss.to_string()
 }

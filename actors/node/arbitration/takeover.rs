@@ -11,7 +11,7 @@ use tumen_core::cluster::recovery::{LEAP, Lineage};
 use tumen_core::ids::{PartitionId, Version};
 
 use super::store::Failure;
-use super::{Arbitration, Keeper, keeping, losses};
+use super::{Arbitration, Keeper, keeping, losses, reports};
 use crate::node::parts::NodeParts;
 use crate::node::recovering::{self, NotRecovered};
 use crate::node::{founding, raft_events};
@@ -68,6 +68,7 @@ impl Arbitration {
         let Some(founder) = &parts.admission.founder else { return Ok(()) };
         let (claim, configuration) = self.claim(parts, None, Claimant::Node).await?;
         if let Some((loss, _)) = claim.loss {
+            let loss = reports::describe_loss(loss, claim.keeping);
             tracing::warn!(%loss, "former cluster has ended with a loss");
         }
 

@@ -114,16 +114,21 @@ fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
 }
 
 fn format_time(seconds: u64) -> String {
+    format_minute(seconds).map_or_else(|| "a day after the year 9999".to_owned(), |it| format!("{it} UTC"))
+}
+
+/// Returns the date, hour and minute of a Unix time in UTC. `None`: it is after the year 9999.
+pub(crate) fn format_minute(seconds: u64) -> Option<String> {
     let mut day = seconds / DAY_SECONDS;
     let hour = seconds / 3600 % 24;
     let minute = seconds / 60 % 60;
     for ((year, month), days) in months() {
         if day < days {
-            return format!("{year}-{month:02}-{:02} {hour:02}:{minute:02} UTC", day + 1);
+            return Some(format!("{year}-{month:02}-{:02} {hour:02}:{minute:02}", day + 1));
         }
         day -= days;
     }
-    "a day after the year 9999".to_owned()
+    None
 }
 
 /// Each year and month from 1970 to 9999, with its number of days.

@@ -108,6 +108,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     }
     found.extend(messages::findings(client, unready.is_none() && lost.is_empty())?);
     found.extend(comparison::local_problems(&survey));
+    found.extend(arbiter::missing_rights(client)?);
     found.extend(violation_finding(&violations(client)?));
     found.extend(settings::differences(client)?.iter().map(|difference| setting_finding(difference)));
     if found.iter().any(|finding| finding.code == "disk_stalled") {

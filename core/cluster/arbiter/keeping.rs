@@ -1,5 +1,9 @@
 //! What the arbiter's record says about its [copy](crate::names::cluster_copy) of the cluster.
 
+use std::time::Duration;
+
+use crate::time::UnixMillis;
+
 /// What the record says about the copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Keeping {
@@ -7,6 +11,10 @@ pub struct Keeping {
     pub has_copy: bool,
     /// The trouble with the last attempt to store one.
     pub trouble: Option<CopyTrouble>,
+    /// The time of the copy that the last takeover has found.
+    pub found_time: Option<UnixMillis>,
+    /// The time of that takeover, if it has adopted the copy.
+    pub adopted_at: Option<UnixMillis>,
 }
 
 /// Why an operator has to look after the copy.
@@ -32,19 +40,30 @@ impl CopyTrouble {
 }
 
 impl Keeping {
-    /// Reads the values of the record's keys `copy` and `copy_trouble`.
-    pub(super) fn parse(copy: Option<&str>, trouble: Option<&str>) -> Self {
+    /// Reads the record's keys that begin with `copy`.
+    pub(super) fn parse<'a>(field: impl Fn(&str) -> Option<&'a str>) -> Self {
         let troubles = [CopyTrouble::Large, CopyTrouble::Outgrown, CopyTrouble::Failing];
+        let time = |key: &str| field(key)?.parse().ok().map(UnixMillis);
         Self {
-            has_copy: copy == Some("true"),
-            trouble: troubles.into_iter().find(|it| trouble == Some(it.name())),
+            has_copy: field("copy") == Some("true"),
+            trouble: troubles.into_iter().find(|it| field("copy_trouble") == Some(it.name())),
+            found_time: time("copy_found"),
+            adopted_at: time("copy_adopted"),
         }
     }
 
     /// Returns these keys, each after a space.
     pub(super) fn text(self) -> String {
-        let trouble = self.trouble.map(|it| format!(" copy_trouble={}", it.name()));
-        format!(" copy={}{}", self.has_copy, trouble.unwrap_or_default())
+        let mut text = format!(" copy={}", self.has_copy);
+        text.extend(self.trouble.map(|it| format!(" copy_trouble={}", it.name())));
+        text.extend(self.found_time.map(|time| format!(" copy_found={time}")));
+        text.extend(self.adopted_at.map(|time| format!(" copy_adopted={time}")));
+        text
+    }
+
+    /// Returns how long ago a takeover has adopted the copy, in a record with this time.
+    pub fn since_adoption(self, time: UnixMillis) -> Option<Duration> {
+        Some(Duration::from_millis(time.0.saturating_sub(self.adopted_at?.0)))
     }
 
     /// Returns whether the copy may lack more than the last few seconds.

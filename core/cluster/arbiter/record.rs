@@ -150,7 +150,7 @@ impl Record {
             term: Term(number("term")?),
             has_data: field("data")?.parse().ok()?,
             loss: loss.zip(number("loss_time").map(UnixMillis)),
-            keeping: Keeping::parse(field("copy"), field("copy_trouble")),
+            keeping: Keeping::parse(field),
             addresses: field("members")?
                 .split_terminator(',')
                 .take(ADDRESSES_MAX)

@@ -267,6 +267,11 @@ impl Watch {
         self.known.as_ref()
     }
 
+    /// The record as the store has it.
+    pub const fn stored(&self) -> Option<&Record> {
+        self.stored.as_ref()
+    }
+
     /// Returns whether the record is the one that the cluster renews.
     pub const fn sharing(&self) -> Sharing {
         self.proof.sharing()

@@ -211,6 +211,7 @@ impl Feature {
             Self::CastRuns => "cast-runs",
             Self::Shards => "shards",
             Self::KeptState => "kept-state",
+            Self::CopyParts => "copy-parts",
         }
     }
 }

@@ -47,6 +47,14 @@ pub struct ClusterSettingChanged {
     pub changed: bool,
 }
 
+/// Response to `GET /cluster/arbiter`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterArbiter {
+    /// The arbiter's error if it refuses this node the parts of the copy of the children. Otherwise `null`.
+    pub parts_refused: Option<String>,
+}
+
 /// Response to `GET /cluster/lease`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

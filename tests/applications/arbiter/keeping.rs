@@ -90,7 +90,7 @@ fn with_tallies(node: Builder) -> Builder {
 }
 
 /// Starts a pod after all have ended, and waits for its singleton.
-async fn start_again(cluster: &TestCluster) -> usize {
+pub(super) async fn start_again(cluster: &TestCluster) -> usize {
     let pod = cluster.add_node().await;
     replaced_within(cluster, trace("job").fence, 3 * WINDOW).await;
     cluster.settle().await;
@@ -102,7 +102,7 @@ async fn add(cluster: &TestCluster, name: &str) -> u64 {
 }
 
 /// Returns bytes that don't compress.
-fn noise(cluster: &TestCluster, len: usize) -> String {
+pub(super) fn noise(cluster: &TestCluster, len: usize) -> String {
     (0..len).map(|_| char::from(b'a' + cluster.random(26) as u8)).collect()
 }
 

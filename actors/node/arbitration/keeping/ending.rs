@@ -16,7 +16,8 @@ use tumen_core::cluster::recovery::Lineage;
 use tumen_core::names::cluster_copy::ClusterCopy;
 use tumen_core::names::directories;
 
-use super::store::CopyFailure;
+use super::places::CopyFailure;
+use super::store::Stored;
 use super::{Arbitration, Keeper, Outlook, refresh};
 use crate::names::StopStage;
 use crate::node::parts::NodeParts;
@@ -36,7 +37,8 @@ pub(in crate::node) async fn store_last_copy(parts: &NodeParts, deadline: Instan
     let Some(snapshot) = parts.view.snapshots.newest().filter(|it| !has_outsiders(it)) else { return };
     let ours = Lineage::from(&*snapshot);
 
-    let for_hooks = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
+    // Even a late node has to learn whether another one keeps running. Its stop then needs no copy.
+    let for_hooks = (deadline.saturating_duration_since(Instant::now()) * 3 / 4).max(ANSWER_WITHIN);
     let have_ended = match tokio::time::timeout(for_hooks, wait_for_hooks(parts)).await {
         Ok(false) => return,
         Ok(true) => true,
@@ -52,9 +54,10 @@ pub(in crate::node) async fn store_last_copy(parts: &NodeParts, deadline: Instan
     let deadline = deadline.max(Instant::now() + arbitration.window / 2);
     let has_all = have_ended && answers.iter().all(Result::is_ok);
     let outlook = if has_all { Outlook::Ends } else { Outlook::Unknown };
-    let outcome = store_until(parts, arbitration, keeper, &own, outlook, deadline).await;
+    let outcome = store_or_fail(parts, arbitration, keeper, &own, outlook, deadline).await;
     match &outcome {
-        Ok(len) => {
+        Ok(stored) => {
+            let len = stored.header.len;
             tracing::info!(children = own.child_count(), len, "copy of the children stored in the arbiter");
         }
         // The cluster has continued without this node, or has not finished its restore.
@@ -73,7 +76,7 @@ pub(in crate::node::arbitration) async fn store_late_changes(parts: &NodeParts, 
     let (own, has_changed) = refresh(parts, last).await;
     let deadline = Instant::now() + arbitration.window;
     if has_changed
-        && let Err(why) = store_until(parts, arbitration, keeper, &own, Outlook::Unknown, deadline).await
+        && let Err(why) = store_or_fail(parts, arbitration, keeper, &own, Outlook::Unknown, deadline).await
     {
         tracing::warn!(%why, "changes during the stop not stored in the arbiter, they may be lost");
     }
@@ -106,6 +109,27 @@ async fn wait_for_hooks(parts: &NodeParts) -> bool {
     }
 }
 
+/// Stores the copy, or makes the stop fail.
+async fn store_or_fail(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    keeper: &Keeper,
+    own: &ClusterCopy,
+    outlook: Outlook,
+    deadline: Instant,
+) -> Result<Stored, CopyFailure> {
+    let storing = store_until(parts, arbitration, keeper, own, outlook, deadline);
+    if !parts.identity.info.shows(Mark::InMemory) {
+        return storing.await;
+    }
+
+    // The stop may drop this future at its deadline.
+    *keeper.last_failure.lock() = Some(CopyFailure::Timeout(parts.lifecycle.stop_within));
+    let outcome = storing.await;
+    *keeper.last_failure.lock() = outcome.clone().err().filter(|why| *why != CopyFailure::Incomplete);
+    outcome
+}
+
 /// Repeats the attempt for a window at most, while that can help.
 async fn store_until(
     parts: &NodeParts,
@@ -114,14 +138,14 @@ async fn store_until(
     own: &ClusterCopy,
     outlook: Outlook,
     deadline: Instant,
-) -> Result<usize, CopyFailure> {
+) -> Result<Stored, CopyFailure> {
     let begun = Instant::now();
     let deadline = deadline.min(begun + arbitration.window);
     loop {
-        let outcome = timeout_at(deadline, keeper.store(parts, own, outlook)).await;
+        let outcome = timeout_at(deadline, keeper.store(parts, arbitration, own, outlook)).await;
         let outcome = outcome.map_err(|_| CopyFailure::Timeout(begun.elapsed()))?;
         let pause = match outcome {
-            Err(CopyFailure::Outrun) => ASK_EVERY,
+            Err(CopyFailure::Outrun | CopyFailure::Timeout(_)) => ASK_EVERY,
             Err(CopyFailure::Store(_)) => arbitration.retry_delay(),
             _ => return outcome,
         };

@@ -17,7 +17,8 @@ use tumen_core::names::directories;
 use tumen_core::names::kept::Contents;
 use tumen_core::names::request::Request;
 
-use super::store::{CopyFailure, Found};
+use super::places::{CopyFailure, Overwrite};
+use super::store::{Form, Found};
 use super::{Arbitration, Keeper, refresh};
 use crate::node::parts::NodeParts;
 use crate::node::recovering::NotRecovered;
@@ -45,10 +46,19 @@ impl Arbitration {
             return Ok(None);
         }
 
-        let found = keeper.store.read().await.map_err(|why| keeper.hold_up(why))?;
+        let mut found = keeper.store.read().await.map_err(|why| keeper.hold_up(why))?;
         let is_needed = has_copy && ours.is_none() && !self.state.lock().is_ordered_to_found;
-        if is_needed && found.len > 0 && found.copy.is_none() {
+        if is_needed && found.exists() && found.copy.is_none() {
             return Err(keeper.hold_up(CopyFailure::Unreadable));
+        }
+
+        // Earlier releases wrote no time. Their copy is as old as the record beside it, if they kept it up.
+        if let Some(record) = self.state.lock().watch.stored()
+            && found.copy.as_ref().is_some_and(|it| it.holder == record.holder)
+            && record.keeping.has_copy
+            && !record.keeping.is_behind()
+        {
+            found.stored.header.time.get_or_insert(record.time);
         }
         Ok(Some(found))
     }
@@ -69,8 +79,7 @@ impl Arbitration {
             return Ok(None);
         }
 
-        let former =
-            keeper.adopt(parts, ours, claim.holder, found).await.map_err(|why| keeper.hold_up(why))?;
+        let former = keeper.adopt(parts, ours, claim, found).await.map_err(|why| keeper.hold_up(why))?;
         let Some(ours) = ours else {
             tracing::info!(children = former.child_count(), "restoring the arbiter's copy of the children");
             return Ok(former.configuration_after(None, &Configuration::default()));
@@ -110,13 +119,15 @@ pub(in crate::node::arbitration) fn amend_claim(
     if copy.is_none() {
         claim.keeping = Keeping::default();
     }
+    claim.keeping.found_time = found.and_then(Found::time);
+    claim.keeping.adopted_at = copy.map(|_| claim.time);
 
     if is_founder {
         let loss = match (copy, former) {
             (Some(copy), Some(former)) => {
                 copy.loss_after(former).or(former.loses_data_to(&claim).then_some(Loss::Data))
             }
-            _ if found.is_some_and(|it| it.len > 0) => Some(Loss::CopyUnused),
+            _ if found.is_some_and(Found::exists) => Some(Loss::CopyUnused),
             (_, Some(_)) => Some(Loss::Cluster),
             (_, None) => None,
         };
@@ -132,12 +143,12 @@ impl Keeper {
         NotRecovered::Unable(text)
     }
 
-    /// Returns the copy as it was before.
+    /// Returns the copy as it was before, or an empty one if it precedes the survivor's generation.
     async fn adopt(
         &self,
         parts: &NodeParts,
         ours: Option<Lineage>,
-        next: Lineage,
+        claim: &Record,
         mut found: Found,
     ) -> Result<ClusterCopy, CopyFailure> {
         // A survivor's table may have more of a directory without a replica here than the copy, which will fill it.
@@ -146,19 +157,37 @@ impl Keeper {
             own = Some(refresh(parts, ClusterCopy::new(ours)).await.0);
         }
 
+        let own_time = match parts.view.snapshots.newest() {
+            Some(snapshot) => Some(snapshot.computed_at),
+            None => parts.runtime.replication.storage().stored_snapshot().map(|it| it.computed_at),
+        };
+
+        let next = claim.holder;
         let mut failure = CopyFailure::Outrun;
         for _ in 0..ADOPTIONS_MAX {
-            let former = found.copy.take().ok_or(CopyFailure::Unreadable)?;
+            let mut former = found.copy.take().ok_or(CopyFailure::Unreadable)?;
+            let mut adopted = former.clone();
+            if let Some(ours) = ours
+                && former.precedes(claim.keeping.found_time, ours, own_time)
+            {
+                // It keeps only the directories that the survivor lacks.
+                adopted = adopted.adopted_by(ours);
+                former = ClusterCopy::new(ours);
+            }
+
             // Checked after the read: once the permit has ended, that copy may be a successor's.
             if parts.runtime.lease.permit().own_end(next) <= parts.clock.now() {
                 break;
             }
 
-            let mut adopted = former.clone();
             if let Some(own) = &own {
                 adopted.merge(own);
             }
-            match self.store.swap(&found, adopted.adopted_by(next)).await {
+            match self
+                .store
+                .replace(found, adopted.adopted_by(next), claim.time, Form::Whole, Overwrite::Adoption)
+                .await
+            {
                 Ok(_) => return Ok(former),
                 Err(why @ CopyFailure::TooLarge { .. }) => {
                     own = None;

@@ -1,108 +1,242 @@
-//! Reads and swaps the copy. Its text is a short header and one LZ4 frame in Base64.
+//! Reads and replaces the copy atomically, although it has [several texts](super::text). The swap of the head commits.
+//!
+//! ```text
+//!  read the head ─ read a free place's version ─ give the head a new id ─ swap the part in ─ swap the head
+//! ```
+//!
+//! The new id fails the commit of each writer that has used that place before. A later writer changes the place's version.
+//! So no swap, however late, overwrites a part that the head names.
 
-use std::io::{Read, Write};
-use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::time::Duration;
 
-use data_encoding::BASE64;
-use futures_util::FutureExt;
-use lz4_flex::frame::{FrameDecoder, FrameEncoder, FrameInfo};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 use tumen_core::names::cluster_copy::ClusterCopy;
+use tumen_core::time::UnixMillis;
 
-use crate::cluster::arbiter::{Answer, CopyStore};
-use crate::{clock, codec, task, upkeep};
+use super::places::{CopyFailure, HEAD, Overwrite, Places};
+use super::text::{self, Draft, Header, Link, PLAIN_LEN_MAX, Writes, id_of};
+use crate::cluster::arbiter::CopyStore;
+use crate::{clock, codec, task};
 
-/// The first word of the text. A random number follows, so that the beginning of each text is unique.
-const FORMAT: &str = "tumen-copy=1";
-/// The largest copy before its compression, in bytes.
-const PLAIN_LEN_MAX: usize = 256 << 20;
+/// A copy up to this many bytes is always written whole.
+const SMALL_LEN_MAX: usize = 2 << 10;
+/// Number of windows for which the copy is written whole after the store has refused a part.
+const REFUSED_FOR_WINDOWS: u32 = 3;
 
-/// Why the copy was not read, or may not have been stored.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::node) enum CopyFailure {
-    #[error("the arbiter has failed: {0}")]
-    Store(String),
-    #[error("the arbiter did not answer within {0:?}")]
-    Timeout(Duration),
-    #[error("the arbiter's code has panicked")]
-    Panicked,
-    #[error("it has {len} bytes, and the arbiter's limit is {len_max}")]
-    TooLarge { len: usize, len_max: usize },
-    #[error("it is damaged, or a later version of tumen wrote it; `tumen cluster found` begins without it")]
-    Unreadable,
-    #[error("another node has written it")]
-    Outrun,
-    #[error("this node does not have all children of a serving cluster")]
-    Incomplete,
+/// How a copy is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    /// As one text, which earlier releases read too.
+    Whole,
+    /// In parts, unless it is small.
+    Parts,
+}
+
+/// A copy as it was read or written.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Stored {
+    id: Option<u64>,
+    /// A length of zero: there is none.
+    pub(super) header: Header,
+}
+
+impl Stored {
+    fn of(head: &str) -> Self {
+        match Header::parse(head) {
+            Some(header) => Self { id: id_of(head), header },
+            None => Self { id: None, header: Header { len: head.len(), ..Header::default() } },
+        }
+    }
+
+    pub(super) fn has_form(&self, form: Form) -> bool {
+        self.header.parts.is_empty() == (form == Form::Whole || self.header.len <= SMALL_LEN_MAX)
+    }
 }
 
 /// The result of a read.
+#[derive(Default)]
 pub(in crate::node) struct Found {
     version: Option<String>,
-    /// Length of the text. Zero: there is none.
-    pub(super) len: usize,
-    /// `None` with a length above zero: it is unreadable.
+    head: Arc<str>,
+    /// The copy's bytes as each part leaves them.
+    stages: Vec<Vec<u8>>,
+    pub(super) stored: Stored,
+    /// `None` although one [exists](Self::exists): it is unreadable.
     pub(super) copy: Option<ClusterCopy>,
+}
+
+impl Found {
+    pub(super) fn exists(&self) -> bool {
+        !self.head.is_empty()
+    }
+
+    pub(super) const fn time(&self) -> Option<UnixMillis> {
+        self.stored.header.time
+    }
 }
 
 /// The user's store of the copy.
 pub(super) struct Store {
-    pub(super) user: CopyStore,
-    pub(super) within: Duration,
+    places: Places,
+    pub(super) len_max: usize,
+    window: Duration,
+    /// The last error for a part, with its time.
+    refusal: Mutex<Option<(Instant, String)>>,
 }
 
 impl Store {
-    pub(super) async fn read(&self) -> Result<Found, CopyFailure> {
-        let Some(record) = self.ask(Box::pin(async { self.user.store.read().await })).await? else {
-            return Ok(Found { version: None, len: 0, copy: None });
-        };
-
-        let text = record.text;
-        let len = text.len();
-        let copy = task::spawn_blocking(move || decode(&text)).await.map_err(|_| CopyFailure::Panicked)?;
-        Ok(Found { version: Some(record.version), len, copy })
-    }
-
-    /// Replaces the text that was `found`, and returns the new length.
-    pub(super) async fn swap(&self, found: &Found, copy: ClusterCopy) -> Result<usize, CopyFailure> {
-        let nonce = clock::random_u64();
-        let len_max = self.user.len_max;
-        let encoding = task::spawn_blocking(move || encode(&copy, nonce, len_max));
-        let text = encoding.await.map_err(|_| CopyFailure::Panicked)??;
-
-        let swap = async { self.user.store.compare_and_swap(found.version.as_deref(), &text).await };
-        if self.ask(Box::pin(swap)).await? { Ok(text.len()) } else { Err(CopyFailure::Outrun) }
-    }
-
-    async fn ask<T>(&self, answer: Answer<'_, T>) -> Result<T, CopyFailure> {
-        match upkeep::timeout(self.within, AssertUnwindSafe(answer).catch_unwind()).await {
-            Some(Ok(outcome)) => outcome.map_err(|why| CopyFailure::Store(why.to_string())),
-            Some(Err(_)) => Err(CopyFailure::Panicked),
-            None => Err(CopyFailure::Timeout(self.within)),
+    pub(super) fn new(user: CopyStore, window: Duration) -> Self {
+        Self {
+            places: Places::new(user.records, window),
+            len_max: user.len_max,
+            window,
+            refusal: Mutex::new(None),
         }
     }
-}
 
-fn encode(copy: &ClusterCopy, nonce: u64, len_max: usize) -> Result<String, CopyFailure> {
-    let plain = codec::try_pack(copy, PLAIN_LEN_MAX - codec::HEADER_LEN)
-        .map_err(|_| CopyFailure::TooLarge { len: codec::packed_len(copy), len_max: PLAIN_LEN_MAX })?;
+    pub(super) async fn read(&self) -> Result<Found, CopyFailure> {
+        let Some((version, head)) = self.places.read_head().await? else { return Ok(Found::default()) };
+        let found = Found { version: Some(version), stored: Stored::of(&head), head, ..Found::default() };
+        if found.stored.id.is_none() {
+            return Ok(found);
+        }
 
-    let mut encoder = FrameEncoder::with_frame_info(FrameInfo::new().content_checksum(true), Vec::new());
-    encoder.write_all(&plain).expect("a vector takes all bytes");
-    let frame = encoder.finish().expect("a vector takes all bytes");
+        let mut texts = Vec::new();
+        for link in &found.stored.header.parts {
+            texts.extend(self.places.read_part(*link).await?);
+        }
+        if texts.len() < found.stored.header.parts.len() {
+            // The part is lost only if the head still names it.
+            let is_current = self.id_at(HEAD).await? == found.stored.id;
+            return if is_current { Ok(found) } else { Err(CopyFailure::Outrun) };
+        }
 
-    let text = format!("{FORMAT} {nonce:016x} {}", BASE64.encode(&frame));
-    if text.len() > len_max {
-        return Err(CopyFailure::TooLarge { len: text.len(), len_max });
+        texts.push(Arc::clone(&found.head));
+        match task::spawn_blocking(move || text::decode(&texts)).await.map_err(|_| CopyFailure::Panicked)? {
+            Some((copy, stages)) => Ok(Found { copy: Some(copy), stages, ..found }),
+            None => {
+                // An operator may repair the text, which keeps its id.
+                self.places.clear_cache();
+                Ok(found)
+            }
+        }
     }
-    Ok(text)
+
+    /// Returns whether the store still has all texts of a copy.
+    pub(super) async fn holds(&self, stored: &Stored) -> Result<bool, CopyFailure> {
+        let mut has_all = self.id_at(HEAD).await? == stored.id;
+        for Link { place, id } in &stored.header.parts {
+            has_all &= self.id_at(*place).await.inspect_err(|why| self.note_refusal(why))? == Some(*id);
+        }
+        Ok(has_all)
+    }
+
+    /// Replaces the copy that was `found`. Only an update builds on that copy's parts.
+    pub(super) async fn replace(
+        &self,
+        found: Found,
+        copy: ClusterCopy,
+        time: UnixMillis,
+        form: Form,
+        reason: Overwrite,
+    ) -> Result<Stored, CopyFailure> {
+        let form = if reason == Overwrite::Update { form } else { Form::Whole };
+        let mut version = found.version.clone();
+        let head = Arc::clone(&found.head);
+        let id = clock::random_u64();
+        let len_max = self.len_max;
+        let encoding = task::spawn_blocking(move || {
+            let too_large =
+                || CopyFailure::TooLarge { len: codec::packed_len(&copy), len_max: PLAIN_LEN_MAX };
+            plan_writes(&found, &Draft::new(&copy, id, time).ok_or_else(too_large)?, form, len_max)
+        });
+        let writes = encoding.await.map_err(|_| CopyFailure::Panicked)??;
+
+        if let Some((place, part)) = &writes.part {
+            let free = self.places.peek(*place).await.inspect_err(|why| self.note_refusal(why))?;
+            version = Some(self.renew_id(version.as_deref(), &head).await?);
+            let swap = self.places.overwrite(*place, free.as_ref().map(|it| &*it.version), part, reason);
+            swap.await.inspect_err(|why| self.note_refusal(why))?;
+        }
+        self.places.overwrite(HEAD, version.as_deref(), &writes.head, reason).await?;
+        Ok(Stored::of(&writes.head))
+    }
+
+    /// Empties all texts, if the copy `is_unwanted` after they were read.
+    pub(super) async fn erase(&self, is_unwanted: impl Fn() -> bool) -> Result<(), CopyFailure> {
+        let mut found = vec![self.places.peek(HEAD).await?];
+        for place in self.places.for_parts() {
+            // A role without the rights for parts has written none.
+            found.push(self.places.peek(place).await.unwrap_or_default());
+        }
+        if !is_unwanted() {
+            return Err(CopyFailure::Outrun);
+        }
+
+        for (place, record) in found.into_iter().enumerate() {
+            if let Some(record) = record.filter(|it| !it.text.is_empty()) {
+                self.places.overwrite(place, Some(&record.version), "", Overwrite::TurnedOff).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the store has places for parts, and has not refused one lately.
+    pub(super) fn takes_parts(&self) -> bool {
+        !self.places.for_parts().is_empty() && self.recent_refusal().is_none()
+    }
+
+    /// Returns the error for a part from a store that answers for the head.
+    pub(super) async fn find_refusal(&self) -> Option<String> {
+        self.places.peek(HEAD).await.ok()?;
+        for place in self.places.for_parts() {
+            if let Err(CopyFailure::Store(why)) = self.places.peek(place).await {
+                return Some(why);
+            }
+        }
+        self.recent_refusal()
+    }
+
+    fn recent_refusal(&self) -> Option<String> {
+        let (at, why) = self.refusal.lock().clone()?;
+        (at.elapsed() < self.window * REFUSED_FOR_WINDOWS).then_some(why)
+    }
+
+    fn note_refusal(&self, failure: &CopyFailure) {
+        let CopyFailure::Store(why) = failure else { return };
+        if self.refusal.lock().replace((Instant::now(), why.clone())).is_none() {
+            tracing::warn!(%why, "part of the copy refused, each change writes the whole copy meanwhile");
+        }
+    }
+
+    /// Gives the head a new id, and returns its new version.
+    async fn renew_id(&self, version: Option<&str>, head: &str) -> Result<String, CopyFailure> {
+        let id = clock::random_u64();
+        self.places.overwrite(HEAD, version, &text::with_id(head, id), Overwrite::Update).await?;
+        let renewed = self.places.peek(HEAD).await?.filter(|it| id_of(&it.text) == Some(id));
+        Ok(renewed.ok_or(CopyFailure::Outrun)?.version)
+    }
+
+    async fn id_at(&self, place: usize) -> Result<Option<u64>, CopyFailure> {
+        Ok(self.places.peek(place).await?.and_then(|it| id_of(&it.text)))
+    }
 }
 
-fn decode(text: &str) -> Option<ClusterCopy> {
-    let (_nonce, frame) = text.strip_prefix(FORMAT)?.strip_prefix(' ')?.split_once(' ')?;
-    let frame = BASE64.decode(frame.as_bytes()).ok()?;
+/// The limit applies to the whole text in both forms, because a stop and a takeover write that.
+fn plan_writes(found: &Found, draft: &Draft, form: Form, len_max: usize) -> Result<Writes, CopyFailure> {
+    let whole = draft.whole();
+    let len = whole.len();
+    if len > len_max {
+        return Err(CopyFailure::TooLarge { len, len_max });
+    }
 
-    let mut plain = Vec::new();
-    FrameDecoder::new(&frame[..]).take(PLAIN_LEN_MAX as u64).read_to_end(&mut plain).ok()?;
-    codec::decode(&plain, PLAIN_LEN_MAX).ok()
+    if form == Form::Parts
+        && len > SMALL_LEN_MAX
+        && let Some(writes) = draft.in_parts(len, &found.stored.header.parts, &found.stages)
+    {
+        return Ok(writes);
+    }
+    Ok(Writes { part: None, head: whole })
 }

@@ -1,6 +1,6 @@
 //! Findings about the arbiter. They explain why a cluster pauses, so they come first.
 
-use tumen::http::shapes::{Cluster, HealthReason};
+use tumen::http::shapes::{Cluster, ClusterArbiter, HealthReason};
 
 use super::{Finding, NodeConfig};
 use crate::commands::client::{CliError, Client};
@@ -40,6 +40,23 @@ const ADVICE: &[(&str, &str)] = &[
 /// Returns the reasons about the arbiter in the contacted node's health.
 pub(in crate::commands) fn reasons(client: &Client) -> Result<Vec<HealthReason>, CliError> {
     health::reasons_where(client, |code| code.starts_with("arbiter_"))
+}
+
+/// Finds an arbiter that refuses the parts of the copy. That endangers nothing, so health has no reason for it.
+pub(super) fn missing_rights(client: &Client) -> Result<Option<Finding>, CliError> {
+    let refusal = match client.get::<ClusterArbiter>("/cluster/arbiter") {
+        Ok(response) => response.value.parts_refused,
+        // Earlier releases lack the route.
+        Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => None,
+        Err(why) => return Err(why),
+    };
+    let Some(why) = refusal else { return Ok(None) };
+
+    let what = format!(
+        "Each change writes the whole copy of the children, because the arbiter refuses its parts: {why}."
+    );
+    let advice = "Grant these rights. The nodes use them without a restart.";
+    Ok(Some(Finding::new("arbiter_copy_whole", what, advice)))
 }
 
 /// Returns the advice for a reason about the arbiter.

@@ -95,14 +95,23 @@ impl Mock {
         }
         send(&mut stream, &[(b'R', &[0; 4]), (b'Z', b"I")]).await?;
 
-        while stream.read_u8().await? == b'Q' {
-            let query = String::from_utf8(read_body(&mut stream).await?).unwrap();
+        loop {
+            let kind = stream.read_u8().await?;
+            let body = read_body(&mut stream).await?;
+            // A request with bound values has several messages, of which `S` is the last.
+            if kind == b'S' {
+                send(&mut stream, &[(b'Z', b"T")]).await?;
+            }
+            if kind != b'Q' {
+                continue;
+            }
+
+            let query = String::from_utf8(body).unwrap();
             let value = self.answer(&query, &way).await;
             let columns = [&b"\0\x01record\0"[..], &[0; 18]].concat();
             let row = [&[0, 1][..], &(value.len() as u32).to_be_bytes(), value.as_bytes()].concat();
             send(&mut stream, &[(b'T', &columns), (b'D', &row), (b'C', b"SELECT 1\0"), (b'Z', b"I")]).await?;
         }
-        Ok(())
     }
 
     async fn answer(&self, query: &str, way: &str) -> String {
