@@ -112,7 +112,7 @@ class Postgres(Process):
         (FOLDER / name / "pg_hba.conf").write_text(self.ACCESS)
         command = f"""{self.AS_USER} postgres -D {name} -p {port} -h 0.0.0.0
             --unix_socket_directories={self.SOCKETS.name}
-            --synchronous_commit=off --dynamic_shared_memory_type=mmap
+            --synchronous_commit=off --autovacuum=off --dynamic_shared_memory_type=mmap
             --ssl=on --ssl_cert_file=../{certificate}.crt --ssl_key_file=../{certificate}.key --ssl_ca_file=../ca.crt"""
         super().__init__(name, command.split())
 

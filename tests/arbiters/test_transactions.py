@@ -77,7 +77,8 @@ class Transactions(unittest.TestCase):
             self.post("/singletons", {"name": f"meter-{number}", "kind": "meter"})
         self.wait_for_writes("all had started", meters)
 
-        self.pooler.pause(WINDOW_SECONDS + 3)
+        # The permit ends after 7.5 to 10 s, and paused code is dropped 5 s later. The pause must end in between.
+        self.pooler.pause(WINDOW_SECONDS + 0.5)
         self.wait_for_open_transactions(POOL_SIZE)
         self.wait_for_writes("the pooler resumed", meters)
         self.assertIn(DROPPED, self.voter.log.read_text() + self.other.log.read_text())
@@ -113,9 +114,8 @@ class Transactions(unittest.TestCase):
         self.wait_for_writes("its former pod had rejoined")
 
     def test_no_text_of_the_arbiter_reaches_the_log(self):
-        logging = "ALTER ROLE plain SET log_parameter_max_length_on_error = -1;"
+        logging = "RESET ROLE; ALTER ROLE plain SET log_parameter_max_length_on_error = -1;"
         self.start_pods(logging + "ALTER ROLE plain SET log_statement = 'mod';")
-        self.addCleanup(self.database.sql, "ALTER ROLE plain RESET ALL")
         copy = "SELECT record FROM tumen_arbiter WHERE cluster = 'shop/copy'"
         before = wait_for("a copy", lambda: self.database.sql(copy))
 

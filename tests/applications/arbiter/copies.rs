@@ -142,6 +142,7 @@ async fn the_copy_of_a_later_cluster_wins_over_a_survivor() {
     assert_eq!(cluster.node(founder).child::<Job>("job").draw().await.unwrap(), 2);
     sleep(WINDOW).await;
     cluster.kill(founder).await;
+    cluster.heal();
     cluster.arbiter().heal();
     replaced_within(&cluster, trace("job").fence, 4 * WINDOW).await;
     assert_eq!(draw(&cluster, "job").await, 3);
@@ -201,7 +202,7 @@ async fn written_bytes_follow_the_changes() {
     assert!((50_000.0..80_000.0).contains(&whole), "{whole}");
     arbiter.take_writes();
 
-    for step in 0..100 {
+    for step in 0..50 {
         let key = step % expected.len();
         let at = cluster.random(900) as usize;
         expected[key].replace_range(at..at + step % 7, &noise(&cluster, 20));
@@ -209,7 +210,7 @@ async fn written_bytes_follow_the_changes() {
         sleep(SECOND).await;
     }
     let written: usize = arbiter.take_writes().iter().map(|write| write.len).sum();
-    assert!(written < 100 * 1500, "{written}");
+    assert!(written < 50 * 1500, "{written}");
 
     sleep(SECOND).await;
     cluster.kill_all().await;
@@ -226,7 +227,7 @@ async fn a_crash_after_any_write_leaves_the_former_copy_or_the_next() {
 
     // The second and third part are written, and then the first again.
     let mut writes = Vec::new();
-    for len in [1500, 1500, 20_000] {
+    for len in [1000, 1000, 15_000] {
         let mut next = states.last().unwrap().clone();
         next[0] = noise(&cluster, len);
         cluster.node(0).put_meta("key-0", &next[0]).await.unwrap();

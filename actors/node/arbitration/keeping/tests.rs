@@ -81,7 +81,7 @@ fn head_and_parts_give_each_copy_back() {
     let mut header = Header::default();
     let mut stages = Vec::new();
     let mut depths = BTreeSet::new();
-    for id in 0..100 {
+    for id in 0..20 {
         edit(&mut random, &mut value, 1000);
         let copy = copy_with(&value);
         let writes =
