@@ -25,7 +25,7 @@ mod injection;
 mod recorder;
 
 pub use arbiter::TestArbiter;
-pub use cluster::{Injected, TestCluster, TestClusterBuilder};
+pub use cluster::{Injected, Operation, TestCluster, TestClusterBuilder};
 pub use injection::{Hook, Injection};
 pub use recorder::Recorder;
 pub use tumen_lab::history::{Call, HistorySummary, Reply, Violation};

@@ -4,6 +4,7 @@ mod indexes;
 mod injection;
 mod network;
 mod nodes;
+mod operations;
 mod random_faults;
 mod shards;
 mod time;
@@ -28,6 +29,7 @@ use tumen_lab::network::{ALL_NODES, NetworkConditions, SimulatedNetwork};
 
 pub use self::injection::Injected;
 use self::injection::Injections;
+pub use self::operations::Operation;
 use super::TestArbiter;
 use crate::builder::simulation::Simulation;
 use crate::node::{Builder, Node};
@@ -108,6 +110,8 @@ struct Member {
     is_running: bool,
     /// True if it is frozen or cut off.
     is_isolated: bool,
+    /// True if it is leaving, or has left for good.
+    is_removed: bool,
     /// It outlives the boots, also those that don't use it.
     disk: SimulatedDisk,
 }
@@ -542,7 +546,7 @@ impl TestCluster {
         let node = builder.simulated(simulation).start().await;
         let node = node.unwrap_or_else(|why| panic!("node-{number} did not start: {why}"));
         self.install_injector(number, &node);
-        Member { node, is_running: true, is_isolated: false, disk }
+        Member { node, is_running: true, is_isolated: false, is_removed: false, disk }
     }
 
     fn count(&self) -> usize {
@@ -551,7 +555,8 @@ impl TestCluster {
 
     fn reachable(&self) -> Vec<Node> {
         let state = self.lock();
-        let reachable = state.members.iter().filter(|member| member.is_running && !member.is_isolated);
+        let present = state.members.iter().filter(|member| !member.is_removed);
+        let reachable = present.filter(|member| member.is_running && !member.is_isolated);
         reachable.map(|member| member.node.clone()).collect()
     }
 

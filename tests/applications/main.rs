@@ -37,6 +37,7 @@ mod locations;
 mod lone_pod;
 mod methods;
 mod observer;
+mod operations;
 mod own_routes;
 mod past_dates;
 mod purges;

@@ -80,7 +80,7 @@ impl TestCluster {
     /// # Ok(()) }
     /// ```
     pub async fn rolling_restart(&self) {
-        for number in 0..self.count() {
+        for number in self.numbers() {
             self.restart(number).await;
             self.settle().await;
         }
@@ -97,7 +97,7 @@ impl TestCluster {
     /// # Ok(()) }
     /// ```
     pub async fn restart_all(&self) {
-        for number in 0..self.count() {
+        for number in self.numbers() {
             if !self.lock().members[number].is_running {
                 self.restart(number).await;
             }

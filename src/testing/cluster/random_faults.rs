@@ -33,7 +33,8 @@ impl TestCluster {
     /// ```
     pub async fn random_fault(&self) {
         let nth = self.lock().faults.len() as u64;
-        let number = self.draw("node", nth, self.count());
+        let numbers = self.numbers();
+        let number = numbers[self.draw("node", nth, numbers.len())];
         let fault = self.draw_fault(nth, number);
         sleep(Duration::from_millis(self.draw("delay", nth, 500) as u64)).await;
         match fault {

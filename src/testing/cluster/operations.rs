@@ -1,0 +1,224 @@
+//! What operators do to a healthy cluster: deploys, scaling, drains, and changes of sets.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::TestCluster;
+use crate::node::Node;
+use crate::shards::{COUNT_MAX, ShardSet};
+
+/// Number of nodes by which random operations may enlarge a cluster.
+const GROWTH_MAX: usize = 2;
+
+/// An orderly change of a cluster, for [`TestCluster::operate`]. New nodes run the application of the last
+/// [`TestCluster::deploy`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Operation {
+    /// Restarts one node after the other.
+    RollingDeploy,
+    /// Replaces one node after the other. Its successor starts first, with a new number and the same labels and zone.
+    SurgeDeploy,
+    /// Stops all nodes together, and then starts them again. Calls fail meanwhile.
+    RecreateDeploy,
+    /// Adds a node.
+    ScaleUp,
+    /// [Removes](TestCluster::remove_node) the newest node that has no labels or zone of its own, or else the newest.
+    ScaleDown,
+    /// Drains a node, and then cancels the drain.
+    Drain,
+    /// Pauses a set of shards for up to 2 s. Calls to it fail meanwhile.
+    PauseSet,
+    /// Gives a set of shards a count from 1 to twice the declared one.
+    ResizeSet,
+}
+
+impl TestCluster {
+    /// [Carries out](Self::operate) an operation that the seed chooses, and returns it. Run it beside the test's clients.
+    ///
+    /// The cluster keeps its first size, or has up to two more nodes. All nodes stop together only if the cluster then
+    /// continues with its data: with disks, or with an arbiter and neither entities nor replicated state.
+    ///
+    /// ```no_run
+    /// # use tumen::testing::TestCluster;
+    /// # async fn f(cluster: TestCluster, client: impl Future) {
+    /// let (_, operation) = tokio::join!(client, cluster.random_operation());
+    /// # }
+    /// ```
+    ///
+    /// # Panics
+    /// As [`Self::operate`].
+    pub async fn random_operation(&self) -> Operation {
+        let possible = self.possible_operations();
+        let operation = possible[self.choose("operation", possible.len())];
+        self.operate(operation).await;
+        operation
+    }
+
+    /// Carries out an operation, and lets the cluster settle. The seed chooses its node, set, count and time.
+    ///
+    /// ```no_run
+    /// # use tumen::testing::{Operation, TestCluster};
+    /// # async fn f<NewCart: tumen::methods::Register>(cluster: TestCluster) {
+    /// cluster.deploy(|node| node.register::<NewCart>());
+    /// cluster.operate(Operation::SurgeDeploy).await;
+    /// # }
+    /// ```
+    ///
+    /// # Panics
+    /// The cluster refuses the operation, has no node or set for it, or doesn't [settle](Self::settle).
+    pub async fn operate(&self, operation: Operation) {
+        self.note(format_args!("{operation:?}"));
+        match operation {
+            Operation::RollingDeploy => self.rolling_restart().await,
+            Operation::SurgeDeploy => self.surge().await,
+            Operation::RecreateDeploy => self.recreate().await,
+            Operation::ScaleUp => self.scale_up().await,
+            Operation::ScaleDown => self.scale_down().await,
+            Operation::Drain => self.drain().await,
+            Operation::PauseSet => self.pause_set().await,
+            Operation::ResizeSet => self.resize_set().await,
+        }
+    }
+
+    /// Stops a node for good: [`Self::restart_all`], deploys and random faults skip it. A running node with a disk first
+    /// leaves the cluster, as with `tumen drain --leave`.
+    ///
+    /// # Panics
+    /// That drain fails.
+    pub async fn remove_node(&self, number: usize) {
+        self.note(format_args!("remove {number}"));
+        let is_running = self.lock().members[number].is_running;
+        self.lock().members[number].is_removed = true;
+
+        if is_running && self.disk(number).is_some() {
+            let name = self.node(number).name().clone();
+            let left = self.any_node().admin().drain_node(name, true).await;
+            left.unwrap_or_else(|why| panic!("node-{number} did not leave: {why}"));
+        }
+        self.stop(number).await;
+    }
+
+    /// Returns the numbers of all nodes that were not [removed](Self::remove_node), whether they run or not.
+    pub fn numbers(&self) -> Vec<usize> {
+        let state = self.lock();
+        (0..state.members.len()).filter(|number| !state.members[*number].is_removed).collect()
+    }
+
+    /// Returns the nodes to which a load balancer would send requests: they are reachable and ready, and don't stop.
+    pub fn ready_nodes(&self) -> Vec<Node> {
+        let mut nodes = self.reachable();
+        nodes.retain(|node| node.not_ready().is_none());
+        nodes
+    }
+
+    fn possible_operations(&self) -> Vec<Operation> {
+        let node = self.any_node();
+        let numbers = self.numbers();
+        let has_data = node.snapshot().is_some_and(|snapshot| snapshot.users().spec.replicated);
+        let has_disks = numbers.iter().all(|number| self.disk(*number).is_some());
+        let outlives_nodes = has_disks || (self.arbiter.is_some() && !has_data);
+
+        let mut possible = vec![Operation::SurgeDeploy];
+        if numbers.len() > 1 {
+            possible.extend([Operation::RollingDeploy, Operation::Drain]);
+        }
+        if outlives_nodes {
+            possible.push(Operation::RecreateDeploy);
+        }
+        if numbers.len() < self.founders + GROWTH_MAX {
+            possible.push(Operation::ScaleUp);
+        }
+        if numbers.len() > self.founders {
+            possible.push(Operation::ScaleDown);
+        }
+        if !node.admin().shard_sets().is_empty() {
+            possible.extend([Operation::PauseSet, Operation::ResizeSet]);
+        }
+        possible
+    }
+
+    async fn surge(&self) {
+        for number in self.numbers() {
+            self.pass_settings(number, self.count());
+            self.scale_up().await;
+            self.remove_node(number).await;
+            self.settle().await;
+        }
+    }
+
+    fn pass_settings(&self, from: usize, to: usize) {
+        let settings = &mut self.lock().own_settings;
+        for ((number, setting), value) in settings.clone() {
+            if number == from {
+                settings.entry((to, setting)).or_insert(value);
+            }
+        }
+    }
+
+    async fn recreate(&self) {
+        join_all(self.numbers().into_iter().map(|number| self.stop(number))).await;
+        self.restart_all().await;
+    }
+
+    async fn scale_up(&self) {
+        self.add_node().await;
+        self.settle().await;
+    }
+
+    async fn scale_down(&self) {
+        // A child may require the labels of a node.
+        let is_plain = |number: &usize| self.lock().own_settings.keys().all(|(node, _)| node != number);
+        let newest = self.numbers().into_iter().max_by_key(is_plain);
+        self.remove_node(newest.expect("the TestCluster has a node")).await;
+        self.settle().await;
+    }
+
+    async fn drain(&self) {
+        let numbers = self.numbers();
+        let number = numbers[self.choose("node", numbers.len())];
+        let node = self.node(number);
+
+        self.note(format_args!("drain {number}"));
+        node.admin().drain().await.unwrap_or_else(|why| panic!("node-{number} was not drained: {why}"));
+
+        self.note(format_args!("undrain {number}"));
+        let undrained = node.admin().undrain_node(node.name()).await;
+        undrained.unwrap_or_else(|why| panic!("node-{number} stays drained: {why}"));
+        self.settle().await;
+    }
+
+    async fn pause_set(&self) {
+        let set = self.choose_set();
+        self.resize(&set, 0).await;
+        sleep(Duration::from_millis(self.choose("duration", 2000) as u64)).await;
+        self.resize(&set, set.count).await;
+    }
+
+    async fn resize_set(&self) {
+        let set = self.choose_set();
+        let count_max = (2 * set.declared).clamp(1, COUNT_MAX);
+        self.resize(&set, 1 + self.choose("count", count_max as usize) as u32).await;
+    }
+
+    async fn resize(&self, set: &ShardSet, count: u32) {
+        self.note(format_args!("resize {} to {count}", set.name));
+        let resized = self.any_node().admin().resize(&set.name, count).await;
+        resized.unwrap_or_else(|why| panic!("the set {} was not resized: {why}", set.name));
+        self.settle().await;
+    }
+
+    fn choose_set(&self) -> ShardSet {
+        let mut sets = self.any_node().admin().shard_sets();
+        assert!(!sets.is_empty(), "the TestCluster has no set of shards: declare one with `Builder::shards`");
+        sets.swap_remove(self.choose("set", sets.len()))
+    }
+
+    /// Returns a number below `bound`, which changes with each recorded step.
+    fn choose(&self, purpose: &str, bound: usize) -> usize {
+        let nth = self.lock().faults.len() as u64;
+        self.draw(purpose, nth, bound)
+    }
+}
