@@ -3,7 +3,6 @@
 #[path = "../applications/arbiter/application.rs"]
 mod application;
 mod records;
-mod storm;
 
 use tokio::time::sleep;
 use tumen::testing::{TestArbiter, TestCluster};

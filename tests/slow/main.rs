@@ -41,6 +41,7 @@ mod kinds_on_disk;
 mod labels;
 mod large_tables;
 mod lease_changes;
+mod life_storm;
 mod lost_nodes;
 mod mailboxes;
 mod message_names;

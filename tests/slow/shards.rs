@@ -4,6 +4,5 @@
 mod application;
 mod resizes;
 mod spreading;
-mod storm;
 
 pub(crate) use self::application::*;

@@ -5,4 +5,4 @@ mod application;
 mod losses;
 mod storm;
 
-pub(crate) use self::application::*;
+use self::application::*;
