@@ -107,8 +107,9 @@ impl Shared {
 
     /// Forwards one connection in both directions.
     fn relay(self: Arc<Self>, near: TcpStream, to: usize, target: &str) {
-        let from = self.caller(&near);
-        let pair = from.map(|from| (from.min(to), from.max(to)));
+        // No cut would apply to the connection of an unknown caller, so it is closed. A node then dials again.
+        let Some(from) = self.caller(&near) else { return };
+        let pair = (from.min(to), from.max(to));
         if !self.wait_until_open(pair) {
             return;
         }
@@ -125,7 +126,7 @@ impl Shared {
         self.pump(near_in, far, pair);
     }
 
-    fn pump(&self, mut from: TcpStream, mut to: TcpStream, pair: Option<(usize, usize)>) {
+    fn pump(&self, mut from: TcpStream, mut to: TcpStream, pair: (usize, usize)) {
         let mut chunk = vec![0; 1 << 16];
         loop {
             let read = from.read(&mut chunk).unwrap_or(0);
@@ -139,28 +140,30 @@ impl Shared {
     }
 
     /// Waits until the pair is connected. Returns `false` if the proxies have ended.
-    fn wait_until_open(&self, pair: Option<(usize, usize)>) -> bool {
+    fn wait_until_open(&self, pair: (usize, usize)) -> bool {
         let state = self.state.lock().unwrap();
-        let is_cut = |state: &mut State| !state.ended && pair.is_some_and(|pair| state.cut.contains(&pair));
+        let is_cut = |state: &mut State| !state.ended && state.cut.contains(&pair);
         !self.changed.wait_while(state, is_cut).unwrap().ended
     }
 
     /// The node whose process owns the other end of the connection.
     fn caller(&self, stream: &TcpStream) -> Option<usize> {
-        let sockets = sockets_of(stream.peer_addr().ok()?.port());
+        let sockets = sockets_between(stream.peer_addr().ok()?.port(), stream.local_addr().ok()?.port());
         let processes = self.state.lock().unwrap().processes.clone();
         let owns = |process: &Option<u32>| process.is_some_and(|process| owns_any(process, &sockets));
         processes.iter().position(owns)
     }
 }
 
-/// The sockets bound to this port of 127.0.0.1, named as in the file descriptors of a process.
-fn sockets_of(port: u16) -> Vec<String> {
-    let local = format!(": 0100007F:{port:04X} ");
+/// The sockets that connect these ports of 127.0.0.1, named as in the file descriptors of a process.
+///
+/// The local port alone names no process: Linux gives the same one to several connections if their destinations differ.
+fn sockets_between(local: u16, remote: u16) -> Vec<String> {
+    let ends = format!(": 0100007F:{local:04X} 0100007F:{remote:04X} ");
     let Ok(table) = File::open("/proc/net/tcp") else { return Vec::new() };
     // The table may have thousands of lines from earlier tests.
     let lines = BufReader::with_capacity(1 << 18, table).lines().map_while(Result::ok);
-    let inodes = lines.filter(|line| line.contains(&local));
+    let inodes = lines.filter(|line| line.contains(&ends));
     inodes.filter_map(|line| Some(format!("socket:[{}]", line.split_whitespace().nth(9)?))).collect()
 }
 

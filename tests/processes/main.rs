@@ -48,6 +48,7 @@ mod open_files;
 mod outage;
 mod partition_loss;
 mod placement;
+mod proxies;
 mod purge;
 mod random_restarts;
 mod replicated_copies;
