@@ -211,7 +211,7 @@ fn requests_and_state_files_that_mean_something_else() {
     state_files(&cluster, &node);
 
     // A load balancer keeps connections open for a minute, which is longer than the timeout for receiving a request.
-    let idle_for = tumen_harness::quick_or_long(Duration::ZERO, Duration::from_secs(12));
+    let idle_for = Duration::from_secs(12);
     std::thread::sleep(idle_for.saturating_sub(idle_since.elapsed()));
     assert!(put(&mut kept, "").starts_with("HTTP/1.1 204"), "the connection was kept");
 }

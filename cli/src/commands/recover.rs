@@ -187,13 +187,13 @@ mod tests {
             ],
         };
         let text = survey_text(&found);
-        for text in [
+        for wanted in [
             "missing     node-1",
             "1 of 3      partitions start empty",
             "node-2: 44",
             "node-2 has newer data",
         ] {
-            assert!(text.contains(text), "{text:?} is missing in\n{text}");
+            assert!(text.contains(wanted), "{wanted:?} is missing in\n{text}");
         }
         assert!(!text.contains("partition-0"), "nothing of it is given up\n{text}");
     }
