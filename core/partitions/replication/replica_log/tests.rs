@@ -135,3 +135,66 @@ fn entries_kept_before_a_snapshot_are_limited_in_number_and_size() {
         assert_eq!(replica_log.len(), kept);
     }
 }
+
+/// Returns a replica with five uncommitted entries of epoch 1, and the write that contains them.
+fn with_uncommitted_entries() -> (ReplicaLog<Bytes>, WriteNumber) {
+    let mut replica_log = new(AckPolicy::AfterDisk);
+    let fence = Fence { generation: Generation::ZERO, epoch: Epoch(1), partition: PARTITION };
+    let entries = vec![Entry { epoch: Epoch(1), body: Body::Data(Bytes::new()) }; 5];
+    replica_log.seal(fence).unwrap();
+    replica_log.accept(&fence, LogPosition::ZERO, entries).unwrap();
+
+    let number = write(&mut replica_log).number;
+    (replica_log, number)
+}
+
+#[test]
+fn a_log_that_a_state_snapshot_replaced_no_longer_counts_as_on_disk() {
+    let fence = Fence { generation: Generation::ZERO, epoch: Epoch(2), partition: PARTITION };
+    // The state snapshot lies before, at and after the end of the former log.
+    for sequence in [3, 5, 8] {
+        for is_under_way in [false, true] {
+            let (mut replica_log, former) = with_uncommitted_entries();
+            if !is_under_way {
+                replica_log.handle_written(former);
+            }
+
+            let position = LogPosition { epoch: Epoch(2), sequence };
+            let header = StateSnapshotHeader { fence, store_id: STORE_ID, in_sync_store_id: None, position };
+            let (is_replaced, answer) = replica_log.handle_state_snapshot(header);
+            assert!(is_replaced);
+            replica_log.handle_written(former);
+            assert_eq!(replica_log.acknowledged_index(), 0, "at {sequence}, under way: {is_under_way}");
+
+            replica_log.push(Entry { epoch: Epoch(2), body: Body::Data(Bytes::new()) });
+            let next = write(&mut replica_log);
+            assert_eq!(answer.after, Some(next.number));
+            assert_eq!(next.truncate_after, sequence);
+            assert_eq!(next.entries.len(), 1);
+
+            replica_log.handle_written(next.number);
+            assert_eq!(replica_log.acknowledged_index(), sequence + 1);
+        }
+    }
+}
+
+#[test]
+fn entries_that_were_cut_off_no_longer_count_as_on_disk() {
+    let fence = Fence { generation: Generation::ZERO, epoch: Epoch(2), partition: PARTITION };
+    for is_under_way in [false, true] {
+        let (mut replica_log, former) = with_uncommitted_entries();
+        if !is_under_way {
+            replica_log.handle_written(former);
+        }
+
+        let entries = vec![Entry { epoch: Epoch(2), body: Body::Data(Bytes::new()) }; 4];
+        replica_log.seal(fence).unwrap();
+        replica_log.accept(&fence, LogPosition { epoch: Epoch(1), sequence: 2 }, entries).unwrap();
+        replica_log.handle_written(former);
+        assert_eq!(replica_log.acknowledged_index(), 2, "under way: {is_under_way}");
+
+        let next = write(&mut replica_log);
+        assert_eq!(next.truncate_after, 2);
+        assert_eq!(next.entries.len(), 4);
+    }
+}
