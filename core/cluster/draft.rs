@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use crate::SortedMap;
 use crate::cluster::member::Member;
-use crate::cluster::replica_set::ReplicaId;
+use crate::cluster::replica_set::{Record, ReplicaId};
 use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
-use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Revision};
+use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId};
 
 /// The nodes with a replica of one partition, the primary first.
 pub type Row = Vec<NodeName>;
@@ -217,10 +217,8 @@ impl Draft {
                         next_primary != former_primary || self.renewed_groups.contains(&group.id);
                     let gets_new_epoch =
                         next_primary.is_some() && (primary_changed || released.contains(&partition));
-                    let epoch = if gets_new_epoch { old.epoch.next() } else { old.epoch };
-                    let revision = if gets_new_epoch { Revision::ZERO } else { old.revision };
-                    let members = old.members.clone();
-                    let high = old.high;
+                    let Record { epoch, revision, members, high } =
+                        if gets_new_epoch { old.record().with_next_epoch() } else { old.record() };
                     Assignment { epoch, revision, copies, members, high }
                 })
                 .collect(),

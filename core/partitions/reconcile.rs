@@ -44,20 +44,20 @@ pub enum Effect {
     },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum State {
     Serving,
     Stopping { then_release: bool },
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct ServedPartition {
     epoch: Epoch,
     state: State,
 }
 
 /// Partitions that run on one boot of one node, and those that its newest snapshot assigns to it.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Reconciler {
     me: NodeBoot,
     version: Version,

@@ -14,20 +14,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::capacity::{KEYS_MAX, REPLIES_LEN_MAX};
 use crate::cluster::restore;
 use crate::ids::{ConfigVersion, Generation};
 use crate::mark;
-use crate::partitions::entry::encoding::put_reply;
 use crate::partitions::entry::{Entry, Expiry};
 use crate::partitions::identity::{
     Fingerprint, KeyDigest, Keyed, LogPosition, NumberedRequest, RequestIdentity, SessionId,
 };
 use crate::partitions::request::{CallError, Reply};
-use crate::wire::{StableHasher, stable_hash};
 use results::RecordedResults;
 use stored_reply::StoredReply;
 
@@ -202,7 +199,7 @@ struct KeyRecord {
 
 /// Replicated record of the requests in a partition's log.
 ///
-/// Two replicas that applied the same entries are equal and have the same [`Self::digest`].
+/// Two replicas that applied the same entries are equal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "SerializedSessions", into = "SerializedSessions")]
 pub struct Sessions {
@@ -456,52 +453,6 @@ impl Sessions {
             None if self.are_keys_full(limits) => RequestVerdict::Overloaded,
             None => RequestVerdict::Run,
         }
-    }
-
-    /// XXH3-64 of all sessions and keys. Replicas with the same digest have the same contents.
-    pub fn digest(&self) -> u64 {
-        let mut hash = StableHasher::new();
-        let mut scratch = BytesMut::new();
-        let position = |hash: &mut StableHasher, position: LogPosition| {
-            hash.write_u64(position.epoch.0);
-            hash.write_u64(position.sequence);
-        };
-        let wide = |hash: &mut StableHasher, number: u128| {
-            hash.write_u64(number as u64);
-            hash.write_u64((number >> 64) as u64);
-        };
-        let mut result = |hash: &mut StableHasher, result: &RecordedResult| match result {
-            RecordedResult::InDoubt => hash.write_u64(0),
-            RecordedResult::Replied { at, reply } => {
-                hash.write_u64(1);
-                position(hash, *at);
-                scratch.clear();
-                put_reply(&mut scratch, &reply.clone().into());
-                hash.write_u64(stable_hash(&scratch));
-            }
-        };
-
-        hash.write_u64(self.sessions.len() as u64);
-        for (id, session) in &self.sessions {
-            position(&mut hash, id.0);
-            wide(&mut hash, session.nonce);
-            hash.write_u64(session.lowest);
-            hash.write_u64(session.results.len() as u64);
-            for (number, recorded) in session.results.iter() {
-                hash.write_u64(*number);
-                result(&mut hash, recorded);
-            }
-        }
-
-        hash.write_u64(self.keys.len() as u64);
-        for (digest, key) in &self.keys {
-            wide(&mut hash, digest.0);
-            hash.write_u64(key.fingerprint.0);
-            position(&mut hash, key.first_seen);
-            result(&mut hash, &key.result);
-        }
-
-        hash.finish()
     }
 }
 

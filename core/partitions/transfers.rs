@@ -80,15 +80,6 @@ pub struct TransferProgress {
     pub bytes_total: Option<u64>,
 }
 
-impl TransferProgress {
-    /// Progress in percent. `None`: unknown.
-    pub fn percent(&self) -> Option<u8> {
-        let total = self.bytes_total?;
-        let done = u128::from(self.bytes_done.min(total)) * 100;
-        Some(done.checked_div(u128::from(total)).map_or(100, |percent| percent as u8))
-    }
-}
-
 #[derive(Clone, Debug)]
 struct WaitingTransfer {
     handover: Handover,

@@ -360,22 +360,6 @@ impl Grantor {
         self.leader_state.as_ref().map(|state| state.lease_end(boot))
     }
 
-    /// The members of `snapshot` whose lease is surely over, in order.
-    pub fn expired_members<'a>(
-        &'a self,
-        now: Moment,
-        snapshot: &'a Snapshot,
-    ) -> impl Iterator<Item = &'a NodeBoot> {
-        snapshot.members.iter().map(|member| member.id()).filter(move |boot| self.is_lease_over(now, boot))
-    }
-
-    /// Time at which the next member's lease will be over, unless it is renewed. Call [`Self::expired_members`] again then.
-    pub fn next_lease_end(&self, now: Moment, snapshot: &Snapshot) -> Option<Moment> {
-        let running =
-            snapshot.members.iter().map(|member| member.id()).filter(|boot| !self.is_lease_over(now, boot));
-        running.filter_map(|boot| self.lease_end(boot)).min()
-    }
-
     /// Releases of the newest snapshot's primaries. Each must be answered with a newer epoch, for the same node if it should
     /// stay primary. Otherwise no node would ever serve the partition again.
     pub fn unanswered_releases(&self) -> impl Iterator<Item = (&NodeBoot, Release)> {

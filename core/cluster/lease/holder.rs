@@ -170,18 +170,7 @@ impl Holder {
 
     /// The node has stopped serving these partitions under these epochs, and promises this for good.
     ///
-    /// Stop first, then call this: the release is sent immediately, and another node may serve a moment later.
-    pub fn handle_released(
-        &mut self,
-        now: Moment,
-        released: impl IntoIterator<Item = Release>,
-    ) -> Vec<Effect> {
-        self.record_releases(now, released);
-        self.handle_wake(now)
-    }
-
-    /// Records releases immediately, for a caller that stops partitions but does not send requests. Then call
-    /// [`Self::handle_wake`] now.
+    /// Stop first, then call this, and then [`Self::handle_wake`], which sends the release. Another node may serve a moment later.
     ///
     /// No worker may start to serve the partition again between the stop and this call. A message to the sender would leave
     /// a gap in which a restarted worker finds no release and continues to serve.
@@ -249,17 +238,6 @@ impl Holder {
     /// The releases that no snapshot has answered yet.
     pub fn releases(&self) -> impl Iterator<Item = Release> {
         self.releases.iter().map(|(partition, epoch)| Release { partition: *partition, epoch: *epoch })
-    }
-
-    /// The epoch under which this boot has to serve `partition` by `snapshot`, if it has to.
-    ///
-    /// `None` if another node or another boot of this one is primary, or if this boot released that epoch. A worker of any
-    /// other epoch must be stopped before [`Self::handle_snapshot_applied`], even if this node is primary again.
-    pub fn epoch_to_serve(&self, snapshot: &Snapshot, partition: PartitionId) -> Option<Epoch> {
-        let (primary, epoch) = snapshot.primary_of(partition)?;
-        let released = self.releases.get(&partition).is_some_and(|released| epoch <= *released)
-            && snapshot.generation == self.applied_snapshot.generation;
-        (*primary == self.me && !released && !self.returned).then_some(epoch)
     }
 
     fn apply_grant(&mut self, now: Moment, number: u64, term: Term, length: Duration, newest: SnapshotId) {

@@ -339,11 +339,6 @@ impl SessionClient {
         effects
     }
 
-    /// Number of requests that wait for a session or for room in the window.
-    pub fn waiting_len(&self) -> usize {
-        self.waiting.len()
-    }
-
     fn send_waiting(&mut self, now: Moment) -> Vec<Effect> {
         let mut effects = Vec::new();
         effects.extend(self.end_if_stale(now));

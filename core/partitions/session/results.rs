@@ -56,10 +56,6 @@ impl RecordedResults {
         self.0.iter()
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.0.len()
-    }
-
     pub(super) fn into_list(self) -> Vec<(u64, RecordedResult)> {
         self.0.into()
     }
@@ -96,7 +92,7 @@ mod tests {
         assert!(results.0.capacity() >= 4096);
         results.remove_below(4090);
         assert!((6..=2 * ROOM_LEN).contains(&results.0.capacity()), "{}", results.0.capacity());
-        assert_eq!(results.len(), 6);
+        assert_eq!(results.iter().count(), 6);
     }
 
     proptest! {

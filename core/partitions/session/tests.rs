@@ -236,21 +236,10 @@ proptest! {
                 other = serde_json::from_str(&text).unwrap();
             }
             prop_assert_eq!(&one, &other);
-            prop_assert_eq!(one.digest(), other.digest());
             // Deserialisation computes the total again, which must be the same.
             let recounted = Sessions::from(SerializedSessions::from(one.clone()));
             prop_assert_eq!(one.bytes_len(), recounted.bytes_len());
         }
-    }
-
-    #[test]
-    fn different_states_have_different_digests(entries in entries(), reply in "[a-z]{1,5}") {
-        let mut one = Sessions::default();
-        (1..).zip(&entries).for_each(|(sequence, entry)| one.apply(at(sequence), entry));
-        let mut other = one.clone();
-        let key = RequestIdentity::Keyed(Keyed::new(b"another", MessageId(1), b"").unwrap());
-        other.apply(at(100), &Entry::Completed { identity: key, changes: Changes::default(), reply: Ok(reply.into()) });
-        prop_assert_ne!(one.digest(), other.digest());
     }
 }
 

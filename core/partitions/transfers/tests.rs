@@ -56,20 +56,19 @@ fn a_transfer_that_was_overtaken_often_has_its_turn() {
 }
 
 #[test]
-fn progress_is_shown_in_percent() {
+fn progress_never_falls() {
     let mut queue = queue(1, 1, 1);
     queue.handle_requested(at(1), handover(1, 1, 2));
     queue.handle_requested(at(2), handover(2, 1, 2));
     queue.handle_progress(&handover(1, 1, 2), 10, Some(40));
     queue.handle_progress(&handover(1, 1, 2), 5, None);
     let progress: Vec<_> = queue.progress().collect();
-    assert_eq!((progress[0].percent(), progress[0].started_at), (Some(25), Some(at(1))));
-    assert_eq!(
-        (progress[1].percent(), progress[1].started_at, progress[1].requested_at),
-        (None, None, at(2))
-    );
-    queue.handle_progress(&handover(1, 1, 2), 99, Some(0));
-    assert_eq!(queue.progress().next().unwrap().percent(), Some(100));
+    assert_eq!(progress[0].bytes_done, 10);
+    assert_eq!(progress[0].bytes_total, Some(40));
+    assert_eq!(progress[0].started_at, Some(at(1)));
+    assert_eq!(progress[1].bytes_total, None);
+    assert_eq!(progress[1].started_at, None);
+    assert_eq!(progress[1].requested_at, at(2));
 }
 
 #[test]

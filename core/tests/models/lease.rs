@@ -11,6 +11,7 @@ mod mutant;
 mod small_snapshot;
 mod step;
 mod storm;
+mod workers;
 mod world;
 
 use stateright::{Checker, HasDiscoveries, Model};

@@ -190,7 +190,8 @@ fn a_returned_lease_or_a_proven_crash_ends_the_lease() {
     assert_eq!(decide(&mut grantor, at(3), &from_b, &current), ended);
     grantor.handle_crash_proof(boot("a", 1));
     assert_eq!(decide(&mut grantor, at(4), &request(boot("a", 1), 1), &current), ended);
-    assert_eq!(grantor.expired_members(at(4), &current).collect::<Vec<_>>(), [&boot("a", 1), &boot("b", 1)]);
+    assert!(grantor.is_lease_over(at(4), &boot("a", 1)));
+    assert!(grantor.is_lease_over(at(4), &boot("b", 1)));
     grantor.handle_alive(&boot("b", 1));
     assert_eq!(decide(&mut grantor, at(5), &from_b, &current), ended, "what was given back stays given back");
 }
@@ -212,14 +213,15 @@ fn a_live_node_that_counted_as_crashed_gets_a_lease_once_it_applied_the_snapshot
 }
 
 #[test]
-fn a_leader_knows_when_the_next_lease_ends() {
+fn a_leader_knows_when_each_lease_ends() {
     let mut grantor = leading_grantor();
     let current = snapshot(1, [1, 1], "b", 1);
     decide(&mut grantor, at(0), &request(boot("a", 1), 1), &current);
     decide(&mut grantor, at(100), &request(boot("b", 1), 1), &current);
-    assert_eq!(grantor.next_lease_end(at(200), &current), Some(at(1640)));
-    assert_eq!(grantor.next_lease_end(at(1650), &current), None);
-    assert_eq!(grantor.expired_members(at(1645), &current).collect::<Vec<_>>(), [&boot("b", 1)]);
+    assert_eq!(grantor.lease_end(&boot("b", 1)), Some(at(1640)));
+    assert!(grantor.is_lease_over(at(1645), &boot("b", 1)));
+    assert!(!grantor.is_lease_over(at(1645), &boot("a", 1)));
+    assert!(grantor.is_lease_over(at(1650), &boot("a", 1)));
 }
 
 #[test]

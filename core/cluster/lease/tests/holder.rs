@@ -37,7 +37,6 @@ fn a_thawed_primary_regains_its_lease_only_after_it_applied_the_snapshot_that_de
     assert_eq!(woken[0], Effect::Pause);
     assert_eq!(holder.handle_reply(at(9001), grant_reply(&sent_request(&woken), 1, ms(1500), 2)), []);
     let deposed = snapshot(2, [1, 1], "a", 2);
-    assert_eq!(holder.epoch_to_serve(&deposed, PARTITION), None);
     let effects = holder.handle_snapshot_applied(at(9002), &deposed);
     assert_eq!(effects, [Effect::PublishLeaseEnd { lease_end: at(10_500) }, Effect::Resume]);
 }
@@ -83,19 +82,14 @@ fn outdated_replies_grant_nothing() {
 #[test]
 fn a_release_stands_until_a_newer_epoch_is_seen() {
     let mut holder = leased_holder();
-    let current = snapshot(1, [1, 1], "b", 1);
-    assert_eq!(holder.epoch_to_serve(&current, PARTITION), Some(Epoch(1)));
-    assert_eq!(sent_request(&holder.handle_released(at(10), [release(1)])).releases, [release(1)]);
-    assert_eq!(holder.epoch_to_serve(&current, PARTITION), None);
+    holder.record_releases(at(10), [release(1)]);
+    assert_eq!(sent_request(&holder.handle_wake(at(10))).releases, [release(1)]);
     // The move was abandoned, and the next snapshot changes something else. The release stands.
     let unmoved = snapshot(2, [1, 1], "b", 1);
     holder.handle_snapshot_applied(at(20), &unmoved);
-    assert_eq!(holder.epoch_to_serve(&unmoved, PARTITION), None);
     assert_eq!(sent_request(&holder.handle_wake(at(1000))).releases, [release(1)]);
     let answered = snapshot(3, [1, 1], "b", 2);
-    assert_eq!(holder.epoch_to_serve(&answered, PARTITION), Some(Epoch(2)), "while it is being acted on");
     holder.handle_snapshot_applied(at(1010), &answered);
-    assert_eq!(holder.epoch_to_serve(&answered, PARTITION), Some(Epoch(2)));
     assert_eq!(sent_request(&holder.handle_wake(at(2000))).releases, []);
 }
 
@@ -103,23 +97,10 @@ fn a_release_stands_until_a_newer_epoch_is_seen() {
 fn an_older_snapshot_is_ignored() {
     let mut holder = leased_holder();
     holder.handle_snapshot_applied(at(10), &snapshot(3, [1, 1], "b", 2));
-    holder.handle_released(at(11), [release(2)]);
+    holder.record_releases(at(11), [release(2)]);
     assert_eq!(holder.handle_snapshot_applied(at(12), &snapshot(2, [1, 1], "a", 9)), []);
     assert_eq!(holder.applied_snapshot(), snapshot_id(3));
     assert_eq!(holder.releases().collect::<Vec<_>>(), [release(2)]);
-}
-
-#[test]
-fn moved_away_and_back_is_another_epoch() {
-    let holder = leased_holder();
-    assert_eq!(holder.epoch_to_serve(&snapshot(3, [1, 1], "b", 3), PARTITION), Some(Epoch(3)));
-}
-
-#[test]
-fn a_new_boot_serves_nothing_until_a_snapshot_lists_it() {
-    let restarted = Holder::new(boot("b", 2), Config::default());
-    assert_eq!(restarted.epoch_to_serve(&snapshot(1, [1, 1], "b", 1), PARTITION), None);
-    assert_eq!(restarted.epoch_to_serve(&snapshot(2, [1, 2], "b", 2), PARTITION), Some(Epoch(2)));
 }
 
 #[test]
@@ -131,7 +112,6 @@ fn a_returned_lease_is_never_granted_again() {
     assert!(sent_request(&effects).returned);
     assert_eq!(holder.handle_reply(at(520), grant_reply(&pending, 1, ms(1500), 1)), []);
     assert!(!holder.holds(at(520)));
-    assert_eq!(holder.epoch_to_serve(&snapshot(2, [1, 1], "b", 2), PARTITION), None);
     assert!(sent_request(&holder.handle_wake(at(600))).returned);
 }
 
@@ -182,13 +162,8 @@ fn a_holder_without_a_lease_sends_a_request_once_it_applied_a_snapshot() {
 fn a_forced_generation_is_newer_whatever_its_version() {
     let mut holder = leased_holder();
     holder.handle_snapshot_applied(at(10), &snapshot(9, [1, 1], "b", 4));
-    holder.handle_released(at(11), [release(4)]);
+    holder.record_releases(at(11), [release(4)]);
     let forced = Snapshot { generation: Generation(1), ..snapshot(2, [1, 1], "b", 4) };
-    assert_eq!(
-        holder.epoch_to_serve(&forced, PARTITION),
-        Some(Epoch(4)),
-        "epochs of another generation are other epochs"
-    );
     holder.handle_snapshot_applied(at(12), &forced);
     assert_eq!(holder.applied_snapshot(), SnapshotId::from(&forced));
     assert_eq!(holder.releases().count(), 0);
@@ -199,7 +174,8 @@ fn unanswered_requests_are_remembered_for_a_lease_at_most() {
     let mut holder = holder_with_snapshot();
     let first = sent_request(&holder.handle_wake(at(0)));
     for millis in 1..1000 {
-        holder.handle_released(at(millis), [release(millis)]);
+        holder.record_releases(at(millis), [release(millis)]);
+        holder.handle_wake(at(millis));
     }
     holder.handle_reply(at(1000), grant_reply(&first, 1, ms(1500), 1));
     assert!(!holder.holds(at(1000)), "long forgotten, and as if lost");
@@ -209,7 +185,7 @@ fn unanswered_requests_are_remembered_for_a_lease_at_most() {
 fn a_release_is_known_before_it_is_sent() {
     let mut holder = leased_holder();
     holder.record_releases(at(10), [release(1)]);
-    assert_eq!(holder.epoch_to_serve(&snapshot(1, [1, 1], "b", 1), PARTITION), None);
+    assert_eq!(holder.releases().collect::<Vec<_>>(), [release(1)]);
     assert_eq!(holder.wake_at(), at(10));
     assert_eq!(sent_request(&holder.handle_wake(at(11))).releases, [release(1)]);
 }

@@ -384,7 +384,9 @@ impl World {
             }
         }
         if !released.is_empty() {
-            let lease_effects = self.nodes.get_mut(me).unwrap().holder.handle_released(now, released);
+            let holder = &mut self.nodes.get_mut(me).unwrap().holder;
+            holder.record_releases(now, released);
+            let lease_effects = holder.handle_wake(now);
             self.run_lease(me, lease_effects);
         }
     }

@@ -465,7 +465,7 @@ impl Storm {
         }
         let ours = primary.sessions();
         let theirs = &primary.replica.sessions;
-        if ours != theirs || ours.digest() != theirs.digest() {
+        if ours != theirs {
             return Err("two replicas that applied the same entries differ".into());
         }
         Ok(())

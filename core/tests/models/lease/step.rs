@@ -65,7 +65,7 @@ impl World {
                 (node.partitions_version + 1..=state.newest())
                     .map(|version| Action::ApplyToPartitions(at, version)),
             );
-            for (partition, serving) in node.serving.iter().enumerate() {
+            for (partition, serving) in node.workers.serving.iter().enumerate() {
                 if serving.is_some() && left.releases > 0 {
                     actions.push(Action::Release(at, partition));
                 }
@@ -108,12 +108,12 @@ impl World {
             }
             Action::RequestLease(at) => {
                 let node = state.node(*at);
-                let effects = match self.mutant {
+                if self.mutant == Mutant::CountsFromReceipt {
                     // From its own point of view the lease is long. A holder that requests as rarely as that allows
                     // would prove nothing.
-                    Mutant::CountsFromReceipt => node.holder.handle_released(node.now(), []),
-                    _ => node.holder.handle_wake(node.now()),
-                };
+                    node.holder.record_releases(node.now(), []);
+                }
+                let effects = node.holder.handle_wake(node.now());
                 self.send(state, *at, effects)?;
             }
             Action::Deliver(Message::Request(request), at) => self.answer(state, request, *at)?,
@@ -191,9 +191,11 @@ impl World {
             }
             Action::Release(at, at_partition) => {
                 let node = state.node(*at);
-                let epoch = Epoch(node.serving[*at_partition].take()?);
+                let epoch = Epoch(node.workers.serving[*at_partition]?);
                 let release = Release { partition: partition(*at_partition), epoch };
-                let effects = node.holder.handle_released(node.now(), [release]);
+                let released = node.workers.release(release);
+                node.holder.record_releases(node.now(), released);
+                let effects = node.holder.handle_wake(node.now());
                 state.left.releases -= 1;
                 state.left.lease_requests = state.left.lease_requests.max(1);
                 self.send(state, *at, effects)?;
@@ -201,7 +203,7 @@ impl World {
             Action::Unrelease(at, at_partition) => {
                 let node = state.node(*at);
                 let given = node.holder.releases().find(|r| r.partition == partition(*at_partition))?;
-                node.serving[*at_partition] = Some(given.epoch.0);
+                node.workers.serving[*at_partition] = Some(given.epoch.0);
             }
             Action::Crash(at) => {
                 state.left.crashes -= 1;
@@ -213,7 +215,7 @@ impl World {
             Action::Stop(at) => {
                 let node = state.node(*at);
                 node.stopped = true;
-                node.serving.fill(None);
+                node.workers.serving.fill(None);
                 let effects = node.holder.handle_stopping(node.now());
                 state.left.stops -= 1;
                 state.left.lease_requests = state.left.lease_requests.max(1);
@@ -230,7 +232,7 @@ impl World {
                 state.left.reads -= 1;
                 let newest = state.log.last()?.primaries[*partition];
                 let node = state.node(*at);
-                let epoch = node.serving[*partition]?;
+                let epoch = node.workers.serving[*partition]?;
                 let fresh = newest == (*at, epoch);
                 if self.mutant == Mutant::ChecksBeforeItReads && !node.holder.holds(node.now()) {
                     return None;
@@ -244,7 +246,7 @@ impl World {
                 // The mutant checked the lease in the previous step, and takes the value only now.
                 let late = self.mutant == Mutant::ChecksBeforeItReads;
                 let fresh = if late { newest.primaries[partition] == (*at, epoch) } else { fresh };
-                (node.serving[partition] == Some(epoch)).then_some(())?;
+                (node.workers.serving[partition] == Some(epoch)).then_some(())?;
                 state.stale_read |= !fresh;
             }
         }
@@ -317,15 +319,19 @@ impl World {
     /// holder, and starts new ones.
     fn apply_to_partitions(&self, node: &mut Node, small: &SmallSnapshot) {
         let snapshot = self.snapshot(small);
-        for (at, serving) in node.serving.iter_mut().enumerate() {
-            let duty = node.holder.epoch_to_serve(&snapshot, partition(at)).map(|epoch| epoch.0);
-            let moved_back = duty.is_some() && serving.is_some();
-            if !(moved_back && self.mutant == Mutant::MissesMovesAwayAndBack) {
-                *serving = duty;
+        let before = node.workers.serving.clone();
+        if !node.stopped {
+            node.workers.apply(&snapshot);
+        }
+        if self.mutant == Mutant::MissesMovesAwayAndBack {
+            for (serving, before) in node.workers.serving.iter_mut().zip(before) {
+                *serving = serving.map(|epoch| before.unwrap_or(epoch));
             }
         }
+
         node.partitions_version = small.version;
-        node.reading = node.reading.filter(|reading| node.serving[reading.partition] == Some(reading.epoch));
+        node.reading =
+            node.reading.filter(|reading| node.workers.serving[reading.partition] == Some(reading.epoch));
         node.holder.handle_snapshot_applied(node.now(), &snapshot);
     }
 }

@@ -1,4 +1,4 @@
-//! A small world that drives the real [`Holder`] and [`Grantor`]. An adversary chooses every step.
+//! A small world that drives the real [`Holder`], [`Grantor`] and `Reconciler`. An adversary chooses every step.
 //!
 //! ```text
 //!  messages   are kept for ever: each may arrive late, twice, out of order, or not at all
@@ -17,6 +17,7 @@ use tumen_core::{Boot, Generation, Moment, NodeBoot, Term, Version, check};
 
 use super::mutant::Mutant;
 use super::small_snapshot::{SmallSnapshot, name};
+use super::workers::Workers;
 
 /// Length of a lease in ticks.
 pub const LENGTH: u64 = 3;
@@ -97,8 +98,7 @@ pub struct Node {
     pub sent_releases: BTreeSet<Release>,
     /// True if the node has returned its lease and waits for its end.
     pub stopped: bool,
-    /// Epoch under which it serves each partition.
-    pub serving: Vec<Option<u64>>,
+    pub workers: Workers,
     /// Version of the snapshot that it has applied to its partitions.
     pub partitions_version: u64,
     pub grantor: Grantor,
@@ -263,7 +263,7 @@ impl World {
             sent: BTreeMap::new(),
             sent_releases: BTreeSet::new(),
             stopped: false,
-            serving: vec![None; self.partitions as usize],
+            workers: Workers::new(self.boot(at, run), self.partitions as usize),
             partitions_version: 0,
             grantor: Grantor::new(self.config()),
             applied,
@@ -341,7 +341,7 @@ impl State {
     pub fn answering(&self) -> impl Iterator<Item = (u8, usize, u64)> {
         let holding = (0..).zip(&self.nodes).filter(|(_, node): &(u8, &Node)| node.holder.holds(node.now()));
         holding.flat_map(|(at, node)| {
-            let serving = node.serving.iter().enumerate();
+            let serving = node.workers.serving.iter().enumerate();
             serving.filter_map(move |(partition, epoch)| Some((at, partition, (*epoch)?)))
         })
     }

@@ -103,12 +103,14 @@ impl World {
                 let server = &mut self.servers[at];
                 require(server.applied + 1 < self.log.len())?;
                 server.applied = self.log.len() - 1;
+                server.workers.apply(&self.log[server.applied].snapshot);
                 server.holder.handle_snapshot_applied(server.now, &self.log[server.applied].snapshot);
             }
             Action::Request(at) => {
                 let server = &mut self.servers[at];
-                // Unlike a wake-up, this sends a request at any time.
-                for effect in server.holder.handle_released(server.now, []) {
+                // This makes a request due at any time.
+                server.holder.record_releases(server.now, []);
+                for effect in server.holder.handle_wake(server.now) {
                     if let Effect::SendRequest { request, .. } = effect {
                         server.request = Some(request);
                     }

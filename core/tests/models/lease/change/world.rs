@@ -21,7 +21,8 @@ use tumen_core::{Boot, Moment, NodeBoot, Term};
 
 use super::action::{Action, elect, heartbeat, wait};
 use super::mutant::{Misused, Mutant};
-use crate::lease::small_snapshot::{SmallSnapshot, name, partition};
+use crate::lease::small_snapshot::{SmallSnapshot, name};
+use crate::lease::workers::Workers;
 
 pub const VOTERS: usize = 3;
 pub const SERVERS: usize = 2;
@@ -83,6 +84,7 @@ pub struct Heartbeat {
 pub struct Server {
     pub now: Moment,
     pub holder: Holder,
+    pub workers: Workers,
     /// Index of the snapshot that it has applied.
     pub applied: usize,
     /// Its request that is under way. It may reach several leaders.
@@ -119,7 +121,9 @@ impl World {
             let now = origin(4 + u64::from(at));
             let mut holder = Holder::new(boot(at), Config::default());
             holder.handle_snapshot_applied(now, &first.snapshot);
-            Server { now, holder, applied: 0, request: None, reply: None }
+            let mut workers = Workers::new(boot(at), 1);
+            workers.apply(&first.snapshot);
+            Server { now, holder, workers, applied: 0, request: None, reply: None }
         };
         let mut world = Self {
             mutant,
@@ -155,11 +159,7 @@ impl World {
     /// The epochs under which servers would answer at this instant.
     pub fn served_epochs(&self) -> impl Iterator<Item = u64> {
         let holding = self.servers.iter().filter(|server| server.holder.holds(server.now));
-        holding
-            .filter_map(|server| {
-                server.holder.epoch_to_serve(&self.log[server.applied].snapshot, partition(0))
-            })
-            .map(|epoch| epoch.0)
+        holding.filter_map(|server| server.workers.serving[0])
     }
 }
 

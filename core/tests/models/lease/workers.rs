@@ -1,0 +1,48 @@
+//! The partition manager of a node in the models. The real [`Reconciler`] decides, and workers start and stop at once.
+
+use std::collections::VecDeque;
+
+use tumen_core::NodeBoot;
+use tumen_core::cluster::lease::Release;
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::partitions::reconcile::{Effect, Reconciler};
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Workers {
+    reconciler: Reconciler,
+    /// Epoch under which each partition's worker runs.
+    pub serving: Vec<Option<u64>>,
+}
+
+impl Workers {
+    pub fn new(me: NodeBoot, partitions: usize) -> Self {
+        Self { reconciler: Reconciler::new(me), serving: vec![None; partitions] }
+    }
+
+    pub fn apply(&mut self, snapshot: &Snapshot) {
+        let effects = self.reconciler.handle_snapshot(snapshot);
+        assert_eq!(self.run(effects), [], "only a request leads to a release");
+    }
+
+    /// The leader requests a release. Returns the releases for the lease's holder.
+    pub fn release(&mut self, requested: Release) -> Vec<Release> {
+        let effects = self.reconciler.handle_release_requested(requested.partition, requested.epoch);
+        self.run(effects)
+    }
+
+    fn run(&mut self, effects: Vec<Effect>) -> Vec<Release> {
+        let mut effects = VecDeque::from(effects);
+        let mut releases = Vec::new();
+        while let Some(effect) = effects.pop_front() {
+            match effect {
+                Effect::Start { partition, epoch } => self.serving[partition.index as usize] = Some(epoch.0),
+                Effect::Stop { partition, epoch } => {
+                    self.serving[partition.index as usize] = None;
+                    effects.extend(self.reconciler.handle_stopped(partition, epoch));
+                }
+                Effect::Release { partition, epoch } => releases.push(Release { partition, epoch }),
+            }
+        }
+        releases
+    }
+}
