@@ -65,6 +65,7 @@ impl SimulatedNetwork {
             origin: Instant::now(),
             schedule: BTreeMap::new(),
             scheduled_count: 0,
+            driver_due_at: None,
             nodes: Vec::new(),
             addresses: BTreeMap::new(),
             links: BTreeMap::new(),

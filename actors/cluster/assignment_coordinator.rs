@@ -529,6 +529,10 @@ impl AssignmentCoordinator {
 
     /// Answers the waiting requests that are fulfilled.
     fn answer_waiting(&self, state: &mut AssignmentCoordinatorState) {
+        if state.waiting.is_empty() {
+            return;
+        }
+
         let snapshot = state.coordinator.control().snapshot.clone();
         let settled = state.coordinator.is_settled();
         let mut remaining = Vec::new();

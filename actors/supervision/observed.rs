@@ -7,6 +7,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use dashmap::DashMap;
+use foldhash::fast::FixedState;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
@@ -20,7 +21,7 @@ use super::tree::{TreeEntry, TreeRole};
 type Handled<T = ()> = Result<T, ActorProcessingErr>;
 
 /// Each waiting message holds a clone of its actor's value. The ids of actors are unique in the process.
-static MAILBOXES: LazyLock<DashMap<ActorId, Arc<()>>> = LazyLock::new(DashMap::new);
+static MAILBOXES: LazyLock<DashMap<ActorId, Arc<()>, FixedState>> = LazyLock::new(DashMap::default);
 
 /// A message while it is in a mailbox.
 pub(crate) struct Counted<M> {

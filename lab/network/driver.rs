@@ -29,8 +29,10 @@ pub(super) async fn drive(network: Weak<Inner>, wake: Arc<Notify>) {
                 state.handle_due(at, action);
             }
             if state.calls.is_empty() {
-                Ok(state.schedule.first_key_value().map(|(slot, _)| slot.at))
+                state.driver_due_at = state.schedule.first_key_value().map(|(slot, _)| slot.at);
+                Ok(state.driver_due_at)
             } else {
+                state.driver_due_at = Some(now);
                 Err(std::mem::take(&mut state.calls))
             }
         };

@@ -50,10 +50,16 @@ impl Inner {
         self.state.lock()
     }
 
-    /// Changes the state, and wakes the driver.
+    /// Changes the state, and wakes the driver if it would otherwise be late.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let result = change(&mut self.lock());
-        self.wake.notify_one();
+        let mut state = self.lock();
+        let result = change(&mut state);
+
+        let next = state.schedule.first_key_value().map(|(slot, _)| slot.at);
+        let is_late = next.is_some_and(|next| state.driver_due_at.is_none_or(|due_at| next < due_at));
+        if is_late || !state.calls.is_empty() {
+            self.wake.notify_one();
+        }
         result
     }
 }
@@ -73,6 +79,8 @@ pub(super) struct State {
     /// Ordered by time, and then by the order of planning.
     pub(super) schedule: BTreeMap<Slot, ScheduledEvent>,
     pub(super) scheduled_count: u64,
+    /// Time by which the driver next reads the schedule. `None`: it waits for a wake-up call.
+    pub(super) driver_due_at: Option<Instant>,
     pub(super) nodes: Vec<Node>,
     pub(super) addresses: BTreeMap<String, usize>,
     pub(super) links: BTreeMap<u64, Link>,

@@ -34,14 +34,18 @@ impl Drop for Task {
 pub(super) async fn publish_metrics(shared: Arc<ConsensusParts>, raft: Arc<Raft>) {
     let mut metrics = raft.metrics();
     let mut reported = None;
+    let mut seen = metrics.borrow_and_update().clone();
+    let mut have_changed = true;
     loop {
-        let seen = metrics.borrow_and_update().clone();
         if let Err(fatal) = &seen.running_state {
             return shared.cast(ConsensusMsg::Failed { why: fatal.to_string() });
         }
-        shared.publish(&seen);
-        let standing = (electorate(&seen), seen.state == ServerState::Leader, seen.vote);
-        if reported.as_ref() != Some(&standing) {
+        shared.publish(&seen, have_changed);
+        let standing =
+            have_changed.then(|| (electorate(&seen), seen.state == ServerState::Leader, seen.vote));
+        if let Some(standing) = standing
+            && reported.as_ref() != Some(&standing)
+        {
             tracing::debug!(voters = ?standing.0.sets, state = ?seen.state, vote = %seen.vote, "Raft state changed");
             let membership = Arc::clone(&seen.membership_config);
             let (electorate, leading, vote) = standing.clone();
@@ -51,6 +55,14 @@ pub(super) async fn publish_metrics(shared: Arc<ConsensusParts>, raft: Arc<Raft>
         if metrics.changed().await.is_err() {
             // A graceful stop ends this task before openraft.
             return shared.cast(ConsensusMsg::Failed { why: "openraft stopped unexpectedly".to_owned() });
+        }
+
+        // openraft reports after each heartbeat, which changes only an age that nothing here reads.
+        let newest = metrics.borrow_and_update();
+        seen.millis_since_quorum_ack = newest.millis_since_quorum_ack;
+        have_changed = *newest != seen;
+        if have_changed {
+            seen.clone_from(&newest);
         }
     }
 }

@@ -240,8 +240,8 @@ impl ConsensusParts {
         });
     }
 
-    /// Publishes openraft's metrics.
-    pub(super) fn publish(&self, metrics: &RaftMetrics) {
+    /// Publishes the leadership, which also depends on a transfer, and openraft's metrics if they have changed.
+    pub(super) fn publish(&self, metrics: &RaftMetrics, have_changed: bool) {
         let membership = metrics.membership_config.membership();
         let leader_node = metrics.current_leader.and_then(|store_id| membership.get_node(&store_id));
         // A leader without a voting right only completes the change of voters that removed it.
@@ -262,10 +262,22 @@ impl ConsensusParts {
         if !is_leader {
             self.forget_acks();
         }
-        if let Some(leader) = &leadership.leader {
+        if have_changed && let Some(leader) = &leadership.leader {
             self.last_leader.node.store(Some(Arc::new(leader.clone())));
         }
 
+        if have_changed {
+            self.publish_numbers(metrics, &leadership);
+        }
+        self.published.leadership.send_if_modified(|shown| {
+            let changed = *shown != leadership;
+            *shown = leadership;
+            changed
+        });
+    }
+
+    fn publish_numbers(&self, metrics: &RaftMetrics, leadership: &Leadership) {
+        let membership = metrics.membership_config.membership();
         self.published.metrics.send_modify(|shown| {
             let before = self.published.leadership.borrow();
             let has_new_leader = leadership.leader.is_some()
@@ -273,7 +285,7 @@ impl ConsensusParts {
 
             shown.running = true;
             shown.elections += u64::from(has_new_leader);
-            shown.term = term;
+            shown.term = leadership.term;
             shown.last_log_index = metrics.last_log_index;
             shown.last_applied = metrics.last_applied.map(|last| last.index);
             shown.snapshot = metrics.snapshot.map(|last| last.index);
@@ -285,12 +297,6 @@ impl ConsensusParts {
             shown.replication = replication
                 .map(|(store_id, last)| (Life(*store_id), last.map(|last| last.index)))
                 .collect_map();
-        });
-
-        self.published.leadership.send_if_modified(|shown| {
-            let changed = *shown != leadership;
-            *shown = leadership;
-            changed
         });
     }
 

@@ -114,6 +114,10 @@ impl DepartureTracker {
         configuration: &Configuration,
         obsolete: Vec<Key>,
     ) -> Vec<Effect> {
+        if self.requested.is_empty() && self.remove_at.is_empty() && obsolete.is_empty() {
+            return Vec::new();
+        }
+
         let requested = self.requested.iter().filter(|(_, asked)| !asked.not_stored);
         let known = configuration.version();
         let write = |key: Key, expected: ExpectedVersion, value: Option<_>| {

@@ -6,7 +6,9 @@ use super::ask_error::AskError;
 use super::config::{CreatePolicy, RebalancePolicy};
 use super::expected_returns::stop_expecting_returns;
 use super::grace::Silence;
-use super::members::{MemberStatuses, have_same_servers, joining_nodes, next_members, obsolete_weights};
+use super::members::{
+    have_same_servers, joining_nodes, next_members, obsolete_weights, with_changed_presence,
+};
 use super::pending_draft::{PendingDraft, released_partitions, still_serving};
 use super::replica_placement::replace_replicas;
 use super::{Coordinator, Effect, Now, PLANNING_PAUSE};
@@ -141,20 +143,20 @@ impl Coordinator {
     }
 
     fn draft_next(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Effect> {
-        let statuses = MemberStatuses::of(snapshot, &self.departures, |member| {
+        let changed = with_changed_presence(snapshot, &self.departures, |member| {
             self.presence_of(now.moment, snapshot, member)
         });
-        if statuses.has_changed {
+        if let Some(members) = changed {
             // The partitions of lost members do not wait for releases of others.
             let was_moving = self.pending_draft.take().is_some();
             if was_moving {
                 mark!("coordinator: a change of presence interrupts a draft that waits for releases");
             }
-            if was_moving && have_same_servers(&snapshot.members, &statuses.members) {
+            if was_moving && have_same_servers(&snapshot.members, &members) {
                 // No later change would repeat the moves that a caller or a silent member has interrupted.
                 self.follow_up.repeat(now.moment, false);
             }
-            return self.repair_primaries(now, term, snapshot, statuses.members);
+            return self.repair_primaries(now, term, snapshot, members);
         }
 
         if self.pending_draft.is_some() {

@@ -18,43 +18,38 @@ use crate::ids::{NodeBoot, NodeName};
 use crate::sorting::SharedSort;
 use crate::time::Moment;
 
-/// The member list with gone and silent members marked.
-pub(super) struct MemberStatuses {
-    pub(super) members: Vec<Member>,
-    /// True if the list differs from the snapshot's, which must be committed immediately.
-    pub(super) has_changed: bool,
-}
-
-impl MemberStatuses {
-    /// Returns the members with their presence. A caller that is gone is left out, because nothing waits for it.
-    pub(super) fn of(
-        snapshot: &Snapshot,
-        departures: &DepartureTracker,
-        presence_of: impl Fn(&Member) -> Presence,
-    ) -> Self {
-        let mut members = snapshot.members.clone();
-        let mut has_changed = false;
-        members.retain_mut(|member| {
-            if !member.status.may_serve() {
-                return true;
-            }
-            let presence = presence_of(member);
-            let is_silent = presence == Presence::Silent;
-            let was_silent = member.presence() == Presence::Silent;
-            if is_silent != was_silent {
-                member.set_presence(presence);
-                has_changed = true;
-            }
-            if presence != Presence::Gone {
-                return true;
-            }
-
-            member.status = if departures.is_stopping(member) { Status::Away } else { Status::Lost };
-            has_changed = true;
-            !member.info.is_caller()
-        });
-        Self { members, has_changed }
+/// Returns the members with their presence, if one has changed. That must be committed immediately.
+///
+/// A caller that is gone is left out, because nothing waits for it.
+pub(super) fn with_changed_presence(
+    snapshot: &Snapshot,
+    departures: &DepartureTracker,
+    presence_of: impl Fn(&Member) -> Presence,
+) -> Option<Vec<Member>> {
+    let mut serving = snapshot.members.iter().filter(|member| member.status.may_serve());
+    if serving.all(|member| presence_of(member) == member.presence()) {
+        return None;
     }
+
+    let mut members = snapshot.members.clone();
+    members.retain_mut(|member| {
+        if !member.status.may_serve() {
+            return true;
+        }
+        let presence = presence_of(member);
+        let is_silent = presence == Presence::Silent;
+        let was_silent = member.presence() == Presence::Silent;
+        if is_silent != was_silent {
+            member.set_presence(presence);
+        }
+        if presence != Presence::Gone {
+            return true;
+        }
+
+        member.status = if departures.is_stopping(member) { Status::Away } else { Status::Lost };
+        !member.info.is_caller()
+    });
+    Some(members)
 }
 
 /// Returns the nodes that should become members, or return to their former status.

@@ -163,6 +163,10 @@ pub(super) fn released_partitions(
     losses: &PendingLosses,
 ) -> BTreeSet<PartitionId> {
     let releases: BTreeSet<(&NodeBoot, Release)> = grantor.unanswered_releases().collect();
+    if releases.is_empty() {
+        return BTreeSet::new();
+    }
+
     (snapshot.partitions())
         .filter(|(partition, assignment)| {
             let primary = snapshot.primary(assignment).map(Member::id);
