@@ -52,6 +52,10 @@ fn cut_links_are_named_and_running_nodes_are_not_called_dead() {
     cluster.cut(a, &[leader]);
     let runs = format!("node-{} runs, but the leader has lost contact", a + 1);
     wait_for(&cluster, leader, "", &[&runs, &link(a, b), &link(a, leader)], &["Start it", "lower"]);
+    wait_until("the node itself suggests a recovery", PATIENCE, || {
+        let answer = cluster.http.get(&cluster.node(a).http, "/ready").unwrap();
+        check(answer.text().contains("cluster recover"), || answer.text())
+    });
     wait_for(&cluster, a, "", &["The cluster continues without it"], &["cluster recover", "not served"]);
 
     cluster.freeze(a);

@@ -117,7 +117,8 @@ pub(super) fn correct(found: &mut Vec<Finding>, cluster: &Cluster, survey: &Surv
     let runs = |finding: &Finding| finding.node.as_ref().is_some_and(|name| survey.running.contains(name));
     found.retain(|finding| finding.code != "node_unreachable" || !runs(finding));
     if is_cut_off && let Some(NodeView { name, leader: Some(leader), .. }) = serving {
-        found.retain(|finding| !matches!(finding.code, "no_leader" | "unserved" | "too_few_copies"));
+        // The node's reason for not being ready suggests a recovery after a while.
+        found.retain(|it| !matches!(it.code, "no_leader" | "unserved" | "too_few_copies" | "not_ready"));
         let what = format!(
             "The contacted node {} is cut off from the leader {leader}. The cluster continues without it: {name} is ready.",
             survey.contacted
