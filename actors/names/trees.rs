@@ -14,7 +14,7 @@ use tumen_core::names::directory::Refused;
 use tumen_core::names::ending::{self, Cause};
 use tumen_core::names::request::Request;
 use tumen_core::names::restart_limit::{is_same_child, keeps_state};
-use tumen_core::names::tree::{Action, DEPTH_MAX, Entry, Link, Order, Phase, Record, Rules, Stage};
+use tumen_core::names::tree::{Action, DEPTH_MAX, Link, Order, Phase, Record, Rules, Stage};
 use tumen_core::names::{Claim, Name, Spec, directory_of};
 
 use super::child::ChildStartInfo;
@@ -176,7 +176,7 @@ impl Trees {
         has_same_kind && self.children.is_upgraded() && (has_state || self.descendants(name).is_empty())
     }
 
-    /// Returns whether a child that runs below an owner has saved state.
+    /// Returns whether a running or suspended child below an owner has saved state.
     pub fn has_saved_state_below(&self, owner: &Name) -> bool {
         self.descendants(owner).keys().any(|name| self.table.saved_state(name).is_some())
     }
@@ -223,7 +223,7 @@ impl Trees {
     /// Ends a child for good, and uses the rest of the time to wait for the children below it.
     pub(super) async fn terminate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
         let deadline = Instant::now() + within;
-        let below = self.table.forest(|forest| forest.all_below(name));
+        let below = self.descendants(name);
         self.children.terminate(name, within).await?;
         self.wait_for_end(below, deadline).await;
         Ok(())
@@ -247,18 +247,8 @@ impl Trees {
         }
     }
 
-    /// Returns the children below an owner, with their ids.
-    fn descendants(&self, owner: &Name) -> SortedMap<Name, u64> {
-        self.table.forest(|forest| {
-            let mut found = SortedMap::new();
-            let mut next = forest.children_of(owner);
-            while let Some(Entry { record, .. }) = next.pop() {
-                if found.insert(record.name.clone(), record.id).is_none() {
-                    next.extend(forest.children_of(&record.name));
-                }
-            }
-            found
-        })
+    fn descendants(&self, owner: &Name) -> SortedMap<Name, Option<u64>> {
+        self.table.forest(|forest| forest.all_below(owner))
     }
 
     async fn start_linked(
