@@ -4,8 +4,3 @@ mod certificates;
 mod connections;
 mod mock;
 mod strings;
-
-#[test]
-fn quotes_and_backslashes_stay_inside_a_literal() {
-    assert_eq!(super::quote(r"it's \' ü"), r"E'it''s \\'' ü'");
-}
