@@ -93,7 +93,7 @@ impl fmt::Display for Loss {
             }
             Self::LastChanges => {
                 "a new node took over with the arbiter's copy: children, saved state, schedules, metadata and configuration may \
-                 lack the changes of the last few seconds, and any replicated data is gone"
+                 lack the changes of the last few seconds, or more if the store was restored, and any replicated data is gone"
             }
             Self::CopyBehind => {
                 "a new node took over with an old copy: children, saved state, schedules, metadata and configuration lack all \

@@ -69,7 +69,9 @@ impl StartCommands {
     pub fn trouble_of(&self, directory: &Directory, name: &Name) -> Option<ChildTrouble> {
         let Some(claim) = directory.get(name) else {
             let GivenUp { spec, why, is_complete, .. } = self.given_up.get(name)?;
-            let detail = format!("{why}; start it again, or dismiss it with `tumen children stop {name}`");
+            let detail = format!(
+                "{why}; start it again, or dismiss it with `tumen children stop {name}`, which deletes the saved state of its tree"
+            );
             let spec = Arc::clone(spec);
             return Some(ChildTrouble { spec, trouble: Trouble::GivenUp, detail, can_restart: *is_complete });
         };

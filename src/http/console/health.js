@@ -53,7 +53,7 @@ const ADVICE = {
   actor_keeps_failing: "Mend the cause or deploy a fix. The report ends by itself after the last failure.",
   actor_overloaded: "Send less to this actor, or make its handlers faster.",
   actor_fails_to_start: "Mend the cause. The start is tried again by itself, or at once by `tumen actors restart kind KIND`.",
-  actor_given_up: "Mend the cause and run `tumen actors restart kind KIND`, or dismiss it with `tumen children stop NAME`.",
+  actor_given_up: "Mend the cause and run `tumen actors restart kind KIND`, or dismiss it with `tumen children stop NAME`, which deletes the saved state of its tree.",
   actor_state_dropped: "`tumen children states` lists the children. Restore a backup if you need their state, then run `tumen children dismiss`.",
   actor_undeclared: "Declare it again, or delete it and its saved state with `tumen singletons stop NAME`.",
   actor_lacks_kind: "Register the kind on that node, or drain the node.",

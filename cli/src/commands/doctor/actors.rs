@@ -27,7 +27,7 @@ const ADVICE: [(Trouble, &str); 11] = [
     ),
     (
         Trouble::GivenUp,
-        "Mend the cause and run `tumen actors restart kind KIND`, or dismiss it with `tumen children stop NAME`.",
+        "Mend the cause and run `tumen actors restart kind KIND`, or dismiss it with `tumen children stop NAME`, which deletes the saved state of its tree.",
     ),
     (
         Trouble::Undeclared,
