@@ -11,7 +11,7 @@ use tumen_core::names::schedules;
 
 use crate::clients::reason;
 use crate::http_client::http;
-use crate::singletons::Backup;
+use crate::singletons::{Backup, request, request_json};
 use crate::{SECOND, assert_fails};
 
 thread_local! {
@@ -347,4 +347,21 @@ async fn a_rename_onto_a_running_singleton_deletes_no_state() {
     cluster.rolling_restart().await;
     until("health names it", || reason(&cluster, 0, "actor_undeclared").is_some()).await;
     assert_eq!(cluster.node(0).child::<Step>("old").add().await.unwrap(), 2);
+}
+
+#[tokio::test]
+async fn an_owner_starts_the_children_again_that_a_restore_has_removed() {
+    let cluster = TestCluster::new(1).seed(1).start(with_set).await;
+    assert_eq!(add(&cluster, "0/inner").await, [1, 1]);
+    let later = Backup::take(&cluster).await.children;
+
+    // As `tumen restore --replace` does with a backup that has none of them.
+    let begun = request_json(&cluster, "POST /restore", r#"{"backup": "b", "overwrite": true}"#).await;
+    let id = &begun["id"];
+    request(&cluster, &format!("POST /backup/children?restore={id}&existing=remove"), &later).await;
+    let next = request_json(&cluster, &format!("POST /restore/children?restore={id}"), "").await;
+    request(&cluster, &format!("DELETE /restore?restore={}", next["id"]), "").await;
+
+    until("the steps run", || cluster.node(0).lookup("0/inner/write").is_some()).await;
+    assert_eq!(add(&cluster, "0/inner").await, [1, 1]);
 }

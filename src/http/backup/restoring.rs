@@ -255,7 +255,7 @@ async fn restore_child(
     let name = Name::new(&record.name.0)?;
     if existing == Existing::Remove {
         if node.name_client().child_info(&name).is_some() {
-            node.terminate_child(name.as_bytes()).await?;
+            remove_child(node, &name).await?;
         }
         return Ok((text_of(name.as_bytes()), PresentValue::Nothing, false));
     }
@@ -315,6 +315,15 @@ async fn restore_child(
         Ok(()) | Err(Error::ChildWaits(_)) => Ok((text_of(name.as_bytes()), present, written)),
         Err(error) => Err(error),
     }
+}
+
+/// Ends a child that the backup lacks. Its owner restarts, because only the owner's `start` knows whether it needs the child.
+async fn remove_child(node: &Node, name: &Name) -> Result<()> {
+    // The owner goes first: a repeated restore no longer finds the child.
+    if let Some(link) = node.names().table().tree_entry(name).and_then(|it| it.record.link) {
+        node.names().relocate(&link.owner, node.config().call_deadline).await?;
+    }
+    node.terminate_child(name.as_bytes()).await
 }
 
 /// The child's saved state and schedules are those of the backup already.
