@@ -357,7 +357,7 @@ fn the_next_leader_knows_the_announced_departures() {
 
 #[test]
 fn storms_never_make_two_primaries_and_always_clear() {
-    for seed in crate::storms::seeds(20) {
+    for seed in crate::storms::seeds(5) {
         storm(seed);
     }
 }

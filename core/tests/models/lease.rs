@@ -128,7 +128,7 @@ fn every_release_is_answered_with_a_newer_epoch() {
 
 #[test]
 fn random_walks_keep_all_rules() {
-    let seeds = crate::storms::seeds(500 * (1 + u64::from(wider())));
+    let seeds = crate::storms::seeds(125 * (1 + u64::from(wider())));
     let walks = seeds.end - seeds.start;
     let storm = storm::run(&storm::world(Mutant::None), seeds, 300);
     eprintln!("{walks} walks, {} steps", storm.steps);

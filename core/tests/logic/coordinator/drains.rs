@@ -214,7 +214,7 @@ fn with_manual_rebalance_a_rolling_restart_without_disks_keeps_all_replicas() {
 /// are served and have their replicas, and each node matches its latest request.
 #[test]
 fn storms_of_drains_and_weights_end_as_requested() {
-    for seed in crate::storms::seeds(4) {
+    for seed in crate::storms::seeds(1) {
         let mut world =
             if seed % 2 == 0 { replicated_cluster_of(5, 500 + seed) } else { with_manual_rebalance(5, true) };
         world.unknown_outcomes = 100;

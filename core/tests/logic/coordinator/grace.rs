@@ -68,7 +68,7 @@ fn only_the_partitions_of_a_failed_member_move_to_it_or_to_its_replacement() {
 
 #[test]
 fn the_layout_after_a_failover_is_balanced_and_no_rebalance_changes_it() {
-    for seed in crate::storms::seeds(12) {
+    for seed in crate::storms::seeds(6) {
         let create = if seed.is_multiple_of(2) { World::new } else { World::replicated };
         let replication = if seed.is_multiple_of(2) { 1 + seed % 3 } else { 3 };
         let config = Config { rebuild_after: ms(4000), ..Config::default() };

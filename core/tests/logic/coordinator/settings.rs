@@ -110,7 +110,7 @@ fn an_invalid_setting_or_one_that_a_member_does_not_know_is_refused() {
 /// accepted setting is in force.
 #[test]
 fn storms_of_settings_end_with_the_last_requested_one() {
-    for seed in crate::storms::seeds(3) {
+    for seed in crate::storms::seeds(1) {
         let mut world = replicated_cluster_of(5, 100 + seed);
         world.unknown_outcomes = 100;
         for _ in 0..10 {

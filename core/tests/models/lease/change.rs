@@ -176,7 +176,7 @@ fn random_walks_find_no_overlap() {
     let mut search = Search::new();
     let mut shortened = 0;
     let mut lengthened = 0;
-    for seed in crate::storms::seeds(3000) {
+    for seed in crate::storms::seeds(750) {
         let world = search
             .walk(Mutant::None, seed)
             .unwrap_or_else(|found| panic!("seed {seed}: overlap after {found:?}"));

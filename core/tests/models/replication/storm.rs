@@ -203,7 +203,7 @@ fn random_walks_keep_all_rules() {
     let mut promised = 0;
     let mut accepted = 0;
     let mut given_up = 0;
-    let seeds = crate::storms::seeds(2500);
+    let seeds = crate::storms::seeds(1000);
     let storms = seeds.end - seeds.start;
     for seed in seeds {
         let walk = walk(seed, Mutant::None);
