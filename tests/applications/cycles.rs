@@ -140,6 +140,11 @@ async fn a_cycle_fails_at_once_and_is_named() {
 #[tokio::test]
 async fn entities_that_call_each_other_for_different_clients_do_not_wait_for_the_deadline() {
     let (cluster, keys) = start().await;
+    // The first call to a partition opens a session, which is no part of the detection.
+    for key in &keys {
+        visit(&cluster.node(0), &[Hop::Entity(key.clone())]).await.unwrap();
+    }
+
     for len in [2, 3] {
         let path =
             |n: usize| [Hop::Entity(keys[n].clone()), Hop::Pause, Hop::Entity(keys[(n + 1) % len].clone())];

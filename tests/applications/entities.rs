@@ -152,7 +152,7 @@ async fn mistakes_are_named() {
     let cluster = TestCluster::new(1).seed(1).start(|node| node.entity::<Account>(|e| e)).await;
     assert_fails(
         account(&cluster, "ann").call(add(1)).await,
-        "entities::Add; nothing changed; register them with `.handles()`",
+        "application::Add; nothing changed; register them with `.handles()`",
     );
     assert_fails(account(&cluster, "").query(Total).await, "1 to 1024");
     let cluster = TestCluster::new(1).seed(1).start(|node| node).await;
