@@ -192,6 +192,14 @@ impl Arbitration {
             (own, action) = self.decide(parts);
         }
 
+        let signpost = self.state.lock().watch.signpost(&own);
+        if let Some(record) = signpost
+            && action == Action::Wait(Obstacle::NotExpired)
+        {
+            store.swap(&record).await.inspect_err(|_| self.state.lock().watch.handle_failure())?;
+            self.read(parts, &mut store).await?;
+        }
+
         if let Action::Renew(record) = &action
             && self.swap(parts, &mut store, record).await?
         {

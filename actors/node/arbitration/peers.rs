@@ -14,7 +14,7 @@ impl Arbitration {
         let mut wanted = Vec::new();
         let is_foreign = self.state.lock().obstacle == Some(Obstacle::Cookie);
         if !parts.runtime.lease_guard.is_open() && !is_foreign {
-            wanted = self.state.lock().watch.known().map(|it| it.addresses.clone()).unwrap_or_default();
+            wanted = self.recorded_addresses();
             let fixed = parts.members.seeds().fixed;
             wanted.retain(|address| *address != parts.identity.info.address && !fixed.contains(address));
         }
@@ -26,6 +26,18 @@ impl Arbitration {
             parts.transport.add_seed(address);
         }
         *dialled = wanted;
+    }
+
+    /// Includes those of a record that has gone back, to which a survivor adds its own.
+    fn recorded_addresses(&self) -> Vec<String> {
+        let watch = &self.state.lock().watch;
+        let mut addresses = watch.known().map(|it| it.addresses.clone()).unwrap_or_default();
+        for address in watch.stored().into_iter().flat_map(|it| &it.addresses) {
+            if !addresses.contains(address) {
+                addresses.push(address.clone());
+            }
+        }
+        addresses
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::keeping::Keeping;
 use super::proof::{Proof, Sharing};
-use super::record::{Loss, Record};
+use super::record::{ADDRESSES_MAX, Loss, Record};
 use crate::cluster::recovery::Lineage;
 use crate::cluster::{lease, sides};
 use crate::ids::{ClusterId, ClusterName, Generation, Term};
@@ -375,6 +375,27 @@ impl Watch {
             addresses: vec![self.config.address.clone()],
             ..self.renewal(own, holder)
         })
+    }
+
+    /// Returns a restored record with this survivor's address added. A new node knows only that record. With the address it
+    /// finds the survivor, and lets it take over first.
+    ///
+    /// The write gives no permit. The time goes back, so that no node takes it for a renewal by the record's old holder.
+    pub fn signpost(&self, own: &Own) -> Option<Record> {
+        if !matches!(own.role, Role::Survivor(_)) || !self.has_gone_back() {
+            return None;
+        }
+        let mut record = self.stored.clone()?;
+        if record.addresses.contains(&self.config.address) || record.addresses.len() > ADDRESSES_MAX {
+            return None;
+        }
+
+        record.addresses.push(self.config.address.clone());
+        record.time = UnixMillis(record.time.0.checked_sub(1)?);
+        // A released record would let a new node begin without any wait.
+        record.window = self.window();
+        record.nonce = own.random;
+        Some(record)
     }
 
     /// Returns a renewal that is not due yet. `None`: this node may not renew the record.

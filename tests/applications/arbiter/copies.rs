@@ -128,6 +128,40 @@ async fn a_survivor_wins_over_the_copy_of_an_earlier_cluster() {
 }
 
 #[tokio::test]
+async fn after_a_restore_a_new_pod_waits_for_a_survivor_that_is_late() {
+    let cluster = start(1, setup).await;
+    assert_eq!(draw(&cluster, "job").await, 1);
+    sleep(WINDOW).await;
+    let arbiter = cluster.arbiter();
+    let record = arbiter.record();
+    let copy = arbiter.copy();
+
+    cluster.stop(0).await;
+    let voter = start_again(&cluster).await;
+    let survivor = cluster.add_node().await;
+    cluster.settle().await;
+    assert_eq!(draw(&cluster, "job").await, 2);
+    sleep(2 * WINDOW).await;
+
+    arbiter.stop();
+    cluster.kill(voter).await;
+    sleep(WINDOW).await;
+    arbiter.set_record(record);
+    arbiter.set_copy(copy);
+
+    // The new pod's wait for the record begins well before the survivor's.
+    arbiter.heal();
+    arbiter.cut_off(survivor);
+    cluster.add_node().await;
+    sleep(WINDOW / 2).await;
+    arbiter.heal();
+
+    replaced_within(&cluster, trace("job").fence, 3 * WINDOW).await;
+    cluster.settle().await;
+    assert_eq!(draw(&cluster, "job").await, 3);
+}
+
+#[tokio::test]
 async fn the_copy_of_a_later_cluster_wins_over_a_survivor() {
     let cluster = start(2, setup).await;
     assert_eq!(draw(&cluster, "job").await, 1);
