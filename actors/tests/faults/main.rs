@@ -8,6 +8,7 @@ mod nodes;
 
 mod available;
 mod available_configuration;
+mod configuration;
 mod consensus;
 mod names;
 mod names_join;

@@ -5,7 +5,6 @@
 
 mod nodes;
 
-mod configuration;
 mod exchange;
 mod health;
 mod layers;
