@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [lint clippy, quick, simulated, console processes load]
+        steps: [lint clippy docs, quick, simulated, console processes load]
     runs-on: ubuntu-latest
     timeout-minutes: 90
     # `.ci/run` installs its missing tools as root from Debian's packages.

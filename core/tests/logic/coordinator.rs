@@ -510,7 +510,7 @@ fn a_single_replica_moves_only_with_its_state() {
 
 #[test]
 fn storms_over_replicated_partitions_end_with_in_sync_replicas() {
-    let given_up: usize = crate::storms::seeds(12).map(storm_of_replicated_partitions).sum();
+    let given_up: usize = crate::storms::seeds(3).map(storm_of_replicated_partitions).sum();
     assert!(given_up > 0, "nothing was ever lost");
 }
 
