@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use futures_util::future::AbortHandle;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tumen_core::partitions::refusal::refused;
@@ -18,6 +19,11 @@ use crate::{call_chain, task, upkeep};
 const INBOX_LEN_MAX: usize = 4096;
 /// The same once the messages that wait have this many bytes.
 const INBOX_BYTES_MAX: usize = 32 << 20;
+
+tokio::task_local! {
+    /// Shows whether the owner has cancelled the running task or linked actor. Its future is dropped only later.
+    pub(super) static SENDER: AbortHandle;
+}
 
 #[derive(Default)]
 pub(super) struct Inbox {
@@ -43,6 +49,15 @@ struct Sent {
     message: MessageId,
     body: Bytes,
     caller: Option<oneshot::Sender<Reply>>,
+    /// Set for the call of a task or a linked actor.
+    sender: Option<AbortHandle>,
+}
+
+impl Sent {
+    fn is_cancelled(&self) -> bool {
+        self.sender.as_ref().is_some_and(AbortHandle::is_aborted)
+            || self.caller.as_ref().is_some_and(oneshot::Sender::is_closed)
+    }
 }
 
 /// A message that the owner has taken, and has to answer.
@@ -71,7 +86,7 @@ impl Tasks {
     /// # Errors
     /// The inbox is full, or the owner has ended.
     pub fn cast(&self, message: MessageId, body: Bytes) -> Result<(), CallError> {
-        self.push(Sent { message, body, caller: None })
+        self.push(Sent { message, body, caller: None, sender: None })
     }
 
     /// Sends the owner a message once there is room, and waits for the reply.
@@ -79,7 +94,8 @@ impl Tasks {
         loop {
             self.wait_for_room().await?;
             let (caller, reply) = oneshot::channel();
-            match self.push(Sent { message, body: body.clone(), caller: Some(caller) }) {
+            let sender = SENDER.try_with(Clone::clone).ok();
+            match self.push(Sent { message, body: body.clone(), caller: Some(caller), sender }) {
                 Ok(()) => return reply.await.unwrap_or_else(|_| Err(owner_ended())),
                 // Another task has taken the room.
                 Err(CallError::Overloaded) => {}
@@ -164,8 +180,7 @@ impl Inbox {
         while self.is_ready() {
             let sent = self.waiting.pop_front()?;
             self.waiting_bytes -= sent.body.len();
-            // The call of an aborted task must not run after those of its replacement have begun.
-            if sent.caller.as_ref().is_some_and(oneshot::Sender::is_closed) {
+            if sent.is_cancelled() {
                 continue;
             }
             self.unanswered += 1;

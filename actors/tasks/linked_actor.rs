@@ -8,7 +8,7 @@ mod registry;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{AbortHandle, BoxFuture};
 use parking_lot::Mutex;
 use ractor::message::SerializedMessage;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
@@ -19,6 +19,7 @@ use tumen_core::supervision::Activity;
 
 use self::registry::{NamedActors, wait_until_free};
 use super::SpawnError;
+use super::inbox::SENDER;
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::supervision::{Count, Interrupted, NamedCell, Part, StopSignal, Watched};
 use crate::{task, upkeep};
@@ -53,6 +54,8 @@ struct LinkState {
     /// Stays empty if the actor is killed.
     exit: OnceLock<Exit>,
     named_below: NamedActors,
+    /// Cancels its calls that wait for the owner.
+    calls: AbortHandle,
 }
 
 struct Wrapper<A> {
@@ -81,6 +84,7 @@ impl<M: ractor::Message> LinkedActor<M> {
             watched: OnceLock::new(),
             exit: OnceLock::new(),
             named_below: NamedActors::default(),
+            calls: AbortHandle::new_pair().0,
         });
         let wrapper = Wrapper {
             actor,
@@ -149,6 +153,7 @@ impl KillOnDrop {
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
+        self.shared.calls.abort();
         self.shared.named_below.record(&self.cell);
         kill_tree(&self.cell);
     }
@@ -198,7 +203,7 @@ impl<A> Wrapper<A> {
         activity: Activity,
         function: impl Future<Output = Result<T, ActorProcessingErr>>,
     ) -> Result<T, ActorProcessingErr> {
-        let mut function = pin!(function);
+        let mut function = pin!(SENDER.scope(self.shared.calls.clone(), function));
         let guarded = std::future::poll_fn(|cx| {
             let polled = function.as_mut().poll(cx);
             self.guard_actors_below(&cell);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use tumen_core::supervision::Activity;
 
+use super::inbox::SENDER;
 use super::linked_actor::{ActorKeeper, KillOnDrop};
 use super::{Owner, State, Tasks};
 use crate::supervision::{Count, Failure, Interrupted, Part, StopSignal};
@@ -42,10 +43,10 @@ impl Tasks {
         match job {
             Job::Task(future) => {
                 let (abort, registration) = AbortHandle::new_pair();
-                let Some(alive) = self.add(name, Handle::Task(abort)) else { return };
+                let Some(alive) = self.add(name, Handle::Task(abort.clone())) else { return };
                 task::spawn(async move {
                     let run = Abortable::new(alive.run_task(owner, future), registration);
-                    if let Ok(Err(why)) = run.await {
+                    if let Ok(Err(why)) = SENDER.scope(abort, run).await {
                         alive.report("task", Err(why));
                     }
                 });
