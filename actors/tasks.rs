@@ -37,7 +37,7 @@ pub(crate) use self::linked_actor::send_marker;
 use self::members::Member;
 pub use self::spawn_error::SpawnError;
 pub use self::spawner::Spawner;
-use crate::supervision::{Interrupted, StopSignal, Watched};
+use crate::supervision::{Count, Interrupted, StopSignal, Watched};
 
 /// Number of messages that an owner takes from its tasks before it reads its mailbox again.
 pub(crate) const NEWS_AT_ONCE: usize = 16;
@@ -68,6 +68,18 @@ struct State {
     exit: Option<Result<(), Interrupted>>,
     /// True once no task begins and no message is accepted.
     is_closed: bool,
+    stop: Stop,
+}
+
+/// How far the orderly stop of the owner has come.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Stop {
+    #[default]
+    NotBegun,
+    /// A new task begins with its signal raised.
+    Begun,
+    /// The tasks have used their time.
+    Overdue,
 }
 
 /// The instance to which tasks are linked.
@@ -148,16 +160,30 @@ impl Tasks {
     /// Asks the tasks to finish, and aborts those that still run after half of the owner's stop time. The owner has to
     /// handle their messages meanwhile.
     pub(crate) async fn finish(&self, stop_limit: Duration) {
+        self.finish_within(stop_limit / 2).await;
+    }
+
+    async fn finish_within(&self, limit: Duration) {
+        self.begin_stop();
         self.0.signal.request();
-        let limit = stop_limit / 2;
-        if tokio::time::timeout(limit, self.wait_until(State::is_idle)).await.is_err() {
-            self.update(|state| state.abort_late_tasks(limit));
+        let finished = self.wait_until(|state| state.is_idle() || state.stop == Stop::Overdue);
+        if tokio::time::timeout(limit, finished).await.is_err() {
+            self.update(State::abort_late_tasks);
         }
+    }
+
+    fn begin_stop(&self) {
+        let mut state = self.0.state.lock();
+        state.stop = state.stop.max(Stop::Begun);
     }
 
     /// Aborts the tasks and drops their messages. Linked actors stay for the owner's stop hooks.
     pub(crate) fn close(&self) {
         self.update(|state| {
+            if state.stop != Stop::NotBegun {
+                state.abort_late_tasks();
+                state.count_dropped_casts();
+            }
             state.close();
             state.inbox.close();
             state.exit = None;
@@ -221,6 +247,13 @@ impl State {
     fn close(&mut self) {
         self.is_closed = true;
         self.members.retain(|_, member| member.is_actor());
+    }
+
+    fn count_dropped_casts(&self) {
+        if let Some(owner) = &self.owner {
+            let count = Count::DroppedCast("receiver_ended");
+            owner.watched.overseer().count_many(&owner.name(), count, self.inbox.casts() as u64);
+        }
     }
 
     fn report_inbox(&mut self) {

@@ -143,6 +143,7 @@ pub struct Delivery {
     /// Its place in the mailbox of a child or a hosted actor, until its handler begins.
     pub(crate) place: Option<MailboxPlace>,
     is_cast: bool,
+    is_from_task: bool,
     reply_target: Option<ReplyTarget>,
     is_begun: bool,
     /// Counts the end of this message, unless its batch does.
@@ -196,6 +197,7 @@ impl Delivery {
             is_refused: false,
             place: None,
             is_cast: false,
+            is_from_task: false,
             reply_target: Some(to),
             is_begun: false,
             counters: None,
@@ -359,6 +361,11 @@ impl Delivery {
         }
     }
 
+    /// Returns whether it comes from a handler, or from a task of its receiver. A stop may be waiting for these.
+    pub(crate) fn is_from_actor(&self) -> bool {
+        self.is_from_task || !self.callers.actors().is_empty()
+    }
+
     /// Returns whether this is a cast. A child that returns one must handle no later message.
     pub const fn is_cast(&self) -> bool {
         self.is_cast
@@ -419,12 +426,14 @@ impl Delivery {
 impl From<TaskMessage> for Delivery {
     fn from(sent: TaskMessage) -> Self {
         let deadline = Instant::now() + CAST_WITHIN;
-        Self::with_callback(
+        let mut delivery = Self::with_callback(
             sent.message(),
             sent.body(),
             deadline,
             Box::new(move |outcome| sent.answer(outcome.into_reply())),
-        )
+        );
+        delivery.is_from_task = true;
+        delivery
     }
 }
 

@@ -220,11 +220,10 @@ impl EntityHost {
     }
 
     fn admit(&self, delivery: &Delivery) -> Result<(), CallError> {
-        // A handler that is finishing may wait for a call, so only those from outside go to the next primary. While effects
-        // finish, there is none yet.
+        // While effects finish, there is no next primary yet.
         if self.phase == Phase::Finishing
             && delivery.message == CALL
-            && delivery.callers.actors().is_empty()
+            && !self.partition.slot.admits_during_stop(&self.partition.watched, delivery)
             && !self.effects.are_running()
         {
             return Err(CallError::Fenced { changed: false });

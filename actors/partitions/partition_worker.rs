@@ -47,7 +47,7 @@ pub enum PartitionWorkerMsg {
     /// The worker slot under which the worker replies. This is always the first message.
     AssignSlot(Arc<WorkerSlot>),
     /// The partition is about to stop, and the stop signal is raised. The worker drops the channel once its running handlers
-    /// have ended. From then on it only handles calls for which another handler waits.
+    /// have ended. From then on its slot decides which calls begin. The message may be repeated.
     Finish(oneshot::Sender<()>),
     /// The slot admits no further message. The worker drops the channel once its hooks have ended.
     HandOver(oneshot::Sender<()>),

@@ -1,14 +1,13 @@
 //! The orderly stop of a partition's workers, before a planned move or with their node.
 //!
 //! ```text
-//!  busy workers finish, the others serve ─▶ all finish ─▶ the slot admits nothing ─▶ hooks ─▶ the actors end
-//!  └──── a handler that finishes can call its neighbours ────┘
+//!  tasks finish ─▶ busy actors finish ─▶ calls wait, the rest finishes ─▶ the slot admits nothing ─▶ hooks ─▶ the actors end
+//!  └───── all other actors serve ─────┘ ◀─ that takes long ─┘
 //! ```
-//!
-//! Linked tasks finish before all that, so that they can still call their owners.
 //!
 //! The overseer limits each handler and hook. The limits here only end an actor that is stuck elsewhere.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,14 +29,50 @@ const REPLICATE_WITHIN: Duration = Duration::from_millis(250);
 const MARGIN: Duration = Duration::from_secs(1);
 /// A stopping node that had no lease for this long expects none.
 const LEASE_RETURNS_WITHIN: Duration = Duration::from_secs(1);
+/// Longest time for which calls wait for the work of other actors. It is well below the default deadline of calls.
+const HOLD_FOR: Duration = Duration::from_secs(2);
+/// Number of times that a stopping partition serves again after that time.
+const RESUMPTIONS_MAX: u32 = 4;
 
 /// Lets the handlers of a partition finish, and runs its hooks. The partition's log still accepts changes.
-pub(super) async fn hand_over(slot: &WorkerSlot) {
+pub(super) async fn hand_over(slot: &Arc<WorkerSlot>) {
     slot.begin_stopping();
-    slot.tasks().finish().await;
-    task::join_all(reachable(slot).filter(|worker| worker.watched().is_busy()).map(finish)).await;
-    task::join_all(reachable(slot).map(finish)).await;
+    finish_work(std::slice::from_ref(slot)).await;
     run_hooks(slot).await;
+}
+
+/// Waits until no task, handler or effect runs. The slots serve while slow ones finish, and each call may begin further
+/// ones. So the wait can end only at a time when calls are held.
+async fn finish_work(slots: &[Arc<WorkerSlot>]) {
+    let hold_calls = |holds| slots.iter().for_each(|slot| slot.hold_calls(holds));
+    finish_tasks(slots).await;
+    finish_workers(slots, |worker| worker.watched().is_busy()).await;
+
+    for resumptions in 0..=RESUMPTIONS_MAX {
+        hold_calls(true);
+        let mut rest = pin!(finish_workers(slots, |_| true));
+        if timeout(HOLD_FOR, &mut rest).await.is_ok() {
+            return;
+        }
+
+        tracing::debug!(resumptions, "stopping partition waits for work that began during its stop");
+        hold_calls(resumptions == RESUMPTIONS_MAX);
+        rest.await;
+    }
+}
+
+/// Waits for the running handlers of some workers, and then for the tasks that have begun meanwhile.
+async fn finish_workers(slots: &[Arc<WorkerSlot>], is_meant: fn(&Mailbox) -> bool) {
+    let mut workers = Vec::new();
+    for slot in slots {
+        workers.extend(reachable(slot).filter(|worker| is_meant(worker)).map(finish));
+    }
+    task::join_all(workers).await;
+    finish_tasks(slots).await;
+}
+
+async fn finish_tasks(slots: &[Arc<WorkerSlot>]) {
+    task::join_all(slots.iter().map(|slot| slot.tasks().finish())).await;
 }
 
 /// Ends the actors of a closed slot. Returns whether all of them have surely ended.
@@ -83,8 +118,7 @@ async fn stop_open_slots(table: &WorkerTable, lease_guard: &LeaseGuard, deadline
         if slots.is_empty() {
             return table.handovers().wait().await;
         }
-        task::join_all(slots.iter().map(|slot| slot.tasks().finish())).await;
-        task::join_all(slots.iter().map(|slot| task::join_all(reachable(slot).map(finish)))).await;
+        finish_work(&slots).await;
         tokio::select! {
             biased;
             () = deactivate_entities(&slots) => {}

@@ -38,6 +38,9 @@ pub const MAILBOX_LEN_MAX: usize = 16_384;
 /// After a partition's workers have ended, replies that were already released may take this long to be counted.
 const REPLIES_WITHIN: Duration = Duration::from_secs(2);
 
+/// A stopping worker begins a call from outside only if the handler has at least this long.
+const LAST_CALL_NEEDS: Duration = Duration::from_millis(500);
+
 /// The worker slot: the place of a partition's workers on this node under one epoch, with one worker of each kind.
 #[derive(Debug)]
 pub struct WorkerSlot {
@@ -47,6 +50,8 @@ pub struct WorkerSlot {
     /// True until another node may serve the partition.
     may_reply: AtomicBool,
     is_stopping: AtomicBool,
+    /// True while stopping workers leave calls from outside to the next primary.
+    holds_calls: AtomicBool,
     workers: Box<[Mailbox]>,
     counters: Arc<PartitionCounters>,
     /// Number of workers that have started.
@@ -122,6 +127,7 @@ impl WorkerSlot {
             open: AtomicBool::new(true),
             may_reply: AtomicBool::new(true),
             is_stopping: AtomicBool::new(false),
+            holds_calls: AtomicBool::new(false),
             workers: workers.into(),
             counters,
             started: AtomicUsize::new(0),
@@ -238,6 +244,17 @@ impl WorkerSlot {
     /// Records that the orderly stop of the workers begins. `false`: it has begun before.
     pub(super) fn begin_stopping(&self) -> bool {
         !self.is_stopping.swap(true, Ordering::SeqCst)
+    }
+
+    pub(super) fn hold_calls(&self, holds: bool) {
+        self.holds_calls.store(holds, Ordering::SeqCst);
+    }
+
+    /// Returns whether a worker whose stop signal is raised still begins this call.
+    #[cold]
+    pub(crate) fn admits_during_stop(&self, worker: &Watched, delivery: &Delivery) -> bool {
+        delivery.is_from_actor()
+            || !(self.holds_calls.load(Ordering::SeqCst) || worker.kills_within(LAST_CALL_NEEDS))
     }
 
     /// From now on the slot admits no message, and no task continues. Running handlers still reply.

@@ -151,6 +151,11 @@ impl Watched {
         waiting.wake();
     }
 
+    /// Returns whether [`Self::kill_at`] leaves a handler less than this time.
+    pub(crate) fn kills_within(&self, time: Duration) -> bool {
+        self.instance().waiting.lock().kill_at.is_some_and(|at| at < Instant::now() + time)
+    }
+
     /// Another instance may run from now on, so nothing but the stop hook is polled again. Call it before the node's next
     /// lease is valid.
     pub fn replace(&self) {

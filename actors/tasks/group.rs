@@ -1,15 +1,19 @@
 //! The tasks of all workers and entities of one partition. They finish while the partition still serves.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::{StateAndSignals, Tasks};
 use crate::task;
 
 #[derive(Debug, Default)]
-pub(crate) struct TaskGroup(Mutex<Vec<Entry>>);
+pub(crate) struct TaskGroup {
+    entries: Mutex<Vec<Entry>>,
+    stopping_since: OnceLock<Instant>,
+}
 
 #[derive(Clone, Debug)]
 struct Entry {
@@ -19,7 +23,7 @@ struct Entry {
 
 impl TaskGroup {
     pub(crate) fn add(&self, tasks: &Tasks, stop_limit: Duration) {
-        let mut entries = self.0.lock();
+        let mut entries = self.entries.lock();
         if entries.len() == entries.capacity() {
             entries.retain(|entry| entry.tasks.strong_count() > 0);
             // Otherwise a list that stays nearly full is searched at each call.
@@ -27,12 +31,19 @@ impl TaskGroup {
             entries.reserve(len);
         }
         entries.push(Entry { tasks: Arc::downgrade(&tasks.0), stop_limit });
+        drop(entries);
+
+        if self.stopping_since.get().is_some() {
+            tasks.begin_stop();
+        }
     }
 
-    /// See [`Tasks::finish`]. An owner without tasks notices nothing.
+    /// See [`Tasks::finish`]. An owner without tasks notices nothing. Later tasks begin with their signal raised, and a
+    /// further call waits for them.
     pub(crate) async fn finish(&self) {
-        let entries = self.0.lock().clone();
-        task::join_all(entries.into_iter().map(Entry::finish)).await;
+        let spent = self.stopping_since.get_or_init(Instant::now).elapsed();
+        let entries = self.entries.lock().clone();
+        task::join_all(entries.into_iter().map(|entry| entry.finish(spent))).await;
     }
 
     /// See [`Tasks::close`].
@@ -46,14 +57,21 @@ impl TaskGroup {
     }
 
     fn all(&self) -> Vec<Tasks> {
-        self.0.lock().iter().filter_map(|entry| entry.tasks.upgrade().map(Tasks)).collect()
+        self.entries.lock().iter().filter_map(|entry| entry.tasks.upgrade().map(Tasks)).collect()
     }
 }
 
 impl Entry {
-    async fn finish(self) {
-        if let Some(tasks) = self.tasks.upgrade().map(Tasks).filter(|tasks| !tasks.is_idle()) {
-            tasks.finish(self.stop_limit).await;
+    async fn finish(self, spent: Duration) {
+        let Some(tasks) = self.tasks.upgrade().map(Tasks) else { return };
+        tasks.begin_stop();
+        if tasks.is_idle() {
+            return;
         }
+
+        // The first tasks and then the handlers may take this long, and later tasks don't prolong that.
+        let half = self.stop_limit / 2;
+        let left = self.stop_limit.saturating_add(half).saturating_sub(spent);
+        tasks.finish_within(half.min(left)).await;
     }
 }

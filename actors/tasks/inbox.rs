@@ -224,6 +224,10 @@ impl Inbox {
         self.waiting.len() < INBOX_LEN_MAX && self.waiting_bytes < INBOX_BYTES_MAX
     }
 
+    pub(super) fn casts(&self) -> usize {
+        self.waiting.iter().filter(|sent| sent.caller.is_none()).count()
+    }
+
     pub(super) fn is_ready(&self) -> bool {
         self.stage == Stage::Open && !self.is_empty()
     }

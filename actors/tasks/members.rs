@@ -1,14 +1,13 @@
 //! Starts each task, and passes its failure to the owner. A linked actor has a task that waits for its end.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use tumen_core::supervision::Activity;
 
 use super::inbox::SENDER;
 use super::linked_actor::{ActorKeeper, KillOnDrop};
-use super::{Owner, State, Tasks};
+use super::{Owner, State, Stop, Tasks};
 use crate::supervision::{Count, Failure, Interrupted, Part, StopSignal};
 use crate::task;
 
@@ -81,6 +80,10 @@ impl Tasks {
             if state.is_closed {
                 return None;
             }
+            if state.stop != Stop::NotBegun {
+                self.signal().request();
+            }
+
             state.alive += 1;
             state.last_id += 1;
             state.members.insert(Arc::clone(&name), Member { id: state.last_id, handle });
@@ -162,13 +165,14 @@ impl Drop for Alive {
 }
 
 impl State {
-    pub(super) fn abort_late_tasks(&mut self, within: Duration) {
+    pub(super) fn abort_late_tasks(&mut self) {
+        self.stop = Stop::Overdue;
         let Some(owner) = &self.owner else { return };
         let actor = owner.name();
         self.members.retain(|name, member| {
             if !member.is_actor() {
                 owner.watched.overseer().count(&actor, Count::Kill);
-                tracing::warn!(%actor, name = &**name, ?within, "task aborted, it did not finish in time");
+                tracing::warn!(%actor, name = &**name, "task aborted, it did not finish in time");
             }
             member.is_actor()
         });

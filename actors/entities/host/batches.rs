@@ -181,7 +181,13 @@ impl EntityHost {
         let entity = ended.entity.take();
         let activation = &mut self.active[ended.place];
         let cause = activation.running.take();
-        activation.awaited_by.clear();
+        if !activation.awaited_by.is_empty() {
+            activation.awaited_by.clear();
+            // The backlog returns to its callers, so that the stop need not wait for it.
+            while let Some(call) = self.queues.pop(activation) {
+                call.reply(Err(CallError::Fenced { changed: false }));
+            }
+        }
         if matches!(cause, Some(Cause::Deactivation)) {
             activation.stop = None;
         }

@@ -21,7 +21,7 @@ use crate::supervision::{Count, Watched};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Serving,
-    /// Only calls begin: all while effects run, and then those for which another handler waits.
+    /// Only calls begin: all while effects run, and then those that the slot admits.
     Finishing,
     /// No other node takes the entities over. Messages are handled again, because the hooks may send some.
     Deactivating,

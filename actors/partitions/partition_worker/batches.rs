@@ -275,8 +275,10 @@ impl PartitionWorker {
         if context.failure.is_some() {
             return Err(CallError::NotReady);
         }
-        // The backlog goes to the next primary. But a handler that has to finish may need this worker.
-        if self.stop_signal.is_stopping() && (!context.has_finished || delivery.callers.actors().is_empty()) {
+        // The backlog returns to its callers, so that the stop need not wait for it.
+        if self.stop_signal.is_stopping()
+            && (!context.has_finished || !slot.admits_during_stop(&self.watched, delivery))
+        {
             return Err(CallError::Fenced { changed: false });
         }
 

@@ -23,7 +23,9 @@ impl PartitionWorker {
 
     /// Handles some messages of the tasks. An error ends the instance.
     pub(super) async fn serve_tasks(&self, state: &mut PartitionWorkerState) -> Result<(), Interrupted> {
-        if !matches!(state.life, Life::Running { .. }) || self.stop_signal.is_stopping() {
+        if !matches!(state.life, Life::Running { .. })
+            || (self.stop_signal.is_stopping() && !state.has_finished)
+        {
             return Ok(());
         }
 
