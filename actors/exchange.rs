@@ -322,6 +322,11 @@ impl Exchange {
         }
     }
 
+    /// Returns whether published messages are still on their way to other nodes.
+    pub(crate) fn is_sending(&self) -> bool {
+        self.lock().logic.is_sending(self.shared.clock.now())
+    }
+
     /// Closes the exchange, because the node stops. Each subscription still yields its queued messages, and then ends.
     pub(crate) fn close(&self) {
         let mut inner = self.lock();

@@ -364,7 +364,7 @@ impl Names {
         self.parts.trees.reconcile().await;
     }
 
-    /// Waits a short time until this node's casts have reached their mailboxes, because it stops.
+    /// Waits until this node's casts have reached their mailboxes, because it stops.
     pub(crate) async fn flush_casts(&self) {
         self.parts.messenger.flush_casts().await;
     }

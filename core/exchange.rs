@@ -359,6 +359,12 @@ impl Exchange {
             .map(|since| since + self.config.stalled_after)
     }
 
+    /// Returns whether a batch is on its way to a node that is not stalled. Further messages may wait behind it.
+    pub fn is_sending(&self, now: Moment) -> bool {
+        let mut times = self.peers.values().filter_map(|peer| peer.queue.in_flight_since());
+        times.any(|since| now < since + self.config.stalled_after)
+    }
+
     /// Boots of the other nodes that subscribe to a topic, sorted.
     pub fn subscribed_nodes(&self, topic: &Topic) -> Vec<NodeBoot> {
         let nodes = self.topics.get(topic).into_iter().flat_map(|state| state.remote_subscribers.keys());

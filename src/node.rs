@@ -70,6 +70,7 @@ pub(crate) mod set_aside;
 pub(crate) mod shards;
 mod signals;
 pub(crate) mod singletons;
+mod stop_report;
 mod storage;
 mod subscription;
 pub(crate) mod supervision;

@@ -57,9 +57,7 @@ use crate::watch;
 const REPLY_GRACE: Duration = Duration::from_millis(20);
 /// Interval at which a message checks whether this node has claimed its name in the joined cluster.
 const RECLAIM_CHECK_EVERY: Duration = Duration::from_millis(20);
-/// Longest time for which a node that stops waits for its casts.
-const FLUSH_WITHIN: Duration = Duration::from_secs(2);
-/// Interval at which it checks them.
+/// Interval at which a stopping node checks for casts that have not reached their mailboxes.
 const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// Sends messages to actors, and receives other nodes' messages to actors of this node. Cheap to clone.
@@ -132,11 +130,10 @@ impl Messenger {
         self.shared.links.handle_stopped();
     }
 
-    /// Waits until this node's casts have reached their mailboxes, at most for [`FLUSH_WITHIN`].
+    /// Waits until this node's casts have reached their mailboxes.
     pub(super) async fn flush_casts(&self) {
         let MessengerParts { queue_usage, links, .. }: &MessengerParts = &self.shared;
-        let begun = Instant::now();
-        while (queue_usage.has_casts() || links.has_undelivered()) && begun.elapsed() < FLUSH_WITHIN {
+        while queue_usage.has_casts() || links.has_undelivered() {
             tokio::time::sleep(FLUSH_CHECK_EVERY).await;
         }
     }

@@ -2,7 +2,7 @@
 //! runs the hooks of the children, workers and entities that remain, returns its lease and ends its sessions.
 //!
 //! ```text
-//!  departure, committed ─▶ partitions served and writable elsewhere ─▶ children ─▶ vote ─▶ leadership ─▶ hooks ─▶ close
+//!  departure, committed ─▶ partitions served and writable elsewhere ─▶ children ─▶ vote ─▶ leadership ─▶ hooks ─▶ casts ─▶ close
 //!        └ each step has a time limit, and all of them end immediately if no node stays that could take over
 //! ```
 //!
@@ -43,6 +43,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 /// Number of consecutive checks without such a node, after which the hand-over ends. A single check is not enough, because a
 /// session may be interrupted for a moment.
 const EMPTY_CHECKS_MAX: u32 = 4;
+
+/// Time for casts before the last hooks, if other nodes may be stopping too. Their receivers may never run again.
+const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
 /// Deadline for a successor to lead. The other voters elect a leader in less time.
 const LEADERSHIP_WITHIN: Duration = Duration::from_secs(1);
@@ -106,6 +109,12 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
         while_others_stay(parts, half(), hand_over_partitions(parts)).await;
     }
 
+    // The casts of a cluster's only node have no other receivers than those that end next.
+    let is_alone = parts.runtime.lease_guard.overseer().is_alone();
+    if is_alone {
+        let _ = tokio::time::timeout(time_until(deadlines.hooks) / 4, flush_messages(parts)).await;
+    }
+
     // The remaining children end first, because their hooks may call workers and entities.
     let for_children = time_until(deadlines.hooks) * 3 / 4;
     if tokio::time::timeout(for_children, names.stop_children()).await.is_err() {
@@ -113,17 +122,33 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     }
 
     // Casts may be for the workers that remain on this node.
-    let router = &parts.runtime.router;
-    let _ = tokio::time::timeout(time_until(deadlines.hooks) / 2, router.flush_casts()).await;
+    let mut for_casts = time_until(deadlines.hooks) / 2;
+    if !is_alone {
+        for_casts = for_casts.min(FLUSH_WITHIN);
+    }
+    let _ = tokio::time::timeout(for_casts, parts.runtime.router.flush_casts()).await;
     stop_hooks::stop_remaining(table, &parts.runtime.lease_guard, deadlines.hooks).await;
 
-    while_others_stay(parts, sleep(time_until(deadlines.all) / 2), names.flush_casts()).await;
+    // No code of an actor runs any more, so this covers all that hooks and tasks have sent.
+    while_others_stay(parts, sleep(time_until(deadlines.all) * 3 / 4), flush_messages(parts)).await;
     names.handle_hooks_ended();
     if successors(parts).is_empty() {
         warn_of_losses(parts);
         let _ = tokio::time::timeout_at(deadlines.handlers, wait_for_stopping_peers(parts)).await;
     }
     arbitration::store_last_copy(parts, deadlines.all).await;
+}
+
+/// Waits until the casts of this node, and what it has published, no longer need it.
+async fn flush_messages(parts: &NodeParts) {
+    parts.runtime.router.flush_casts().await;
+    parts.runtime.names.flush_casts().await;
+
+    // A publisher outside any actor may never pause.
+    let begun = Instant::now();
+    while parts.runtime.exchange.is_sending() && begun.elapsed() < FLUSH_WITHIN {
+        sleep(CHECK_EVERY).await;
+    }
 }
 
 /// Names what ends with the last node of a cluster without disks.
@@ -288,8 +313,6 @@ async fn close(parts: &NodeParts, deadline: Instant) {
     parts.runtime.replication.disk_writer().close().await;
     parts.lifecycle.close_tasks(deadline).await;
     let _ = tokio::time::timeout_at(deadline, arbitration::release(parts, was_only_voter)).await;
-
-    tracing::info!(node = %parts.id, "node stopped");
 }
 
 /// Announces this node's departure to the leader. Waits until other nodes serve its partitions, and can write to them

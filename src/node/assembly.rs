@@ -138,7 +138,7 @@ impl Node {
 
         let inner = Inner {
             config_client: ConfigClient::new(runtime.clone(), config.call_deadline),
-            exchange: ExchangeGate::new(runtime.clone(), stopping.clone()),
+            exchange: ExchangeGate::new(runtime.clone()),
             orders: NodeOrders::new(cluster.clone()),
             event_requests: EventRequests::new(partitions.clone(), entities.clone(), stopping.clone()),
             letters: Letters::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),

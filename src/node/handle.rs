@@ -41,6 +41,7 @@ use super::round_trips::RoundTrips;
 use super::secrets::{Secrets, SecretsReloaded};
 use super::server::Server;
 use super::shards::ShardClient;
+use super::stop_report::{self, Dropped};
 use super::topic::ExchangeGate;
 use crate::config::{Config, Reading};
 use crate::error::{Error, Result};
@@ -347,6 +348,8 @@ impl Node {
             drop(tokio::time::timeout(delay, self.ended()).await);
         }
 
+        let is_first_stop = !self.inner.stopping.is_cancelled();
+        let dropped_before = Dropped::read(self.runtime());
         let begun = Instant::now();
         self.shard_client().flush_casts(self.config().stop_deadline / 4).await;
         self.inner.stopping.cancel();
@@ -354,13 +357,18 @@ impl Node {
         // nodes answer all other requests.
         self.runtime().stop().await;
 
+        let mut cut_connections = 0;
         if let Some(http) = self.inner.http.get() {
             let left = self.config().stop_deadline.saturating_sub(begun.elapsed());
-            http.stop(left.max(HTTP_STOP_MIN)).await;
+            cut_connections = http.stop(left.max(HTTP_STOP_MIN)).await;
         }
         drop(self.inner.listener.lock().take());
         #[cfg(feature = "otlp")]
         crate::telemetry::otlp::flush().await;
+
+        if is_first_stop {
+            stop_report::log(self.runtime(), &dropped_before, cut_connections);
+        }
     }
 
     /// Waits until the node has ended. It ends because it was stopped, or because one of its actors failed repeatedly.

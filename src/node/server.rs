@@ -21,14 +21,19 @@ impl Server {
         self.address
     }
 
-    /// Accepts no further requests and waits for those under way. After `within`, closes their connections.
-    pub(crate) async fn stop(&self, within: Duration) {
+    /// Accepts no further requests and waits for those under way. After `within`, closes their connections, and
+    /// returns their number.
+    pub(crate) async fn stop(&self, within: Duration) -> usize {
         self.stopping.cancel();
         self.tasks.close();
-        if tokio::time::timeout(within, self.tasks.wait()).await.is_err() {
-            self.abort.cancel();
-            self.tasks.wait().await;
+        if tokio::time::timeout(within, self.tasks.wait()).await.is_ok() {
+            return 0;
         }
+
+        let open = self.tasks.len();
+        self.abort.cancel();
+        self.tasks.wait().await;
+        open
     }
 }
 

@@ -20,7 +20,6 @@ use ractor::ActorRef;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio_util::sync::CancellationToken;
 use tumen_actors::codec;
 use tumen_actors::exchange::{Exchange, PublishAcks, SubscriptionEvent};
 use tumen_actors::node::Runtime;
@@ -132,22 +131,16 @@ impl Admin<'_> {
 /// The part of a node that admits messages to topics and groups until it stops.
 pub(crate) struct ExchangeGate {
     runtime: Runtime,
-    stopping: CancellationToken,
 }
 
 impl ExchangeGate {
-    pub(super) const fn new(runtime: Runtime, stopping: CancellationToken) -> Self {
-        Self { runtime, stopping }
+    pub(super) const fn new(runtime: Runtime) -> Self {
+        Self { runtime }
     }
 
-    /// Returns the exchange, unless the node stops.
+    /// Returns the exchange, unless the node has stopped. Handlers, hooks and tasks still use it during the stop.
     pub(crate) fn open(&self) -> Result<&Exchange> {
-        // Handlers and hooks still run while their node stops.
-        if self.stopping.is_cancelled() && tumen_actors::call_chain::current().actors().is_empty() {
-            Err(Error::Stopped)
-        } else {
-            Ok(self.runtime.exchange())
-        }
+        if self.runtime.is_ending() { Err(Error::Stopped) } else { Ok(self.runtime.exchange()) }
     }
 
     /// Publishes JSON. Each [`Topic`] decodes it as a value of its type.

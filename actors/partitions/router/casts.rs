@@ -51,8 +51,6 @@ const CAST_OVERHEAD: usize = 128;
 const ANSWER_WITHIN: Duration = Duration::from_secs(3600);
 /// Pauses after a refusal.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
-/// Longest time for which a node that stops waits for its casts.
-const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
 /// A message to a worker whose sender waits for no reply.
 #[derive(Clone, Debug)]
@@ -236,10 +234,9 @@ impl Router {
         Ok(())
     }
 
-    /// Waits a short time for this node's casts.
+    /// Waits until this node's casts have ended.
     pub(crate) async fn flush_casts(&self) {
-        let begun = Instant::now();
-        while !self.shared.casts.is_empty() && begun.elapsed() < FLUSH_WITHIN {
+        while !self.shared.casts.is_empty() {
             sleep(PAUSES.first).await;
         }
     }

@@ -1,0 +1,42 @@
+//! The last log line of a stop, with the totals of what it has dropped. The lines about single actors have a rate limit.
+
+use tumen_actors::node::Runtime;
+use tumen_actors::supervision::Count;
+
+/// What a node has dropped since its start.
+#[derive(Default)]
+pub(super) struct Dropped {
+    casts: u64,
+    /// Handlers, hooks, tasks and effects.
+    aborted: u64,
+}
+
+impl Dropped {
+    pub(super) fn read(runtime: &Runtime) -> Self {
+        let mut dropped = Self::default();
+        for kind in runtime.lease_guard().overseer().counts() {
+            match kind.count {
+                // Their handlers have received these.
+                Count::DroppedCast("rejected" | "handler_failed") => {}
+                Count::DroppedCast(_) => dropped.casts += kind.total,
+                Count::Kill | Count::Timeout | Count::LeaseDrop => dropped.aborted += kind.total,
+                _ => {}
+            }
+        }
+        dropped
+    }
+}
+
+/// Logs the end of a stop that began with the totals `before`.
+pub(super) fn log(runtime: &Runtime, before: &Dropped, cut_connections: usize) {
+    let after = Dropped::read(runtime);
+    let dropped_casts = after.casts - before.casts;
+    let aborted = after.aborted - before.aborted;
+
+    let node = runtime.id();
+    if dropped_casts == 0 && aborted == 0 && cut_connections == 0 {
+        tracing::info!(%node, "node stopped");
+    } else {
+        tracing::warn!(%node, dropped_casts, aborted, cut_connections, "node stopped, unfinished work was dropped");
+    }
+}
