@@ -38,6 +38,7 @@
 //! ever 60 ms late. Otherwise healthy leaders would be replaced.
 
 mod background_tasks;
+mod bare_heartbeats;
 mod handle;
 mod older_leader;
 #[expect(clippy::result_large_err, reason = "openraft's errors are as large as they are")]
@@ -50,6 +51,7 @@ mod serve;
 mod settings;
 mod shared;
 mod status;
+mod stored_vote;
 mod types;
 mod voter_changes;
 
@@ -201,6 +203,7 @@ impl ConsensusState {
 
         let log = RaftLog::new(shared.store.clone(), Arc::clone(&shared.proposals));
         let mut log = tokio::time::timeout(CLAIM_MAX, log).await?;
+        log.stored_vote = Arc::clone(&shared.stored_vote);
         log.resign_leadership().await?;
         let state_machine =
             ControlStateMachine::open(shared.store.clone(), shared.published.applied.clone())?

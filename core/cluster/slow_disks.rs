@@ -8,7 +8,7 @@ pub const SLOW_FROM: Duration = Duration::from_millis(150);
 /// The configured timeouts have room for writes of this length.
 const ORDINARY: Duration = Duration::from_millis(10);
 /// A slower disk counts as stalled, and gets no further time.
-const SLOWEST: Duration = Duration::from_secs(3);
+pub const SLOWEST: Duration = Duration::from_secs(3);
 
 /// Additional time for a disk. The default is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

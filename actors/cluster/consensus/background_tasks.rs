@@ -1,12 +1,15 @@
 //! The tasks that run beside openraft: they publish its metrics, send heartbeats, and verify that a majority follows.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use openraft::ServerState;
 use tokio::task::{JoinHandle, JoinSet};
 use tumen_core::ids::Term;
 
+use super::bare_heartbeats;
 use super::round_trips::GROWTH_MAX;
 use super::shared::{ConsensusMsg, ConsensusParts, electorate};
 use super::status::Ack;
@@ -97,7 +100,7 @@ pub(super) async fn confirm_leadership(shared: Arc<ConsensusParts>, raft: Arc<Ra
 
 /// Asks the majority once, and publishes its acknowledgement. Returns false if there is none.
 async fn confirm_once(shared: Arc<ConsensusParts>, raft: Arc<Raft>) -> bool {
-    let before = leading_vote(&raft);
+    let Some(vote) = leading_vote(&raft) else { return false };
     let at = shared.clock.now();
     // A leader counts itself among the majority.
     shared.connections.record_contact(true);
@@ -107,15 +110,13 @@ async fn confirm_once(shared: Arc<ConsensusParts>, raft: Arc<Raft>) -> bool {
     let patience =
         (shared.majority_round_trip().unwrap_or_default() * 2).clamp(shortest, shortest * GROWTH_MAX);
     let patience = patience + shared.connections.allowance().for_message();
-    let asked = tokio::time::timeout(patience, raft.ensure_linearizable()).await;
+    let asked = tokio::time::timeout(patience, ask_majority(&shared, &raft, vote, patience)).await;
 
     // The answer counts only if the term is still the same.
-    let is_confirmed = matches!(asked, Ok(Ok(_)));
-    let vote = if is_confirmed { before.filter(|vote| leading_vote(&raft) == Some(*vote)) } else { None };
-    let Some(vote) = vote else {
+    if asked != Ok(true) || leading_vote(&raft) != Some(vote) {
         tracing::debug!(?asked, "leadership not confirmed by a majority, retrying");
         return false;
-    };
+    }
 
     shared.published.acks.send_if_modified(|newest| {
         let is_newer = newest.is_none_or(|newest| newest.at <= at);
@@ -125,6 +126,22 @@ async fn confirm_once(shared: Arc<ConsensusParts>, raft: Arc<Raft>) -> bool {
         is_newer
     });
     true
+}
+
+/// Asks through openraft. If that is late, a voter may be waiting for its disk, so bare heartbeats ask too.
+async fn ask_majority(shared: &ConsensusParts, raft: &Raft, vote: Vote, patience: Duration) -> bool {
+    let mut usual = pin!(raft.ensure_linearizable().map(|asked| asked.is_ok()));
+    let bare = bare_heartbeats::confirm(shared, raft, vote, patience);
+    if let Some(is_confirmed) = upkeep::timeout(shared.settings.heartbeat, &mut usual).await {
+        return is_confirmed || bare.await;
+    }
+
+    tokio::select! {
+        biased;
+        true = usual => true,
+        true = bare => true,
+        else => false,
+    }
 }
 
 /// Returns the vote by which this node leads.

@@ -31,6 +31,7 @@ use tumen_core::cluster::snapshot::Snapshot as ClusterSnapshot;
 use tumen_core::ids::{Life, NodeName, Term};
 
 use super::status::AppliedState;
+use super::stored_vote::StoredVote;
 use super::types::{
     Entry, LogId, Membership, Proposal, StorageError, StoredMembership, TypeConfig, Vote, VoterNode,
     command_of,
@@ -51,6 +52,7 @@ const ENTRIES_SIZE_MAX: usize = 256 << 10;
 pub(crate) struct RaftLog {
     reader: LogReader,
     proposals: Arc<Proposals>,
+    pub(super) stored_vote: Arc<StoredVote>,
     /// While this log exists, no other instance can act as this store's voter.
     _claim: OwnedMutexGuard<()>,
 }
@@ -58,11 +60,18 @@ pub(crate) struct RaftLog {
 impl RaftLog {
     pub(crate) async fn new(store: Store, proposals: Arc<Proposals>) -> Self {
         let claim = store.claim_voter().await;
-        Self { reader: LogReader { store }, proposals, _claim: claim }
+        Self { reader: LogReader { store }, proposals, stored_vote: Arc::default(), _claim: claim }
     }
 
     fn store(&self) -> &Store {
         &self.reader.store
+    }
+
+    async fn write(&self, batch: Batch) -> Result<(), StoreError> {
+        self.stored_vote.begin_write();
+        let written = self.store().write(batch).await;
+        self.stored_vote.end_write();
+        written
     }
 
     /// Returns true if this store's voter never took part in consensus.
@@ -100,6 +109,12 @@ impl RaftLog {
             }
             _ => Ok(()),
         }
+    }
+}
+
+impl Drop for RaftLog {
+    fn drop(&mut self) {
+        self.stored_vote.set(None);
     }
 }
 
@@ -206,11 +221,17 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let write = |e| StorageIOError::write_vote(any(&e));
         let batch = Batch::new().put(Space::Raft, VOTE, encode(vote).map_err(write)?);
-        Ok(self.store().write(batch).await.map_err(|e| StorageIOError::write_vote(AnyError::new(&e)))?)
+        // openraft sends a vote only after this write, so no confirmation of the former leader follows it (L23).
+        self.stored_vote.set(None);
+        self.write(batch).await.map_err(|e| StorageIOError::write_vote(AnyError::new(&e)))?;
+        self.stored_vote.set(Some(*vote));
+        Ok(())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        self.reader.read_record(VOTE)
+        let vote = self.reader.read_record(VOTE)?;
+        self.stored_vote.set(vote);
+        Ok(vote)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
@@ -244,21 +265,21 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
                 self.proposals.record_appended(proposal);
             }
         }
-        let written = self.store().write(batch).await;
+        let written = self.write(batch).await;
         callback.log_io_completed(written.map_err(io::Error::other));
         Ok(())
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let batch = Batch::new().remove(Space::RaftLog, keys(&(log_id.index..)));
-        self.store().write(batch).await.map_err(log_write_error)
+        self.write(batch).await.map_err(log_write_error)
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let batch = Batch::new()
             .put(Space::Raft, PURGED, encode(&log_id).map_err(log_write_error)?)
             .remove(Space::RaftLog, keys(&(..=log_id.index)));
-        self.store().write(batch).await.map_err(log_write_error)
+        self.write(batch).await.map_err(log_write_error)
     }
 }
 

@@ -8,10 +8,10 @@ use openraft::raft::AppendEntriesResponse;
 use tokio::sync::oneshot;
 use tumen_core::ids::{Life, NodeName};
 
-use super::older_leader;
 use super::rpc::{self, Message, Refusal, Reply, Request};
 use super::shared::{ConsensusMsg, ConsensusParts};
 use super::types::Raft;
+use super::{bare_heartbeats, older_leader};
 use crate::codec::FRAME_LEN_MAX;
 use crate::task;
 
@@ -21,9 +21,6 @@ pub(super) fn deliver(shared: &Arc<ConsensusParts>, from: &NodeName, body: &[u8]
         Err(error) => tracing::debug!(%from, %error, "malformed Raft message dropped"),
         Ok(Message::Reply { id, reply }) => shared.connections.exchange.handle_reply(from, id, reply),
         Ok(Message::Request { id, store_id, request }) => {
-            let Ok(permit) = Arc::clone(&shared.serving_permits).try_acquire_owned() else {
-                return shared.connections.exchange.reply(from, id, Reply::Refused(Refusal::Busy));
-            };
             if matches!(request, Request::Append(_)) {
                 // Before openraft has the request, so that no later vote reports an earlier contact.
                 shared.connections.record_contact(shared.connections.exchange.port.has_lease_setting(from));
@@ -31,6 +28,19 @@ pub(super) fn deliver(shared: &Arc<ConsensusParts>, from: &NodeName, body: &[u8]
             // The session may end before the task runs.
             let older_lease = shared.connections.exchange.port.older_lease(from);
 
+            // It needs no permit, because the requests that wait for the disk may have all.
+            if older_lease.is_none() && bare_heartbeats::accepts(shared, store_id, &request) {
+                shared.record_leader_message();
+                return shared.connections.exchange.reply(
+                    from,
+                    id,
+                    Reply::Append(AppendEntriesResponse::Success),
+                );
+            }
+
+            let Ok(permit) = Arc::clone(&shared.serving_permits).try_acquire_owned() else {
+                return shared.connections.exchange.reply(from, id, Reply::Refused(Refusal::Busy));
+            };
             let shared = Arc::clone(shared);
             let from = from.clone();
             task::spawn(async move {

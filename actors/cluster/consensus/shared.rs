@@ -22,6 +22,7 @@ use super::raft_store::Proposals;
 use super::rpc::{RaftPort, RpcChannel};
 use super::settings::Settings;
 use super::status::{Ack, AppliedState, Leadership, Metrics};
+use super::stored_vote::StoredVote;
 use super::types::{LogId, Raft, RaftMetrics, StoredMembership, Vote, voters_of};
 use crate::clock::{self, Clock};
 use crate::store::Store;
@@ -103,6 +104,7 @@ pub(super) struct ConsensusParts {
     pub(super) clock: Clock,
     pub(super) connections: VoterConnections,
     pub(super) proposals: Arc<Proposals>,
+    pub(super) stored_vote: Arc<StoredVote>,
     /// `None`: openraft does not run on this node.
     pub(super) raft: ArcSwapOption<Raft>,
     pub(super) actor: ArcSwapOption<ActorRef<ConsensusMsg>>,
@@ -150,6 +152,7 @@ impl ConsensusParts {
                 clock,
             },
             proposals: Arc::default(),
+            stored_vote: Arc::default(),
             raft: ArcSwapOption::empty(),
             actor: ArcSwapOption::empty(),
             published: Published {

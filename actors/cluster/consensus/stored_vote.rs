@@ -1,0 +1,37 @@
+//! A voter's durable vote, for readers that can't wait until openraft has ended a write.
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tumen_core::cluster::slow_disks::SLOWEST;
+
+use super::types::Vote;
+use crate::upkeep;
+
+#[derive(Debug, Default)]
+pub(super) struct StoredVote {
+    /// `None` while another vote is being written, and while openraft doesn't run.
+    vote: Mutex<Option<Vote>>,
+    /// Start of the write for which openraft waits.
+    writing_since: Mutex<Option<Instant>>,
+}
+
+impl StoredVote {
+    pub(super) fn set(&self, vote: Option<Vote>) {
+        *self.vote.lock() = vote;
+    }
+
+    pub(super) fn begin_write(&self) {
+        *self.writing_since.lock() = Some(upkeep::now());
+    }
+
+    pub(super) fn end_write(&self) {
+        *self.writing_since.lock() = None;
+    }
+
+    /// Returns whether this voter has voted for nobody since `vote`. With a stalled disk it confirms nothing, so that the
+    /// others replace such a leader.
+    pub(super) fn confirms(&self, vote: Vote) -> bool {
+        let is_stalled = self.writing_since.lock().is_some_and(|since| upkeep::now() >= since + SLOWEST);
+        !is_stalled && *self.vote.lock() == Some(vote)
+    }
+}
