@@ -20,6 +20,7 @@
 //! a session arrives between these two events, in order within a lane, at most once. A session that has ended never resumes;
 //! the next one has another number. Nodes that cannot connect to each other have a session through a third one (`relay`).
 
+mod blocked_threads;
 mod bulk;
 pub mod bulk_stream;
 mod bypass;

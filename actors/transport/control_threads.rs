@@ -8,6 +8,7 @@ use std::io;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
+use super::blocked_threads;
 use crate::task;
 
 /// The second thread sends heartbeats while the first one computes a large assignment.
@@ -30,6 +31,8 @@ impl ControlThreads {
             .enable_all()
             .build()?;
         let threads = Self { runtime: owned.handle().clone(), stopped: CancellationToken::new() };
+        task::spawn_on(&threads.runtime, blocked_threads::watch(Handle::current()));
+
         let owned = OwnedRuntime(Some(owned));
         let stopped = threads.stopped.clone();
         task::spawn(async move {
