@@ -67,6 +67,7 @@ mod settings;
 pub mod shapes;
 mod shards;
 mod shortcut;
+mod slots;
 mod socket;
 mod spelling;
 mod state;

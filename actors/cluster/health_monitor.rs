@@ -81,6 +81,8 @@ struct HealthParts {
     power_cut: Mutex<Option<Reason>>,
     /// Problem of the node's certificate.
     certificate: Mutex<Option<Reason>>,
+    /// Set while the node's HTTP port refuses requests.
+    http: Mutex<Option<Reason>>,
     /// What this node knows about its arbiter.
     arbiter: Mutex<Vec<Reason>>,
     /// Set while the arbiter pauses this node.
@@ -121,6 +123,7 @@ impl Health {
                 check_requested,
                 power_cut: Mutex::default(),
                 certificate,
+                http: Mutex::default(),
                 arbiter: Mutex::default(),
                 pause: Mutex::default(),
                 disks,
@@ -170,6 +173,12 @@ impl Health {
             *present = problem;
             self.request_check();
         }
+    }
+
+    /// Sets the problem of the node's HTTP port, and requests a check.
+    pub fn report_http(&self, problem: Option<Reason>) {
+        *self.shared.http.lock() = problem;
+        self.request_check();
     }
 
     /// Sets the members that are short of room, and requests a check if more than their numbers has changed.
@@ -232,6 +241,7 @@ impl Health {
         let mut reported = inputs.reported.clone();
         reported.extend(self.shared.power_cut.lock().clone());
         reported.extend(self.shared.certificate.lock().clone());
+        reported.extend(self.shared.http.lock().clone());
         reported.extend_from_slice(&self.shared.arbiter.lock());
         reported.extend(self.shared.pause.lock().clone());
         reported.extend_from_slice(&self.shared.disks.lock());

@@ -23,6 +23,7 @@ use super::messages::segment;
 use super::routes::wrong_method;
 use super::server::Limits;
 use super::shapes::ErrorBody;
+use super::slots::ShareUsedUp;
 use crate::entity::{EventId, Watched};
 use crate::node::Node;
 
@@ -70,13 +71,14 @@ pub(super) async fn watch(
     let after: Option<EventId> =
         after.map(|id| id.parse().map_err(|why| ErrorResponse::bad_request(format!("{why}")))).transpose()?;
 
-    let slot = Arc::clone(&app.watchers).try_acquire_owned().map_err(|_| {
+    let Ok(slot) = Arc::clone(&app.watchers).try_acquire_owned() else {
         let message = format!(
             "this node has reached its limit of {} watchers; use another node, or retry later",
             watchers_max(&app.node)
         );
-        ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message)
-    })?;
+        let refusal = ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message);
+        return Ok((axum::Extension(ShareUsedUp), refusal).into_response());
+    };
     let watched = app.node.event_requests().watch_entity(&kind, &key, after);
 
     let events = stream::unfold(Some((watched, after.is_none(), slot)), move |next| async move {

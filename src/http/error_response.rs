@@ -53,6 +53,13 @@ impl ErrorResponse {
         self
     }
 
+    /// Changes a refusal to say that the request's handler has run. Its code changes too, because clients repeat `overloaded`.
+    pub(super) fn after_handler(mut self) -> Self {
+        "stream_refused".clone_into(&mut self.body.error.code);
+        self.body.error.changed = None;
+        self
+    }
+
     /// Returns the JSON of the body's field `error`.
     pub(super) fn into_json(self) -> String {
         let common = self.body.error;

@@ -16,10 +16,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use hyper::rt::{Sleep, Timer};
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::server::Limits;
+use super::slots::Slots;
 
 /// The timer of one connection.
 #[derive(Clone, Debug)]
@@ -27,17 +27,12 @@ pub(super) struct HeadTimer {
     pub(super) limits: Limits,
     /// Number of bytes received on the connection.
     pub(super) received: Arc<AtomicU64>,
-    /// Permits for further connections.
-    pub(super) slots: Arc<Semaphore>,
+    pub(super) slots: Arc<Slots>,
 }
 
 impl HeadTimer {
     fn received(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
-    }
-
-    fn is_crowded(&self) -> bool {
-        self.limits.connections_max - self.slots.available_permits() > self.limits.connections_allowed() / 2
     }
 }
 
@@ -82,7 +77,7 @@ impl Future for HeadWait {
             ready!(self.sleep.as_mut().poll(cx));
             let idle_until = self.begun + idle_within;
             let is_idle = !self.has_begun && self.received > 0;
-            if !is_idle || self.timer.is_crowded() || Instant::now() >= idle_until {
+            if !is_idle || self.timer.slots.is_crowded() || Instant::now() >= idle_until {
                 return Poll::Ready(());
             }
             // The next check finds out whether other clients need the connection's slot.

@@ -24,6 +24,7 @@ use super::console::files::{self, console_file};
 use super::error_response::ErrorResponse;
 use super::guard::{self, Guard};
 use super::routes::unknown_route;
+use super::slots::is_event_stream;
 use super::{measuring, openapi};
 use crate::error::{Error, Result};
 use crate::node::Node;
@@ -110,8 +111,7 @@ async fn serve(State(shared): State<Shared>, mut request: Request, next: Next) -
     request.extensions_mut().insert(shared.node);
     request.extensions_mut().insert(shared.guard);
     let mut response = next.run(request).await;
-    let content_type = response.headers().get(CONTENT_TYPE);
-    if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream")) {
+    if !is_event_stream(response.headers().get(CONTENT_TYPE)) {
         return response;
     }
     response.headers_mut().entry("x-accel-buffering").or_insert(HeaderValue::from_static("no"));

@@ -17,8 +17,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
-use axum::http::header::UPGRADE;
-use axum::http::{Method, Request, StatusCode};
+use axum::http::{Request, StatusCode};
 use axum::response::IntoResponse;
 use futures_util::future::{Either, ready};
 use futures_util::{FutureExt, TryFutureExt};
@@ -28,7 +27,7 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -37,9 +36,9 @@ use tumen_actors::platform::open_files;
 use tumen_actors::transport::tls::{TLS_HANDSHAKE, Tls};
 
 use super::audit_layer::Encrypted;
-use super::error_response::ErrorResponse;
 use super::head_timer::HeadTimer;
 use super::shortcut::Shortcut;
+use super::slots::{Admission, ShareUsedUp, Slots};
 use super::socket::{Closer, Socket, Stream};
 use crate::node::{Node, Server};
 
@@ -52,9 +51,6 @@ const SURPLUS_MAX: usize = 64;
 
 /// Number of connections that are allowed under any limit of open files.
 const CONNECTIONS_MIN: usize = 16;
-
-/// Paths that are served above the limit. A probe that fails would restart a healthy node, or take its clients away.
-const PROBES: [&str; 2] = ["/health", "/ready"];
 
 /// Time in which the application can close its upgraded connections itself when the server stops.
 const UPGRADED_STOP_WITHIN: Duration = Duration::from_millis(200);
@@ -96,12 +92,6 @@ impl Limits {
     pub(super) fn connections_allowed(&self) -> usize {
         self.connections_max.min(open_files::http_share().saturating_sub(SURPLUS_MAX).max(CONNECTIONS_MIN))
     }
-
-    /// Number of connections in use above which no WebSocket opens and no watcher begins. The rest is for operators and ordinary requests.
-    fn lasting_allowed(&self) -> usize {
-        let allowed = self.connections_allowed();
-        allowed - allowed / 8
-    }
 }
 
 impl Server {
@@ -128,12 +118,18 @@ impl Server {
         }
 
         let server = Self { address, stopping, tasks: TaskTracker::new(), abort: CancellationToken::new() };
+        let slots = Arc::new(Slots::new(limits));
+        if let Some(Shortcut { app, .. }) = &shortcut {
+            let reporting = Arc::clone(&slots).report_to(app.node.runtime().health().clone());
+            tumen_actors::task::spawn(server.stopping.clone().run_until_cancelled_owned(reporting));
+        }
+
         let acceptor = Acceptor {
             routes,
             shortcut: shortcut.map(Arc::new),
             limits,
             tls,
-            slots: Arc::new(Semaphore::new(limits.connections_max)),
+            slots,
             stopping: server.stopping.clone(),
             abort: server.abort.clone(),
             tasks: server.tasks.clone(),
@@ -150,7 +146,7 @@ struct Acceptor {
     shortcut: Option<Arc<Shortcut>>,
     limits: Limits,
     tls: Option<Tls>,
-    slots: Arc<Semaphore>,
+    slots: Arc<Slots>,
     stopping: CancellationToken,
     abort: CancellationToken,
     tasks: TaskTracker,
@@ -166,7 +162,7 @@ impl Acceptor {
                 accepted = listener.accept() => accepted,
             };
             match accepted {
-                Ok((stream, client)) => match self.reserve_slot() {
+                Ok((stream, client)) => match self.slots.take() {
                     slot @ Some(_) => {
                         drop(self.tasks.spawn(self.clone().serve(stream, client, slot)));
                     }
@@ -182,12 +178,6 @@ impl Acceptor {
                 }
             }
         }
-    }
-
-    fn reserve_slot(&self) -> Option<OwnedSemaphorePermit> {
-        let used = self.limits.connections_max - self.slots.available_permits();
-        let slot = Arc::clone(&self.slots).try_acquire_owned().ok()?;
-        if used < self.limits.connections_allowed() { Some(slot) } else { None }
     }
 
     async fn serve(self, stream: TcpStream, client: SocketAddr, slot: Option<OwnedSemaphorePermit>) {
@@ -225,24 +215,19 @@ impl Acceptor {
         let closer = Closer(socket.shared());
 
         let limits = self.limits;
-        let slots = self.slots;
+        let slots = &self.slots;
         let shared = &*closer.0;
-        let timer = HeadTimer { limits, received: socket.received(), slots: Arc::clone(&slots) };
+        let timer = HeadTimer { limits, received: socket.received(), slots: Arc::clone(slots) };
 
         let routes = TowerToHyperService::new(self.routes);
         let shortcut = self.shortcut.as_deref();
         let service = service_fn(move |mut request: Request<Incoming>| {
-            let is_refused = if has_slot {
-                is_lasting(&request)
-                    && limits.connections_max - slots.available_permits() > limits.lasting_allowed()
-            } else {
-                !PROBES.contains(&request.uri().path())
+            let short = match slots.admit(&request, has_slot) {
+                Admission::Free => None,
+                Admission::Short(short) => Some(short),
+                Admission::Refused => return Either::Left(ready(Ok(slots.refuse().into_response()))),
             };
-            if is_refused {
-                let message = "too many connections; retry later";
-                let refusal = ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message);
-                return Either::Left(ready(Ok(refusal.into_response())));
-            }
+
             request.extensions_mut().insert(ConnectInfo(client));
             if is_encrypted {
                 request.extensions_mut().insert(Encrypted);
@@ -251,9 +236,22 @@ impl Acceptor {
                 Some(shortcut) => Either::Left(shortcut.serve(request.map(Body::new)).boxed().map(Ok)),
                 None => Either::Right(routes.call(request)),
             };
-            Either::Right(response.inspect_ok(move |response| match response.status() {
-                StatusCode::SWITCHING_PROTOCOLS => shared.begin_upgrade(),
-                _ => shared.begin_response(),
+            let response = match short {
+                None => Either::Left(response),
+                Some(short) => Either::Right(
+                    short.serve(response.map(IntoResponse::into_response).boxed()).boxed().map(Ok),
+                ),
+            };
+
+            Either::Right(response.inspect_ok(move |response| {
+                if response.status().is_server_error() && response.extensions().get::<ShareUsedUp>().is_some()
+                {
+                    slots.record_refusal();
+                }
+                match response.status() {
+                    StatusCode::SWITCHING_PROTOCOLS => shared.begin_upgrade(),
+                    _ => shared.begin_response(),
+                }
             }))
         });
 
@@ -283,14 +281,6 @@ impl Acceptor {
             }
         }
     }
-}
-
-/// Returns whether a client of the application wants to keep the connection: for a WebSocket, or for an entity's events.
-fn is_lasting(request: &Request<Incoming>) -> bool {
-    let upgrade = request.headers().get(UPGRADE);
-    let path = request.uri().path();
-    upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
-        || (request.method() == Method::GET && path.starts_with("/entities/") && path.ends_with("/events"))
 }
 
 /// Closes the oldest of the connections above the limit, if there are as many as allowed.

@@ -340,6 +340,11 @@ pub enum Reason {
         /// Their kinds of entity, sorted.
         kinds: Vec<String>,
     },
+    /// This node's HTTP port refuses streams or all requests, because too many of its connections are in use.
+    HttpConnectionsFull {
+        /// Number of connections that it allows.
+        limit: u64,
+    },
 }
 
 impl Reason {
@@ -391,6 +396,7 @@ impl Reason {
             Self::TablesDamaged { stage, .. } => stage.code(),
             Self::CertificateExpires { .. } => "certificate_expires",
             Self::CertificateExpired { .. } => "certificate_expired",
+            Self::HttpConnectionsFull { .. } => "http_connections_full",
         }
     }
 
@@ -423,6 +429,7 @@ impl Reason {
             | Self::NodeLost { .. }
             | Self::NodeAway { .. }
             | Self::CertificateExpires { .. }
+            | Self::HttpConnectionsFull { .. }
             | Self::DiskStalled { .. }
             | Self::ShortOfRoom { .. }
             | Self::FullAndLeftOut { .. }
@@ -543,6 +550,7 @@ impl Reason {
             Self::ShortOfRoom { room, limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", *room)],
             Self::ActorsTroubled { actors, seconds, .. } => vec![("actors", *actors), ("seconds", *seconds)],
             Self::DeadLetters { letters } => vec![("letters", *letters)],
+            Self::HttpConnectionsFull { limit } => vec![("limit", *limit)],
             Self::CertificateExpires { expires_at, .. } | Self::CertificateExpired { expires_at, .. } => {
                 vec![("expires_at", *expires_at)]
             }
@@ -711,6 +719,10 @@ impl fmt::Display for Reason {
             Self::RestoreUnfinished { stage, source } => {
                 write!(f, "the restore of {source} is unfinished: {}; {}", stage.effect(), restore::ADVICE)
             }
+            Self::HttpConnectionsFull { limit } => write!(
+                f,
+                "this node refuses HTTP streams or requests at its limit of {limit} connections; raise http_connections, or add nodes"
+            ),
             Self::CertificateExpires { what, .. } | Self::CertificateExpired { what, .. } => {
                 f.write_str(what)
             }
