@@ -1,5 +1,7 @@
 //! The call chain of the handler that is running, with its trace. Calls read it, so that no handler has to pass it on. A
-//! task that a handler spawns has none.
+//! task that a handler spawns has only the trace.
+
+mod causes;
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
@@ -12,11 +14,14 @@ use tumen_core::call_chain::{ActorLabel, CallChain};
 use tumen_core::partitions::request::Reply;
 use tumen_core::trace_context::TraceContext;
 
+pub use self::causes::{cause, cause_of_timer, caused_by, for_timer, within};
 use crate::trace::{self, Outcome, Step};
 
 tokio::task_local! {
     /// The actor whose handler is running, if any, and the chain of the call that it handles.
     static HANDLER: (Option<ActorLabel>, CallChain);
+    /// Set where the application's code has named the client, and may pass on that client's idempotency keys.
+    static NAMED_BY_CODE: ();
 }
 
 /// Returns the chain for a call that is made now.
@@ -43,6 +48,21 @@ pub fn identity() -> Option<Arc<str>> {
 /// Runs `work`, whose calls carry this client's identity.
 pub fn for_client<F: Future>(identity: Arc<str>, work: F) -> impl Future<Output = F::Output> {
     HANDLER.scope((None, current().with_identity(identity)), work)
+}
+
+/// As [`for_client`], and the idempotency keys of these calls belong to the client.
+pub async fn for_client_with_keys<F: Future>(identity: Arc<str>, work: F) -> F::Output {
+    NAMED_BY_CODE.scope((), for_client(identity, work)).await
+}
+
+/// Returns whether the caller runs in [`for_client_with_keys`].
+pub(crate) fn has_client_keys() -> bool {
+    NAMED_BY_CODE.try_with(|()| ()).is_ok()
+}
+
+/// Returns the trace and the identity, for a call that takes no part in the search for cycles.
+pub fn without_actors() -> CallChain {
+    identity().map_or_else(cause, |identity| cause().with_identity(identity))
 }
 
 /// Runs a query, which makes no calls and so needs only the identity. Without one this costs nothing.

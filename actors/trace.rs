@@ -75,6 +75,8 @@ pub enum Step {
     Call,
     /// A handler.
     Handle,
+    /// A task that a traced handler has started, or the delivery of its cast to a worker.
+    Task,
 }
 
 /// True if a subscriber wants the spans.
@@ -94,6 +96,9 @@ pub(crate) fn begin(step: Step, name: &str, parent: Option<&TraceContext>) -> (S
         Step::Call => {
             tracing::trace_span!(target: "tumen::trace", "call", to = name, node, trace_id = Empty, outcome = Empty,
                 otel.kind = "client", otel.status_code = Empty)
+        }
+        Step::Task => {
+            tracing::trace_span!(target: "tumen::trace", parent: None, "task", task = name, node, trace_id = Empty)
         }
         Step::Handle => {
             tracing::trace_span!(target: "tumen::trace", parent: None, "handle", actor = name, node, trace_id = Empty, outcome = Empty,

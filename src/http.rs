@@ -87,7 +87,7 @@ use tokio_util::sync::CancellationToken;
 #[doc(hidden)]
 pub use self::{backup::lost_rows, backup::salvage, console::files::console_file, guard::is_foreign};
 pub use crate::node::token_role::Role;
-pub use access::{Access, identity};
+pub use access::{Access, identity, with_identity};
 pub(crate) use options::HttpOptions;
 
 use crate::node::{Node, Server};

@@ -76,6 +76,7 @@ mod subscription;
 pub(crate) mod supervision;
 pub(crate) mod token_role;
 mod topic;
+pub(crate) mod topic_traces;
 mod upgrade;
 mod views;
 mod worker_casts;

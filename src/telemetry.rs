@@ -7,6 +7,8 @@ pub(crate) mod otlp;
 #[cfg(feature = "metrics")]
 pub(crate) mod recorder;
 
+use tumen_actors::call_chain;
+
 /// The version of the `metrics` facade whose values appear on `GET /metrics`.
 #[cfg(feature = "metrics")]
 pub use metrics;
@@ -14,3 +16,16 @@ pub use metrics;
 pub use otlp::otlp_layer;
 #[cfg(feature = "metrics")]
 pub use recorder::install_metrics;
+
+/// Keeps work that runs elsewhere in the present trace, as a span with this name. Linked tasks don't need it.
+///
+/// ```no_run
+/// # async fn send_receipt() {}
+/// tokio::spawn(tumen::telemetry::in_trace("receipt", send_receipt()));
+/// ```
+pub fn in_trace<F>(name: &str, work: F) -> impl Future<Output = F::Output> + Send + use<F>
+where
+    F: Future + Send + 'static,
+{
+    call_chain::caused_by(&call_chain::cause(), name, Box::pin(work))
+}

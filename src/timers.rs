@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use tumen_actors::call_chain;
 use tumen_actors::entities::EntityTimers;
 use tumen_actors::transport::Deadline;
+use tumen_core::call_chain::CallChain;
 
 use crate::error::{Error, Result};
 use crate::message::{AnyHandler, EncodeError, Message, encode_named};
@@ -41,6 +43,8 @@ struct Timer {
     handler: AnyHandler,
     /// The message with field names. As bytes it needs neither `Clone` nor `Sync`.
     body: Bytes,
+    /// The trace of the handler that set it. A timer that repeats has none.
+    cause: CallChain,
 }
 
 /// The times at which a timer fires.
@@ -107,7 +111,13 @@ impl Timers {
         if !self.cancel(name) && self.all().len() >= TIMERS_MAX {
             return Err(refused(&format!("an actor has at most {TIMERS_MAX} timers; cancel one")));
         }
+        let cause = if matches!(schedule, Schedule::After(_)) {
+            call_chain::cause_of_timer()
+        } else {
+            CallChain::EMPTY
+        };
         self.insert(Timer {
+            cause,
             name: name.into(),
             due: Deadline::after(delay).instant(),
             schedule,
@@ -126,10 +136,10 @@ impl Timers {
         self.all().first().map(|timer| timer.due)
     }
 
-    /// Fires the first timer: returns its handler and message, and sets it again if it repeats.
-    pub(crate) fn fire(&mut self) -> Option<(AnyHandler, Bytes)> {
+    /// Fires the first timer: returns its handler, message and cause, and sets it again if it repeats.
+    pub(crate) fn fire(&mut self) -> Option<(AnyHandler, Bytes, CallChain)> {
         let mut timer = (!self.all().is_empty()).then(|| self.all_mut().remove(0))?;
-        let fired = (timer.handler, timer.body.clone());
+        let fired = (timer.handler, timer.body.clone(), timer.cause.clone());
         self.fired = Some(Arc::clone(&timer.name));
         if let Some(delay) = timer.schedule.next_delay(Some(timer.due.elapsed())) {
             self.insert(Timer { due: Deadline::after(delay).instant(), ..timer });

@@ -426,12 +426,14 @@ impl Delivery {
 impl From<TaskMessage> for Delivery {
     fn from(sent: TaskMessage) -> Self {
         let deadline = Instant::now() + CAST_WITHIN;
+        let cause = sent.cause();
         let mut delivery = Self::with_callback(
             sent.message(),
             sent.body(),
             deadline,
             Box::new(move |outcome| sent.answer(outcome.into_reply())),
         );
+        delivery.callers = cause;
         delivery.is_from_task = true;
         delivery
     }

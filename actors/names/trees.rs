@@ -232,7 +232,7 @@ impl Trees {
     /// Waits until the children that were below a terminated owner have ended with their state, at most until the deadline.
     pub async fn wait_for_end(&self, below: SortedMap<Name, Option<u64>>, deadline: Instant) {
         // A handler may belong to one of these children, and a restore keeps them.
-        if !crate::call_chain::current().is_empty() || self.restore_pause.blocks_timers() {
+        if !crate::call_chain::current().actors().is_empty() || self.restore_pause.blocks_timers() {
             return;
         }
 

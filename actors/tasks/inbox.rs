@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::future::AbortHandle;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tumen_core::call_chain::CallChain;
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
@@ -48,6 +49,7 @@ enum Stage {
 struct Sent {
     message: MessageId,
     body: Bytes,
+    cause: CallChain,
     caller: Option<oneshot::Sender<Reply>>,
     /// Set for the call of a task or a linked actor.
     sender: Option<AbortHandle>,
@@ -75,6 +77,10 @@ impl TaskMessage {
         self.sent.message
     }
 
+    pub(crate) fn cause(&self) -> CallChain {
+        self.sent.cause.clone()
+    }
+
     pub(crate) fn body(&self) -> Bytes {
         self.sent.body.clone()
     }
@@ -86,7 +92,7 @@ impl Tasks {
     /// # Errors
     /// The inbox is full, or the owner has ended.
     pub fn cast(&self, message: MessageId, body: Bytes) -> Result<(), CallError> {
-        self.push(Sent { message, body, caller: None, sender: None })
+        self.push(Sent { cause: call_chain::cause(), message, body, caller: None, sender: None })
     }
 
     /// Sends the owner a message once there is room, and waits for the reply.
@@ -95,7 +101,13 @@ impl Tasks {
             self.wait_for_room().await?;
             let (caller, reply) = oneshot::channel();
             let sender = SENDER.try_with(Clone::clone).ok();
-            match self.push(Sent { message, body: body.clone(), caller: Some(caller), sender }) {
+            match self.push(Sent {
+                cause: call_chain::cause(),
+                message,
+                body: body.clone(),
+                caller: Some(caller),
+                sender,
+            }) {
                 Ok(()) => return reply.await.unwrap_or_else(|_| Err(owner_ended())),
                 // Another task has taken the room.
                 Err(CallError::Overloaded) => {}

@@ -10,6 +10,7 @@ use tumen_core::SortedMap;
 
 use super::members::Job;
 use super::{LinkedActor, Owner, SpawnError, Tasks};
+use crate::call_chain;
 use crate::supervision::{Failure, catch_panic};
 
 /// Number of tasks and linked actors of one owner.
@@ -46,6 +47,7 @@ impl Spawner {
         task: BoxFuture<'static, Result<(), Failure>>,
     ) -> Result<(), SpawnError> {
         self.check_room(name)?;
+        let task = call_chain::caused_by(&call_chain::cause(), name, task);
         self.staged.get_mut().insert(name.into(), Some(Job::Task(task)));
         Ok(())
     }

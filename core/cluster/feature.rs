@@ -64,11 +64,13 @@ pub enum Feature {
     KeptState,
     /// The node reads an arbiter's copy that is stored in parts.
     CopyParts,
+    /// The node reads messages of topics that carry their publisher's trace.
+    TopicTraces,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -97,6 +99,7 @@ impl Feature {
         Self::Shards,
         Self::KeptState,
         Self::CopyParts,
+        Self::TopicTraces,
     ];
 }
 

@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use futures_util::{Stream, StreamExt};
+use tumen_actors::call_chain;
 use tumen_core::names::Name;
 use tumen_core::wire::stable_hash;
 
@@ -10,7 +11,7 @@ use crate::entity::{Entity, EntityContext};
 use crate::error::Result;
 use crate::message::Message;
 use crate::names::ChildContext;
-use crate::node::Down;
+use crate::node::{Down, topic_traces};
 use crate::tasks::{Handles, Myself};
 use crate::worker::Context;
 
@@ -116,14 +117,14 @@ async fn forward<A: Handles<M, R>, T, M: Message, R>(
 ) -> Result<()> {
     let mut events = pin!(events);
     loop {
-        let event = tokio::select! {
+        let (event, cause) = tokio::select! {
             biased;
-            () = myself.stopping() => None,
-            event = events.next() => event,
+            () = myself.stopping() => return Ok(()),
+            read = topic_traces::read_with_cause(events.next()) => read,
         };
         let Some(event) = event else { return Ok(()) };
         // A call, so that events wait in their subscription, which has a limit.
-        let call = myself.call::<M, R>(into(event));
+        let call = call_chain::within(cause, myself.call::<M, R>(into(event)));
         if let Err(error) = call.await
             && !myself.is_stopping()
         {

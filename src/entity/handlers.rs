@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
+use tumen_actors::call_chain;
 use tumen_actors::entities::{
     EffectKind, EncodedState, EntityCounters, EntityKind, EntityScope, EntityTimers, EntityType, IndexValues,
     LiveEntity, ReadStateError, Trigger, WriteStateError,
@@ -342,7 +343,9 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
                 Err(why) => ready(Err(why)).boxed(),
             },
             Trigger::Timer => match cx.timers.fire() {
-                Some((handler, body)) => handler.get::<RunHandler<E>>()(state, cx, body),
+                Some((handler, body, cause)) => {
+                    call_chain::for_timer(&cause, handler.get::<RunHandler<E>>()(state, cx, body))
+                }
                 None => ready(Ok(Bytes::new())).boxed(),
             },
             Trigger::Activate => Box::pin(async move {

@@ -185,13 +185,7 @@ impl Access {
     /// # Errors
     /// It is empty, or longer than 4,096 bytes.
     pub fn set_identity(&self, identity: &str) -> Result<()> {
-        let len = identity.len();
-        if !(1..=IDENTITY_LEN_MAX).contains(&len) {
-            return Err(Error::refused(format!(
-                "an identity has 1 to {IDENTITY_LEN_MAX} bytes, not {len}; nothing changed"
-            )));
-        }
-        *self.identity.lock() = Some(identity.into());
+        *self.identity.lock() = Some(checked_identity(identity)?);
         Ok(())
     }
 
@@ -231,8 +225,8 @@ impl fmt::Debug for Access {
     }
 }
 
-/// Returns the client for which the running handler or query works, as the hook has [named](Access::set_identity) it. The calls
-/// that a handler awaits pass it on.
+/// Returns the client for which the running handler or query works, as [the hook](Access::set_identity) or [`with_identity`] has
+/// named it. The calls that a handler awaits pass it on.
 ///
 /// `None` means unknown, so it must permit nothing. Sent messages, casts, effects, timers and tasks have no identity, nor has a
 /// request that only its token admits.
@@ -245,6 +239,36 @@ impl fmt::Debug for Access {
 /// ```
 pub fn identity() -> Option<String> {
     call_chain::identity().as_deref().map(str::to_owned)
+}
+
+/// Runs `work` for a client: the handlers that it calls read this [`identity`], and its idempotency keys are that client's own.
+/// It works in routes, middleware, handlers and any other code, and replaces an outer identity. A task that `work` spawns has none.
+///
+/// ```no_run
+/// # use tumen::prelude::*;
+/// # async fn check_out() -> Result<u64> { Ok(250) }
+/// # async fn f() -> Result<()> {
+/// let cents = tumen::http::with_identity("ann", check_out())?.await?;
+/// # Ok(()) }
+/// ```
+///
+/// # Errors
+/// The identity is empty, or longer than 4,096 bytes. `work` has not run.
+pub fn with_identity<F: IntoFuture>(
+    identity: &str,
+    work: F,
+) -> Result<impl Future<Output = F::Output> + use<F>> {
+    Ok(call_chain::for_client_with_keys(checked_identity(identity)?, work.into_future()))
+}
+
+fn checked_identity(identity: &str) -> Result<Arc<str>> {
+    let len = identity.len();
+    if !(1..=IDENTITY_LEN_MAX).contains(&len) {
+        return Err(Error::refused(format!(
+            "an identity has 1 to {IDENTITY_LEN_MAX} bytes, not {len}; nothing changed"
+        )));
+    }
+    Ok(identity.into())
 }
 
 /// A message, a stream of events or an index that the application has registered for HTTP.

@@ -13,6 +13,7 @@ use tumen_actors::trace::{self, Step};
 use tumen_core::trace_context::TraceContext;
 
 use super::role::is_data_path;
+use crate::node::Node;
 
 /// Middleware that counts the time until the head of the response.
 pub(super) async fn time(
@@ -40,7 +41,10 @@ pub(super) async fn trace(request: Request, next: Next) -> Response {
             &lines.map(|line| String::from_utf8_lossy(line.as_bytes())).collect::<Vec<_>>().join(","),
         )
     });
-    if parent.is_none() && request.method() == Method::GET && !is_data_path(request.uri().path()) {
+    // Only the application's own routes have the node as an extension.
+    let is_of_application =
+        is_data_path(request.uri().path()) || request.extensions().get::<Node>().is_some();
+    if parent.is_none() && request.method() == Method::GET && !is_of_application {
         return next.run(request).await;
     }
     let route = request.extensions().get().map_or("", MatchedPath::as_str);

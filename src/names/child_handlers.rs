@@ -15,6 +15,7 @@ use std::task::Waker;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join};
 use tokio::time::Instant;
+use tumen_actors::call_chain;
 use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::names::child::{ChildHost, ChildStartInfo, FactoryError};
 use tumen_actors::supervision::Failure;
@@ -206,15 +207,15 @@ impl<C: Child> ChildHost for TypedChild<C> {
         if self.cx.schedules.due_before(self.cx.timers.next_due()).is_some() {
             return run_offered(&mut self.child, &mut self.cx);
         }
-        match self.cx.timers.fire() {
-            Some((handler, body)) => Box::pin(async move {
-                let reply =
-                    handler.get::<RunHandler<C>>()(&mut self.child, &mut self.cx, body, Encoding::Named)
-                        .await;
-                self.cx.replies.without_caller(reply)
-            }),
-            None => Box::pin(ready(Ok(Bytes::new()))),
-        }
+        let Some((handler, body, cause)) = self.cx.timers.fire() else {
+            return Box::pin(ready(Ok(Bytes::new())));
+        };
+        let handling = Box::pin(async move {
+            let reply =
+                handler.get::<RunHandler<C>>()(&mut self.child, &mut self.cx, body, Encoding::Named).await;
+            self.cx.replies.without_caller(reply)
+        });
+        call_chain::for_timer(&cause, handling)
     }
 
     fn wants_to_stop(&self) -> bool {

@@ -15,6 +15,7 @@ use parking_lot::RwLock;
 use ractor::concurrency::oneshot;
 use ractor::{ActorRef, RpcReplyPort};
 use serde::{Deserialize, Serialize};
+use tumen_actors::call_chain;
 use tumen_actors::calls::delivery::Delivery;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::conflicts::NameLost;
@@ -280,7 +281,10 @@ impl<M: Message> RemoteRef<M> {
         drop(message);
         let deadline = Deadline::after(node.config().call_deadline);
         let encoding = encoded.encoding();
-        let call = |id, body| node.names().call_actor(&self.address, id, body, deadline);
+        let call = |id, body| {
+            let (id, body) = node.runtime().router().with_chain(&call_chain::without_actors(), id, body);
+            node.names().call_actor(&self.address, id, body, deadline)
+        };
         let reply = encoded.send_with(node.message_sender(), call, |reply| reply.as_ref().err()).await;
         EncodedMessage::reply(encoding, reply).decode::<M>().explained(node.runtime())
     }
@@ -309,6 +313,7 @@ impl<M: Message> RemoteRef<M> {
     }
 
     pub(crate) fn cast_encoded(&self, node: &Node, id: MessageId, body: Bytes) -> Result<()> {
+        let (id, body) = node.runtime().router().with_chain(&call_chain::cause(), id, body);
         Ok(node.names().cast_actor(&self.address, id, body, node.config().call_deadline)?)
     }
 

@@ -321,6 +321,7 @@ impl NameClient {
         let mut options = self.partitions.call_options();
         options.idempotent |= message_type.is_idempotent;
 
+        let (id, body) = self.runtime().router().with_chain(&call_chain::cause(), id, body);
         let sent = self.names().cast(name, id, body, options);
         if let Err(NameFailure::Call(failure)) = &sent {
             self.check_cause(name, failure)?;

@@ -31,6 +31,7 @@ use tumen_core::exchange::{PublishReport, TopicInfo};
 
 use super::admin::Admin;
 use super::handle::Node;
+use super::topic_traces;
 use crate::error::{Error, Result};
 
 /// Maximum length of a topic's name in bytes.
@@ -152,6 +153,8 @@ impl ExchangeGate {
     ) -> Result<PublishReport> {
         let name = parse_name(name)?;
         let exchange = self.open()?;
+        let json =
+            if scope == PublishScope::Retained { json } else { topic_traces::wrap(&self.runtime, json) };
         if scope == PublishScope::Local {
             let local = exchange.publish_local(&name, json).map_err(topic_error)?;
             return Ok(PublishReport { local, ..PublishReport::default() });
@@ -197,7 +200,8 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
     }
 
     fn encode(&self, value: &T) -> Result<Bytes> {
-        encode_value(value, self.node.runtime().encoding())
+        let runtime = self.node.runtime();
+        Ok(topic_traces::wrap(runtime, encode_value(value, runtime.encoding())?))
     }
 
     fn publish_value(
@@ -205,7 +209,9 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         value: &T,
         retain: bool,
     ) -> impl Future<Output = Result<PublishReport>> + Send + use<T> {
-        let written = self.encode(value);
+        // A retained value outlives its trace, and may reach a node that is rolled back later.
+        let written =
+            if retain { encode_value(value, self.node.runtime().encoding()) } else { self.encode(value) };
         let node = self.node.clone();
         let name = self.name.clone();
         async move {
@@ -336,7 +342,7 @@ impl<T: DeserializeOwned> Stream for TopicSubscription<T> {
 
 fn to_event<T: DeserializeOwned>(event: SubscriptionEvent) -> TopicEvent<T> {
     match event {
-        SubscriptionEvent::Message(message) => match decode(&message.body) {
+        SubscriptionEvent::Message(message) => match decode(topic_traces::unwrap(&message.body)) {
             Ok(value) => TopicEvent::Said { from: message.publisher.clone(), value },
             Err(why) => TopicEvent::Unreadable { from: message.publisher.clone(), why },
         },

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use tumen_actors::call_chain;
 use tumen_actors::partitions::router::Cast;
 use tumen_core::{GroupId, PartitionId};
 
@@ -89,7 +90,14 @@ fn prepare_for_partition(node: &Node, partition: PartitionId, message: &dyn AnyM
 fn prepare(node: &Node, partition: PartitionId, key: &[u8], message: &dyn AnyMessage) -> Result<Cast> {
     let EncodedMessage { id, body, message_type, .. } = EncodedMessage::new(node.message_sender(), message)?;
     let key = if message_type.has_key { Bytes::copy_from_slice(key) } else { Bytes::new() };
-    Ok(Cast { partition, key, message: id, body, is_idempotent: message_type.is_idempotent })
+    Ok(Cast {
+        partition,
+        key,
+        message: id,
+        body,
+        is_idempotent: message_type.is_idempotent,
+        cause: call_chain::cause(),
+    })
 }
 
 fn offer(node: &Node, cast: Cast) -> Result<()> {

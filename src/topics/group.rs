@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
+use tumen_actors::call_chain;
 use tumen_actors::exchange::GroupInfo;
 use tumen_actors::task;
 use tumen_actors::transport::Deadline;
@@ -212,15 +213,20 @@ impl<M: Message> Group<M> {
         let body = encoded.body;
         let deadline = Deadline::after(within);
 
-        let replies =
-            exchange.call_members(self.node.names(), &self.name, encoded.id, body.clone(), within).await;
+        let chain = call_chain::without_actors();
+        let router = self.node.runtime().router();
+        let (id, chained) = router.with_chain(&chain, encoded.id, body.clone());
+        let replies = exchange.call_members(self.node.names(), &self.name, id, chained, within).await;
 
         let mut outcome = GroupReplies { replies: Vec::new(), silent: Vec::new() };
         for (member, mut reply) in replies {
             if let Some(name) = moved
                 && reply.as_ref().is_err_and(is_unknown_type)
             {
-                let call = |_, id| self.node.names().call_actor(&member, id, body.clone(), deadline);
+                let call = |_, id| {
+                    let (id, chained) = router.with_chain(&chain, id, body.clone());
+                    self.node.names().call_actor(&member, id, chained, deadline)
+                };
                 reply = Box::pin(
                     self.node.message_sender().try_paths(name, encoding, call, |reply| reply.as_ref().err()),
                 )
@@ -244,6 +250,7 @@ impl<M: Message> Group<M> {
     pub fn cast(&self, message: M) -> Result<CastReport> {
         let EncodedMessage { id, body, .. } = EncodedMessage::new(self.node.message_sender(), &message)?;
         drop(message);
+        let (id, body) = self.node.runtime().router().with_chain(&call_chain::cause(), id, body);
         let mut report = CastReport::default();
         let within = self.node.config().call_deadline;
         for member in self.node.exchange().open()?.members(&self.name) {

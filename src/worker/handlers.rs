@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
+use tumen_actors::call_chain;
 use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::supervision::{Failure, StopSignal};
@@ -280,15 +281,15 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
     }
 
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
-        match self.cx.timers.fire() {
-            Some((handler, body)) => Box::pin(async move {
-                let reply =
-                    handler.get::<RunHandler<W>>()(&mut self.worker, &mut self.cx, body, Encoding::Named)
-                        .await;
-                self.cx.replies.without_caller(reply)
-            }),
-            None => Box::pin(ready(Ok(Bytes::new()))),
-        }
+        let Some((handler, body, cause)) = self.cx.timers.fire() else {
+            return Box::pin(ready(Ok(Bytes::new())));
+        };
+        let handling = Box::pin(async move {
+            let reply =
+                handler.get::<RunHandler<W>>()(&mut self.worker, &mut self.cx, body, Encoding::Named).await;
+            self.cx.replies.without_caller(reply)
+        });
+        call_chain::for_timer(&cause, handling)
     }
 
     fn stop(&mut self) -> BoxFuture<'_, ()> {

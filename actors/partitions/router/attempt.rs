@@ -10,7 +10,7 @@ use tumen_core::call_chain::{CHAINED, CallChain, worker_label};
 use tumen_core::ids::{GroupId, NodeName, Version};
 use tumen_core::partitions::identity::RequestIdentity;
 use tumen_core::partitions::refusal::refused;
-use tumen_core::partitions::request::{CallError, Header};
+use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Header, MessageId};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::keys::WITH_NOTE;
@@ -91,6 +91,16 @@ impl Router {
             self.send_remote(&primary.node, Header { message: CHAINED, ..header }, &body, deadline)
         };
         (table.version(), Ok(pending))
+    }
+
+    /// Adds a chain to a message for a child or a hosted actor, if there is one, all nodes read it, and it has room.
+    #[inline]
+    pub fn with_chain(&self, chain: &CallChain, message: MessageId, body: Bytes) -> (MessageId, Bytes) {
+        if chain.is_empty() || !self.routing_table().all_read_call_chains() {
+            return (message, body);
+        }
+        let chained = chain.wrap(message, &body);
+        if chained.len() <= BODY_LEN_MAX { (CHAINED, chained) } else { (message, body) }
     }
 
     /// Rejects a call to a worker that waits for it. The entity worker checks the calls to its entities itself.

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tumen_core::SortedMap;
 use tumen_core::backoff::Backoff;
+use tumen_core::call_chain::CallChain;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
@@ -39,7 +40,7 @@ use super::{Call, CallOptions, Router, Target};
 use crate::calls::drop_reason::DropReason;
 use crate::calls::inbox::{RELEASE_AT, release_receiver};
 use crate::partitions::worker_table::MAILBOX_LEN_MAX;
-use crate::watch;
+use crate::{call_chain, watch};
 
 /// Limit of the bytes in one line, which holds as many casts as a mailbox.
 const LINE_BYTES_MAX: usize = 32 << 20;
@@ -65,6 +66,8 @@ pub struct Cast {
     pub body: Bytes,
     /// See [`CallOptions::idempotent`].
     pub is_idempotent: bool,
+    /// Its sender's trace. A cast that has one travels alone, because runs and batches have no room for it.
+    pub cause: CallChain,
 }
 
 /// The casts that have not ended.
@@ -283,6 +286,10 @@ impl Router {
 
     /// Ends at least the first cast of a line.
     async fn send_next(&self, id: LineId, first: &Cast, pace: &mut Pace) {
+        if !first.cause.is_empty() {
+            let sent = call_chain::caused_by(&first.cause, "cast", Box::pin(self.send_cast(first))).await;
+            return self.end_first_cast(id, sent);
+        }
         if self.stream_run(id, &mut pace.run_len).await {
             return;
         }

@@ -43,8 +43,9 @@ impl IdempotencyKey {
         Ok(Self(KeyDigest::of(key.as_ref())?.0.to_le_bytes()))
     }
 
-    pub(super) const fn digest(self) -> KeyDigest {
-        KeyDigest(u128::from_le_bytes(self.0))
+    pub(super) fn digest(self) -> KeyDigest {
+        let key = if call_chain::has_client_keys() { key_of_client(self) } else { self };
+        KeyDigest(u128::from_le_bytes(key.0))
     }
 }
 

@@ -48,7 +48,7 @@ impl Router {
 
         let mut batch = Batch { casts: Vec::new(), room: Vec::new() };
         for cast in casts.lines.lock().get(&id)?.casts.iter().take(len_max) {
-            if !self.changes_replicated_worker(cast.message) {
+            if !self.changes_replicated_worker(cast.message) || !cast.cause.is_empty() {
                 break;
             }
             let Ok(room) = casts.batch_room.try_acquire_many(cast.size().div_ceil(1024) as u32) else {

@@ -70,6 +70,10 @@ impl Router {
         let Some(Run { first, packed, len }) = self.next_run(id, RUN_LEN_MAX, |_, _| true) else {
             return true;
         };
+        if !first.cause.is_empty() {
+            return false;
+        }
+
         let deadline = Deadline::after(ANSWER_WITHIN);
         let router = self.clone();
         let on_answer = move |outcome: AttemptOutcome| {
@@ -166,7 +170,7 @@ impl Router {
         let mut size = 0;
         for cast in casts.take(len_max - 1) {
             size += cast.size();
-            if size > RUN_BYTES_MAX || !may_follow(first, cast) {
+            if size > RUN_BYTES_MAX || !cast.cause.is_empty() || !may_follow(first, cast) {
                 break;
             }
             CastRun::pack(&mut run.packed, cast.message, &cast.key, &cast.body);
