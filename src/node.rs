@@ -57,6 +57,7 @@ mod partitions;
 mod purge;
 mod readiness;
 mod recovery;
+pub(crate) mod redeclare;
 mod replica_reads;
 mod replicas;
 mod resources;

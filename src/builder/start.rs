@@ -28,7 +28,7 @@ use crate::error::{ChildError, Error, Result};
 use crate::http::{self, HttpOptions};
 use crate::node::http_discovery::{self, HttpDiscovery};
 use crate::node::message_names::MessageNames;
-use crate::node::{Application, Ingredients, Node, Secrets, backup, shards, singletons};
+use crate::node::{Application, Ingredients, Node, Secrets, backup, redeclare, shards, singletons};
 
 /// Number of connections that may wait to be accepted.
 const BACKLOG: u32 = 1024;
@@ -102,8 +102,12 @@ async fn start_node(
     let read_args: BTreeMap<_, _> =
         child_types.iter().map(|one| (one.kind.clone(), one.read_args)).collect_map();
     let policies = child_types.iter().map(|one| (one.kind.clone(), one.supervision)).collect_map();
-    let factory_of = |kind| shards::factory_of(kind, &sets, singletons::factory_of(kind, &singletons));
-    let factories = child_types.iter().map(|one| (one.kind.clone(), factory_of(one))).collect();
+    let subjects = redeclare::Subject::all(&singletons, &sets);
+    let mut factories = Vec::new();
+    for kind in &child_types {
+        let start = shards::factory_of(kind, &sets, singletons::factory_of(kind, &singletons));
+        factories.push((kind.kind.clone(), redeclare::delay_outdated(kind, &subjects, &node_cell, start)));
+    }
     let child_kinds = ChildKinds::new(factories).map_err(ChildError::from)?.with_policies(policies);
 
     let callback_guard = CallbackGuard::default();

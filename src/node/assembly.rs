@@ -36,6 +36,7 @@ use super::name_client::NameClient;
 use super::partition_client::PartitionClient;
 use super::purge::Purges;
 use super::readiness::Readiness;
+use super::redeclare::{self, Subject};
 use super::resources::Resources;
 use super::restores::Restores;
 use super::round_trips::RoundTrips;
@@ -132,6 +133,7 @@ impl Node {
             restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
         });
 
+        let subjects = Subject::all(&singletons, &sets);
         let sets = Sets::new(runtime.clone(), sets, config.call_deadline);
         let shard_client =
             ShardClient::new(sets, partitions.clone(), Arc::clone(&message_sender), Arc::clone(&names));
@@ -172,13 +174,13 @@ impl Node {
         let node = Self { inner: Arc::new(inner) };
         node_cell.set(&node);
 
-        start_tasks(&node, singletons, listeners, has_http_port);
+        start_tasks(&node, singletons, subjects, listeners, has_http_port);
         node
     }
 }
 
 /// Starts the tasks that run outside the runtime until the node stops.
-fn start_tasks(node: &Node, singletons: Vec<Singleton>, listeners: Callbacks, has_http_port: bool) {
+fn start_tasks(node: &Node, singletons: Vec<Singleton>, subjects: Vec<Subject>, listeners: Callbacks, has_http_port: bool) {
     let stopping = node.stopping().clone();
     node.inner.inquiries.serve(node.runtime());
     node.event_log().record_events(node, stopping.clone());
@@ -189,6 +191,9 @@ fn start_tasks(node: &Node, singletons: Vec<Singleton>, listeners: Callbacks, ha
     task::spawn(stopping.clone().run_until_cancelled_owned(singletons::report_undeclared(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(shards::keep_sets(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(report_dropped(node.clone())));
+    for subject in subjects {
+        task::spawn(stopping.clone().run_until_cancelled_owned(redeclare::follow(node.clone(), subject)));
+    }
     for singleton in singletons {
         let keeping = singletons::keep_running(node.clone(), singleton);
         task::spawn(stopping.clone().run_until_cancelled_owned(keeping));

@@ -306,6 +306,13 @@ impl Node {
     /// The node stops meanwhile or ends by itself. A node ends by itself if every seed has rejected it for ten seconds for a
     /// permanent reason, such as another cookie.
     pub async fn ready(&self) -> Result<()> {
+        self.serving().await?;
+        super::singletons::wait_for_names(self).await;
+        Ok(())
+    }
+
+    /// As [`Self::ready`], for the tasks that request the builder's singletons and sets.
+    pub(super) async fn serving(&self) -> Result<()> {
         tokio::select! {
             biased;
             ready = self.readiness().wait() => ready,

@@ -6,7 +6,7 @@
 //!             └ failed ─▶ the directory keeps trying ───┘   └ terminated or ignored ─▶ end
 //! ```
 //!
-//! While it listens, it [follows deploys](deploys) with other arguments or another name.
+//! While it listens, it [follows deploys](deploys) with another name.
 
 mod declarations;
 mod deploys;
@@ -36,6 +36,9 @@ use crate::error::Error;
 
 /// Interval at which a singleton is compared with its declarations.
 const REVIEW_EVERY: Duration = Duration::from_millis(500);
+/// Maximum wait of a ready node for the names of its singletons.
+const NAMES_WITHIN: Duration = Duration::from_secs(5);
+const CHECK_NAMES_EVERY: Duration = Duration::from_millis(5);
 /// Delay after the first failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Pauses between requests.
@@ -85,9 +88,19 @@ pub(crate) fn factory_of(kind: &ChildKind, singletons: &[Singleton]) -> ChildFac
     })
 }
 
+/// Waits until messages to the builder's singletons find their names. A stalled directory must not keep the program from running.
+pub(super) async fn wait_for_names(node: &Node) {
+    let deadline = Instant::now() + NAMES_WITHIN;
+    let names = node.names();
+    let is_missing = |name: &Name| names.table().claim(name).is_none() && names.aliases().get(name).is_none();
+    while Instant::now() < deadline && node.inquiries().declarations.unrequested.lock().iter().any(is_missing) {
+        tokio::time::sleep(CHECK_NAMES_EVERY).await;
+    }
+}
+
 /// Keeps the singleton running. Returns when it was terminated or the node has ended.
 pub(super) async fn keep_running(node: Node, singleton: Singleton) {
-    if node.ready().await.is_ok() {
+    if node.serving().await.is_ok() {
         tokio::select! {
             biased;
             () = request_start(&node, &singleton) => {}
@@ -105,7 +118,9 @@ async fn request_start(node: &Node, singleton: &Singleton) {
         let mut events = node.names().events();
         let era = era_of(node, name);
         let mut trouble = None;
-        let why = match request(node, name, spec).await {
+        let requested = request(node, name, spec).await;
+        node.inquiries().declarations.unrequested.lock().retain(|it| it != name);
+        let why = match requested {
             Ok(since) => {
                 let begun = Instant::now();
                 let mut is_outdated = false;

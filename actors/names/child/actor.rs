@@ -285,6 +285,10 @@ impl ChildActor {
                 return Ok(host);
             }
             Ok(Err(FactoryError::Ignored)) => return Err(ChildStartError::Ignored),
+            // A start that gives way to a stop has no fault.
+            Ok(Err(FactoryError::Failed(why))) if self.control.is_stopping() => {
+                return Err(ChildStartError::Failed(why));
+            }
             Ok(Err(FactoryError::Failed(why))) | Err(Interrupted::Failed(why)) => {
                 ChildStartError::Failed(why)
             }

@@ -10,6 +10,7 @@ use crate::ids::Kind;
 use crate::names::directory::{Change, Refused};
 use crate::names::ending::{self, Cause};
 use crate::names::request::Request;
+use crate::names::restart_limit::is_same_child;
 use crate::names::{Child, Directory, Name, Reason, Spec, given_up};
 use crate::sorting::SharedSort;
 
@@ -72,12 +73,20 @@ pub fn validate_order(
 
     match order {
         Order::Declare { spec, count, is_agreed: true } => {
+            let is_new = record.declared != *count || !is_same_child(&record.spec, spec);
             // A command holds until a deploy changes the count.
             if record.declared != *count {
                 record.declared = *count;
                 record.want(*count);
             }
             record.spec = Arc::clone(spec);
+            if is_new {
+                // The shards that were given up may start with this declaration.
+                let keys = (0..record.count.max(record.wanted)).map(|index| given_up::key_of(&name_of(set, index)));
+                let mut changes = put(directory, &record)?;
+                changes.extend(keys.filter_map(|key| directory.validate_remove_meta(&key).ok()));
+                return Ok(changes);
+            }
         }
         Order::Resize(count) => record.want((*count).min(COUNT_MAX)),
         Order::Purge => return Ok(purge(directory, &record)),

@@ -1,4 +1,4 @@
-//! Declares the sets of a node, gives them what the members agree on, and has their directories take the next steps.
+//! Creates the sets of a node, and has their directories take the next steps.
 //!
 //! The nodes that declare a set do this, and so does the primary of its directory. Each step follows from the directory alone,
 //! so a resize continues after any crash.
@@ -9,16 +9,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_actors::supervision::Reported;
 use tumen_actors::upkeep;
-use tumen_core::names::restart_limit::is_same_child;
 use tumen_core::names::shards::{self, Order};
 use tumen_core::names::{FencingToken, Name, Spec, directory_of};
 use tumen_core::supervision::{ActorName, Trouble};
 use tumen_core::{SortedMap, Version};
 
 use super::sets::{KnownSet, Progress};
-use super::{DeclaredSet, Sets};
+use super::Sets;
 use crate::error::Result;
-use crate::node::Node;
+use crate::node::{Node, redeclare};
 
 const REVIEW_EVERY: Duration = Duration::from_millis(500);
 /// Interval of the reviews while a set changes.
@@ -39,7 +38,7 @@ struct Keeper<'a> {
 
 /// Runs for as long as the node.
 pub(in crate::node) async fn keep_sets(node: Node) {
-    if node.ready().await.is_err() {
+    if node.serving().await.is_err() {
         return;
     }
     let sets = &node.shard_client().sets;
@@ -101,33 +100,16 @@ impl<'a> Keeper<'a> {
 
         match (declared, obstacle, known) {
             (Some(declared), Some(why), _) => self.report(&declared.spec, Trouble::FailsToStart, why),
-            (Some(declared), None, known) => {
+            (Some(declared), None, None) => {
                 self.reported = None;
-                return self.declare(declared, known.as_deref()).await;
+                let order = Order::Declare { spec: Arc::clone(&declared.spec), count: declared.count, is_agreed: false };
+                sets.send(&self.name, order).await?;
+                return Ok(Progress::Due);
             }
             (None, _, Some(known)) if leads => self.report_if_undeclared(&known).await,
-            (None, ..) => self.reported = None,
+            _ => self.reported = None,
         }
         Ok(Progress::Complete)
-    }
-
-    async fn declare(&self, declared: &DeclaredSet, known: Option<&KnownSet>) -> Result<Progress> {
-        let DeclaredSet { name, count, spec } = declared;
-        if let Some(KnownSet { key, record, .. }) = known {
-            let is_same = record.declared == *count && is_same_child(&record.spec, spec);
-            let is_restoring = self.node.runtime().lease_guard().restore_pause().blocks_timers();
-            if is_same || is_restoring || !self.node.inquiries().declarations.all_agree_on(key).await {
-                return Ok(Progress::Complete);
-            }
-            if record.declared != *count {
-                self.sets.check_keeps_state(name, *count)?;
-            }
-            tracing::info!(set = %name, count, "set of shards restarts as all nodes declare it");
-        }
-
-        let order = Order::Declare { spec: Arc::clone(spec), count: *count, is_agreed: known.is_some() };
-        self.sets.send(name, order).await?;
-        Ok(Progress::Due)
     }
 
     async fn report_if_undeclared(&mut self, known: &KnownSet) {
@@ -151,5 +133,34 @@ impl<'a> Keeper<'a> {
         let actor = ActorName::singleton(&spec.kind, &self.name);
         let reported = self.node.runtime().lease_guard().overseer().report(actor, trouble, detail.clone());
         self.reported = Some((detail, reported));
+    }
+}
+
+impl Sets {
+    pub(in crate::node) fn version_of(&self, set: &Name) -> Option<redeclare::Version> {
+        let known = self.get(set)?;
+        let record = &known.record;
+        Some(redeclare::Version { spec: Arc::clone(&record.spec), count: record.declared, wanted: record.wanted })
+    }
+
+    /// Gives an existing set another version, and takes its steps for up to `within`. The keepers would notice them later.
+    pub(in crate::node) async fn redeclare(&self, set: &Name, version: &redeclare::Version, within: Duration) -> Result<()> {
+        let begun = Instant::now();
+        let count = version.count;
+        let changes_count = self.get(set).is_some_and(|known| known.record.declared != count);
+        self.send(set, Order::Declare { spec: Arc::clone(&version.spec), count, is_agreed: true }).await?;
+        if changes_count && version.wanted != count {
+            self.send(set, Order::Resize(version.wanted)).await?;
+        }
+
+        while begun.elapsed() < within {
+            match self.get(set).map(|known| self.progress(&known)) {
+                None | Some(Progress::Complete) => break,
+                Some(Progress::Due) => self.send(set, Order::Advance).await?,
+                Some(Progress::Ending) => {}
+            }
+            tokio::time::sleep(FOLLOW_EVERY).await;
+        }
+        Ok(())
     }
 }

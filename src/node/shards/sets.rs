@@ -200,7 +200,7 @@ impl Sets {
     }
 
     /// Refuses a count at which an older member would delete the state of the children that removed shards own.
-    pub(super) fn check_keeps_state(&self, set: &Name, count: u32) -> Result<()> {
+    pub(in crate::node) fn check_keeps_state(&self, set: &Name, count: u32) -> Result<()> {
         if let Some(older) = self.runtime.names().trees().older_member()
             && let Some(known) = self.get(set)
             && known.names.iter().skip(count as usize).any(|name| self.table().has_state_below(name))

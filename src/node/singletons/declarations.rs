@@ -1,4 +1,4 @@
-//! The singletons that the members declare. Those of a boot never change, so a node asks each boot at most once.
+//! The singletons that the members declare. Those of a boot never change, so a node keeps each answer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,13 +32,20 @@ pub(crate) struct Declarations {
     cluster: ClusterClient,
     own: Arc<Declared>,
     others: Mutex<BTreeMap<NodeBoot, Arc<Declared>>>,
+    /// The declarations that this node does not apply, because they can't start.
+    held_back: Mutex<Vec<Name>>,
+    /// The singletons whose first request has not ended.
+    pub(super) unrequested: Mutex<Vec<Name>>,
 }
 
 /// The singletons of one boot, each with a hash of its kind, arguments and placement.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 struct Declared {
     by: NodeBoot,
     singletons: Vec<(Name, u64)>,
+    /// It changes, so it counts only in a new answer.
+    #[serde(default)]
+    held_back: Vec<Name>,
 }
 
 impl Declared {
@@ -54,15 +61,26 @@ impl Declarations {
         sets: &[DeclaredSet],
     ) -> Self {
         let by = cluster.runtime().id().clone();
+        let unrequested = Mutex::new(singletons.iter().map(|it| it.name.clone()).collect());
         let singletons = singletons.iter().map(|it| (it.name.clone(), hash_of(&it.spec)));
         // A set goes by the key of its record, so that it is no singleton for any version.
         let sets = sets.iter().map(|it| (shards::key_of(&it.name), hash_of_set(it)));
         let singletons = singletons.chain(sets).collect();
-        Self { cluster, own: Arc::new(Declared { by, singletons }), others: Mutex::default() }
+        let own = Arc::new(Declared { by, singletons, held_back: Vec::new() });
+        Self { cluster, own, others: Mutex::default(), held_back: Mutex::default(), unrequested }
     }
 
     pub(in crate::node) fn answer(&self) -> Vec<u8> {
-        serde_json::to_vec(&*self.own).expect("text and numbers")
+        let held_back = self.held_back.lock().clone();
+        serde_json::to_vec(&Declared { held_back, ..Declared::clone(&self.own) }).expect("text and numbers")
+    }
+
+    pub(in crate::node) fn set_held_back(&self, name: &Name, is_held_back: bool) {
+        let mut held_back = self.held_back.lock();
+        held_back.retain(|it| it != name);
+        if is_held_back {
+            held_back.push(name.clone());
+        }
     }
 
     pub(super) fn is_own(&self, name: &Name) -> bool {
@@ -74,6 +92,33 @@ impl Declarations {
         let Some(members) = self.of_members().await else { return false };
         let own = self.own.hash_of(name);
         members.iter().all(|member| member.hash_of(name).is_none_or(|hash| Some(hash) == own))
+    }
+
+    /// Returns the member that has started first among those that declare this name as this node does.
+    pub(in crate::node) async fn eldest_alike(&self, name: &Name) -> Option<NodeBoot> {
+        let members = self.of_members().await?;
+        let own = self.own.hash_of(name);
+        let alike = members.iter().filter(|member| member.hash_of(name) == own).map(|member| &member.by);
+        alike.min_by_key(|id| (id.boot, id.node.clone())).cloned()
+    }
+
+    /// Returns false if a member declares this name in another way than this node, or the eldest holds it back.
+    pub(in crate::node) async fn may_apply_soon(&self, name: &Name) -> bool {
+        let Some(eldest) = self.eldest_alike(name).await else { return true };
+        if !self.all_agree_on(name).await {
+            return false;
+        }
+        if eldest == self.own.by {
+            return !self.held_back.lock().contains(name);
+        }
+        let answer: Option<Declared> = self.cluster.ask_json(&eldest.node, ASK_SINGLETONS, ANSWER_WITHIN).await;
+        answer.is_none_or(|answer| !answer.held_back.contains(name))
+    }
+
+    /// Returns whether it is certain that a member declares this name.
+    pub(in crate::node) async fn some_declares(&self, name: &Name) -> bool {
+        let Some(members) = self.of_members().await else { return false };
+        members.iter().any(|member| member.hash_of(name).is_some())
     }
 
     /// Returns whether it is certain that no member declares this name.

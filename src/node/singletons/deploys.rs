@@ -1,4 +1,4 @@
-//! Gives a singleton the arguments and the [name](tumen_core::names::declaration) that the members agree on.
+//! Gives a singleton the [name](tumen_core::names::declaration) that the members agree on.
 //!
 //! Every declaring node takes these steps. Each follows from the directories alone, so any node can continue after a crash.
 
@@ -114,7 +114,7 @@ impl<'a> Deploys<'a> {
                 }
                 *is_outdated = differs;
 
-                if let Err(error) = self.review(is_outdated).await {
+                if let Err(error) = self.review().await {
                     tracing::debug!(%name, %error, "singleton not brought up to date, retrying");
                 }
             }
@@ -122,8 +122,8 @@ impl<'a> Deploys<'a> {
         }
     }
 
-    async fn review(&self, is_outdated: &mut bool) -> Result<(), NameFailure> {
-        let Singleton { name, spec, .. } = self.singleton;
+    async fn review(&self) -> Result<(), NameFailure> {
+        let name = &self.singleton.name;
         if !self.node.names().is_upgraded() || self.is_restoring() {
             return Ok(());
         }
@@ -139,12 +139,6 @@ impl<'a> Deploys<'a> {
             if !self.is_retired(&other) && self.may_retire(&other).await && !self.is_renamed() {
                 self.retire(&other, true).await?;
             }
-        }
-
-        if *is_outdated && self.declarations.all_agree_on(name).await {
-            tracing::info!(%name, "singleton restarts with the arguments that all nodes declare");
-            self.node.names().respecify(name, spec, self.node.config().start_deadline).await?;
-            *is_outdated = false;
         }
         Ok(())
     }
