@@ -24,7 +24,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::names::schedules::{Times, key_of};
 use tumen_core::partitions::request::Reply;
 
-use self::driver::{Board, Driver, Offer, Outcome, SCHEDULES_MAX, stored_times};
+use self::driver::{Board, Driver, Offer, Outcome, SCHEDULES_MAX, stored_names, stored_times};
 pub use self::times::{Schedule, ScheduledRun};
 use super::child::Receive;
 use super::context::{ChildContext, RunHandler, handler_of};
@@ -39,6 +39,7 @@ pub(super) struct Schedules {
     active: Option<Box<AssertUnwindSafe<Active>>>,
 }
 
+#[derive(Default)]
 struct Active {
     messages: BTreeMap<String, ScheduledMessage>,
     board: Arc<Board>,
@@ -64,7 +65,8 @@ impl<C> ChildContext<C> {
     ///
     /// # Errors
     /// The schedule was not set: its times or its name (1 to 128 letters, digits and `._-@:`) are invalid, the message cannot be
-    /// encoded, the child has 32 schedules, or it has stored none yet and a member is too old for schedules.
+    /// encoded, the child has 32 schedules with those of its former instances, or it has stored none yet and a
+    /// member is too old for schedules.
     pub fn schedule_message<M: Message>(
         &mut self,
         name: &str,
@@ -82,13 +84,17 @@ impl<C> ChildContext<C> {
         .map_err(|why| Error::refused(format!("the schedule {name:?} was not set: {why}")))
     }
 
-    /// Ends a schedule that this instance has set, and forgets its last run. Returns whether it existed.
+    /// Ends a schedule and forgets its last run, also if only a former instance has set it. Returns whether this one had set it.
     ///
     /// A reply that its run has kept is [abandoned](crate::ReplyTo::abandoned).
     pub fn cancel_schedule(&mut self, name: &str) -> bool {
-        let Some(active) = &mut self.schedules.active else { return false };
-        active.board.remove(name);
-        active.messages.remove(name).is_some()
+        let was_set =
+            self.schedules.active.as_mut().is_some_and(|active| active.messages.remove(name).is_some());
+        if was_set || stored_times(self.node_handle(), &key_of(self.name()), name).is_some() {
+            self.schedules.activate().board.remove(name);
+            self.start_driver();
+        }
+        was_set
     }
 
     /// Returns the run that the present handler carries out. `None` if its message came from elsewhere.
@@ -121,17 +127,9 @@ impl<C> ChildContext<C> {
             return Err(format!("schedules need tumen 0.1.6 on all nodes; upgrade {older} first"));
         }
 
-        let active = self.schedules.active.get_or_insert_with(|| {
-            Box::new(AssertUnwindSafe(Active {
-                messages: BTreeMap::new(),
-                board: Arc::default(),
-                driver: None,
-                running: None,
-            }))
-        });
-        if active.messages.len() >= SCHEDULES_MAX && !active.messages.contains_key(name) {
-            return Err(format!("a child has at most {SCHEDULES_MAX} schedules; cancel one"));
-        }
+        let stored = stored_names(node, &key_of(self.name()));
+        let active = self.schedules.activate();
+        active.check_room(name, stored)?;
 
         active.messages.insert(name.to_owned(), message);
         active.board.set(name, times);
@@ -156,9 +154,30 @@ impl<C> ChildContext<C> {
     }
 }
 
+impl Active {
+    /// Refuses a schedule that would not fit into the record with the `stored` ones.
+    fn check_room(&self, name: &str, mut stored: Vec<String>) -> Result<(), String> {
+        stored.retain(|it| !self.board.knows(it));
+        let has_place = self.messages.contains_key(name) || stored.iter().any(|it| it == name);
+        if has_place || self.messages.len() + stored.len() < SCHEDULES_MAX {
+            return Ok(());
+        }
+
+        let limit = format!("a child has at most {SCHEDULES_MAX} schedules; cancel one");
+        if stored.is_empty() {
+            return Err(limit);
+        }
+        Err(format!("{limit}; only former instances have set {}", stored.join(", ")))
+    }
+}
+
 impl Schedules {
     pub(super) const fn new() -> Self {
         Self { waker: None, active: None }
+    }
+
+    fn activate(&mut self) -> &mut Active {
+        &mut self.active.get_or_insert_default().0
     }
 
     /// Time since which a run waits for the child, unless this timer is due earlier.

@@ -180,7 +180,13 @@ impl Node {
 }
 
 /// Starts the tasks that run outside the runtime until the node stops.
-fn start_tasks(node: &Node, singletons: Vec<Singleton>, subjects: Vec<Subject>, listeners: Callbacks, has_http_port: bool) {
+fn start_tasks(
+    node: &Node,
+    singletons: Vec<Singleton>,
+    subjects: Vec<Subject>,
+    listeners: Callbacks,
+    has_http_port: bool,
+) {
     let stopping = node.stopping().clone();
     node.inner.inquiries.serve(node.runtime());
     node.event_log().record_events(node, stopping.clone());

@@ -293,6 +293,7 @@ impl Node {
 
     /// Waits until the node is a member, has a snapshot and a lease, and serves all its partitions. There is no deadline: a
     /// node with seeds waits until one of them answers. [`Node::not_ready`] returns what the node waits for.
+    /// The builder's singletons then get up to 5 s to take their names, so that messages to them wait for their start.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -134,7 +134,8 @@ impl Change<'_> {
     }
 
     async fn is_eldest(&self) -> bool {
-        self.node.inquiries().declarations.eldest_alike(&self.subject.key).await.as_ref() == Some(self.node.id())
+        self.node.inquiries().declarations.eldest_alike(&self.subject.key).await.as_ref()
+            == Some(self.node.id())
     }
 
     fn report(&mut self, why: &str) {
@@ -143,7 +144,8 @@ impl Change<'_> {
 
         let actor = ActorName::singleton(&declared.spec.kind, name);
         let detail = format!("it keeps its former declaration, because the new one can't start: {why}");
-        let reported = self.node.runtime().lease_guard().overseer().report(actor, Trouble::FailsToStart, detail);
+        let reported =
+            self.node.runtime().lease_guard().overseer().report(actor, Trouble::FailsToStart, detail);
         let retry_at = Arc::clone(&self.retry_at);
         self.reported = Some(reported.on_restart(move || *retry_at.lock() = Instant::now()));
     }

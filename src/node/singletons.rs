@@ -93,7 +93,8 @@ pub(super) async fn wait_for_names(node: &Node) {
     let deadline = Instant::now() + NAMES_WITHIN;
     let names = node.names();
     let is_missing = |name: &Name| names.table().claim(name).is_none() && names.aliases().get(name).is_none();
-    while Instant::now() < deadline && node.inquiries().declarations.unrequested.lock().iter().any(is_missing) {
+    while Instant::now() < deadline && node.inquiries().declarations.unrequested.lock().iter().any(is_missing)
+    {
         tokio::time::sleep(CHECK_NAMES_EVERY).await;
     }
 }

@@ -82,7 +82,8 @@ pub fn validate_order(
             record.spec = Arc::clone(spec);
             if is_new {
                 // The shards that were given up may start with this declaration.
-                let keys = (0..record.count.max(record.wanted)).map(|index| given_up::key_of(&name_of(set, index)));
+                let keys =
+                    (0..record.count.max(record.wanted)).map(|index| given_up::key_of(&name_of(set, index)));
                 let mut changes = put(directory, &record)?;
                 changes.extend(keys.filter_map(|key| directory.validate_remove_meta(&key).ok()));
                 return Ok(changes);

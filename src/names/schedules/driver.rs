@@ -1,6 +1,6 @@
 //! The task that runs the schedules of one instance. Each round begins with the stored record, which a restore may change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -50,6 +50,13 @@ pub(super) fn stored_times(node: &Node, key: &Name, schedule: &str) -> Option<St
     record[schedule]["times"].as_str().map(str::to_owned)
 }
 
+/// Returns the names of the schedules under a child's key. Those of other versions of the program stay there, because a deploy
+/// moves the child back and forth.
+pub(super) fn stored_names(node: &Node, key: &Name) -> Vec<String> {
+    let record = node.names().meta(key).and_then(|meta| serde_json::from_slice::<Record>(&meta.value).ok());
+    record.unwrap_or_default().into_keys().collect()
+}
+
 /// The state that a child shares with its driver.
 #[derive(Default)]
 pub(super) struct Board {
@@ -60,6 +67,8 @@ pub(super) struct Board {
 #[derive(Default)]
 struct BoardState {
     declared: BTreeMap<String, Declared>,
+    /// The cancelled schedules that may still be stored.
+    cancelled: BTreeSet<String>,
     last_serial: u64,
     offer: Option<Offer>,
     is_finishing: bool,
@@ -89,6 +98,7 @@ pub(super) enum Outcome {
 impl Board {
     pub(super) fn set(&self, name: &str, times: CheckedTimes) {
         let mut state = self.state.lock();
+        state.cancelled.remove(name);
         state.last_serial += 1;
         let serial = state.declared.get(name).map_or(state.last_serial, |before| before.serial);
         state.declared.insert(name.to_owned(), Declared { times: Arc::new(times), serial });
@@ -98,8 +108,15 @@ impl Board {
     pub(super) fn remove(&self, name: &str) {
         let mut state = self.state.lock();
         state.declared.remove(name);
+        state.cancelled.insert(name.to_owned());
         state.offer.take_if(|offer| offer.run.schedule() == name);
         self.changed.notify_one();
+    }
+
+    /// Returns whether this instance has set or cancelled a schedule.
+    pub(super) fn knows(&self, name: &str) -> bool {
+        let state = self.state.lock();
+        state.declared.contains_key(name) || state.cancelled.contains(name)
     }
 
     pub(super) fn finish(&self) {
@@ -238,9 +255,11 @@ impl Driver {
 
         let now = lease_guard.clock().unix().0;
         let declared = self.board.state.lock().declared.clone();
+        let cancelled = self.board.state.lock().cancelled.clone();
         let stored = self.read();
 
         let mut record = stored.clone();
+        record.retain(|name, _| !cancelled.contains(name));
         self.update(&mut record, &declared, now);
         self.log_new_times(&record, &declared, now);
         let next = if may_begin { self.take_turn(&mut record, &declared, now) } else { None };
@@ -248,6 +267,11 @@ impl Driver {
             self.store(actor, &record).await?;
         }
 
+        self.board
+            .state
+            .lock()
+            .cancelled
+            .retain(|name| !cancelled.contains(name) || record.contains_key(name));
         self.succeeded.clear();
         self.failing.retain(|name, _| declared.contains_key(name));
         self.known = declared;
@@ -281,13 +305,6 @@ impl Driver {
                 progress.handle_ended(&**times, run.due_ms);
             }
             progress.adjust(&**times, now);
-        }
-        // The schedules of other versions of the program stay while there is room, because a deploy moves the child back and forth.
-        while record.len() > SCHEDULES_MAX
-            && let Some(schedule) = record.keys().find(|name| !declared.contains_key(*name)).cloned()
-        {
-            tracing::warn!(name = %self.child, schedule, "schedule that no instance sets is forgotten, another needs its room");
-            record.remove(&schedule);
         }
     }
 

@@ -14,8 +14,8 @@ use tumen_core::names::{FencingToken, Name, Spec, directory_of};
 use tumen_core::supervision::{ActorName, Trouble};
 use tumen_core::{SortedMap, Version};
 
-use super::sets::{KnownSet, Progress};
 use super::Sets;
+use super::sets::{KnownSet, Progress};
 use crate::error::Result;
 use crate::node::{Node, redeclare};
 
@@ -102,7 +102,11 @@ impl<'a> Keeper<'a> {
             (Some(declared), Some(why), _) => self.report(&declared.spec, Trouble::FailsToStart, why),
             (Some(declared), None, None) => {
                 self.reported = None;
-                let order = Order::Declare { spec: Arc::clone(&declared.spec), count: declared.count, is_agreed: false };
+                let order = Order::Declare {
+                    spec: Arc::clone(&declared.spec),
+                    count: declared.count,
+                    is_agreed: false,
+                };
                 sets.send(&self.name, order).await?;
                 return Ok(Progress::Due);
             }
@@ -140,11 +144,20 @@ impl Sets {
     pub(in crate::node) fn version_of(&self, set: &Name) -> Option<redeclare::Version> {
         let known = self.get(set)?;
         let record = &known.record;
-        Some(redeclare::Version { spec: Arc::clone(&record.spec), count: record.declared, wanted: record.wanted })
+        Some(redeclare::Version {
+            spec: Arc::clone(&record.spec),
+            count: record.declared,
+            wanted: record.wanted,
+        })
     }
 
     /// Gives an existing set another version, and takes its steps for up to `within`. The keepers would notice them later.
-    pub(in crate::node) async fn redeclare(&self, set: &Name, version: &redeclare::Version, within: Duration) -> Result<()> {
+    pub(in crate::node) async fn redeclare(
+        &self,
+        set: &Name,
+        version: &redeclare::Version,
+        within: Duration,
+    ) -> Result<()> {
         let begun = Instant::now();
         let count = version.count;
         let changes_count = self.get(set).is_some_and(|known| known.record.declared != count);

@@ -111,7 +111,8 @@ impl Declarations {
         if eldest == self.own.by {
             return !self.held_back.lock().contains(name);
         }
-        let answer: Option<Declared> = self.cluster.ask_json(&eldest.node, ASK_SINGLETONS, ANSWER_WITHIN).await;
+        let answer: Option<Declared> =
+            self.cluster.ask_json(&eldest.node, ASK_SINGLETONS, ANSWER_WITHIN).await;
         answer.is_none_or(|answer| !answer.held_back.contains(name))
     }
 
