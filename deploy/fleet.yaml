@@ -62,6 +62,8 @@ spec:
             # The image sets these two. A pod that remembered its former members would wait for them after all have ended.
             - { name: TUMEN_DATA_DIR, value: "" }
             - { name: TUMEN_STATE_DIR, value: "" }
+            # A restarted container finds here which code has crashed it, and the cluster blocks that code.
+            - { name: XDG_RUNTIME_DIR, value: /var/lib/tumen }
             - { name: TUMEN_HTTP_ADDR, value: ":8080" }
             - { name: TUMEN_STOP_DELAY, value: 5s }
             - { name: TUMEN_LOG, value: json }
@@ -74,6 +76,9 @@ spec:
           # There is no CPU limit, because a throttled node loses its lease.
           resources: { requests: { cpu: 500m, memory: 1Gi }, limits: { memory: 1Gi } }
           securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
-          volumeMounts: [{ name: secrets, mountPath: /etc/tumen, readOnly: true }]
+          volumeMounts:
+            - { name: runtime, mountPath: /var/lib/tumen }
+            - { name: secrets, mountPath: /etc/tumen, readOnly: true }
       volumes:
+        - { name: runtime, emptyDir: {} }
         - { name: secrets, secret: { secretName: fleet, defaultMode: 0440 } }

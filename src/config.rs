@@ -338,6 +338,11 @@ settings_table! {
 }
 
 impl Config {
+    /// Returns whether the node's next run has the same address.
+    pub(crate) const fn is_findable(&self) -> bool {
+        self.listen.0.port != 0 || self.advertise.is_some()
+    }
+
     /// Merges the sources, the stronger over the weaker, adds the defaults, reads the files with secrets, and checks
     /// everything once.
     ///

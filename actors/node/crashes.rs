@@ -31,6 +31,11 @@ const TICK: Duration = Duration::from_millis(100);
 const WRITE_WITHIN: Duration = Duration::from_secs(2);
 
 impl Runtime {
+    /// Returns whether the node has a file in which its next run finds the code that has crashed it.
+    pub fn records_crashes(&self) -> bool {
+        crashes_of(&self.parts).process().is_some()
+    }
+
     /// Logs the application's code in which this node's last process ended. Call it once the overseer can name messages.
     pub fn log_last_crash(&self) {
         let overseer = self.parts.runtime.lease_guard.overseer();
@@ -41,25 +46,29 @@ impl Runtime {
     }
 }
 
-/// Returns the place of a node's notes. `None`: the next run could not find them.
-pub(super) fn file_of(settings: &Settings) -> Option<PathBuf> {
+/// Returns the places for a node's notes, the best first. There is none if the next run could not find them.
+pub(super) fn files_of(settings: &Settings) -> Vec<PathBuf> {
     if let Some(dir) = &settings.data_dir {
-        return Some(dir.join("attempts"));
+        return vec![dir.join("attempts")];
     }
     if !settings.is_findable {
-        return None;
+        return Vec::new();
     }
-    // Nodes of several clusters may share the state directory.
-    let Settings { cluster, name, address, .. } = settings;
+    // Nodes of several clusters may share these directories.
+    let Settings { cluster, name, address, state_dir, runtime_dir, .. } = settings;
     let node = fingerprint(format!("{cluster}+{name}+{address}").as_bytes());
-    Some(settings.state_dir.as_ref()?.join(format!("{node:016x}.attempts")))
+    state_dir.iter().chain(runtime_dir).map(|dir| dir.join(format!("{node:016x}.attempts"))).collect()
 }
 
 /// Reads what the last run has left, and starts the tasks. None of the application's code has run yet.
-pub(super) fn start(parts: &Arc<Opaque<NodeParts>>, file: Option<PathBuf>, has_disk: bool) {
-    if let Some(path) = file {
-        open(parts, &path, has_disk);
+pub(super) fn start(parts: &Arc<Opaque<NodeParts>>, files: &[PathBuf], has_disk: bool) {
+    for path in files {
+        let Err(error) = open(parts, path, has_disk) else { break };
+        if Some(path) == files.last() {
+            tracing::warn!(file = %path.display(), %error, "file of attempts not created, so code that crashes this node is not found");
+        }
     }
+
     let alerted = Arc::new(Notify::new());
     let alerting = Arc::clone(&alerted);
     let lost_votes = LostVotes::default();
@@ -93,21 +102,17 @@ impl Drop for CleanEnd {
     }
 }
 
-fn open(parts: &NodeParts, path: &Path, has_disk: bool) {
+fn open(parts: &NodeParts, path: &Path, has_disk: bool) -> std::io::Result<()> {
     let crashes = crashes_of(parts);
     let now = parts.clock.unix();
-    let (file, left) = match AttemptsFile::open(path.to_owned(), parts.id.node.as_str(), now) {
-        Ok(opened) => opened,
-        Err(error) => {
-            return tracing::warn!(file = %path.display(), %error, "file of attempts not created, so code that crashes this node is not found");
-        }
-    };
+    let (file, left) = AttemptsFile::open(path.to_owned(), parts.id.node.as_str(), now)?;
     let found = left.iter().flatten().filter(|finding| finding.at == now).cloned().collect();
     crashes.set_process(Process { file, clock: parts.clock, has_disk, found });
     if let Some(findings) = left {
         crashes.handle_unclean_end();
         crashes.update(|known| known.add(&findings));
     }
+    Ok(())
 }
 
 /// A node that stops in good order has left the gossip, or announced its departure, before its sessions end.

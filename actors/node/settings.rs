@@ -109,6 +109,8 @@ pub struct Settings {
     pub is_findable: bool,
     /// Directory in which a findable node records the other members, even without `data_dir`. Several nodes may share it.
     pub state_dir: Option<PathBuf>,
+    /// Directory for the record of running handlers, if the node has no `data_dir` and can't write to `state_dir`.
+    pub runtime_dir: Option<PathBuf>,
     /// Time for which a node with a disk keeps its place after a graceful stop.
     pub rejoin_grace: Duration,
     /// Deadline for a graceful stop.

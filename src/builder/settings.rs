@@ -175,8 +175,9 @@ pub(super) fn settings(
             ..consensus::Settings::default()
         },
         data_dir: config.data_dir.clone(),
-        is_findable: config.listen.0.port != 0 || config.advertise.is_some(),
+        is_findable: config.is_findable(),
         state_dir: config.state_dir.clone().or_else(state_dir),
+        runtime_dir: absolute_path("XDG_RUNTIME_DIR").map(|base| base.join("tumen")),
         rejoin_grace: config.rejoin_grace,
         simulated_disk: None,
         stop_within: config.stop_deadline,
@@ -208,9 +209,13 @@ pub(super) fn settings(
 /// Returns the directory for persistent state that the XDG Base Directory Specification defines, if the user has a home
 /// directory.
 fn state_dir() -> Option<PathBuf> {
-    let absolute = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let base = absolute("XDG_STATE_HOME").or_else(|| Some(absolute("HOME")?.join(".local/state")))?;
+    let base =
+        absolute_path("XDG_STATE_HOME").or_else(|| Some(absolute_path("HOME")?.join(".local/state")))?;
     Some(base.join("tumen"))
+}
+
+fn absolute_path(variable: &str) -> Option<PathBuf> {
+    std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 
 /// Returns the settings of the partitions. The cluster is founded with them, or they are compared with those of an existing

@@ -52,6 +52,7 @@ impl Simulation {
                 data_dir,
                 simulated_disk,
                 state_dir,
+                runtime_dir: None,
                 discover,
                 may_found,
                 is_findable,

@@ -124,7 +124,7 @@ impl Node {
         let backups = Arc::new(Backups::new(partitions.clone(), entity_copies.clone(), replicated_kinds));
         let inquiries = Arc::new(Inquiries {
             loads: Loads::new(cluster.clone(), entities.clone()),
-            views: Views::new(cluster.clone(), Arc::clone(&readiness)),
+            views: Views::new(cluster.clone(), Arc::clone(&readiness), config.is_findable()),
             indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
             purges: Purges::new(cluster.clone(), partitions.clone()),
             declarations: singletons::Declarations::new(cluster.clone(), &singletons, &sets),

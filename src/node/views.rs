@@ -20,11 +20,12 @@ pub(super) const ASK_VIEW: &[u8] = b"view";
 pub(crate) struct Views {
     cluster: ClusterClient,
     readiness: Arc<Readiness>,
+    is_findable: bool,
 }
 
 impl Views {
-    pub(super) const fn new(cluster: ClusterClient, readiness: Arc<Readiness>) -> Self {
-        Self { cluster, readiness }
+    pub(super) const fn new(cluster: ClusterClient, readiness: Arc<Readiness>, is_findable: bool) -> Self {
+        Self { cluster, readiness, is_findable }
     }
 
     /// Returns this node's view, followed by those of the connected nodes that send one in time.
@@ -65,6 +66,7 @@ impl Views {
             not_ready: self.readiness.not_ready_text(),
             violations: self.cluster.runtime().invariants().violations,
             reasons: rival.into_iter().chain(reasons).collect(),
+            lacks_crash_record: self.is_findable && !self.cluster.runtime().records_crashes(),
         }
     }
 }

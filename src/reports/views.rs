@@ -36,4 +36,7 @@ pub struct NodeView {
     pub violations: u64,
     /// Reasons of its last health check.
     pub reasons: Vec<HealthReason>,
+    /// `true` if it has no writable directory for the record by which it finds code that crashes it.
+    #[serde(default)]
+    pub lacks_crash_record: bool,
 }

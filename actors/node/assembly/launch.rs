@@ -41,7 +41,7 @@ pub(super) async fn launch(
     start_actors(parts, actors).await?;
 
     let has_disk = settings.storage().is_some();
-    crashes::start(parts, crashes::file_of(&settings), has_disk);
+    crashes::start(parts, &crashes::files_of(&settings), has_disk);
     spawn_background_tasks(parts, &reports);
     spawn_checks(parts, &settings, has_disk);
 

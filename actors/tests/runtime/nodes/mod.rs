@@ -126,6 +126,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         arbiter: None,
         own_lease: None,
         state_dir: None,
+        runtime_dir: None,
         rejoin_grace: Duration::from_secs(60),
         stop_within: Duration::from_secs(5),
         capacity: tumen_actors::capacity::Settings::default(),

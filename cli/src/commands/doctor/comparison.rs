@@ -83,7 +83,13 @@ fn link_findings(links: &BTreeSet<(&str, &str)>) -> Vec<Finding> {
 /// Problems that a node detects only about itself.
 pub(super) fn local_problems(survey: &Survey) -> Vec<Finding> {
     let mut found = Vec::new();
-    for NodeView { name, reasons, violations, .. } in survey.views.values() {
+    for NodeView { name, reasons, violations, lacks_crash_record, .. } in survey.views.values() {
+        if *lacks_crash_record {
+            let what = format!("{name} has no writable directory, so code that crashes it is never blocked.");
+            let advice = "Give it a --state-dir that outlives its process. In a pod without volumes, mount an emptyDir at \
+                          $XDG_RUNTIME_DIR instead.";
+            found.push(Finding::new("crash_record_off", what, advice).about(name));
+        }
         for reason in reasons {
             let (code, state) = match &*reason.code {
                 "certificate_expires" => ("certificate_expires", "soon"),
