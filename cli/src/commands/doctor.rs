@@ -107,6 +107,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         found.push(Finding::new("children_uneven", what, "Once all nodes are back, run `tumen rebalance`."));
     }
     found.extend(messages::findings(client, unready.is_none() && lost.is_empty())?);
+    found.extend(blocked_indexes(client)?);
     found.extend(comparison::local_problems(&survey));
     found.extend(arbiter::missing_rights(client)?);
     found.extend(violation_finding(&violations(client)?));
@@ -440,6 +441,24 @@ fn missing_replicas(client: &Client) -> Result<Option<Finding>, CliError> {
         what: format!("Replicas are missing: {}.", reason.message),
         advice: "The cluster replaces lost replicas after --rebuild-after. If they stay missing, run `tumen rebalance`.",
     }))
+}
+
+/// Reports each index whose build has stopped at an entity.
+fn blocked_indexes(client: &Client) -> Result<Vec<Finding>, CliError> {
+    if super::health::reasons(client, "indexes_not_ready")?.is_empty() {
+        return Ok(Vec::new());
+    }
+    let advice = "`tumen entity show KIND KEY` prints such an entity. Change it, deploy a fix, or delete it with \
+                  `tumen entity delete KIND KEY --force`.";
+    // Without an answer, the reason of health is shown.
+    let indexes = super::indexes::of_cluster(client).unwrap_or_default();
+
+    let mut found = Vec::new();
+    for index in indexes.iter().filter(|index| !index.failed.is_empty()) {
+        let what = format!("The index {}.", super::indexes::status_lines(index).join("; "));
+        found.push(Finding::new("indexes_not_ready", what, advice));
+    }
+    Ok(found)
 }
 
 /// Reports each stalled disk that any node knows of.

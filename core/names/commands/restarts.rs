@@ -18,6 +18,7 @@ use crate::names::directory::{Change, Directory};
 use crate::names::given_up::GivenUp;
 use crate::names::name::Name;
 use crate::names::restart_limit::RestartLimit;
+use crate::names::shards;
 use crate::supervision::{Supervision, Trouble};
 use crate::time::Moment;
 use crate::wire::{StableHasher, stable_hash};
@@ -69,9 +70,7 @@ impl StartCommands {
     pub fn trouble_of(&self, directory: &Directory, name: &Name) -> Option<ChildTrouble> {
         let Some(claim) = directory.get(name) else {
             let GivenUp { spec, why, is_complete, .. } = self.given_up.get(name)?;
-            let detail = format!(
-                "{why}; start it again, or dismiss it with `tumen children stop {name}`, which deletes the saved state of its tree"
-            );
+            let detail = format!("{why}; start it again{}", way_to_dismiss(name));
             let spec = Arc::clone(spec);
             return Some(ChildTrouble { spec, trouble: Trouble::GivenUp, detail, can_restart: *is_complete });
         };
@@ -83,6 +82,10 @@ impl StartCommands {
             // An older node drops a whole report if it doesn't know one of its troubles.
             let has_older = self.members.iter().any(|member| member.traits.is_older);
             let trouble = if has_older { Trouble::LacksKind } else { Trouble::WaitsForNode };
+            let detail = match shards::parse(name) {
+                Some((set, _)) => format!("{detail}; `tumen shards pause {set}` ends the wait"),
+                None => format!("{detail}; start such a node{}", way_to_dismiss(name)),
+            };
             return Some(ChildTrouble { spec, trouble, detail, can_restart: false });
         }
         if is_unplaced && !self.is_first_start(name, child) {
@@ -174,4 +177,12 @@ impl StartCommands {
         let for_all = PAUSE_PER_CHILD.saturating_mul(u32::try_from(self.tasks.len()).unwrap_or(u32::MAX));
         policy.pauses(policy.first_pause(), policy.longest_pause().max(for_all))
     }
+}
+
+/// Returns the end of an advice. A shard can't be dismissed, because its keys need an owner.
+fn way_to_dismiss(name: &Name) -> String {
+    if shards::parse(name).is_some() {
+        return String::new();
+    }
+    format!(", or dismiss it with `tumen children stop {name}`, which deletes the saved state of its tree")
 }

@@ -14,7 +14,7 @@ const ADVICE: [(Trouble, &str); 11] = [
     ),
     (
         Trouble::Stuck,
-        "Find what it waits for, or run `tumen actors restart`. Its kind can set `restart_after`, or a longer `stuck_after`.",
+        "Find what it waits for, or run `tumen actors restart child NAME`, or its form for a worker or an entity. Its kind can set `restart_after`, or a longer `stuck_after`.",
     ),
     (
         Trouble::KeepsFailing,
@@ -25,18 +25,12 @@ const ADVICE: [(Trouble, &str); 11] = [
         Trouble::FailsToStart,
         "Mend the cause. The start is tried again by itself, or at once by `tumen actors restart kind KIND`.",
     ),
-    (
-        Trouble::GivenUp,
-        "Mend the cause and run `tumen actors restart kind KIND`, or dismiss it with `tumen children stop NAME`, which deletes the saved state of its tree.",
-    ),
-    (
-        Trouble::Undeclared,
-        "Declare it again, or delete it and its saved state with `tumen singletons stop NAME`.",
-    ),
+    (Trouble::GivenUp, "Mend the cause and run `tumen actors restart kind KIND`."),
+    (Trouble::Undeclared, "Declare it again, or delete it. `tumen actors` has the command for each."),
     (Trouble::LacksKind, "Register the kind on that node, or drain the node."),
     (
         Trouble::WaitsForNode,
-        "Start a node with these labels, or end the child with `tumen children stop NAME`.",
+        "Start a node with these labels, or deploy without them. `tumen actors` lists all that wait.",
     ),
     (
         Trouble::StateDropped,

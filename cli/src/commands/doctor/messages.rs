@@ -27,7 +27,7 @@ pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>
     if let Some(reason) = health::reasons(client, "messages_stuck")?.pop() {
         let most = can_answer.then(|| most_effects(client)).flatten().unwrap_or_default();
         let delayed = can_answer.then(|| delayed_count(client)).flatten().unwrap_or_default();
-        let advice = "`tumen effects list` and `tumen messages delayed` show the others. `tumen messages skip` and `drop` make room.";
+        let advice = "`tumen effects list` and `tumen messages delayed` show the others. `tumen messages skip ID` and `tumen messages drop ID` make room.";
         found.push(Finding::new(
             "messages_stuck",
             format!("A backlog is stuck or full: {}.{most}{delayed}", reason.message),
@@ -39,8 +39,7 @@ pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>
     }
 
     if let Some(reason) = health::reasons(client, "dead_letters")?.pop() {
-        let advice =
-            "Mend the cause and run `tumen messages retry`, or give them up with `tumen messages drop`.";
+        let advice = "Mend the cause and run `tumen messages retry --all`, or give them up with `tumen messages drop --all`.";
         found.push(Finding::new("dead_letters", format!("Work is left undone: {}.", reason.message), advice));
     }
     Ok(found)
@@ -74,6 +73,6 @@ fn failing(client: &Client) -> Option<Finding> {
         shown(&entity),
         shown(&first.error)
     );
-    let advice = "They are tried again. `tumen messages failing` lists them, and `tumen messages skip` ends their attempts.";
+    let advice = "They are tried again. `tumen messages failing` lists them, and `tumen messages skip ID` ends the attempts of one.";
     Some(Finding::new("messages_failing", what, advice))
 }
