@@ -11,6 +11,7 @@
 //! config   write of a cluster-wide value, compared with the disk's fsync; read of a value
 //! names    registrations, lookups, time until other nodes see a name, memory per name
 //! children starts, and from a node's death to the first reply of its children
+//! deploy   failed calls, pauses, moves and spread of children while all nodes are replaced
 //! pubsub   messages to eight subscribers in other processes, compared with the groups of ractor_cluster
 //! tables   a list at two lengths, a million idempotency keys, writes beyond the caches, a failover at two numbers of entities
 //! tls      calls and writes with and without TLS
@@ -24,6 +25,7 @@ pub(crate) mod calls;
 pub(crate) mod child;
 pub(crate) mod children;
 pub(crate) mod config;
+pub(crate) mod deploy;
 pub(crate) mod entities;
 pub(crate) mod failover;
 pub(crate) mod handover;

@@ -17,8 +17,8 @@ use tumen_core::cluster::snapshot::Mode;
 use crate::bench::measuring::default_threads;
 use crate::bench::protocol::{Contestant, Role};
 use crate::bench::{
-    assign, calls, child, children, config, entities, failover, handover, indexes, names, pubsub, route,
-    tables, tls, write,
+    assign, calls, child, children, config, deploy, entities, failover, handover, indexes, names, pubsub,
+    route, tables, tls, write,
 };
 
 /// Writes an authority and one certificate for these nodes into a directory.
@@ -52,9 +52,18 @@ pub struct BenchArgs {
     /// For `indexes`: number of entities. A first run has a tenth of them.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=20_000_000))]
     entities: u64,
-    /// For `calls` and `entities`: worker threads per process. Default: half of the cores, because two processes run at a time.
+    /// For `calls`, `deploy` and `entities`: worker threads per process. Default: half of the cores, because two processes run at a time.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_024))]
     threads: Option<u32>,
+    /// For `deploy`: number of children whose start needs one of their node's 5 connections for 50 ms. 0 skips them.
+    #[arg(long, default_value_t = 6_000, value_parser = clap::value_parser!(u64).range(..=20_000))]
+    pooled_children: u64,
+    /// For `deploy`: number of children that start at once. 0 skips them.
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(..=1_000_000))]
+    children: u64,
+    /// For `deploy`: how long a new node is ready before the deploy continues.
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = <Duration as Value>::parse_input)]
+    min_ready: Duration,
     /// For `handover`: number of partitions.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(3..=4_096))]
     partitions: u32,
@@ -192,6 +201,8 @@ enum Bench {
     Pubsub,
     /// Children and shards: start time, and time from a node's death, a move or a resize to their next reply.
     Children,
+    /// A rolling and a surge deploy under calls: failed calls, the longest pause, moves for each child, and their spread.
+    Deploy,
     /// Writes of 64 bytes on three nodes, by mode and number of replicas, compared with a bare RPC over as many hops and
     /// with fsync.
     Write,
@@ -289,6 +300,10 @@ pub fn run_bench(args: &BenchArgs, allocations: fn() -> u64, issue: IssueCertifi
                 ExitCode::FAILURE
             }
         },
+        Bench::Deploy => run_rounds(args, |_, threads| {
+            let BenchArgs { pooled_children, children, min_ready, .. } = *args;
+            deploy::measure(deploy::Options { pooled_children, children, min_ready, threads })
+        }),
         Bench::Failover => match failover::measure(args.load, args.mode.unwrap_or_default()) {
             Ok(figures) => print_figures(args.json, &figures, || format_failover(&figures)),
             Err(error) => {

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use super::calls::{ractor_nodes, raw_rpc, tumen_nodes};
 use super::order_error::OrderError;
 use super::protocol::{BenchCommand, Contestant, Role};
-use super::{config, entities, handover, load, names, pubsub, tables, write};
+use super::{config, deploy, entities, handover, load, names, pubsub, tables, write};
 
 /// Runs one child process. It reports its address, then carries out orders until its input ends.
 ///
@@ -26,6 +26,9 @@ pub(crate) async fn run(contestant: Contestant, role: Role, to: Option<String>) 
         }
         (Contestant::Tables, Role::Caller | Role::Echo, to) => {
             tables::nodes::run_commands(to, commands).await
+        }
+        (Contestant::Deploy, Role::Caller | Role::Echo, to) => {
+            deploy::nodes::run_commands(role, to, commands).await
         }
         (Contestant::Kv, Role::Caller, Some(to)) => write::client::run_commands(&to, commands).await,
         (Contestant::Names, Role::Caller | Role::Echo, to) => names::client::run_commands(to, commands).await,

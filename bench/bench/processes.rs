@@ -56,6 +56,7 @@ impl ProcessPair {
             | Contestant::Kv
             | Contestant::Names
             | Contestant::Config
+            | Contestant::Deploy
             | Contestant::Topics
             | Contestant::Pg
             | Contestant::Handover => (Role::Echo, Role::Caller),

@@ -30,6 +30,8 @@ pub(crate) enum Contestant {
     Pg,
     /// The topic `control` between two nodes while one hands over partitions to the other.
     Handover,
+    /// Children on three nodes that are replaced.
+    Deploy,
     /// Entities on one of two nodes.
     Entities,
     /// Entities with collections on three nodes with disks.
@@ -82,6 +84,7 @@ impl fmt::Display for Contestant {
             Self::Topics => "topics",
             Self::Pg => "pg",
             Self::Handover => "handover",
+            Self::Deploy => "deploy",
             Self::Entities => "entities",
             Self::Tables => "tables",
             Self::Methods => "methods",
@@ -167,6 +170,8 @@ pub(super) enum BenchCommand {
     WatchAlone,
     /// Let entities send `count` messages: each call begins a chain of `hops`. Return the seconds until all are handled.
     Send { count: u64, hops: u64 },
+    /// An order for deploy only.
+    Deploy(super::deploy::nodes::Order),
     /// An order for tables only.
     Tables(super::tables::nodes::Order),
     /// An order of `bench indexes`, for tables only.
