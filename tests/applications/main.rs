@@ -48,6 +48,7 @@ mod sending;
 mod shard_views;
 mod shards;
 mod singletons;
+mod stop_order;
 mod supervised_children;
 mod supervised_workers;
 mod tasks;
