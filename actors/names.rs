@@ -85,6 +85,7 @@ use self::local_actors::LocalActors;
 use self::log_follower::LogFollower;
 use self::mailbox::hosted::{Converted, HostedMailbox};
 use self::messenger::Messenger;
+pub use self::messenger::{Recipient, is_called_by_set};
 use self::name_monitor::NameMonitor;
 pub(crate) use self::peer_requests::StopStage;
 use self::peer_requests::{PeerReply, PeerRequest, PeerRequests};
@@ -97,7 +98,6 @@ pub use self::table::{NameEntry, NameHolder, NameTable};
 use self::trees::Trees;
 use crate::actor_port::ActorPort;
 use crate::calls::delivery::Delivery;
-use crate::calls::drop_reason::DropReason;
 use crate::calls::invariant_monitor::InvariantMonitor;
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
@@ -664,14 +664,31 @@ impl Names {
         body: Bytes,
         options: CallOptions,
     ) -> BoxFuture<'a, Result<Bytes, NameFailure>> {
-        let Some(former) = self.parts.aliases.get(name) else {
-            return Box::pin(self.parts.messenger.call(name, message, body, options));
+        self.call_to(name.into(), message, body, options)
+    }
+
+    /// As [`Self::call_with`], also for a shard.
+    ///
+    /// # Errors
+    /// As [`Self::call_with`].
+    pub fn call_to<'a>(
+        &'a self,
+        to: Recipient<'a>,
+        message: MessageId,
+        body: Bytes,
+        options: CallOptions,
+    ) -> BoxFuture<'a, Result<Bytes, NameFailure>> {
+        let Some(former) = self.parts.aliases.get(to.name) else {
+            return Box::pin(self.parts.messenger.call(to, message, body, options));
         };
         Box::pin(async move {
             let deadline = Deadline::after(options.within).instant();
-            let name = aliases::resolve(self.table(), name, &former, deadline).await;
+            let name = aliases::resolve(self.table(), to.name, &former, deadline).await;
             let within = deadline.saturating_duration_since(tokio::time::Instant::now());
-            self.parts.messenger.call(name, message, body, CallOptions { within, ..options }).await
+            self.parts
+                .messenger
+                .call(Recipient { name, ..to }, message, body, CallOptions { within, ..options })
+                .await
         })
     }
 
@@ -688,12 +705,41 @@ impl Names {
         body: Bytes,
         options: CallOptions,
     ) -> Result<(), NameFailure> {
-        if let Some(former) = self.parts.aliases.get(name)
-            && self.table().claim(name).is_none()
+        let Err(body) = self.cast_directly(name.into(), message, body, &options) else { return Ok(()) };
+        self.cast_to(name.into(), message, body, options)
+    }
+
+    /// The quick way of [`Self::cast_to`], for a running child with room, behind no waiting message.
+    ///
+    /// # Errors
+    /// Returns the body in any other case.
+    pub fn cast_directly(
+        &self,
+        to: Recipient<'_>,
+        message: MessageId,
+        body: Bytes,
+        options: &CallOptions,
+    ) -> Result<(), Bytes> {
+        self.parts.messenger.cast_directly(to, message, body, options)
+    }
+
+    /// As [`Self::cast`], also for a shard.
+    ///
+    /// # Errors
+    /// As [`Self::cast`].
+    pub fn cast_to(
+        &self,
+        to: Recipient<'_>,
+        message: MessageId,
+        body: Bytes,
+        options: CallOptions,
+    ) -> Result<(), NameFailure> {
+        if let Some(former) = self.parts.aliases.get(to.name)
+            && self.table().claim(to.name).is_none()
         {
-            return self.parts.messenger.cast(&former, message, body, options);
+            return self.parts.messenger.cast(Recipient { name: &former, ..to }, message, body, options);
         }
-        self.parts.messenger.cast(name, message, body, options)
+        self.parts.messenger.cast(to, message, body, options)
     }
 
     /// Calls one actor on one boot of a node, and never one of a later boot.
@@ -724,9 +770,14 @@ impl Names {
         self.parts.messenger.cast_actor(holder, message, body, within)
     }
 
-    /// Counts a cast that was sent as a call, and has failed.
-    pub fn count_dropped_cast(&self, receiver: &ActorName, failure: &CallError) {
-        DropReason::of(failure).count(&self.parts.overseer, receiver);
+    /// Lets messages wait for a set of shards that this node is going to declare.
+    pub fn expect_set(&self, set: Name) {
+        self.parts.messenger.expect_set(set);
+    }
+
+    /// Returns each receiver of this node's casts that have not ended, with their number, in any order.
+    pub fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
+        self.parts.messenger.waiting_casts()
     }
 
     /// Number of this node's messages that wait for the next holders of their names.

@@ -24,19 +24,17 @@ use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-pub use tumen_core::names::shards::COUNT_MAX;
-use tumen_core::names::shards::index_of_hash;
-use tumen_core::names::{Name, NameLenError};
-use tumen_core::wire::stable_hash;
+pub use tumen_core::names::shards::{COUNT_MAX, Mapping};
 
 /// Returns the index of the shard that owns a key in a set of `count` shards, or `None` for a count of 0. The result is the same
-/// on every platform and in every version, so a producer can use it to pick a queue.
+/// on every platform and in every version, so a producer can use it to pick a queue. For a set that has chosen another
+/// mapping, use [`Mapping::index_of`].
 ///
 /// ```
 /// assert_eq!(tumen::shards::index_of("ann", 1), Some(0));
 /// ```
 pub fn index_of(key: impl AsRef<[u8]>, count: u32) -> Option<u32> {
-    (count > 0).then(|| index_of_hash(stable_hash(key.as_ref()), count))
+    Mapping::Ranges.index_of(key, count)
 }
 
 /// The place of one instance in its set, from [`ChildContext::shard`](crate::ChildContext::shard). It never changes, because
@@ -46,6 +44,7 @@ pub struct Shard {
     pub(crate) set: Arc<str>,
     pub(crate) index: u32,
     pub(crate) count: u32,
+    pub(crate) mapping: Mapping,
 }
 
 impl Shard {
@@ -66,7 +65,7 @@ impl Shard {
 
     /// Returns whether [`Node::shard`](crate::Node::shard) leads this key to this shard.
     pub fn owns(&self, key: impl AsRef<[u8]>) -> bool {
-        index_of(key, self.count) == Some(self.index)
+        self.mapping.index_of(key, self.count) == Some(self.index)
     }
 }
 
@@ -139,43 +138,5 @@ impl fmt::Display for ShardStatus {
             Self::Running => "running",
             Self::Stopping => "stopping",
         })
-    }
-}
-
-/// The receiver of a message to a set. Each delivery finds the shard anew.
-#[derive(Clone, Debug)]
-pub(crate) struct Address {
-    pub(crate) set: Result<Name, NameLenError>,
-    pub(crate) target: Target,
-}
-
-/// Selects one shard of a set.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Target {
-    Index(u32),
-    /// The hash of a key.
-    Key(u64),
-}
-
-impl Address {
-    pub(crate) fn key(set: &str, key: &[u8]) -> Self {
-        Self { set: Name::new(set), target: Target::Key(stable_hash(key)) }
-    }
-
-    pub(crate) fn index(set: &str, index: u32) -> Self {
-        Self { set: Name::new(set), target: Target::Index(index) }
-    }
-
-    pub(crate) fn set(&self) -> Result<&Name, NameLenError> {
-        self.set.as_ref().map_err(|why| *why)
-    }
-}
-
-impl Target {
-    pub(crate) const fn index(self, count: u32) -> u32 {
-        match self {
-            Self::Index(index) => index,
-            Self::Key(hash) => index_of_hash(hash, count),
-        }
     }
 }

@@ -7,6 +7,7 @@
 //! ```
 //!
 //! A call to another node is one request. Casts travel in batches over [`links`], and as [`local_casts`] to children of this node.
+//! A message to a shard takes the same way, once [`sets`] has picked its queue.
 
 mod arrivals;
 pub(super) mod dropped;
@@ -14,6 +15,7 @@ mod frames;
 mod links;
 mod local_casts;
 mod queue_task;
+mod sets;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -26,9 +28,10 @@ use tumen_core::Moment;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Boot, NodeBoot};
 use tumen_core::names::queue::{EnqueueError, QueuedMessage};
+use tumen_core::names::shards::Target;
 use tumen_core::names::{ActorAddress, Claim, Name};
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
-use tumen_core::supervision::{ActorName, Restart};
+use tumen_core::supervision::ActorName;
 
 use self::arrivals::Arrivals;
 use self::dropped::{CastReceipt, DropReason, hosted_receiver};
@@ -36,13 +39,16 @@ use self::frames::LINK_ACTOR;
 use self::links::{Link, Links};
 pub(super) use self::local_casts::LocalCasts;
 use self::queue_task::run_queue;
+use self::sets::Sets;
+pub use self::sets::is_called_by_set;
+use super::child::actor_name;
 use super::failure::NameFailure;
 use super::local_actors::LocalActors;
 use super::pending_reclaims::PendingReclaims;
 use super::queue::{
     CloseReason, EnqueueResult, InFlight, NameMessage, NameQueue, QueueUsage, Retry, Sender, not_registered,
 };
-use super::table::{NameTable, SendTarget};
+use super::table::NameTable;
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::calls::local_reply::{LocalReply, SharedTimer};
 use crate::clock::Clock;
@@ -60,6 +66,21 @@ const RECLAIM_CHECK_EVERY: Duration = Duration::from_millis(20);
 /// Interval at which a stopping node checks for casts that have not reached their mailboxes.
 const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(5);
 
+/// The receiver of a message: the holder of a name, or one shard of the set with that name.
+#[derive(Clone, Copy, Debug)]
+pub struct Recipient<'a> {
+    /// Name of the actor or of the set.
+    pub name: &'a Name,
+    /// The shard, which each delivery finds anew.
+    pub shard: Option<Target>,
+}
+
+impl<'a> From<&'a Name> for Recipient<'a> {
+    fn from(name: &'a Name) -> Self {
+        Self { name, shard: None }
+    }
+}
+
 /// Sends messages to actors, and receives other nodes' messages to actors of this node. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Messenger {
@@ -75,6 +96,7 @@ struct MessengerParts {
     lease_guard: LeaseGuard,
     clock: Clock,
     links: Links,
+    sets: Sets,
     arrivals: Arrivals,
     timer: SharedTimer,
     queue_usage: Arc<QueueUsage>,
@@ -105,6 +127,7 @@ impl Messenger {
             transport,
             lease_guard,
             clock,
+            sets: Sets::default(),
             queue_usage: Arc::default(),
             wakeups: watch::Sender::new(false),
             runtime: tokio::runtime::Handle::current(),
@@ -149,10 +172,17 @@ impl Messenger {
         self.shared.queue_usage.messages()
     }
 
+    /// Returns each receiver of accepted casts that have not ended, with their number.
+    pub(super) fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
+        let queues = self.shared.table.used_queues().into_iter().chain(self.shared.sets.all_queues());
+        let busy = queues.map(|queue| (queue.casts(), queue)).filter(|(casts, _)| *casts > 0);
+        busy.map(|(casts, queue)| (ActorName::clone(&self.receiver_of(&queue)), casts)).collect()
+    }
+
     /// Calls the holder of a name, or waits for the next one.
     pub(super) async fn call(
         &self,
-        name: &Name,
+        to: Recipient<'_>,
         message: MessageId,
         body: Bytes,
         options: CallOptions,
@@ -160,7 +190,7 @@ impl Messenger {
         let deadline = Deadline::after(options.within);
         check_len(&body)?;
 
-        let waiting = match self.route(name) {
+        let waiting = match self.route(to) {
             Some(MessageRoute::Direct(in_flight, holder)) => {
                 let reply =
                     self.try_call(&holder, message, body.clone(), deadline, Some(&self.shared.timer)).await;
@@ -173,17 +203,17 @@ impl Messenger {
                 }
             }
             Some(MessageRoute::Queued(queue)) => Waiting::InQueue(queue),
-            None if self.may_return(name) => Waiting::ForName,
-            None => return Err(not_registered(name)),
+            None if to.shard.is_none() && self.may_return(to.name) => Waiting::ForName,
+            None => return Err(not_registered(to.name)),
         };
 
         // The box keeps the future of all other calls small.
-        Box::pin(self.call_next_holder(name, waiting, message, body, deadline.instant(), &options)).await
+        Box::pin(self.call_next_holder(to, waiting, message, body, deadline.instant(), &options)).await
     }
 
     async fn call_next_holder(
         &self,
-        name: &Name,
+        Recipient { name, shard }: Recipient<'_>,
         waiting: Waiting,
         message: MessageId,
         body: Bytes,
@@ -191,13 +221,16 @@ impl Messenger {
         options: &CallOptions,
     ) -> Result<Bytes, NameFailure> {
         let (to, result) = oneshot::channel();
-        let item = NameMessage::new(message, body, deadline, options, Sender::Call(to));
+        let mut item = NameMessage::new(message, body, deadline, options, Sender::Call(to));
+        item.shard = shard.map(|target| self.shared.sets.choose(target));
+        item.is_from_own_set = shard.is_some() && is_called_by_set(name);
+
         match waiting {
             Waiting::Returned(in_flight, retry) => {
                 let queue = Arc::clone(in_flight.queue());
-                self.enqueue(name, &queue, Some(in_flight), item.with_retry(retry));
+                self.enqueue(&queue, Some(in_flight), item.with_retry(retry));
             }
-            Waiting::InQueue(queue) => self.enqueue(name, &queue, None, item),
+            Waiting::InQueue(queue) => self.enqueue(&queue, None, item),
             Waiting::ForName => self.resend(name, vec![item]).await,
         }
 
@@ -211,59 +244,72 @@ impl Messenger {
     /// Sends a message to the holder of a name, or queues it for the next one.
     pub(super) fn cast(
         &self,
-        name: &Name,
+        to: Recipient<'_>,
         message: MessageId,
         body: Bytes,
         options: CallOptions,
     ) -> Result<(), NameFailure> {
         check_len(&body)?;
-        let Err(body) = self.cast_here(name, message, body, &options) else { return Ok(()) };
-
         let deadline = Deadline::after(options.within).instant();
-        let route = self.route(name);
-        let find = || self.receiver_of(name);
+        let route = self.route(to);
         let receiver = match &route {
-            Some(MessageRoute::Direct(in_flight, _)) => in_flight.queue().receiver(find),
-            Some(MessageRoute::Queued(queue)) => queue.receiver(find),
-            None => Arc::new(find()),
+            Some(MessageRoute::Direct(in_flight, _)) => self.receiver_of(in_flight.queue()),
+            Some(MessageRoute::Queued(queue)) => self.receiver_of(queue),
+            None if to.shard.is_none() && self.may_return(to.name) => Arc::new(hosted_receiver(to.name)),
+            None => return Err(not_registered(to.name)),
         };
         let receipt = CastReceipt::new(self.shared.lease_guard.overseer().clone(), receiver);
-        let item = NameMessage::new(message, body, deadline, &options, Sender::Cast(Arc::clone(&receipt)));
+        let mut item =
+            NameMessage::new(message, body, deadline, &options, Sender::Cast(Arc::clone(&receipt)));
+        item.shard = to.shard.map(|target| self.shared.sets.choose(target));
 
-        match route {
-            Some(MessageRoute::Direct(in_flight, holder)) => self.send_one(name, in_flight, &holder, item),
-            Some(MessageRoute::Queued(queue)) => self.enqueue(name, &queue, None, item),
-            None if self.may_return(name) => {
-                let messenger = self.clone();
-                let name = name.clone();
-                task::spawn_on(
-                    &self.shared.runtime,
-                    async move { messenger.resend(&name, vec![item]).await },
-                );
-            }
-            None => return Err(not_registered(name)),
+        if route.is_some() {
+            self.dispatch(to.name, route, item);
+        } else {
+            self.spawn_resend(to.name, vec![item]);
         }
         receipt.accept()
     }
 
-    fn receiver_of(&self, name: &Name) -> ActorName {
-        match self.shared.table.claim(name).as_ref().and_then(Claim::child) {
-            Some(child) if child.spec.restart == Restart::Permanent => {
-                ActorName::singleton(&child.spec.kind, name)
-            }
-            Some(child) => ActorName::child(&child.spec.kind, name),
-            None => hosted_receiver(name),
-        }
+    /// Returns the receiver of a queue's messages, as health and metrics name it.
+    fn receiver_of(&self, queue: &NameQueue) -> Arc<ActorName> {
+        let table = &self.shared.table;
+        let name = &queue.name;
+        queue.receiver(|| {
+            let spec = match &queue.set {
+                Some((set, _)) => table.set_record(set).map(|record| Arc::clone(&record.spec)),
+                None => {
+                    table.claim(name).as_ref().and_then(Claim::child).map(|child| Arc::clone(&child.spec))
+                }
+            };
+            spec.map_or_else(|| hosted_receiver(name), |spec| actor_name(name, &spec))
+        })
     }
 
-    /// Returns the way to the holder of a name. `None`: the name is not registered.
-    fn route(&self, name: &Name) -> Option<MessageRoute> {
-        let SendTarget { queue, number, holder } = self.shared.table.send_target(name)?;
-        let Some(holder) = holder else { return Some(MessageRoute::Queued(queue)) };
+    /// Returns the way to a receiver. `None`: there is no such name, set or index.
+    fn route(&self, to: Recipient<'_>) -> Option<MessageRoute> {
+        let (queue, instance) = match to.shard {
+            None => self.shared.table.send_target(to.name)?,
+            Some(target) => {
+                let queue = self.queue_of_shard(to.name, target)?;
+                let instance = self.shared.table.holder_of(&queue);
+                (queue, instance)
+            }
+        };
+
+        let Some((number, holder)) = instance else { return Some(MessageRoute::Queued(queue)) };
         Some(match queue.enter(number, &holder) {
             Some(permit) => MessageRoute::Direct(InFlight::new(queue, permit), holder),
             None => MessageRoute::Queued(queue),
         })
+    }
+
+    fn dispatch(&self, name: &Name, route: Option<MessageRoute>, item: NameMessage) {
+        match route {
+            Some(MessageRoute::Direct(in_flight, holder)) => self.send_one(in_flight, &holder, item),
+            Some(MessageRoute::Queued(queue)) => self.enqueue(&queue, None, item),
+            None => item.refuse(name, EnqueueError::Closed, None),
+        }
     }
 
     /// Sends a message to one actor without waiting for an answer.
@@ -406,14 +452,10 @@ impl Messenger {
     }
 
     /// Queues a message. `in_flight` is its last try, if it has returned from one.
-    fn enqueue(
-        &self,
-        name: &Name,
-        queue: &Arc<NameQueue>,
-        in_flight: Option<InFlight>,
-        mut item: NameMessage,
-    ) {
-        if in_flight.is_some() {
+    fn enqueue(&self, queue: &Arc<NameQueue>, in_flight: Option<InFlight>, mut item: NameMessage) {
+        let name = &queue.name;
+        let has_returned = in_flight.is_some();
+        if has_returned {
             tracing::debug!(
                 %name, message_id = %item.message, error = %item.last_error,
                 "message to a name failed, retrying"
@@ -429,14 +471,24 @@ impl Messenger {
 
         let remaining = item.deadline.saturating_duration_since(Instant::now());
         let bytes = item.body.len();
-        let out_of_order = item.idempotent;
+        // Concurrent calls to a shard have no order, so none fails because it was overtaken.
+        let out_of_order = item.idempotent || (item.shard.is_some() && !item.is_cast());
         let keeps_place = item.keeps_place;
         let deadline = if item.is_cast() { Moment::MAX } else { self.shared.clock.now() + remaining };
         match queue.enqueue(in_flight, QueuedMessage { bytes, deadline, out_of_order, keeps_place, item }) {
             EnqueueResult::Waits => {}
             EnqueueResult::NeedsTask => {
-                let task = run_queue(self.clone(), name.clone(), Arc::clone(queue));
+                let task = run_queue(self.clone(), Arc::clone(queue));
                 task::spawn_on(&self.shared.runtime, task);
+            }
+            EnqueueResult::Refused(item, EnqueueError::Closed, Some(CloseReason::Regrouped)) => {
+                match &queue.set {
+                    Some((set, _)) if out_of_order || !has_returned => {
+                        let to = Recipient { name: set, shard: item.shard.map(|shard| shard.target) };
+                        self.dispatch(set, self.route(to), item);
+                    }
+                    _ => item.refuse(name, EnqueueError::Overtaken, None),
+                }
             }
             EnqueueResult::Refused(item, EnqueueError::Closed, close_reason) => {
                 self.end_messages(name, vec![item], close_reason);
@@ -451,6 +503,10 @@ impl Messenger {
         if close_reason != Some(CloseReason::LeftCluster) {
             return items.into_iter().for_each(|item| item.refuse(name, EnqueueError::Closed, close_reason));
         }
+        self.spawn_resend(name, items);
+    }
+
+    fn spawn_resend(&self, name: &Name, items: Vec<NameMessage>) {
         let messenger = self.clone();
         let name = name.clone();
         task::spawn_on(&self.shared.runtime, async move { messenger.resend(&name, items).await });
@@ -469,13 +525,10 @@ impl Messenger {
                     continue;
                 }
             }
-            match self.route(name) {
-                _ if !item.is_cast() && Instant::now() >= deadline => item.reply_timeout(),
-                Some(MessageRoute::Direct(in_flight, holder)) => {
-                    self.send_one(name, in_flight, &holder, item);
-                }
-                Some(MessageRoute::Queued(queue)) => self.enqueue(name, &queue, None, item),
-                None => item.refuse(name, EnqueueError::Closed, None),
+            if !item.is_cast() && Instant::now() >= deadline {
+                item.reply_timeout();
+            } else {
+                self.dispatch(name, self.route(name.into()), item);
             }
         }
     }
@@ -496,7 +549,7 @@ impl Messenger {
     }
 
     /// Sends a message, and passes the result to its sender.
-    fn send_one(&self, name: &Name, mut in_flight: InFlight, holder: &ActorAddress, mut item: NameMessage) {
+    fn send_one(&self, mut in_flight: InFlight, holder: &ActorAddress, mut item: NameMessage) {
         item.end_waiting();
         let is_cast = item.is_cast();
         if is_cast {
@@ -509,22 +562,15 @@ impl Messenger {
             if is_cast && is_request { Deadline::after(item.within).instant() } else { item.deadline };
         let parcel = Parcel { message: item.message, body: item.body.clone(), deadline, is_cast };
         let messenger = self.clone();
-        let name = name.clone();
         let on_end = move |ending| {
             item.keeps_place = !is_request && item.is_accepted_cast();
-            messenger.handle_ending(&name, in_flight, item, ending);
+            messenger.handle_ending(in_flight, item, ending);
         };
         self.send_actor(way, holder, parcel, Box::new(on_end));
     }
 
     /// Queues a message again, or passes the result of its try to its sender.
-    fn handle_ending(
-        &self,
-        name: &Name,
-        in_flight: InFlight,
-        item: NameMessage,
-        Ending { reply, cause }: Ending,
-    ) {
+    fn handle_ending(&self, in_flight: InFlight, item: NameMessage, Ending { reply, cause }: Ending) {
         let reply = match reply {
             // Its sender knows that it waits, so it continues to wait.
             Err(CallError::Overloaded) if item.waited => Err(CallError::NotReady),
@@ -535,7 +581,7 @@ impl Messenger {
         match self.check_retry(reply, || item.may_repeat()) {
             Ok(retry) => {
                 let queue = Arc::clone(in_flight.queue());
-                self.enqueue(name, &queue, Some(in_flight), item.with_retry(retry));
+                self.enqueue(&queue, Some(in_flight), item.with_retry(retry));
             }
             Err(reply) => {
                 in_flight.complete(&reply);

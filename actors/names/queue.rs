@@ -20,6 +20,7 @@ use tumen_core::ids::NodeBoot;
 use tumen_core::names::queue::{
     EnqueueError, MessageQueue, NextAction, QueuedMessage, SendPermit, WaitPolicy,
 };
+use tumen_core::names::shards::{self, Layout, Target};
 use tumen_core::names::{ActorAddress, FencingToken, Name};
 use tumen_core::partitions::request::{CallError, MessageId, Reply, after_doubt};
 use tumen_core::supervision::ActorName;
@@ -37,11 +38,15 @@ pub(super) enum CloseReason {
     NodeStops,
     /// This node left its cluster. The messages wait for the name's holder in the next one.
     LeftCluster,
+    /// The set of its shard has new queues.
+    Regrouped,
 }
 
 /// Queue of one node's messages to one name.
-#[derive(Default)]
 pub(super) struct NameQueue {
+    pub(super) name: Name,
+    /// For a shard: its set, and the layout by which the messages were led here.
+    pub(super) set: Option<(Name, Layout)>,
     inner: Mutex<QueueState>,
     /// Wakes the task of the queue.
     changed: Notify,
@@ -57,11 +62,16 @@ struct QueueState {
     close_reason: Option<CloseReason>,
     /// Number of sent casts without a result.
     casts_in_flight: usize,
+    /// True if the queue sends nothing any more, and keeps its messages for [`NameQueue::dissolve`].
+    is_held: bool,
 }
 
 impl QueueState {
     #[inline]
     fn try_send(&mut self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
+        if self.is_held {
+            return None;
+        }
         let is_new_instance = self.messages.last_instance() != number;
         let permit = self.messages.try_send(number)?;
         if is_new_instance {
@@ -79,6 +89,14 @@ impl QueueState {
 }
 
 impl NameQueue {
+    pub(super) fn new(name: Name) -> Self {
+        Self { name, set: None, inner: Mutex::default(), changed: Notify::new(), receiver: OnceLock::new() }
+    }
+
+    pub(super) fn of_shard(set: &Name, layout: Layout, index: u32) -> Self {
+        Self { set: Some((set.clone(), layout)), ..Self::new(shards::name_of(set, index)) }
+    }
+
     fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.inner.lock()
     }
@@ -108,6 +126,37 @@ impl NameQueue {
         inner.close_reason.get_or_insert(why);
         drop(inner);
         self.wake();
+    }
+
+    /// Ends all sending for good. Messages still join the queue, and return to it.
+    pub(super) fn hold(&self) {
+        self.lock().is_held = true;
+    }
+
+    /// Closes a held queue, and returns its messages.
+    pub(super) fn dissolve(&self) -> Vec<NameMessage> {
+        let mut inner = self.lock();
+        inner.close_reason.get_or_insert(CloseReason::Regrouped);
+        let items = inner.messages.close_and_drain();
+        drop(inner);
+        self.wake();
+        items
+    }
+
+    /// Removes the chosen calls.
+    pub(super) fn take_calls(&self, is_chosen: impl Fn(&NameMessage) -> bool) -> Vec<NameMessage> {
+        self.lock().messages.take_with_deadline(is_chosen)
+    }
+
+    /// The instance that received the latest message.
+    pub(super) fn last_instance(&self) -> FencingToken {
+        self.lock().messages.last_instance()
+    }
+
+    /// Number of accepted casts that have not ended.
+    pub(super) fn casts(&self) -> usize {
+        let inner = self.lock();
+        inner.casts_in_flight + inner.messages.len_without_deadline()
     }
 
     /// Lets a message pass immediately if none waits. The permit belongs into an [`InFlight`].
@@ -188,6 +237,9 @@ impl NameQueue {
         is_member: impl Fn(&NodeBoot) -> bool,
     ) -> NextAction<NameMessage> {
         let mut inner = self.lock();
+        if inner.is_held && inner.close_reason.is_none() {
+            return NextAction::Wait;
+        }
         let is_new_instance = inner.messages.last_instance() != number;
         // A node that is gone may have handled its messages, but no answer from it counts any longer.
         let is_gone = is_new_instance && inner.last_node.as_ref().is_some_and(|node| !is_member(node));
@@ -291,6 +343,14 @@ impl Drop for InFlight {
     }
 }
 
+/// The shard that a sender has chosen.
+#[derive(Clone, Copy)]
+pub(super) struct ShardChoice {
+    pub(super) target: Target,
+    /// Orders the messages of several queues when a resize brings them together.
+    pub(super) number: u64,
+}
+
 /// One message, with the channel for its result.
 pub(super) struct NameMessage {
     pub(super) message: MessageId,
@@ -299,6 +359,9 @@ pub(super) struct NameMessage {
     /// Time that a node without `Feature::Supervision` has for each try of a cast.
     pub(super) within: Duration,
     pub(super) idempotent: bool,
+    pub(super) shard: Option<ShardChoice>,
+    /// True if a shard of the same set waits for this call.
+    pub(super) is_from_own_set: bool,
     /// See [`QueuedMessage::keeps_place`].
     pub(super) keeps_place: bool,
     /// The message has waited, and its sender knows that.
@@ -332,6 +395,8 @@ impl NameMessage {
             deadline,
             idempotent,
             within: options.within,
+            shard: None,
+            is_from_own_set: false,
             keeps_place: false,
             waited: false,
             maybe_applied: false,
@@ -420,7 +485,9 @@ impl NameMessage {
                     CallError::NoPartition(format!("this node left its cluster; nothing was sent to {name}"))
                         .into()
                 }
-                Some(CloseReason::NameFree | CloseReason::LeftCluster) | None => not_registered(name),
+                Some(CloseReason::NameFree | CloseReason::LeftCluster | CloseReason::Regrouped) | None => {
+                    not_registered(name)
+                }
             },
         };
         let reason = match why {
@@ -449,6 +516,8 @@ pub(super) struct Retry {
 pub(super) struct QueueUsage {
     messages: AtomicUsize,
     casts: AtomicUsize,
+    /// The messages that count against the node's limit, and their size.
+    limited: AtomicUsize,
     bytes: AtomicUsize,
 }
 
@@ -468,16 +537,21 @@ impl QueueUsage {
 struct UsageShare {
     usage: Arc<QueueUsage>,
     casts: usize,
+    limited: usize,
     bytes: usize,
 }
 
 impl UsageShare {
     fn acquire(usage: &Arc<QueueUsage>, message: &NameMessage) -> Option<Self> {
-        let bytes = message.body.len();
+        // A mailbox has limited the casts that return from it. They take no room from other names.
+        let limited = usize::from(!message.keeps_place);
+        let bytes = limited * message.body.len();
         let casts = usize::from(message.is_cast());
-        let share = Self { usage: Arc::clone(usage), casts, bytes };
+        let share = Self { usage: Arc::clone(usage), casts, limited, bytes };
         usage.casts.fetch_add(casts, Ordering::Relaxed);
-        let messages = usage.messages.fetch_add(1, Ordering::Relaxed);
+        usage.messages.fetch_add(1, Ordering::Relaxed);
+
+        let messages = usage.limited.fetch_add(limited, Ordering::Relaxed);
         let before = usage.bytes.fetch_add(bytes, Ordering::Relaxed);
         let fits =
             messages < WAITING_ON_NODE_MAX && before.saturating_add(bytes) <= WAITING_ON_NODE_BYTES_MAX;
@@ -489,6 +563,7 @@ impl Drop for UsageShare {
     fn drop(&mut self) {
         self.usage.messages.fetch_sub(1, Ordering::Relaxed);
         self.usage.casts.fetch_sub(self.casts, Ordering::Relaxed);
+        self.usage.limited.fetch_sub(self.limited, Ordering::Relaxed);
         self.usage.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }

@@ -13,6 +13,7 @@ mod entry;
 mod kept;
 mod part;
 mod records;
+mod sending;
 mod trees;
 mod watchers;
 
@@ -32,7 +33,7 @@ use tumen_core::names::fences::{self, Fences};
 use tumen_core::names::records::is_internal;
 use tumen_core::names::{
     ActorAddress, Claim, DIRECTORIES, DIRECTORY_REPLICAS, Directory, FencingToken, Meta, Name, Reason,
-    directory_of, directory_of_bytes,
+    directory_of, directory_of_bytes, shards,
 };
 use tumen_core::partitions::identity::LogPosition;
 
@@ -42,7 +43,7 @@ use self::records::with_token;
 use self::trees::TreeIndex;
 pub(super) use self::watchers::NameWatch;
 use self::watchers::Watchers;
-use super::queue::{CloseReason, NameQueue};
+use super::queue::CloseReason;
 use crate::watch;
 pub use part::{Mark, Part, Progress};
 
@@ -125,6 +126,8 @@ struct ShardState {
     position: LogPosition,
     /// The decoded record of the offsets.
     fences: Fences,
+    /// The decoded records of the sets of shards.
+    sets: SortedMap<Name, Arc<shards::Record>>,
     /// True if the arbiter's copy fills the directory while that is empty.
     expects_copy: bool,
     /// True if the copy has more of the directory than this node.
@@ -134,16 +137,6 @@ struct ShardState {
     last_peer: Option<Arc<Peer>>,
     /// The last steps, each with the position before it, for nodes without a replica. They have no gap.
     recent_steps: VecDeque<(LogPosition, FencingToken, Arc<Step>)>,
-}
-
-/// A name's entry for senders of messages.
-pub(super) struct SendTarget {
-    /// Number of the present claim.
-    pub(super) number: FencingToken,
-    /// Its holder, if that can answer.
-    pub(super) holder: Option<ActorAddress>,
-    /// Queue of this node's messages to the name.
-    pub(super) queue: Arc<NameQueue>,
 }
 
 /// Boots of nodes that may hold names, by the newest snapshot.
@@ -215,32 +208,6 @@ impl NameTable {
             let number = entry.number;
             let value = entry.value().clone();
             Some(make(name, NameHolder { number, fence: shard.fences.token(number), holder, kind, value }))
-        })?
-    }
-
-    /// Returns a name's entry for senders, even if it has no holder at present. `None`: the name is not registered.
-    pub(super) fn send_target(&self, name: &Name) -> Option<SendTarget> {
-        self.read(directory_of(name), |shard| {
-            let entry = shard.entries.get(name)?;
-            // Messages to a silent member wait here, so that a successor can have them if it is lost.
-            let holder = entry.reachable_holder().filter(|holder| !self.is_silent(&holder.node));
-            Some(SendTarget { number: entry.number, holder, queue: Arc::clone(entry.queue()) })
-        })?
-    }
-
-    /// Lends the parts of a [`SendTarget`] if the name's child runs on `node`. The table is locked meanwhile.
-    #[inline]
-    pub(super) fn with_running_child<T>(
-        &self,
-        name: &Name,
-        node: &NodeBoot,
-        send: impl FnOnce(FencingToken, &ActorAddress, &Arc<NameQueue>) -> Option<T>,
-    ) -> Option<T> {
-        self.read(directory_of(name), |shard| {
-            let entry = shard.entries.get(name)?;
-            let holder =
-                entry.reachable_child().filter(|holder| holder.node == *node && !self.is_silent(node))?;
-            send(entry.number, holder, entry.queue())
         })?
     }
 
@@ -389,6 +356,9 @@ impl NameTable {
                 None => drop(inner.meta.remove(key)),
             }
         }
+        if step.meta.iter().any(|(key, _)| shards::is_key(key)) {
+            inner.index_sets();
+        }
         inner.last = last;
 
         let step = Arc::new(step);
@@ -454,6 +424,7 @@ impl NameTable {
 
         let meta = contents.all_meta().map(|(key, meta)| (key.clone(), meta.clone())).collect();
         self.shared.trees.replace(&mut inner, |shard| shard.meta = meta);
+        inner.index_sets();
         inner.last = contents.last_number();
         inner.fences = Fences::read(contents.meta(&fences::key_of(directory)));
         inner.followers.clear();

@@ -298,6 +298,18 @@ impl<T> MessageQueue<T> {
         self.remove(number).map(|message| message.item)
     }
 
+    /// Removes the chosen messages among those that have a deadline.
+    pub fn take_with_deadline(&mut self, is_chosen: impl Fn(&T) -> bool) -> Vec<T> {
+        let numbers = self.deadlines.range(..(Moment::MAX, 0)).map(|(_, number)| *number);
+        let chosen: Vec<u64> = numbers.filter(|number| is_chosen(&self.waiting[number].0.item)).collect();
+        chosen.into_iter().filter_map(|number| Some(self.remove(number)?.item)).collect()
+    }
+
+    /// Number of waiting messages that have no deadline.
+    pub fn len_without_deadline(&self) -> usize {
+        self.deadlines.range((Moment::MAX, 0)..).count()
+    }
+
     /// The earliest deadline of the waiting messages.
     pub fn next_deadline(&self) -> Option<Moment> {
         self.deadlines.first().map(|(deadline, _)| *deadline)

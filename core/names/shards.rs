@@ -7,6 +7,7 @@
 //! An instance reads the count from the record when it starts. The count changes only while no shard has a node, so instances
 //! with different counts never run together.
 
+mod mapping;
 mod orders;
 mod spread;
 
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::mapping::{Layout, Mapping, Target, index_of_hash};
 pub use self::orders::{Order, Step, next_steps, validate_order, validate_request};
 pub(super) use self::spread::spread;
 use crate::cluster::feature::Feature;
@@ -30,7 +32,7 @@ pub const KEY_PREFIX: &str = "tumen:shards/";
 /// Maximum number of shards in one set.
 pub const COUNT_MAX: u32 = 1024;
 /// Stands between the name of a set and an index.
-const INFIX: &str = "/shard-";
+pub const INFIX: &str = "/shard-";
 
 /// One set of shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +52,9 @@ pub struct Record {
     /// The count before the present pause. A primary of an older version forgets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_from: Option<u32>,
+    /// The rule for keys. It never changes.
+    #[serde(skip)]
+    pub mapping: Mapping,
 }
 
 impl Record {
@@ -72,6 +77,17 @@ impl Record {
     /// Returns whether the instances are to get another count.
     pub const fn is_resizing(&self) -> bool {
         self.count != self.next_count()
+    }
+
+    /// Returns the layout that the set has after any present resize.
+    pub const fn wanted_layout(&self) -> Layout {
+        Layout { count: self.wanted, mapping: self.mapping }
+    }
+
+    /// Returns whether all instances have this layout, and are to keep it.
+    #[inline]
+    pub fn runs_with(&self, layout: Layout) -> bool {
+        self.count > 0 && self.count == self.wanted && self.wanted_layout() == layout
     }
 
     /// Returns whether a shard with this specification has to end, and may not start.
@@ -100,11 +116,6 @@ impl Record {
     fn encode(&self) -> Bytes {
         encoding::encode(self).expect("plain data").into()
     }
-}
-
-/// Returns the index of the shard that owns the keys with this [hash](crate::wire::stable_hash). It never changes.
-pub const fn index_of_hash(hash: u64, count: u32) -> u32 {
-    ((hash as u128 * count as u128) >> 64) as u32
 }
 
 /// Returns the key of a set's record.

@@ -2,27 +2,24 @@
 
 use axum::http::Uri;
 use bytes::Bytes;
-use futures_util::FutureExt;
+use tumen_actors::names::Recipient;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::encoding::Encoding;
 use tumen_core::names::Name;
+use tumen_core::names::shards::Target;
 use tumen_core::partitions::request::Reply;
+use tumen_core::wire::stable_hash;
 
 use super::error_response::ErrorResponse;
 use super::kv::percent_decoded;
 use crate::error::{Error, Result};
 use crate::json::{JsonRoute, Receiver};
 use crate::node::{Address, Node, knowledge};
-use crate::shards::Address as ShardAddress;
 
 const CHOOSE_SHARD: &str = "choose one shard with ?shard_key=KEY or ?shard_index=NUMBER";
 
-/// Returns the shard of `set` that the parameters choose, if they choose one.
-pub(super) fn shard_address(
-    route: &JsonRoute,
-    set: &str,
-    uri: &Uri,
-) -> Result<Option<ShardAddress>, ErrorResponse> {
+/// Returns the shard that the parameters choose, if they choose one.
+pub(super) fn shard_address(route: &JsonRoute, uri: &Uri) -> Result<Option<Target>, ErrorResponse> {
     if route.receiver != Receiver::Child {
         return Ok(None);
     }
@@ -32,9 +29,9 @@ pub(super) fn shard_address(
         let address = match pair.split_once('=') {
             // A key may be any bytes.
             Some(("shard_key", key)) => {
-                percent_decoded(key.as_bytes(), true).map(|key| ShardAddress::key(set, &key))
+                percent_decoded(key.as_bytes(), true).map(|key| Target::Key(stable_hash(&key)))
             }
-            Some(("shard_index", index)) => index.parse().ok().map(|index| ShardAddress::index(set, index)),
+            Some(("shard_index", index)) => index.parse().ok().map(Target::Index),
             _ => continue,
         };
         if address.is_none() || chosen.is_some() {
@@ -50,7 +47,7 @@ pub(super) async fn call(
     node: &Node,
     route: &JsonRoute,
     name: &str,
-    shard: Option<ShardAddress>,
+    shard: Option<Target>,
     body: Bytes,
     encoding: Encoding,
     options: CallOptions,
@@ -71,10 +68,8 @@ pub(super) async fn call(
         return Err(Error::NotFound(format!("there is no child {name} of the kind {kind}")));
     }
 
-    let call = |id| match &shard {
-        Some(shard) => node.shard_client().call_encoded(shard, id, body.clone(), options).boxed(),
-        None => node.name_client().call_encoded(&name, id, body.clone(), options),
-    };
+    let call =
+        |id| node.name_client().call_encoded(Recipient { name: &name, shard }, id, body.clone(), options);
     let sender = node.message_sender();
     match sender.message_address(route.message_name, encoding) {
         Address { id, moved: None } => call(id).await,

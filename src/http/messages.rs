@@ -57,7 +57,7 @@ async fn answer_on(
     let route = find_route(app, request.uri())?;
     let key = segment(request.uri(), 2)?;
     let delay = sending_delay(route, request.uri())?;
-    let shard = child_messages::shard_address(route, &key, request.uri())?;
+    let shard = child_messages::shard_address(route, request.uri())?;
     let mut options = kv::change_options(app, request.headers())?;
     options.idempotent = route.is_idempotent;
     let may_change = request.extensions().get::<MayChange>().is_some();

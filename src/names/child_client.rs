@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tumen_actors::names::Recipient;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_core::names::shards::Target;
 use tumen_core::names::{Name, NameLenError};
 
 use super::child::{Child, Receive};
@@ -17,7 +19,6 @@ use crate::message::Message;
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
 use crate::node::{Node, PreparedCall, ReplyBody, read_reply};
-use crate::shards::Address;
 
 /// A reference to a child or singleton of the kind `C`, with the child's [methods](macro@crate::child) as its own. It reaches
 /// the present instance, on whichever node that runs. To pass it in a message, send a [`ChildRef`].
@@ -25,7 +26,7 @@ pub struct ChildClient<C> {
     node: Node,
     name: Result<Name, NameLenError>,
     /// Set if `name` is that of a set of shards.
-    shard: Option<Address>,
+    shard: Option<Target>,
     options: CallOptions,
     child: PhantomData<fn() -> C>,
 }
@@ -59,9 +60,8 @@ impl<C: Child> ChildClient<C> {
         Self { node: node.clone(), name, shard: None, options: node.call_options(), child: PhantomData }
     }
 
-    pub(crate) fn of_shard(node: &Node, address: Address) -> Self {
-        let name = address.set.clone();
-        Self { shard: Some(address), ..Self::new(node, name) }
+    pub(crate) fn of_shard(node: &Node, set: &str, target: Target) -> Self {
+        Self { shard: Some(target), ..Self::new(node, Name::new(set)) }
     }
 
     /// Sends a hand-written message and waits for the reply.
@@ -126,10 +126,7 @@ impl<M: Message, C: Receive<M>> Deliver<M> for &ChildClient<C> {
     type Output = Result<()>;
 
     fn deliver(self, message: M) -> Result<()> {
-        if let Some(address) = &self.shard {
-            return self.node.shard_client().cast(address, self.node.name_client().prepare(&message));
-        }
-        self.node.name_client().cast(name_of(self)?, message)
+        self.node.name_client().cast(recipient_of(self)?, message)
     }
 }
 
@@ -138,19 +135,15 @@ impl<'a, M: Message, C: Receive<M>> Deliver<M> for CastWithin<'a, ChildClient<C>
 
     fn deliver(self, message: M) -> Self::Output {
         let Self { receiver, within } = self;
-        if let Some(address) = &receiver.shard {
-            let prepared = receiver.node.name_client().prepare(&message);
-            return Box::pin(receiver.node.shard_client().cast_within(address, prepared, within));
-        }
-        Box::pin(
-            async move { receiver.node.name_client().cast_within(name_of(receiver)?, message, within).await },
-        )
+        Box::pin(async move {
+            receiver.node.name_client().cast_within(recipient_of(receiver)?, message, within).await
+        })
     }
 }
 
 impl<C> Clone for ChildClient<C> {
     fn clone(&self) -> Self {
-        Self { node: self.node.clone(), name: self.name.clone(), shard: self.shard.clone(), ..*self }
+        Self { node: self.node.clone(), name: self.name.clone(), ..*self }
     }
 }
 
@@ -176,24 +169,22 @@ impl<'a, C> ChildCalls<'a, C> {
         let ChildClient { node, name, shard, options, .. } = self.0;
         let prepared = node.name_client().prepare(&message);
         drop(message);
-        call_prepared(node, name, shard.as_ref(), prepared, *options).map(read_reply::<M::Reply>)
+        call_prepared(node, name, *shard, prepared, *options).map(read_reply::<M::Reply>)
     }
 }
 
 async fn call_prepared(
     node: &Node,
     name: &Result<Name, NameLenError>,
-    shard: Option<&Address>,
+    shard: Option<Target>,
     prepared: PreparedCall,
     options: CallOptions,
 ) -> Result<ReplyBody> {
-    if let Some(address) = shard {
-        return Box::pin(node.shard_client().call_prepared(address, prepared, options)).await;
-    }
     let name = name.as_ref().map_err(|why| *why)?;
-    node.name_client().call_prepared(name, prepared, options).await
+    node.name_client().call_prepared(Recipient { name, shard }, prepared, options).await
 }
 
-fn name_of<C>(client: &ChildClient<C>) -> Result<&Name, NameLenError> {
-    client.name.as_ref().map_err(|why| *why)
+fn recipient_of<C>(client: &ChildClient<C>) -> Result<Recipient<'_>, NameLenError> {
+    let name = client.name.as_ref().map_err(|why| *why)?;
+    Ok(Recipient { name, shard: client.shard })
 }

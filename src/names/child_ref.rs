@@ -79,7 +79,7 @@ impl<C: Child> ChildRef<C> {
     where
         C: Receive<M>,
     {
-        node.name_client().cast(&self.name, message)
+        node.name_client().cast((&self.name).into(), message)
     }
 
     /// Like [`Self::cast`], but waits up to `within` for room. It does not wait for the handler.
@@ -90,7 +90,7 @@ impl<C: Child> ChildRef<C> {
     where
         C: Receive<M>,
     {
-        node.name_client().cast_within(&self.name, message, within).await
+        node.name_client().cast_within((&self.name).into(), message, within).await
     }
 }
 

@@ -1,9 +1,11 @@
 //! References to the shards of a [set](crate::shards).
 
+use tumen_core::names::shards::Target;
+use tumen_core::wire::stable_hash;
+
 use super::{Child, ChildClient};
 use crate::error::Result;
 use crate::node::Node;
-use crate::shards::Address;
 
 impl Node {
     /// Returns a reference to the shard of a set that owns a key. Each message finds the owner when it is delivered, so the
@@ -18,12 +20,12 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub fn shard<C: Child>(&self, set: impl AsRef<str>, key: impl AsRef<[u8]>) -> ChildClient<C> {
-        ChildClient::of_shard(self, Address::key(set.as_ref(), key.as_ref()))
+        ChildClient::of_shard(self, set.as_ref(), Target::Key(stable_hash(key.as_ref())))
     }
 
     /// Returns a reference to the shard of a set that has this index. Its calls fail while the set has no such shard.
     pub fn shard_at<C: Child>(&self, set: impl AsRef<str>, index: u32) -> ChildClient<C> {
-        ChildClient::of_shard(self, Address::index(set.as_ref(), index))
+        ChildClient::of_shard(self, set.as_ref(), Target::Index(index))
     }
 
     /// Returns a reference for each index of a set, by the count that this node knows now.

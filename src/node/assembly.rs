@@ -115,9 +115,12 @@ impl Node {
         ));
         let round_trips = Arc::new(RoundTrips::new(cluster.clone()));
         let workers = WorkerClient::new(partitions.clone(), Arc::clone(&message_sender));
+        let shard_client =
+            Arc::new(ShardClient::new(Sets::new(runtime.clone(), sets.clone(), config.call_deadline)));
         let names = Arc::new(NameClient::new(
             partitions.clone(),
             Arc::clone(&message_sender),
+            Arc::clone(&shard_client),
             Arc::clone(&config),
             read_args,
         ));
@@ -134,10 +137,6 @@ impl Node {
         });
 
         let subjects = Subject::all(&singletons, &sets);
-        let sets = Sets::new(runtime.clone(), sets, config.call_deadline);
-        let shard_client =
-            ShardClient::new(sets, partitions.clone(), Arc::clone(&message_sender), Arc::clone(&names));
-
         let inner = Inner {
             config_client: ConfigClient::new(runtime.clone(), config.call_deadline),
             exchange: ExchangeGate::new(runtime.clone()),
@@ -155,7 +154,7 @@ impl Node {
             backups,
             worker_client: workers,
             name_client: names,
-            shard_client: Arc::new(shard_client),
+            shard_client,
             partition_client: partitions,
             entity_copies,
             entity_client: entities,

@@ -359,7 +359,6 @@ impl Node {
         let is_first_stop = !self.inner.stopping.is_cancelled();
         let dropped_before = Dropped::read(self.runtime());
         let begun = Instant::now();
-        self.shard_client().flush_casts(self.config().stop_deadline / 4).await;
         self.inner.stopping.cancel();
         // The HTTP interface keeps running meanwhile. `GET /ready` reports that the node is not ready; workers on other
         // nodes answer all other requests.

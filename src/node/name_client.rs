@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tumen_actors::call_chain;
 use tumen_actors::calls::call_durations::Outcome;
 use tumen_actors::names::child::actor_name;
-use tumen_actors::names::{NameEntry, NameFailure, NameHolder, Names};
+use tumen_actors::names::{NameEntry, NameFailure, NameHolder, Names, Recipient};
 use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::trace::{self, Step};
@@ -26,6 +26,7 @@ use super::knowledge::{self, Explained};
 use super::message_names::MessageSender;
 use super::partition_client::PartitionClient;
 use super::room::wait_for_room;
+use super::shards::ShardClient;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::json::ReadArgs;
@@ -81,6 +82,7 @@ impl ChildInfo {
 pub(crate) struct NameClient {
     partitions: PartitionClient,
     sender: Arc<MessageSender>,
+    shards: Arc<ShardClient>,
     config: Arc<Config>,
     read_args: BTreeMap<Kind, ReadArgs>,
 }
@@ -89,10 +91,11 @@ impl NameClient {
     pub(super) const fn new(
         partitions: PartitionClient,
         sender: Arc<MessageSender>,
+        shards: Arc<ShardClient>,
         config: Arc<Config>,
         read_args: BTreeMap<Kind, ReadArgs>,
     ) -> Self {
-        Self { partitions, sender, config, read_args }
+        Self { partitions, sender, shards, config, read_args }
     }
 
     /// Returns the function that reads the arguments of a kind of child, if this node can start it.
@@ -155,7 +158,7 @@ impl NameClient {
     ) -> impl Future<Output = Result<M::Reply>> + Send {
         let prepared = self.prepare(&message);
         drop(message);
-        self.call_prepared(name, prepared, options).map(read_reply::<M::Reply>)
+        self.call_prepared(name.into(), prepared, options).map(read_reply::<M::Reply>)
     }
 
     pub(crate) fn prepare(&self, message: &dyn AnyMessage) -> PreparedCall {
@@ -164,7 +167,7 @@ impl NameClient {
 
     pub(crate) async fn call_prepared(
         &self,
-        name: &Name,
+        to: Recipient<'_>,
         prepared: PreparedCall,
         options: CallOptions,
     ) -> Result<ReplyBody> {
@@ -173,7 +176,7 @@ impl NameClient {
         let encoding = encoded.encoding();
         let message_name = encoded.message_type.name;
 
-        let call = |id, body| self.call_encoded(name, id, body, options);
+        let call = |id, body| self.call_encoded(to, id, body, options);
         let reply =
             encoded.send_with(&self.sender, call, |result| result.as_ref().ok()?.as_ref().err()).await?;
         ReplyBody::new(reply, encoding, message_name)
@@ -181,10 +184,10 @@ impl NameClient {
 
     pub(crate) fn call_encoded<'a>(
         &'a self,
-        name: &'a Name,
+        to: Recipient<'a>,
         id: MessageId,
         body: Bytes,
-        options: CallOptions,
+        mut options: CallOptions,
     ) -> BoxFuture<'a, Result<Reply>> {
         let call = async move {
             let begun = Instant::now();
@@ -195,10 +198,14 @@ impl NameClient {
                 ));
             }
 
-            let (id, body) = self.with_call_chain(name, id, body)?;
-            let result = match self.names().call_with(name, id, body, options).await {
+            let shard = match to.shard {
+                Some(target) => self.shards.find_for_call(to.name, target, &mut options.within).await?,
+                None => None,
+            };
+            let (id, body) = self.with_call_chain(shard.as_ref().unwrap_or(to.name), id, body)?;
+            let result = match self.names().call_to(to, id, body, options).await {
                 Ok(body) => Ok(Ok(body)),
-                Err(NameFailure::Call(failure)) => self.explain(name, failure),
+                Err(NameFailure::Call(failure)) => self.explain(to, failure),
                 Err(failure) => Err(call_error(failure)),
             };
             self.partitions.runtime().router().durations().record(outcome(&result), begun.elapsed());
@@ -208,12 +215,24 @@ impl NameClient {
         if !trace::is_enabled() {
             return Box::pin(call);
         }
-        call_chain::traced(Step::Call, &child_label(name), None, call, outcome)
+        call_chain::traced(Step::Call, &child_label(to.name), None, call, outcome)
     }
 
     /// Adds the state and the cause to the failure of a call whose child doesn't run.
     #[cold]
-    fn explain(&self, name: &Name, failure: CallError) -> Result<Reply> {
+    fn explain(&self, Recipient { name, shard }: Recipient<'_>, failure: CallError) -> Result<Reply> {
+        if let Some(target) = shard
+            && matches!(failure, CallError::NotReady | CallError::NoPartition(_))
+        {
+            let why = match self.shards.find(name, target)? {
+                Some(shard) => self
+                    .why_not_running(&shard)
+                    .unwrap_or_else(|| format!("the shard {shard} does not answer")),
+                None => format!("the set of shards {name} is starting or resizing"),
+            };
+            return Err(self.shards.not_running(name, &why));
+        }
+
         self.check_cause(name, &failure)?;
         match failure {
             CallError::NoPartition(why) => Err(Error::NotFound(match self.trouble_of(name) {
@@ -273,12 +292,7 @@ impl NameClient {
     }
 
     /// Rejects a call to a child that waits for it. Any other call from a handler gets its chain, if there is room for it.
-    pub(super) fn with_call_chain(
-        &self,
-        name: &Name,
-        id: MessageId,
-        body: Bytes,
-    ) -> Result<(MessageId, Bytes)> {
+    fn with_call_chain(&self, name: &Name, id: MessageId, body: Bytes) -> Result<(MessageId, Bytes)> {
         let callers = call_chain::current();
         if !callers.is_empty() {
             callers.check(&child_label(name))?;
@@ -292,39 +306,55 @@ impl NameClient {
         Ok((id, body))
     }
 
-    pub(crate) fn cast<M: Message>(&self, name: &Name, message: M) -> Result<()> {
+    pub(crate) fn cast<M: Message>(&self, to: Recipient<'_>, message: M) -> Result<()> {
         let encoded = EncodedMessage::new(&self.sender, &message)?;
         drop(message);
-        self.cast_encoded(name, encoded.id, encoded.body, encoded.message_type)
+        self.cast_encoded(to, encoded.id, encoded.body, encoded.message_type)
     }
 
     pub(crate) async fn cast_within<M: Message>(
         &self,
-        name: &Name,
+        to: Recipient<'_>,
         message: M,
         within: Duration,
     ) -> Result<()> {
         let encoded = EncodedMessage::new(&self.sender, &message)?;
         drop(message);
-        self.cast_when_room(name, encoded, within).await
+        self.cast_when_room(to, encoded, within).await
     }
 
-    async fn cast_when_room(&self, name: &Name, encoded: EncodedMessage, within: Duration) -> Result<()> {
+    async fn cast_when_room(
+        &self,
+        to: Recipient<'_>,
+        encoded: EncodedMessage,
+        within: Duration,
+    ) -> Result<()> {
         wait_for_room(within, || {
-            self.cast_encoded(name, encoded.id, encoded.body.clone(), encoded.message_type)
+            self.cast_encoded(to, encoded.id, encoded.body.clone(), encoded.message_type)
         })
         .await
     }
 
-    fn cast_encoded(&self, name: &Name, id: MessageId, body: Bytes, message_type: MessageType) -> Result<()> {
+    fn cast_encoded(
+        &self,
+        to: Recipient<'_>,
+        id: MessageId,
+        body: Bytes,
+        message_type: MessageType,
+    ) -> Result<()> {
         self.partitions.check_not_restoring()?;
         let mut options = self.partitions.call_options();
         options.idempotent |= message_type.is_idempotent;
 
         let (id, body) = self.runtime().router().with_chain(&call_chain::cause(), id, body);
-        let sent = self.names().cast(name, id, body, options);
+        let Err(body) = self.names().cast_directly(to, id, body, &options) else { return Ok(()) };
+
+        if let Some(target) = to.shard {
+            self.shards.find(to.name, target)?;
+        }
+        let sent = self.names().cast_to(to, id, body, options);
         if let Err(NameFailure::Call(failure)) = &sent {
-            self.check_cause(name, failure)?;
+            self.check_cause(to.name, failure)?;
         }
         sent.map_err(call_error)
     }
@@ -340,7 +370,7 @@ impl NameClient {
     }
 }
 
-pub(super) fn outcome(result: &Result<Reply>) -> Outcome {
+fn outcome(result: &Result<Reply>) -> Outcome {
     match result {
         Ok(reply) => Outcome::of(reply.as_ref().err()),
         Err(error) if error.is_safe_to_retry() => Outcome::Unavailable,

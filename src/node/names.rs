@@ -141,7 +141,7 @@ impl Node {
     /// [`NameFailure::QueueFull`](tumen_actors::names::NameFailure::QueueFull): there is no room; [`Node::cast_name_within`]
     /// waits for it.
     pub fn cast_name<M: Message>(&self, name: impl AsRef<[u8]>, message: M) -> Result<()> {
-        self.name_client().cast(&Name::new(name)?, message)
+        self.name_client().cast((&Name::new(name)?).into(), message)
     }
 
     /// Like [`Node::cast_name`], but waits up to `within` for room. It does not wait for the handler. If the future is dropped
@@ -156,7 +156,7 @@ impl Node {
         within: Duration,
     ) -> Result<()> {
         let name = Name::new(name)?;
-        self.name_client().cast_within(&name, message, within).await
+        self.name_client().cast_within((&name).into(), message, within).await
     }
 }
 

@@ -5,11 +5,10 @@
 //! | `declaration` | the sets of the builder |
 //! | `sets` | reads the sets from the node's table, and sends orders to their directories |
 //! | `keeper` | declares sets, follows deploys, and completes resizes |
-//! | `client`, `casts` | messages to the shard that owns a key |
+//! | `client` | refuses the messages that a set can't take |
 //! | `admin` | the public methods for operators |
 
 mod admin;
-mod casts;
 mod client;
 mod declaration;
 mod keeper;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{ActorName, Role};
 
 pub(in crate::names) use crate::calls::drop_reason::DropReason;
@@ -39,10 +40,14 @@ impl CastReceipt {
 
     /// Returns the result for the sender. Later failures are counted.
     pub(super) fn accept(&self) -> Result<(), NameFailure> {
-        match std::mem::replace(&mut *self.stage.lock(), Stage::Accepted) {
-            Stage::Refused(failure) => Err(failure),
-            Stage::Offered | Stage::Accepted => Ok(()),
+        let stage = std::mem::replace(&mut *self.stage.lock(), Stage::Accepted);
+        let Stage::Refused(failure) = stage else { return Ok(()) };
+
+        // The receiver's node never sees a cast for which this one has no room.
+        if matches!(failure, NameFailure::QueueFull(_) | NameFailure::Call(CallError::Overloaded)) {
+            self.overseer.record_overload(&self.receiver);
         }
+        Err(failure)
     }
 
     pub(in crate::names) fn is_accepted(&self) -> bool {

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use tumen_core::names::Name;
+use tumen_core::call_chain::CHAINED;
 use tumen_core::names::queue::SendPermit;
-use tumen_core::partitions::request::{CallError, MessageId};
+use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId};
 
 use super::dropped::CastReceipt;
-use super::{Ending, Messenger, MessengerParts};
+use super::{Ending, Messenger, MessengerParts, Recipient};
 use crate::calls::inbox::{RELEASE_AT, release_receiver};
 use crate::calls::mailbox::Mailbox;
 use crate::names::child::Arrival;
-use crate::names::queue::{InFlight, NameMessage, NameQueue, Sender};
+use crate::names::queue::{InFlight, NameMessage, NameQueue, Sender, ShardChoice};
 use crate::partitions::router::CallOptions;
 use crate::transport::Deadline;
 
@@ -25,7 +25,6 @@ const FREED_TOGETHER: usize = 32;
 /// Casts of this node to one name, in order. Dropping this hands the unhandled ones back to the name's queue.
 pub(in crate::names) struct LocalCasts {
     messenger: Messenger,
-    name: Name,
     queue: Arc<NameQueue>,
     mailbox: Arc<Mailbox>,
     within: Duration,
@@ -46,46 +45,63 @@ struct LocalCast {
     message: MessageId,
     body: Bytes,
     is_idempotent: bool,
+    shard: Option<ShardChoice>,
 }
 
 impl Messenger {
     /// Puts a cast into the inbox of a child on this node, if there is room and nothing waits before it. Otherwise it returns
     /// the body.
-    pub(super) fn cast_here(
+    pub(in crate::names) fn cast_directly(
         &self,
-        name: &Name,
+        to: Recipient<'_>,
         message: MessageId,
         mut body: Bytes,
         options: &CallOptions,
     ) -> Result<(), Bytes> {
-        let MessengerParts { me, table, actors, lease_guard, .. }: &MessengerParts = &self.shared;
+        // Only a delivery of its own can carry a trace.
+        if message == CHAINED || body.len() > BODY_LEN_MAX {
+            return Err(body);
+        }
+        let MessengerParts { me, table, sets, actors, lease_guard, .. }: &MessengerParts = &self.shared;
         let mut waiting = 1;
-        let put = table.with_running_child(name, me, |number, holder, queue| {
-            if !lease_guard.is_open() {
-                return None;
-            }
-            actors.with_inbox(holder.actor, |inbox, mailbox| {
-                if !mailbox.grow() {
+        let shard = to.shard.map(|target| sets.choose(target));
+        let mut send = |queue: Option<&Arc<NameQueue>>| {
+            table.with_running_child(to.name, queue, |number, holder, queue| {
+                if holder.node != *me || !lease_guard.is_open() {
                     return None;
                 }
-                let Some(permit) = queue.enter_cast(number, holder) else {
-                    mailbox.shrink(1);
-                    return None;
-                };
-
-                let body = std::mem::take(&mut body);
-                let cast =
-                    LocalCast { permit: Some(permit), message, body, is_idempotent: options.idempotent };
-                Some(inbox.put_with(|last| match last {
-                    Some(Arrival::Casts(last)) if Arc::ptr_eq(&last.queue, queue) => {
-                        last.casts.push(cast);
-                        waiting = last.casts.len();
-                        None
+                actors.with_inbox(holder.actor, |inbox, mailbox| {
+                    if !mailbox.grow() {
+                        return None;
                     }
-                    _ => Some(Arrival::Casts(LocalCasts::new(self, name, queue, mailbox, options, cast))),
-                }))
+                    let Some(permit) = queue.enter_cast(number, holder) else {
+                        mailbox.shrink(1);
+                        return None;
+                    };
+
+                    let body = std::mem::take(&mut body);
+                    let cast = LocalCast {
+                        permit: Some(permit),
+                        message,
+                        body,
+                        is_idempotent: options.idempotent,
+                        shard,
+                    };
+                    Some(inbox.put_with(|last| match last {
+                        Some(Arrival::Casts(last)) if Arc::ptr_eq(&last.queue, queue) => {
+                            last.casts.push(cast);
+                            waiting = last.casts.len();
+                            None
+                        }
+                        _ => Some(Arrival::Casts(LocalCasts::new(self, queue, mailbox, options, cast))),
+                    }))
+                })
             })
-        });
+        };
+        let put = match to.shard {
+            Some(target) => sets.with_queue(to.name, target, |queue| send(Some(queue))),
+            None => send(None),
+        };
         if waiting == RELEASE_AT {
             release_receiver(&self.shared.runtime);
         }
@@ -96,7 +112,6 @@ impl Messenger {
 impl LocalCasts {
     fn new(
         messenger: &Messenger,
-        name: &Name,
         queue: &Arc<NameQueue>,
         mailbox: &Arc<Mailbox>,
         options: &CallOptions,
@@ -104,7 +119,6 @@ impl LocalCasts {
     ) -> Self {
         Self {
             messenger: messenger.clone(),
-            name: name.clone(),
             queue: Arc::clone(queue),
             mailbox: Arc::clone(mailbox),
             within: options.within,
@@ -153,19 +167,23 @@ impl LocalCasts {
     /// Lets the messenger queue a cast again, or count it as dropped.
     #[cold]
     fn fail(&mut self, at: usize, failure: CallError) {
-        let LocalCast { permit, message, body, is_idempotent } = &mut self.casts[at];
+        let LocalCast { permit, message, body, is_idempotent, shard } = &mut self.casts[at];
         let Some(permit) = permit.take() else { return };
         let in_flight = InFlight::of_cast(Arc::clone(&self.queue), permit);
 
-        let find = || self.mailbox.owner().unwrap_or_else(|| self.messenger.receiver_of(&self.name));
+        let receiver = match self.mailbox.owner() {
+            Some(owner) => self.queue.receiver(|| owner),
+            None => self.messenger.receiver_of(&self.queue),
+        };
         let overseer = self.messenger.shared.lease_guard.overseer().clone();
-        let receipt = CastReceipt::accepted(overseer, self.queue.receiver(find));
+        let receipt = CastReceipt::accepted(overseer, receiver);
 
         let options = CallOptions { within: self.within, idempotent: *is_idempotent, idempotency_key: None };
         let mut item =
             NameMessage::new(*message, std::mem::take(body), self.deadline, &options, Sender::Cast(receipt));
+        item.shard = *shard;
         item.keeps_place = true;
-        self.messenger.handle_ending(&self.name, in_flight, item, Ending::of(Err(failure)));
+        self.messenger.handle_ending(in_flight, item, Ending::of(Err(failure)));
     }
 }
 

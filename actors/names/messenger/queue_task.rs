@@ -3,28 +3,32 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::time::Instant;
 use tumen_core::backoff::Backoff;
+use tumen_core::names::FencingToken;
 use tumen_core::names::queue::{EnqueueError, NextAction, WaitPolicy};
-use tumen_core::names::{FencingToken, Name};
 
 use super::{Messenger, MessengerParts};
 use crate::names::queue::{CloseReason, InFlight, NameQueue};
+use crate::names::table::NameWatch;
 
 /// The next instance receives nothing for this long if messages to the last one may still return. Messages from a node
 /// that is no longer a member don't count.
 const ORDER_WAIT_MAX: Duration = Duration::from_millis(100);
 /// The same for casts. It is longer, because no sender repeats a cast that was overtaken.
-const CASTS_WAIT_MAX: Duration = Duration::from_secs(2);
+pub(super) const CASTS_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Pauses between messages to an instance that has rejected one.
 const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 /// Interval at which the queue is checked even without a notification.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// Shortest time between two comparisons of a shard's queue with the record of its set.
+const REVIEW_EVERY: Duration = Duration::from_millis(10);
 /// Number of messages after which other tasks may run.
 const YIELDS_AFTER: u32 = 64;
 
 /// Task of one queue. It runs until no message waits.
-pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQueue>) {
+pub(super) async fn run_queue(messenger: Messenger, queue: Arc<NameQueue>) {
     let MessengerParts { table, clock, wakeups, .. }: &MessengerParts = &messenger.shared;
     let mut wakeups = wakeups.subscribe();
     let mut pause = RETRY_PAUSES.first;
@@ -34,6 +38,9 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
     let mut blocked: Option<(Instant, usize)> = None;
     let mut instance_seen_at = Instant::now();
     let mut sent = 0;
+    // The table wakes only the queues that it holds itself.
+    let mut shard_events = queue.set.as_ref().map(|_| table.watch(&queue.name));
+    let mut review_at = Instant::now();
 
     loop {
         if *wakeups.borrow_and_update() {
@@ -44,7 +51,15 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
         }
 
         let now = Instant::now();
-        let holder = table.send_target(&name).and_then(|target| Some((target.number, target.holder?)));
+        let postponed_review = (now < review_at).then_some(review_at);
+        if let Some((set, _)) = &queue.set
+            && postponed_review.is_none()
+        {
+            review_at = now + REVIEW_EVERY;
+            messenger.review_shard(set, &queue);
+        }
+
+        let holder = table.holder_of(&queue);
         let next = match &holder {
             Some((number, holder)) => {
                 if instance != Some(*number) {
@@ -72,10 +87,10 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
             (NextAction::Idle, _) => return,
             (NextAction::Closed, _) => {
                 let (items, close_reason) = queue.close_and_drain();
-                messenger.end_messages(&name, items, close_reason);
+                messenger.end_messages(&queue.name, items, close_reason);
                 return;
             }
-            (NextAction::Overtaken(item), _) => item.refuse(&name, EnqueueError::Overtaken, None),
+            (NextAction::Overtaken(item), _) => item.refuse(&queue.name, EnqueueError::Overtaken, None),
             (NextAction::Send(permit, item), Some((number, holder))) => {
                 let in_flight = InFlight::new(Arc::clone(&queue), permit);
                 // The caller has stopped waiting, so the message isn't sent.
@@ -90,7 +105,7 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
                 }
                 blocked = None;
 
-                messenger.send_one(&name, in_flight, &holder, item);
+                messenger.send_one(in_flight, &holder, item);
                 sent += 1;
                 if sent % YIELDS_AFTER == 0 {
                     tokio::task::yield_now().await;
@@ -105,12 +120,16 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
 
                 let due = due.map(|due| now + clock.until(due).min(CHECK_EVERY));
                 let settled = blocked.map(|(since, _)| since + ORDER_WAIT_MAX);
-                let wake_times = [due, settled, Some(retry_at)].into_iter().flatten().filter(|at| *at > now);
+                let wake_times = [due, settled, postponed_review, Some(retry_at)]
+                    .into_iter()
+                    .flatten()
+                    .filter(|at| *at > now);
                 let wake_at = wake_times.min().unwrap_or(now + CHECK_EVERY).min(now + CHECK_EVERY);
 
                 tokio::select! {
                     biased;
                     () = queue.wait_for_wakeup() => {}
+                    Some(()) = OptionFuture::from(shard_events.as_mut().map(NameWatch::changed)) => {}
                     _ = wakeups.changed() => {}
                     () = tokio::time::sleep_until(wake_at) => {}
                 }

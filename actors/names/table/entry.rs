@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use tumen_core::UnixMillis;
 use tumen_core::ids::NodeBoot;
-use tumen_core::names::{ActorAddress, Child, Claim, FencingToken, Owner};
+use tumen_core::names::{ActorAddress, Child, Claim, FencingToken, Name, Owner};
 
 use crate::names::queue::NameQueue;
 
@@ -181,8 +181,13 @@ impl NameEntry {
     }
 
     /// Queue of this node's messages to the name.
-    pub(super) fn queue(&self) -> &Arc<NameQueue> {
-        self.extras.get_or_init(Box::default).queue.get_or_init(Arc::default)
+    pub(super) fn queue(&self, name: &Name) -> &Arc<NameQueue> {
+        self.extras.get_or_init(Box::default).queue.get_or_init(|| Arc::new(NameQueue::new(name.clone())))
+    }
+
+    /// The same, if this node has sent one.
+    pub(super) fn used_queue(&self) -> Option<&Arc<NameQueue>> {
+        self.extras.get()?.queue.get()
     }
 
     /// Takes the queue out of an entry that is being replaced, for the next holder.
@@ -198,8 +203,6 @@ impl NameEntry {
 
 #[cfg(test)]
 mod tests {
-    use tumen_core::names::Name;
-
     use super::*;
 
     #[test]

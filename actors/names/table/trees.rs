@@ -74,7 +74,7 @@ impl ShardState {
         self.meta_under(tree::KEY_PREFIX).chain(self.meta_under(Register::Suspended.prefix()))
     }
 
-    fn meta_under(&self, prefix: &'static str) -> impl Iterator<Item = (&Name, &Meta)> {
+    pub(super) fn meta_under(&self, prefix: &'static str) -> impl Iterator<Item = (&Name, &Meta)> {
         let from = (Bound::Included(prefix.as_bytes()), Bound::Unbounded);
         self.meta
             .range::<[u8], _>(from)

@@ -244,6 +244,12 @@ impl Router {
         }
     }
 
+    /// Returns each worker for which casts of this node wait, with their number.
+    pub fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
+        let lines = self.shared.casts.lines.lock();
+        lines.iter().map(|(id, line)| (self.receiver_of(*id), line.casts.len())).collect()
+    }
+
     /// Drops the remaining casts, because this node stops.
     pub(crate) fn handle_stopped(&self) {
         self.shared.casts.is_stopped.store(true, Ordering::Relaxed);

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{COUNT_MAX, Record, index_in_key, is_key, key_of, name_of, set_of, shards_in, state_prefixes};
+use super::{
+    COUNT_MAX, Mapping, Record, index_in_key, is_key, key_of, name_of, set_of, shards_in, state_prefixes,
+};
 use crate::ids::Kind;
 use crate::names::directory::{Change, Refused};
 use crate::names::ending::{self, Cause};
@@ -199,6 +201,7 @@ fn new_record(directory: &Directory, set: &Name, spec: &Arc<Spec>, count: u32) -
         count: 0,
         awaits_upgrade: false,
         paused_from: None,
+        mapping: Mapping::Ranges,
     })
 }
 

@@ -33,8 +33,16 @@ fn a_shard_that_owns_children_keeps_its_name() {
     });
     let name = Name::new("orders").unwrap();
     let shard = name_of(&name, 0);
-    let mut set =
-        Record { name, spec, declared: 1, wanted: 1, count: 0, awaits_upgrade: true, paused_from: None };
+    let mut set = Record {
+        name,
+        spec,
+        declared: 1,
+        wanted: 1,
+        count: 0,
+        awaits_upgrade: true,
+        paused_from: None,
+        mapping: tumen_core::names::shards::Mapping::Ranges,
+    };
 
     let steps = next_steps(&with_owner(&shard, &set.spec), &set);
     let [Step::Replace(_, parked)] = &steps[..] else { panic!("{steps:?}") };

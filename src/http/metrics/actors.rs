@@ -1,6 +1,7 @@
 //! Metrics of the application's actors on this node, by role and kind.
 
 use tumen_actors::supervision::{Count, KindCount, KindMailboxes};
+use tumen_core::SortedMap;
 use tumen_core::supervision::{ActorName, Case, Trouble, TroubleReport};
 
 use super::page::{Kind, Page, Seconds};
@@ -10,6 +11,7 @@ pub(super) fn put(page: &mut Page, node: &Node) {
     let overseer = node.runtime().lease_guard().overseer();
     put_counts(page, &overseer.counts());
     put_mailboxes(page, &overseer.mailboxes());
+    put_waiting_casts(page, node);
     put_troubles(page, &node.runtime().health().actor_reports().remove(node.name()).unwrap_or_default());
 }
 
@@ -52,6 +54,24 @@ fn put_mailboxes(page: &mut Page, mailboxes: &[KindMailboxes]) {
     };
     put("tumen_actor_mailbox_messages", "Messages in all mailboxes of a kind.", |it| it.messages);
     put("tumen_actor_mailbox_longest", "Messages in the fullest mailbox of a kind.", |it| it.longest);
+}
+
+fn put_waiting_casts(page: &mut Page, node: &Node) {
+    let mut by_kind: SortedMap<_, usize> = SortedMap::new();
+    for (receiver, casts) in
+        node.runtime().router().waiting_casts().into_iter().chain(node.names().waiting_casts())
+    {
+        *by_kind.entry((receiver.role, receiver.kind)).or_default() += casts;
+    }
+
+    page.family(
+        "tumen_actor_waiting_casts",
+        Kind::Gauge,
+        "Casts that this node has accepted, and that are not handled yet.",
+    );
+    for ((role, kind), casts) in &by_kind {
+        page.sample(&[("role", role.as_str()), ("kind", kind)], casts);
+    }
 }
 
 fn put_troubles(page: &mut Page, report: &TroubleReport) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
+use tumen_actors::names::is_called_by_set;
 use tumen_core::names::Name;
 use tumen_core::names::shards::{COUNT_MAX, Order, name_of};
 
@@ -153,7 +154,8 @@ impl Admin<'_> {
             )));
         }
         let sets = self.sets();
-        let is_own = self.changeable(set).await?.is_caller();
+        self.changeable(set).await?;
+        let is_own = is_called_by_set(set);
         sets.send(set, Order::Resize(count)).await?;
 
         let within = self.node.config().start_deadline;

@@ -4,11 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tumen_actors::call_chain;
 use tumen_actors::names::NameTable;
 use tumen_actors::node::Runtime;
 use tumen_core::SortedMap;
-use tumen_core::call_chain::child_label;
 use tumen_core::names::request::Request;
 use tumen_core::names::shards::{self, Order, Record};
 use tumen_core::names::{ChildStatus, Claim, Meta, Name, directory_of, given_up};
@@ -96,7 +94,7 @@ impl Sets {
         Some(known)
     }
 
-    pub(super) fn is_current(&self, known: &KnownSet) -> bool {
+    fn is_current(&self, known: &KnownSet) -> bool {
         self.table().meta(&known.key).is_some_and(|meta| meta == known.meta)
     }
 
@@ -221,13 +219,5 @@ impl Sets {
     pub(super) async fn send(&self, set: &Name, order: Order) -> Result<()> {
         let request = Request::Shards { set: set.clone(), order, from: self.runtime.id().clone() };
         self.runtime.names().send(request, self.call_deadline).await.explained(&self.runtime)
-    }
-}
-
-impl KnownSet {
-    /// Returns whether a shard of this set waits for the present task. A resize can't complete before that has ended.
-    pub(super) fn is_caller(&self) -> bool {
-        let callers = call_chain::current();
-        !callers.is_empty() && self.names.iter().any(|name| callers.check(&child_label(name)).is_err())
     }
 }
