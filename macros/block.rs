@@ -9,6 +9,7 @@
 //! The generated types are inside `const _`, so they add no name to the user's module.
 
 pub(crate) mod actor;
+pub(crate) mod advice;
 pub(crate) mod calls;
 pub(crate) mod former_name;
 pub(crate) mod function;
@@ -60,7 +61,12 @@ pub(crate) fn expand(
     let mut mistakes = Mistakes::default();
     let kind = mistakes.check(parse_kind(actor, kind)).unwrap_or_else(|| "invalid".into());
     let expanded = match mistakes.check(parse_block(actor, kind, input.clone())) {
-        Some((target, block)) => expand_block(&target, block, &mut mistakes),
+        Some((target, block)) => {
+            let mut tokens: TokenStream =
+                block.items.iter().filter_map(|item| advice::warn_of_foreign(actor, item)).collect();
+            tokens.extend(expand_block(&target, block, &mut mistakes));
+            tokens
+        }
         None => input,
     };
     [mistakes.into_tokens(), expanded].into_iter().collect()
@@ -182,6 +188,9 @@ impl Items {
         mistakes: &mut Mistakes,
     ) -> TokenStream {
         check_wire_names(&self.methods, mistakes);
+        let is_stored = matches!(target.actor, Actor::Entity | Actor::ReplicatedWorker);
+        let state = is_stored.then(|| advice::require(&[], &target.ty, "State"));
+        let checks = self.methods.iter().map(|method| method.checks(target));
         let messages = self.methods.iter().map(|method| method.message(target));
         let calls = calls::expand(target, &self.methods, ways);
         quote! {
@@ -189,6 +198,8 @@ impl Items {
 
             #[allow(dead_code, non_camel_case_types, private_bounds, private_interfaces, unreachable_pub, clippy::too_many_arguments)]
             const _: () = {
+                #state
+                #(#checks)*
                 #traits
                 #(#messages)*
                 #calls

@@ -29,3 +29,8 @@ pub use crate::worker::worker_ref::WorkerReplica;
 /// A macro can cause a warning only by using a deprecated item.
 #[deprecated(note = "a replicated worker cannot reply later, so this call always fails; return the reply")]
 pub const REPLY_LATER: () = ();
+
+/// Traits that exist for their compile errors.
+pub mod advice {
+    pub use crate::methods::advice::{Casts, Data, Emits, NoChannel, NoLaterReply, NoStream, State};
+}

@@ -1,6 +1,7 @@
 //! The traits behind [`entity`](macro@crate::entity), [`child`](macro@crate::child) and [`worker`](macro@crate::worker). Only
 //! generic code has to name them.
 
+pub(crate) mod advice;
 pub(crate) mod delivery;
 pub(crate) mod errors;
 pub(crate) mod message;

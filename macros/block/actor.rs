@@ -19,7 +19,7 @@ pub(crate) enum Actor {
 }
 
 impl Actor {
-    const ALL: [Self; 4] = [Self::Entity, Self::Child, Self::Worker, Self::ReplicatedWorker];
+    pub(super) const ALL: [Self; 4] = [Self::Entity, Self::Child, Self::Worker, Self::ReplicatedWorker];
 
     pub(super) const fn example(self) -> &'static str {
         match self {

@@ -12,7 +12,7 @@ use syn::{
 use super::actor::Actor;
 use super::former_name::{self, Form};
 use super::function::{self, Options, ParameterOptions};
-use super::{Target, check_name, handler, question_marks};
+use super::{Target, advice, check_name, handler, question_marks};
 use crate::tokens::{at, at_most_one, copy, doc_text};
 
 pub(crate) struct Method {
@@ -40,7 +40,7 @@ pub(crate) struct Parameter {
     pub(crate) member: Member,
     pub(crate) wire_name: String,
     pub(crate) default: Option<TokenStream>,
-    serde: Vec<Attribute>,
+    pub(super) serde: Vec<Attribute>,
     pub(super) doc: String,
 }
 
@@ -215,7 +215,7 @@ fn check_signature(actor: Actor, signature: &Signature) -> Result<bool> {
         ));
     }
     if let ReturnType::Type(_, ty) = &signature.output {
-        check_owned(ty.to_token_stream(), "a reply")?;
+        advice::check_reply(ty)?;
     }
 
     let Some(ReceiverKind::Reference(_, _, mutability)) = signature.receiver().map(|receiver| &receiver.kind)

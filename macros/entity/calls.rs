@@ -26,6 +26,7 @@ pub(super) fn expand(target: &Target, all: &[Typed<'_>]) -> TokenStream {
     });
     let returned = handlers().map(|typed| returned(target, typed.method));
     let keyed = keyed(target, all);
+    let casts = casts(target, all);
     quote! {
         impl ::tumen::entity::EntityMethods for #ty {
             type Calls = dyn #calls<::tumen::EntityRef<#ty>>;
@@ -47,6 +48,7 @@ pub(super) fn expand(target: &Target, all: &[Typed<'_>]) -> TokenStream {
         impl<'a> #via<#private::Sender<'a, #ty>> { #(#sender)* }
         #(#returned)*
         #keyed
+        #casts
     }
 }
 
@@ -75,6 +77,32 @@ fn keyed(target: &Target, all: &[Typed<'_>]) -> TokenStream {
     let send =
         method("sender_once_for", quote!(Sender), quote!(sender_with(::core::time::Duration::ZERO, options)));
     quote!(impl dyn #calls<#reference> { #call #send })
+}
+
+/// Returns `cast` and `cast_within`, which exist for their compile error.
+fn casts(target: &Target, all: &[Typed<'_>]) -> TokenStream {
+    let ty = &target.ty;
+    let calls = target.item("Calls");
+    let via = target.item("Methods");
+    // The result has the methods that the caller expects, so no further error follows.
+    let forms = [
+        (format_ident!("cast"), quote!(), quote!(Outbox<'a, #ty, #ty>)),
+        (format_ident!("cast_within"), quote!(_: ::core::time::Duration), quote!(Sender<'a, #ty>)),
+    ];
+    let free = forms.iter().filter(|(name, ..)| all.iter().all(|typed| typed.method.name != *name));
+    let methods = free.map(|(name, parameter, way)| {
+        quote! {
+            #[doc(hidden)]
+            #[inline]
+            pub fn #name<'a>(&'a self, #parameter) -> #via<::tumen::__private::#way>
+            where
+                &'a #ty: ::tumen::__private::advice::Casts,
+            {
+                ::core::unreachable!()
+            }
+        }
+    });
+    quote!(impl dyn #calls<::tumen::EntityRef<#ty>> { #(#methods)* })
 }
 
 /// Returns a method that finds the parameters of a returned message. They are fields with their names, in any form of message.

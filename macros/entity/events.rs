@@ -5,7 +5,7 @@ use quote::{quote, quote_spanned};
 use syn::spanned::Spanned;
 use syn::{Error, ImplItemConst, ImplItemType, Meta, Result, Visibility};
 
-use crate::block::Target;
+use crate::block::{Target, advice};
 use crate::tokens::{Mistakes, at, copy, take};
 
 pub(super) const KEPT: &str = "EVENTS_KEPT";
@@ -45,9 +45,10 @@ impl Events {
             return Default::default();
         };
         let cfg = copy(&ty.attrs, "cfg");
+        let check = advice::require(&cfg, &target.resolve(&ty.ty), "Data");
         let route = has_route.then(|| quote!(#(#cfg)* let handlers = handlers.events_http();));
         (
-            quote_spanned!(at(ty.span())=> #(#cfg)* impl ::tumen::EntityEvents for #entity { #ty #kept }),
+            quote_spanned!(at(ty.span())=> #check #(#cfg)* impl ::tumen::EntityEvents for #entity { #ty #kept }),
             quote!(#route),
         )
     }
