@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `kind` | what the application's types must provide, without their types |
 //! | `effect_kind` | the same for their effects |
+//! | `in_place` | the node's attempts of effects that outlive a move |
 //! | `worker` | the actor of one partition |
 //! | `host` | which handler of which entity runs next |
 //! | `handler` | one run of a handler, from the stored record to the next |
@@ -35,6 +36,7 @@ mod events;
 mod exports;
 mod handler;
 mod host;
+mod in_place;
 mod index;
 mod kind;
 mod object;
@@ -51,6 +53,7 @@ mod worker;
 pub use backlogs::Backlogs;
 pub use busy_keys::BusyKeys;
 pub use effect_kind::{AttemptInfo, EffectError, EffectKind, EffectType};
+pub use in_place::InPlace;
 pub use index::changes::{IndexError, IndexValues};
 pub use index::comparison::{Compared, IndexRow, IndexSource, RoundError};
 pub use index::{Index, SharedIndexes};

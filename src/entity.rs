@@ -48,7 +48,7 @@ mod traits;
 pub use crate::node::entity_events::Watched;
 pub(crate) use address::check_understood;
 pub use context::EntityContext;
-pub use effects::{CancelledEffects, EffectContext, EffectId};
+pub use effects::{CancelledEffects, EffectContext, EffectContextOf, EffectId};
 pub use entity_ref::EntityRef;
 pub use events::EntityEvents;
 pub use handlers::EntityHandlers;

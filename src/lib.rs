@@ -140,7 +140,7 @@ pub use tumen_macros::typed_error;
 pub use tumen_macros::worker;
 
 pub use self::admin::Admin;
-pub use self::entity::{EffectContext, EffectId, Entity, EntityContext, EntityRef, Watched};
+pub use self::entity::{EffectContext, EffectContextOf, EffectId, Entity, EntityContext, EntityRef, Watched};
 pub use self::error::{Error, Result};
 pub use self::names::{
     Child, ChildClient, ChildContext, ChildSpec, Down, Forward, Ractor, RactorChild, Schedule,

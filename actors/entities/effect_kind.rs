@@ -7,9 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
-use tumen_core::entities::mail::effect::{EffectPolicy, Rank};
-use tumen_core::entities::mail::{Letter, Number};
+use tumen_core::entities::mail::Letter;
+use tumen_core::entities::mail::effect::{AttemptId, EffectPolicy, Rank};
 
 use crate::supervision::StopSignal;
 
@@ -54,10 +55,7 @@ impl EffectKind {
 
 /// The code of a kind. All functions may panic.
 pub trait EffectType: Send + Sync + 'static {
-    /// Name of the message that brings a result to the entity.
-    fn result_name(&self) -> &'static str;
-
-    /// Runs one attempt. Returns that message, if the entity awaits one.
+    /// Runs one attempt. Returns the message that brings its result to the entity, if that awaits one.
     fn run<'a>(
         &'a self,
         letter: Letter<'a>,
@@ -70,18 +68,18 @@ pub trait EffectType: Send + Sync + 'static {
 
 /// What an attempt shares with the runtime.
 pub struct AttemptInfo {
-    /// Its place among the attempts of its effect, from 1.
-    pub attempt: u32,
-    /// Number of the effect's letter.
-    pub number: Number,
-    /// Raised when the partition is about to leave this node.
+    /// Its identity.
+    pub id: AttemptId,
+    /// Raised when its effect is cancelled.
+    pub cancelled: StopSignal,
+    /// Raised when it has only its kind's stop time left.
     pub stop_signal: StopSignal,
     /// The pause that it has named, in case it fails.
     pub next_pause: Mutex<Option<Duration>>,
 }
 
-/// Why an attempt has no result.
-#[derive(Debug, thiserror::Error)]
+/// Why an attempt has no result. It travels between nodes.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum EffectError {
     /// This program cannot run the effect. It waits for a deploy.
     #[error("{0}")]

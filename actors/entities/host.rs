@@ -106,6 +106,7 @@ impl EntityHost {
         alarm.set(Some(partition.now.instant));
 
         let records = &partition.records;
+        let mail = Mail::new(records.table(), &records.kinds().hosting);
         Self {
             active: Activations::default(),
             batch: HandlerBatch::new(records),
@@ -113,13 +114,13 @@ impl EntityHost {
             queues: Queues::new(waiting),
             schedule: Schedule::new(partition.now.instant),
             suspects: Suspects::new(&partition),
-            mail: Mail::new(records.table(), &records.kinds().hosting),
+            effects: Effects::new(&mail),
+            mail,
             letters_left: LETTERS_AT_ONCE,
             arrivals: Arrivals::default(),
             couriers: Couriers::default(),
             cuts: Cuts::default(),
             delayed_count: DelayedCount::new(records.table()),
-            effects: Effects::default(),
             indexes: Indexes::new(&partition),
             watches: Watches::default(),
             reads: Reads::new(records.table().clone()),

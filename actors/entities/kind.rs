@@ -22,6 +22,7 @@ use tumen_core::table::collections::ItemChanges;
 use super::backlogs::Backlogs;
 use super::busy_keys::BusyKeys;
 use super::effect_kind::EffectKind;
+use super::in_place::InPlace;
 use super::index::SharedIndexes;
 use super::index::changes::IndexValues;
 use super::post::Post;
@@ -102,6 +103,8 @@ pub struct EntityKinds {
 pub struct Hosting {
     /// The letters of the partitions that the node leads.
     pub backlogs: Backlogs,
+    /// The attempts of effects that finish in place.
+    pub in_place: InPlace,
     /// True if each handler first runs on a copy whose result is dropped, for a test.
     pub runs_twice: bool,
     /// Estimate of the memory of the active entities, in bytes.

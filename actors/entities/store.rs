@@ -12,6 +12,7 @@ use tumen_core::crashes::{Work, fingerprint};
 use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
 use tumen_core::entities::index::found::FoundBy;
 use tumen_core::entities::index::requests::{CHECK, FIND};
+use tumen_core::entities::mail::effect::REPORT;
 use tumen_core::entities::mail::requests::{
     BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
     LIST_EFFECTS, ORDER, SEND,
@@ -43,7 +44,7 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
     // These need no client session either, because they can be repeated.
     let queries = [
         queries,
-        vec![DELIVER, BACKLOG, COUNT_RECEIVED, COUNT_SENT, LIST, CUT, WATCH, QUERY_FOR_WATCH, CHECK],
+        vec![DELIVER, BACKLOG, COUNT_RECEIVED, COUNT_SENT, LIST, CUT, WATCH, QUERY_FOR_WATCH, CHECK, REPORT],
     ]
     .concat();
     let messages = queries

@@ -95,6 +95,8 @@ pub(super) async fn stop(parts: &NodeParts) {
 async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     let names = &parts.runtime.names;
     let table = &parts.runtime.worker_table;
+    let in_place = &parts.runtime.hosting.in_place;
+    in_place.end_by(deadlines.handlers);
     names.stop_children_by(deadlines.handovers);
 
     let half = || sleep(time_until(deadlines.hooks) / 2);
@@ -114,6 +116,9 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     if is_alone {
         let _ = tokio::time::timeout(time_until(deadlines.hooks) / 4, flush_messages(parts)).await;
     }
+
+    // These effects may call whatever remains on this node.
+    in_place.wait(&parts.runtime.lease_guard, deadlines.handovers).await;
 
     // The remaining children end first, because their hooks may call workers and entities.
     let for_children = time_until(deadlines.hooks) * 3 / 4;

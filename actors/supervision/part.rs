@@ -1,6 +1,7 @@
 //! The tasks and actors that are linked below an instance.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use ractor::ActorCell;
 
@@ -31,4 +32,6 @@ pub struct NamedCell {
 pub(super) struct Link {
     pub(super) parent: Arc<Instance>,
     pub(super) part: Part,
+    /// True if it outlives its parent.
+    pub(super) is_detached: AtomicBool,
 }

@@ -128,8 +128,19 @@ impl Watched {
     /// Registers a task or a linked actor below this instance. It is replaced together with this one, and receives no
     /// orders of an operator. A task never counts as stuck.
     pub fn watch_part(&self, part: Part, signal: StopSignal) -> Self {
-        let link = Box::new(Link { parent: Arc::clone(&self.0.instance), part });
+        let link = Box::new(Link {
+            parent: Arc::clone(&self.0.instance),
+            part,
+            is_detached: AtomicBool::new(false),
+        });
         Self::register(self.overseer().clone(), self.actor().clone(), self.0.policy, signal, Some(link))
+    }
+
+    /// Lets a part continue when its parent is replaced.
+    pub(crate) fn detach(&self) {
+        if let Some(link) = &self.instance().link {
+            link.is_detached.store(true, Ordering::SeqCst);
+        }
     }
 
     /// Runs a handler or hook. The caller checks the lease before a message or a timer.
@@ -347,7 +358,10 @@ impl Instance {
     #[inline]
     pub(super) fn is_replaced(&self) -> bool {
         self.is_replaced.load(Ordering::SeqCst)
-            || self.link.as_ref().is_some_and(|it| it.parent.is_replaced())
+            || self
+                .link
+                .as_ref()
+                .is_some_and(|it| it.parent.is_replaced() && !it.is_detached.load(Ordering::SeqCst))
     }
 }
 

@@ -64,13 +64,15 @@ pub enum Feature {
     KeptState,
     /// The node reads an arbiter's copy that is stored in parts.
     CopyParts,
+    /// The node takes reports and events from the attempt of an effect that runs on another node.
+    DetachedAttempts,
     /// The node reads messages of topics that carry their publisher's trace.
     TopicTraces,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -99,6 +101,7 @@ impl Feature {
         Self::Shards,
         Self::KeptState,
         Self::CopyParts,
+        Self::DetachedAttempts,
         Self::TopicTraces,
     ];
 }

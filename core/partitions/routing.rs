@@ -56,6 +56,7 @@ pub struct RoutingTable {
     /// The nodes without [`Feature::Trees`], which don't read the details of calls.
     without_call_details: Vec<NodeBoot>,
     entity_obstacle: Option<String>,
+    all_know_detached_attempts: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -89,6 +90,7 @@ impl Default for RoutingTable {
             without_key_notes: Vec::new(),
             without_call_details: Vec::new(),
             entity_obstacle: None,
+            all_know_detached_attempts: false,
         }
     }
 }
@@ -127,12 +129,18 @@ impl RoutingTable {
                 .map(|member| member.id().clone())
                 .collect(),
             entity_obstacle: entity_obstacle(snapshot),
+            all_know_detached_attempts: snapshot.all_have(Feature::DetachedAttempts),
         }
     }
 
     /// The reason why a partition must not store its first entity, with the way out.
     pub fn entity_obstacle(&self) -> Option<&str> {
         self.entity_obstacle.as_deref()
+    }
+
+    /// True if every member has [`Feature::DetachedAttempts`].
+    pub const fn all_know_detached_attempts(&self) -> bool {
+        self.all_know_detached_attempts
     }
 
     /// True if every member reads calls that carry their call chain.

@@ -84,7 +84,9 @@ pub(crate) fn is_context(parameter: &PatType) -> bool {
     let is_reference = matches!(*parameter.ty, Type::Reference(_));
     has_type(parameter, "EntityContext")
         || (is_reference
-            && ["ChildContext", "Context", "EffectContext"].iter().any(|name| has_type(parameter, name)))
+            && ["ChildContext", "Context", "EffectContext", "EffectContextOf"]
+                .iter()
+                .any(|name| has_type(parameter, name)))
 }
 
 /// Passes the variable `cx`, if the parameter is a context. The compiler reports that of another actor at the parameter.

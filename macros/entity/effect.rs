@@ -15,8 +15,16 @@ use crate::block::{Target, question_marks};
 use crate::tokens::{Mistakes, at, at_most_one, take};
 
 /// The options besides `then`. They are the fields of `EffectPolicy`.
-const LIMITS: [&str; 7] =
-    ["within", "attempts", "retry_for", "first_pause", "longest_pause", "concurrency", "ordered"];
+const LIMITS: [&str; 8] = [
+    "within",
+    "attempts",
+    "retry_for",
+    "first_pause",
+    "longest_pause",
+    "concurrency",
+    "ordered",
+    "finishes_in_place",
+];
 
 /// The effects of a block.
 #[derive(Default)]
@@ -53,6 +61,7 @@ impl Effects {
         for effect in effects {
             let cfg = &effect.method.cfg;
             let parameters = effect.method.parameters_type();
+            found.declarations.extend(effect.method.checks(target));
             found.declarations.extend(effect.declaration(target));
             found.registrations.extend(quote!(#(#cfg)* let handlers = handlers.effect::<#parameters>();));
 
@@ -96,8 +105,9 @@ impl Effect {
                 return Err(option.error("this option may occur only once"));
             } else if name == "then" {
                 self.then = Some(option.value()?.parse()?);
-            } else if name == "ordered" && !option.input.peek(syn::Token![=]) {
-                self.limits.extend(quote!(policy.ordered = true;));
+            } else if (name == "ordered" || name == "finishes_in_place") && !option.input.peek(syn::Token![=])
+            {
+                self.limits.extend(quote!(policy.#name = true;));
             } else if LIMITS.iter().any(|limit| name == limit) {
                 let value: Expr = option.value()?.parse()?;
                 self.limits.extend(quote!(policy.#name = #value;));
@@ -121,8 +131,13 @@ impl Effect {
         let is_awaited = self.then.is_some();
         let limits = crate::tokens::replace_self(self.limits.clone(), ty);
         let mut members = parameters.iter().map(|Parameter { member, .. }| quote!(self.#member));
-        let arguments = function::parameters(signature)
-            .filter_map(|parameter| function::context_argument(parameter).or_else(|| members.next()));
+        let arguments = function::parameters(signature).filter_map(|parameter| {
+            if is_emitting_context(parameter) {
+                return Some(quote_spanned!(at(parameter.ty.span())=> &cx.__of::<#ty>()));
+            }
+            function::context_argument(parameter).or_else(|| members.next())
+        });
+        let emits = function::parameters(signature).any(is_emitting_context);
         let inputs = parameters.iter().map(|Parameter { name, ty, .. }| quote!(#name: #ty));
         let fields = parameters.iter().map(|Parameter { member, name, .. }| quote!(#member: #name));
         quote_spanned! {at(name.span())=>
@@ -136,6 +151,7 @@ impl Effect {
                 const NAME: &'static str = #wire_name;
                 const RESULT_NAME: &'static str = #result_name;
                 const IS_AWAITED: bool = #is_awaited;
+                const EMITS: bool = #emits;
                 const POLICY: ::tumen::__private::EffectPolicy = {
                     let mut policy = ::tumen::__private::EffectPolicy::DEFAULT;
                     #limits
@@ -212,6 +228,10 @@ impl Effect {
             None => function::has_type(parameter, "EffectId").then(|| quote_spanned!(span=> finished.id)),
         })
     }
+}
+
+fn is_emitting_context(parameter: &PatType) -> bool {
+    function::is_context(parameter) && function::has_type(parameter, "EffectContextOf")
 }
 
 fn check_effect(signature: &Signature, options: &Options) -> Result<()> {

@@ -8,6 +8,7 @@
 
 mod cancelling;
 mod context;
+mod emitting;
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use tumen_core::partitions::request::{CallError, MessageId};
 
 pub use self::cancelling::{CancelEffects, CancelledEffects};
 pub use self::context::EffectContext;
+pub use self::emitting::EffectContextOf;
 use super::registration_error::RegistrationError;
 use super::{Entity, EntityContext, EntityMethods};
 use crate::error::{Error, Result, TypedError};
@@ -48,6 +50,8 @@ pub trait Effect: Serialize + DeserializeOwned + Send + 'static {
     const RESULT_NAME: &'static str;
     /// True if a method takes its result.
     const IS_AWAITED: bool;
+    /// True if it takes an [`EffectContextOf`].
+    const EMITS: bool = false;
     /// Its limits.
     const POLICY: EffectPolicy;
 
@@ -89,10 +93,13 @@ impl<E: Entity> Effects<'_, E> {
     pub fn start<P: Effect>(self, parameters: P) -> Result<()> {
         let Self(cx) = self;
         let id = EffectId::random();
-        let awaited_by =
-            P::IS_AWAITED.then(|| cx.scope.prepare_for_result()).transpose().map_err(Error::from_refusal)?;
-        let awaited_by = awaited_by.map(|incarnation| incarnation.to_string());
-        let body = encoding::encode(&Started { id, awaited_by, parameters }).map_err(|why| {
+        let incarnation = (P::IS_AWAITED || P::EMITS)
+            .then(|| cx.scope.prepare_for_result())
+            .transpose()
+            .map_err(Error::from_refusal)?;
+        let incarnation = incarnation.map(|incarnation| incarnation.to_string());
+        let (awaited_by, emits_for) = if P::IS_AWAITED { (incarnation, None) } else { (None, incarnation) };
+        let body = encoding::encode(&Started { id, awaited_by, emits_for, parameters }).map_err(|why| {
             Error::invalid(format!("the effect {} cannot be encoded: {why}; nothing changed", P::NAME))
         })?;
         let posted = Posted {
@@ -116,6 +123,9 @@ struct Started<P> {
     id: EffectId,
     /// The incarnation of the entity, if it awaits the result.
     awaited_by: Option<String>,
+    /// The same, if it only takes the events.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    emits_for: Option<String>,
     parameters: P,
 }
 
@@ -156,7 +166,7 @@ impl<P: Effect> Message for Finished<P> {
 impl<P: Effect> Finished<P> {
     /// Returns the content, unless it would revive a deleted entity or reach a later one with the same key.
     pub fn open<E>(self, cx: &EntityContext<E>) -> Result<Arguments<P>> {
-        let Started { id, awaited_by, parameters } = self.effect;
+        let Started { id, awaited_by, parameters, .. } = self.effect;
         if awaited_by != cx.scope.incarnation().map(|incarnation| incarnation.to_string()) {
             // After a refusal it would wait for a day.
             return Err(Error::rejected(
@@ -205,19 +215,16 @@ struct TypedEffect<P> {
 }
 
 impl<P: Effect> EffectType for TypedEffect<P> {
-    fn result_name(&self) -> &'static str {
-        P::RESULT_NAME
-    }
-
     fn run<'a>(
         &'a self,
         letter: Letter<'a>,
         info: Arc<AttemptInfo>,
     ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>> {
         Box::pin(async move {
-            let Started { id, parameters, .. } = read::<P>(letter.body)?;
+            let Started { id, awaited_by, emits_for, parameters } = read::<P>(letter.body)?;
             let key = letter.receiver().1.to_owned();
-            let cx = EffectContext { id, key, node: self.node.wait().await, info };
+            let incarnation = awaited_by.or(emits_for);
+            let cx = EffectContext { id, key, incarnation, node: self.node.wait().await, info };
             let value = parameters.run(&cx).await.map_err(|error| classify(error.into_error()))?;
             finish::<P>(letter.body, Outcome::Ok(value))
         })

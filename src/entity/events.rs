@@ -1,5 +1,6 @@
 //! Events that handlers emit, and streams of them.
 
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -17,8 +18,8 @@ use crate::node::{ReplyBody, read_named_reply};
 
 /// An entity that tells readers about its changes. [`EntityContext::emit`] adds an event, and [`EntityRef::watch`] reads them.
 #[diagnostic::on_unimplemented(
-    message = "the entity `{Self}` has no events",
-    note = "name their type by implementing `EntityEvents` for it"
+    message = "the entity `{Self}` has no events; write `type Event = ..;` in its #[tumen::entity] block",
+    note = "only an entity without that macro implements `EntityEvents` by hand"
 )]
 pub trait EntityEvents: Entity {
     /// Type of the events. It is encoded with field names, and evolves as a message does.
@@ -48,9 +49,7 @@ impl<E: EntityEvents> EntityContext<E> {
     /// # Errors
     /// The event has more than 64 KiB, or this handler has emitted [`EntityEvents::EVENTS_KEPT`] already. It was not emitted.
     pub fn emit(&mut self, event: &E::Event) -> Result<()> {
-        let event = named_body(&|buffer| encoding::encode_into(event, buffer))
-            .map_err(|why| Error::invalid(format!("an event of {} cannot be encoded: {why}", E::KIND)))?;
-        Ok(self.scope.emit(event, E::EVENTS_KEPT)?)
+        Ok(self.scope.emit(encode_event::<E>(event)?, E::EVENTS_KEPT)?)
     }
 }
 
@@ -124,6 +123,11 @@ impl<E: EntityEvents> EntityRef<E> {
         let last = reply.as_mut().ok().and_then(EventId::take_from).unwrap_or_default();
         Ok((read_named_reply(ReplyBody::new(reply, Encoding::Named, M::name()))?, last))
     }
+}
+
+pub(super) fn encode_event<E: EntityEvents>(event: &E::Event) -> Result<Bytes> {
+    named_body(&|buffer| encoding::encode_into(event, buffer))
+        .map_err(|why| Error::invalid(format!("an event of {} cannot be encoded: {why}", E::KIND)))
 }
 
 /// Converts a stored event into JSON.

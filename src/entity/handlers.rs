@@ -18,6 +18,7 @@ use tumen_actors::entities::{
 use tumen_actors::table::Table;
 use tumen_core::Kind;
 use tumen_core::entities::EntityRecord;
+use tumen_core::entities::mail::effect::EMIT;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -340,6 +341,7 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
         match trigger {
             Trigger::Message(message, body) => match messages.handler(E::KIND, message) {
                 Ok(handler) => handler.get::<RunHandler<E>>()(state, cx, body),
+                Err(_) if message == EMIT => ready(cx.scope.emit_for_attempt(&body)).boxed(),
                 Err(why) => ready(Err(why)).boxed(),
             },
             Trigger::Timer => match cx.timers.fire() {

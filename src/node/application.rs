@@ -38,7 +38,7 @@ pub(crate) struct Application {
 pub(crate) struct NodeCell(Arc<SetOnce<Weak<Opaque<Inner>>>>);
 
 /// The node in an actor's context. Only unit tests run an actor without one.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct OwnNode(Option<Node>);
 
 impl Application {

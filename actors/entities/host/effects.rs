@@ -7,10 +7,12 @@
 //! ```
 
 mod attempt;
+mod detachable;
+mod detached;
 mod outcome;
 mod queue;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -19,16 +21,22 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
+use tumen_core::entities::mail::Number;
 use tumen_core::entities::mail::effect::{Effect, PREFIX, Rank};
 
 use self::attempt::{Attempt, Ended};
+use self::detachable::Detachable;
+use self::detached::Detached;
 use self::outcome::Step;
 use self::queue::{Queue, Turn};
 use super::mail::Mail;
 use super::partition::Partition;
 use super::suspects::{HELD_CHECK_EVERY, Suspects};
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
+use crate::calls::delivery::Delivery;
 use crate::entities::post::after;
+use crate::supervision::StopSignal;
+use crate::task;
 
 /// Number of effects that begin or are cancelled before the worker handles messages again.
 const STEPS_AT_ONCE: usize = 256;
@@ -40,6 +48,11 @@ pub(super) struct Effects {
     /// One for each kind of the ledger, at the same index.
     queues: Vec<Queue>,
     running: FuturesUnordered<BoxFuture<'static, Ended>>,
+    /// The running attempts that finish in place.
+    detachable: FuturesUnordered<Detachable>,
+    /// For each attempt in these two sets, the signal of its cancellation.
+    cancel_signals: BTreeMap<Number, StopSignal>,
+    detached: Detached,
     /// An outcome waits here while the log refuses it. Its effect counts as running, so that it gets no second one.
     unlogged: VecDeque<Step>,
     /// True if effects are ready, and the host or the log keeps them from beginning.
@@ -49,6 +62,15 @@ pub(super) struct Effects {
 }
 
 impl Effects {
+    /// `mail` has just loaded its letters.
+    pub(super) fn new(mail: &Mail) -> Self {
+        Self { detached: Detached::inherit(mail), ..Self::default() }
+    }
+
+    pub(super) fn handle_report(&mut self, partition: &Partition, mail: &mut Mail, delivery: Delivery) {
+        self.detached.handle_report(partition, mail, delivery);
+    }
+
     /// Begins the effects that get a permit, or else leaves the permits to other partitions.
     pub(super) fn begin(
         &mut self,
@@ -115,7 +137,10 @@ impl Effects {
                 return queue.stop_asking_for(rank);
             };
             let Poll::Ready(turn) = queue.poll_turn(rank, &mut alarm.context()) else { return };
-            if effect.is_claimed() || suspects.holds_letter(&effect.letter()) {
+            // Such an attempt would prolong the node's stop, or be cut off by it.
+            let is_too_late =
+                queue.policy().finishes_in_place && partition.records.kinds().hosting.in_place.is_stopping();
+            if is_too_late || effect.is_claimed() || suspects.holds_letter(&effect.letter()) {
                 mail.shared.effects().pause(effect.number, after(partition.unix(), HELD_CHECK_EVERY));
                 continue;
             }
@@ -137,25 +162,36 @@ impl Effects {
         let mut moves = outcome::of_beginning(partition, &turn.kind, &effect);
         // With this mark a restore asks before it drops letters, even if none waits at that moment.
         moves.marks.has_sent = !mail.marks().has_sent;
-        if mail.log_moves(partition, moves, PREFIX).is_ok() {
-            self.running.push(Attempt { turn, effect }.run(partition).boxed());
+        if mail.log_moves(partition, moves, PREFIX).is_err() {
+            return self.unlogged.push_back(outcome::of_false_start(partition, &effect));
+        }
+
+        let attempt = Attempt { turn, effect, cancelled: StopSignal::default() };
+        self.cancel_signals.insert(attempt.effect.number, attempt.cancelled.clone());
+        if attempt.turn.kind.policy.finishes_in_place {
+            self.detachable.push(Detachable::new(attempt, partition));
         } else {
-            self.unlogged.push_back(outcome::of_false_start(partition, &effect));
+            self.running.push(attempt.run(partition, partition.watched.clone()).boxed());
         }
     }
 
     /// Continues the attempts, and logs the outcomes.
     pub(super) fn advance(&mut self, partition: &Partition, mail: &mut Mail, alarm: &mut Alarm) {
-        while let Poll::Ready(Some(ended)) = self.running.poll_next_unpin(&mut alarm.context()) {
-            self.unlogged.extend(outcome::of_attempt(partition, mail, ended));
+        self.signal_cancellations(partition, mail);
+        while let Poll::Ready(Some(ended)) = self.detachable.poll_next_unpin(&mut alarm.context()) {
+            self.handle_ended(partition, mail, ended);
         }
+        if !self.detachable.is_empty() && partition.watched.stop_signal().is_stopping() {
+            self.detach(partition, mail);
+        }
+        while let Poll::Ready(Some(ended)) = self.running.poll_next_unpin(&mut alarm.context()) {
+            self.handle_ended(partition, mail, ended);
+        }
+        alarm.set(self.detached.handle_time(partition.now.instant, mail, &mut self.unlogged));
 
-        while let Some(Step { number, moves, resume_at }) = self.unlogged.front() {
-            if mail.log_moves(partition, moves.clone(), PREFIX).is_err() {
+        while let Some(step) = self.unlogged.front() {
+            if !step.log(partition, mail) {
                 return alarm.set_for_upkeep(LEASE_CHECK_EVERY);
-            }
-            if let Some(until) = resume_at {
-                mail.shared.effects().pause(*number, *until);
             }
             self.unlogged.pop_front();
             // The entity's next effect may have its turn now.
@@ -163,8 +199,49 @@ impl Effects {
         }
 
         // A result that is not logged returns above, so a stop waits for it too (O16).
-        if self.running.is_empty() {
+        if !self.are_running() {
             self.awaited_by.clear();
+        }
+    }
+
+    /// Tells attempts of their cancellation once a write quorum has it, because they may act on it outside the cluster.
+    fn signal_cancellations(&mut self, partition: &Partition, mail: &mut Mail) {
+        let cancelled = mail.shared.effects().take_cancelled_attempts();
+        for number in cancelled {
+            self.detached.cancel(mail, number);
+            if let Some(signal) = self.cancel_signals.remove(&number)
+                && let Ok(Some((_, reached))) = partition.log.wait_for_quorum(None)
+            {
+                task::spawn(async move {
+                    if reached.await.is_ok() {
+                        signal.request();
+                    }
+                });
+            }
+        }
+    }
+
+    fn handle_ended(&mut self, partition: &Partition, mail: &Mail, ended: Ended) {
+        let Ended { attempt: Attempt { turn, effect, .. }, end } = ended;
+        self.cancel_signals.remove(&effect.number);
+        self.unlogged.extend(outcome::of_attempt(partition, mail, Some(&*turn.kind), &effect, end));
+    }
+
+    /// The partition leaves. Its attempts that finish in place continue, if every later primary will wait for them (O21).
+    fn detach(&mut self, partition: &Partition, mail: &mut Mail) {
+        let may_detach =
+            !partition.watched.is_replaced() && partition.router.routing_table().all_know_detached_attempts();
+        for attempt in std::mem::take(&mut self.detachable) {
+            let number = attempt.id.number;
+            let mark = mail.shared.effects().get(number).map(outcome::of_detachment);
+            if may_detach && mark.is_some_and(|mark| mail.log_moves(partition, mark, PREFIX).is_ok()) {
+                self.cancel_signals.remove(&number);
+                self.detached.add(number);
+                attempt.detach(partition);
+            } else {
+                tracing::debug!(%number, may_detach, "attempt of an effect stops with its partition");
+                self.running.push(attempt.into_stopping());
+            }
         }
     }
 
@@ -176,7 +253,7 @@ impl Effects {
     }
 
     pub(super) fn are_running(&self) -> bool {
-        !self.running.is_empty() || !self.unlogged.is_empty()
+        !self.running.is_empty() || !self.detachable.is_empty() || !self.unlogged.is_empty()
     }
 
     /// True if effects only wait for the host's permission, so that nothing else raises the alarm for them.

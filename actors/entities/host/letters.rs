@@ -85,10 +85,10 @@ impl EntityHost {
     /// Reads the letters from the table again. Receipts for the batches under way are ignored, and running effects are dropped.
     pub(super) fn reload_mail(&mut self) {
         self.couriers = Couriers::default();
-        self.effects = Effects::default();
         self.delayed_count = DelayedCount::new(self.partition.records.table());
         *self.mail.shared.delayed() = DelayedShares::default();
         self.mail.reload(self.partition.records.table());
+        self.effects = Effects::new(&self.mail);
     }
 
     pub(super) fn may_begin_letters(&self) -> bool {

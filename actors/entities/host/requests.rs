@@ -6,6 +6,7 @@ use tumen_core::cluster::restore::Clear;
 use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
 use tumen_core::entities::export::Export;
 use tumen_core::entities::index::requests::{CHECK, FIND};
+use tumen_core::entities::mail::effect::REPORT;
 use tumen_core::entities::mail::requests::{
     BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
     LIST_EFFECTS, ORDER, SEND,
@@ -67,6 +68,7 @@ impl EntityHost {
                 }
                 (Ok(()), RESTORE) => self.prefetch(delivery, restores::prefetch_replaced),
                 (Ok(()), DELIVER) => self.arrivals.push(&mut self.mail, delivery),
+                (Ok(()), REPORT) => self.effects.handle_report(&self.partition, &mut self.mail, delivery),
                 (Ok(()), SEND) => {
                     let is_new = arrivals::handle_posted(&self.partition, &mut self.mail, delivery);
                     self.letters_left += usize::from(is_new);

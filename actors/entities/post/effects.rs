@@ -2,16 +2,18 @@
 
 use bytes::Bytes;
 use tumen_core::cluster::format::needs_upgrade;
-use tumen_core::entities::mail::effect::{Cancellation, History, Progress, id_of};
+use tumen_core::entities::mail::effect::{Cancellation, Emission, History, Progress, STARTER_DELETED, id_of};
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::mail::{Letter, Tray};
-use tumen_core::partitions::refusal::{BACKLOG_FULL, refused};
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::refusal::{BACKLOG_FULL, invalid, refused};
+use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::CollectionId;
 
 use super::{backlog_full, seal};
 use crate::call_chain;
+use crate::codec;
 use crate::entities::kind::EntityScope;
+use crate::entities::store::malformed;
 
 /// An effect that a handler has cancelled.
 #[derive(Clone, Copy, Debug)]
@@ -82,6 +84,22 @@ impl EntityScope {
             self.post.add_letter(Tray::Inbox, cancellation.encode(self.clock.unix()))?;
         }
         Ok(cancelled)
+    }
+
+    /// Handles an encoded [`Emission`] in place of a handler.
+    ///
+    /// # Errors
+    /// Its attempt no longer runs, its entity was deleted, or the event exceeds a limit. It was not added.
+    pub fn emit_for_attempt(&mut self, body: &[u8]) -> Reply {
+        let Emission { from, incarnation, kept, event } =
+            codec::decode_body(body).map_err(|_| malformed())?;
+        if self.post.mail.effects().running(from).is_none() {
+            return Err(refused("this attempt of the effect was replaced; nothing was emitted"));
+        }
+        if incarnation.is_some() && incarnation != self.incarnation().map(|present| present.to_string()) {
+            return Err(invalid(STARTER_DELETED));
+        }
+        self.emit(event, kept).map(|()| Bytes::new())
     }
 
     /// Id of the last effect that the running handler has started.

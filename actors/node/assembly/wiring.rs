@@ -264,6 +264,7 @@ fn local_runtime(
         router,
         names,
         exchange,
+        hosting: crate::entities::kinds_in(&common.kinds.users).hosting,
         progress: watch::Sender::default(),
         ports,
         delivery_lock: Mutex::default(),

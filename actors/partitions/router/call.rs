@@ -11,6 +11,7 @@ use tumen_base::cache_hint::will_use;
 use tumen_core::cluster::restore;
 use tumen_core::entities::events::WATCH;
 use tumen_core::entities::index::requests::FIND;
+use tumen_core::entities::mail::effect::REPORT;
 use tumen_core::entities::mail::requests::DELIVER;
 use tumen_core::ids::{GroupId, PartitionId, Version};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
@@ -59,8 +60,17 @@ impl Call<'_> {
             Target::Key(_) | Target::SentKey(_) | Target::Cast(_) => self.message != DESCRIBE,
             Target::Partition(partition) => {
                 partition.group == GroupId::Users
-                    && ![SessionControl::message(), restore::CONFIRM, DELIVER, WATCH, DESCRIBE, ERASE, FIND]
-                        .contains(&self.message)
+                    && ![
+                        SessionControl::message(),
+                        restore::CONFIRM,
+                        DELIVER,
+                        WATCH,
+                        REPORT,
+                        DESCRIBE,
+                        ERASE,
+                        FIND,
+                    ]
+                    .contains(&self.message)
             }
         }
     }

@@ -212,6 +212,7 @@ impl Feature {
             Self::Shards => "shards",
             Self::KeptState => "kept-state",
             Self::CopyParts => "copy-parts",
+            Self::DetachedAttempts => "detached-attempts",
             Self::TopicTraces => "topic-traces",
         }
     }

@@ -10,6 +10,7 @@
 mod cancellation;
 mod ledger;
 mod progress;
+mod requests;
 mod turns;
 
 use std::time::Duration;
@@ -17,6 +18,7 @@ use std::time::Duration;
 pub use self::cancellation::Cancellation;
 pub use self::ledger::{Effect, Ledger};
 pub use self::progress::{History, Progress};
+pub use self::requests::{AttemptId, EMIT, Emission, REPORT, STARTER_DELETED};
 pub use self::turns::Rank;
 use crate::backoff::Backoff;
 
@@ -69,6 +71,8 @@ pub struct EffectPolicy {
     pub concurrency: u16,
     /// True if an effect begins only when the earlier ones of its kind and entity have ended.
     pub ordered: bool,
+    /// True if an attempt continues on its node when its partition moves.
+    pub finishes_in_place: bool,
 }
 
 impl EffectPolicy {
@@ -81,6 +85,7 @@ impl EffectPolicy {
         longest_pause: Duration::from_secs(60),
         concurrency: 64,
         ordered: false,
+        finishes_in_place: false,
     };
 
     /// Returns whether an effect can run under these limits, and cannot occupy a thread by failing.

@@ -20,8 +20,9 @@ impl<E: EntityMethods> EntityContext<E> {
     /// Cancels this entity's unfinished effects of one kind, as a part of this transaction: `cx.cancel_effects().charge()?`.
     /// That call returns [`CancelledEffects`].
     ///
-    /// The method that `then` names still gets each result, unless this handler deletes the entity. A running attempt ends
-    /// first, and may succeed. Otherwise the result is an error, whose [`Error::changed`] is `Some(false)` if nothing has run.
+    /// The method that `then` names still gets each result, unless this handler deletes the entity. A running attempt
+    /// [learns of it](crate::EffectContext::cancelled), and may still succeed.
+    /// Otherwise the result is an error, whose [`Error::changed`] is `Some(false)` if nothing has run.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -48,9 +48,14 @@ use crate::node::{Node, OwnNode};
 /// | `first_pause`, `longest_pause` | 0.1 s, 1 minute | the pauses between attempts, which double |
 /// | `concurrency` | 64 | attempts that one node runs at the same time. One entity gets at most half |
 /// | `ordered` | off | an effect begins when its entity's earlier ones of this kind have ended |
+/// | `finishes_in_place` | off | an attempt continues when its partition moves, and its node's stop waits for it |
+///
+/// An effect that emits events takes an [`EffectContextOf`](crate::EffectContextOf).
 pub struct EffectContext {
     pub(super) id: EffectId,
     pub(super) key: String,
+    /// That of the entity which has started the effect.
+    pub(super) incarnation: Option<String>,
     pub(super) node: OwnNode,
     pub(super) info: Arc<AttemptInfo>,
 }
@@ -70,7 +75,7 @@ impl EffectContext {
 
     /// Returns the number of this attempt, from 1. It includes the attempts on other nodes.
     pub fn attempt(&self) -> u32 {
-        self.info.attempt
+        self.info.id.attempt
     }
 
     /// Names the pause that follows if this attempt fails, for example from a `Retry-After` header. It may exceed
@@ -101,7 +106,7 @@ impl EffectContext {
     /// # Ok(()) }
     /// ```
     pub fn sequence(&self) -> u128 {
-        self.info.number.0
+        self.info.id.number.0
     }
 
     /// Returns the key of the entity that started the effect.
@@ -142,8 +147,32 @@ impl EffectContext {
         self.node.get()
     }
 
+    /// Returns whether the entity has [cancelled](crate::EntityContext::cancel_effects) this effect. The attempt still runs
+    /// until it returns, and the entity gets its result.
+    pub fn is_cancelled(&self) -> bool {
+        self.info.cancelled.is_stopping()
+    }
+
+    /// Waits until [`Self::is_cancelled`].
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &tumen::EffectContext, download: impl Future<Output = Result<()>>) -> Result<()> {
+    /// tokio::select! {
+    ///     biased;
+    ///     () = cx.cancelled() => Err(Error::failed("cancelled")),
+    ///     result = download => result,
+    /// }
+    /// # }
+    /// ```
+    pub fn cancelled(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
+        self.info.cancelled.stopping()
+    }
+
     /// Returns whether the entity's partition is about to move, or its node to stop. An attempt that outlasts the stop time
     /// of [`Entity::SUPERVISION`] is dropped, and the next primary repeats it.
+    ///
+    /// With `finishes_in_place`, it is true only once its stopping node has no more than that time left for it.
     pub fn is_stopping(&self) -> bool {
         self.info.stop_signal.is_stopping()
     }

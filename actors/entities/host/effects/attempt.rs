@@ -9,10 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tumen_core::call_chain::CallChain;
 use tumen_core::crashes::Suspension;
 use tumen_core::entities::mail::Letter;
-use tumen_core::entities::mail::effect::Effect;
+use tumen_core::entities::mail::effect::{AttemptId, Effect, id_of};
 
 use super::queue::Turn;
 use crate::call_chain;
@@ -21,13 +22,14 @@ use crate::entities::host::partition::Partition;
 use crate::entities::host::suspects::work_of;
 use crate::entities::oversight::Oversight;
 use crate::entities::{AttemptInfo, EffectError};
-use crate::supervision::{Interrupted, Watched};
+use crate::supervision::{Interrupted, StopSignal, Watched};
 use crate::trace::{self, Outcome, Step};
 
 pub(super) struct Attempt {
     pub(super) turn: Turn,
     /// The effect before this attempt.
     pub(super) effect: Effect,
+    pub(super) cancelled: StopSignal,
 }
 
 pub(super) struct Ended {
@@ -35,6 +37,8 @@ pub(super) struct Ended {
     pub(super) end: End,
 }
 
+/// It travels between nodes.
+#[derive(Serialize, Deserialize)]
 pub(super) enum End {
     /// The application's code has not run, because this node may no longer be the primary.
     FalseStart,
@@ -47,11 +51,22 @@ pub(super) enum End {
 }
 
 impl Attempt {
+    pub(super) fn id(&self) -> AttemptId {
+        AttemptId {
+            number: self.effect.number,
+            effect: id_of(self.effect.letter().to).unwrap_or_default(),
+            attempt: self.effect.progress.attempts + 1,
+        }
+    }
+
     /// Runs it once a write quorum has the present log, so that every later primary knows of it (O17).
-    pub(super) fn run(self, partition: &Partition) -> impl Future<Output = Ended> + Send + use<> {
+    pub(super) fn run(
+        self,
+        partition: &Partition,
+        watched: Watched,
+    ) -> impl Future<Output = Ended> + Send + use<> {
         let quorum = partition.log.wait_for_quorum(None).ok().flatten();
         let lease_guard = partition.lease_guard.clone();
-        let watched = partition.watched.clone();
 
         async move {
             let is_known = match quorum {
@@ -67,8 +82,8 @@ impl Attempt {
 
     async fn run_traced(&self, watched: Watched) -> End {
         let info = Arc::new(AttemptInfo {
-            attempt: self.effect.progress.attempts + 1,
-            number: self.effect.number,
+            id: self.id(),
+            cancelled: self.cancelled.clone(),
             stop_signal: watched.stop_signal(),
             next_pause: Mutex::new(None),
         });

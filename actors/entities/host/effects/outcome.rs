@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tumen_core::UnixMillis;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::mail::effect::{Effect, EffectPolicy, Progress};
+use tumen_core::entities::mail::effect::{Effect, EffectPolicy, PREFIX, Progress, RESULT_SUFFIX};
 use tumen_core::entities::mail::{Letter, Moves, Number, Tray};
 use tumen_core::partitions::request::MessageId;
 
-use super::attempt::{Attempt, End, Ended};
+use super::attempt::End;
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::clock::random_u64;
 use crate::entities::host::mail::Mail;
@@ -38,7 +38,19 @@ impl Step {
     }
 
     fn pausing(effect: &Effect, progress: &Progress, until: UnixMillis) -> Self {
-        Self { number: effect.number, moves: rewriting(effect, progress), resume_at: Some(until) }
+        let progress = Progress { is_detached: false, ..progress.clone() };
+        Self { number: effect.number, moves: rewriting(effect, &progress), resume_at: Some(until) }
+    }
+
+    /// Returns whether the log has taken it.
+    pub(super) fn log(&self, partition: &Partition, mail: &mut Mail) -> bool {
+        if mail.log_moves(partition, self.moves.clone(), PREFIX).is_err() {
+            return false;
+        }
+        if let Some(until) = self.resume_at {
+            mail.shared.effects().pause(self.number, until);
+        }
+        true
     }
 }
 
@@ -60,28 +72,45 @@ pub(super) fn of_false_start(partition: &Partition, before: &Effect) -> Step {
     Step::pausing(before, &before.progress, after(partition.unix(), LEASE_CHECK_EVERY))
 }
 
-pub(super) fn of_attempt(partition: &Partition, mail: &Mail, ended: Ended) -> Option<Step> {
-    let Ended { attempt: Attempt { turn, effect: before }, end } = ended;
-    let kind = &turn.kind;
+/// Tells later primaries that the attempt continues.
+pub(super) fn of_detachment(effect: &Effect) -> Moves {
+    rewriting(effect, &Progress { is_detached: true, ..effect.progress.clone() })
+}
+
+pub(super) fn of_interruption(effect: &Effect) -> Step {
+    Step::pausing(effect, &effect.progress, effect.progress.not_before)
+}
+
+/// `kind` is `None` if only the program of a detached attempt has it.
+pub(super) fn of_attempt(
+    partition: &Partition,
+    mail: &Mail,
+    kind: Option<&EffectKind>,
+    before: &Effect,
+    end: End,
+) -> Option<Step> {
     let effect = mail.shared.effects().get(before.number)?.clone();
     let (result, next_pause) = match end {
-        End::FalseStart => return Some(of_false_start(partition, &before)),
-        End::Dropped => return Some(Step::pausing(&effect, &effect.progress, effect.progress.not_before)),
+        End::FalseStart => return Some(of_false_start(partition, before)),
+        End::Dropped => return Some(of_interruption(&effect)),
         End::Returned { result: Err(EffectError::Refused(why)), .. } => {
-            return Some(of_refusal(partition, mail, &before, why));
+            return Some(of_refusal(partition, mail, before, why));
         }
         End::Returned { result, next_pause } => (result, next_pause),
     };
 
     mail.shared.effects().handle_attempt(effect.number, matches!(result, Err(EffectError::Failed(_))));
-    Some(match result {
-        Ok(answer) => answering(partition, kind, &effect, answer.as_ref()),
-        Err(EffectError::Failed(error)) => of_failure(partition, mail, kind, &effect, error, next_pause),
+    Some(match (result, kind) {
+        (Ok(answer), _) => answering(partition, &effect, answer.as_ref()),
+        (Err(_), None) => of_interruption(&effect),
+        (Err(EffectError::Failed(error)), Some(kind)) => {
+            of_failure(partition, mail, kind, &effect, error, next_pause)
+        }
         // A rejection describes only this attempt (O18).
-        Err(EffectError::Rejected(why)) if before.progress.may_have_run() => {
+        (Err(EffectError::Rejected(why)), Some(kind)) if before.progress.may_have_run() => {
             giving_up(partition, mail, kind, &effect, &EffectError::RejectedInDoubt(why))
         }
-        Err(error) => giving_up(partition, mail, kind, &effect, &error),
+        (Err(error), Some(kind)) => giving_up(partition, mail, kind, &effect, &error),
     })
 }
 
@@ -179,17 +208,17 @@ fn giving_up(
             return burying(partition, effect, error.to_string());
         }
     }
-    answering(partition, kind, effect, answer.as_ref())
+    answering(partition, effect, answer.as_ref())
 }
 
 /// One entry replaces the effect by its result. Otherwise a failover leaves no result, or two (O14).
-fn answering(partition: &Partition, kind: &EffectKind, effect: &Effect, answer: Option<&Bytes>) -> Step {
+fn answering(partition: &Partition, effect: &Effect, answer: Option<&Bytes>) -> Step {
     let mut step = Step::removing(effect.number);
     if !effect.drops_result
         && let Some(body) = answer
     {
         let letter = effect.letter();
-        let name = kind.code.result_name();
+        let name = &format!("{}{RESULT_SUFFIX}", letter.name);
         let message = MessageId::of(name).in_encoding(Encoding::Named);
         // It has no sender, so it becomes a dead letter if the entity rejects it.
         let result =

@@ -6,7 +6,9 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
+use tumen_core::entities::mail::Letter;
 use tumen_core::entities::mail::effect::{EffectPolicy, Rank};
+use tumen_core::entities::split_id;
 
 use crate::entities::{EffectKind, EntityKind, EntityKinds};
 
@@ -31,6 +33,11 @@ impl Queue {
             Some((Arc::clone(entity), Arc::clone(kind)))
         });
         Self { code, asking: Default::default() }
+    }
+
+    /// Creates the queue for the kind of this effect.
+    pub(super) fn of(kinds: &EntityKinds, effect: &Letter<'_>) -> Self {
+        Self::new(kinds, split_id(effect.from).unwrap_or_default().0, effect.name)
     }
 
     /// Waits for the permits of one attempt. `None`: this program has no such effect.

@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 
 use super::turns::{Demand, Turns};
-use super::{Cancellation, EffectPolicy, History, Progress, Rank};
+use super::{AttemptId, Cancellation, EffectPolicy, History, Progress, Rank, id_of};
 use crate::UnixMillis;
 use crate::entities::mail::requests::Backlog;
 use crate::entities::mail::{Letter, Number};
@@ -31,6 +31,8 @@ pub struct Ledger {
     cancellations: BTreeMap<Number, usize>,
     /// Those without any.
     spent: BTreeSet<Number>,
+    /// The effects that were cancelled during an attempt, which has yet to learn of it.
+    cancelled_attempts: Vec<Number>,
 }
 
 #[derive(Debug)]
@@ -123,7 +125,7 @@ impl Ledger {
             self.kinds[kind].turns.set_failing(&entity, true);
         }
 
-        let state = State::Paused(progress.not_before);
+        let state = if progress.is_detached { State::Running } else { State::Paused(progress.not_before) };
         let effect = Effect {
             number,
             kind,
@@ -154,6 +156,9 @@ impl Ledger {
             effect.drops_result = cancellation.drops_results;
             // It replaces an earlier one, so repeated cancellations don't pile up.
             let former = effect.cancelled_by.replace(by);
+            if former.is_none() && effect.is_running() {
+                self.cancelled_attempts.push(number);
+            }
             self.release(former);
             self.resume(number);
         }
@@ -210,6 +215,11 @@ impl Ledger {
         }
         self.kinds[effect.kind].turns.remove(&effect.entity, number, effect.len);
         self.release(effect.cancelled_by);
+    }
+
+    /// Returns each effect once that was cancelled during an attempt.
+    pub fn take_cancelled_attempts(&mut self) -> Vec<Number> {
+        std::mem::take(&mut self.cancelled_attempts)
     }
 
     /// An effect has got its turn.
@@ -314,6 +324,13 @@ impl Ledger {
     /// Finds an effect.
     pub fn get(&self, number: Number) -> Option<&Effect> {
         self.effects.get(&number)
+    }
+
+    /// Finds the effect of an attempt, unless that has ended or was replaced (O20).
+    pub fn running(&self, id: AttemptId) -> Option<&Effect> {
+        let effect = self.get(id.number)?;
+        let is_same = effect.progress.attempts == id.attempt && id_of(effect.letter().to) == Some(id.effect);
+        (is_same && effect.is_running()).then_some(effect)
     }
 
     /// The effects after this number, in order. With `entity`, only those of that entity.

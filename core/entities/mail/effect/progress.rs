@@ -8,6 +8,8 @@ use crate::UnixMillis;
 
 /// Length at which an error is cut, in bytes.
 const ERROR_LEN_MAX: usize = 2048;
+/// Follows the history of a detached attempt. Older releases read that as an unknown history, and repeat the effect.
+const DETACHED: &str = "+detached";
 
 /// The attempts of an effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,6 +24,8 @@ pub struct Progress {
     pub not_before: UnixMillis,
     /// Reason of the last failure.
     pub error: String,
+    /// True while the last attempt continues on the node of an earlier primary.
+    pub is_detached: bool,
 }
 
 /// Whether all attempts of an effect are counted.
@@ -46,15 +50,18 @@ impl Progress {
         };
         let failing_since = self.failing_since.map_or(0, |since| since.0);
         let error = &self.error[..self.error.floor_char_boundary(ERROR_LEN_MAX)];
-        format!("{history} {} {failing_since} {} {error}", self.attempts, self.not_before.0)
+        let mark = if self.is_detached { DETACHED } else { "" };
+        format!("{history}{mark} {} {failing_since} {} {error}", self.attempts, self.not_before.0)
     }
 
     /// Reads that text. An empty one means an unknown history.
     pub fn decode(text: &str) -> Self {
         let mut parts = text.splitn(5, ' ');
         let mut next = || parts.next().unwrap_or_default();
+        let history = next();
         Self {
-            history: match next() {
+            is_detached: history.ends_with(DETACHED),
+            history: match history.trim_end_matches(DETACHED) {
                 "complete" => History::Complete,
                 "local" => History::Local,
                 _ => History::Unknown,

@@ -1,0 +1,146 @@
+//! A primary's view of the attempts that run [outside its host](super::detachable). Each keeps one report waiting here, so a
+//! cancellation reaches it at once. Its effect counts as running until it reports its end, or falls silent (O21).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use tumen_core::entities::mail::Number;
+use tumen_core::entities::mail::effect::AttemptId;
+use tumen_core::partitions::request::CallError;
+
+use super::attempt::End;
+use super::outcome::{self, Step};
+use super::queue::Queue;
+use crate::calls::delivery::Delivery;
+use crate::codec;
+use crate::entities::host::mail::Mail;
+use crate::entities::host::partition::Partition;
+use crate::entities::store::{encode_reply, malformed};
+
+/// Time without a report after which an attempt counts as interrupted.
+pub(super) const SILENT_MAX: Duration = Duration::from_secs(10);
+/// Interval at which the waiting reports are answered.
+const ANSWER_EVERY: Duration = Duration::from_secs(1);
+
+/// The body of [`REPORT`](tumen_core::entities::mail::effect::REPORT).
+#[derive(Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) from: AttemptId,
+    pub(super) news: News,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum News {
+    Running { is_cancelled: bool },
+    Ended(End),
+}
+
+/// The reply to a [`Report`].
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Instruction {
+    Continue,
+    /// It may continue, but its effect was cancelled.
+    Cancel,
+    /// Its outcome is logged, or it was replaced.
+    End,
+}
+
+#[derive(Default)]
+pub(super) struct Detached {
+    attempts: BTreeMap<Number, Contact>,
+    answer_at: Option<Instant>,
+}
+
+struct Contact {
+    reported_at: Instant,
+    waiting: Option<Delivery>,
+}
+
+impl Detached {
+    /// Expects reports from the attempts that earlier primaries have marked.
+    pub(super) fn inherit(mail: &Mail) -> Self {
+        let mut detached = Self::default();
+        for effect in mail.shared.effects().after(None, None).filter(|effect| effect.is_running()) {
+            detached.add(effect.number);
+        }
+        detached
+    }
+
+    pub(super) fn add(&mut self, number: Number) {
+        self.attempts.insert(number, Contact { reported_at: Instant::now(), waiting: None });
+    }
+
+    pub(super) fn handle_report(&mut self, partition: &Partition, mail: &mut Mail, mut delivery: Delivery) {
+        let Ok(Report { from, news }) = codec::decode_body(&delivery.take_body()) else {
+            return delivery.reply(Err(malformed()));
+        };
+        let effect = mail.shared.effects().running(from).cloned();
+        let Some((mut effect, contact)) = effect.zip(self.attempts.get_mut(&from.number)) else {
+            return answer(mail, delivery, Instruction::End);
+        };
+
+        contact.reported_at = Instant::now();
+        if let Some(former) = contact.waiting.take() {
+            answer(mail, former, Instruction::Continue);
+        }
+        let end = match news {
+            News::Running { is_cancelled: false } if effect.is_cancelled() => {
+                return answer(mail, delivery, Instruction::Cancel);
+            }
+            News::Running { .. } => {
+                contact.waiting = Some(delivery);
+                return;
+            }
+            News::Ended(end) => end,
+        };
+
+        // The outcome follows from the effect as it was before the attempt.
+        effect.progress.attempts = from.attempt.saturating_sub(1);
+        let queue = Queue::of(partition.records.kinds(), &effect.letter());
+        let step = outcome::of_attempt(partition, mail, queue.kind(), &effect, end);
+        if step.is_some_and(|step| !step.log(partition, mail)) {
+            // The attempt's node keeps the outcome, so that a further move can't lose it.
+            return delivery.reply(Err(CallError::NotReady));
+        }
+        self.attempts.remove(&from.number);
+        answer(mail, delivery, Instruction::End);
+    }
+
+    pub(super) fn cancel(&mut self, mail: &mut Mail, number: Number) {
+        if let Some(report) = self.attempts.get_mut(&number).and_then(|contact| contact.waiting.take()) {
+            answer(mail, report, Instruction::Cancel);
+        }
+    }
+
+    /// Answers the waiting reports, and gives up the silent attempts. Returns the time at which to call this again.
+    pub(super) fn handle_time(
+        &mut self,
+        now: Instant,
+        mail: &mut Mail,
+        steps: &mut VecDeque<Step>,
+    ) -> Option<Instant> {
+        if self.answer_at.take_if(|at| *at <= now).is_some() {
+            self.attempts.retain(|number, contact| {
+                if let Some(report) = contact.waiting.take() {
+                    answer(mail, report, Instruction::Continue);
+                }
+                let is_silent = now >= contact.reported_at + SILENT_MAX;
+                if is_silent && let Some(effect) = mail.shared.effects().get(*number) {
+                    let letter = effect.letter();
+                    tracing::warn!(entity = ?letter.from, effect = letter.name, "attempt of an effect given up, its node is silent");
+                    steps.push_back(outcome::of_interruption(effect));
+                }
+                !is_silent
+            });
+        }
+        (!self.attempts.is_empty()).then(|| *self.answer_at.get_or_insert(now + ANSWER_EVERY))
+    }
+}
+
+/// Answers once a write quorum has the log, so that every later primary agrees.
+fn answer(mail: &mut Mail, report: Delivery, instruction: Instruction) {
+    mail.activate();
+    mail.quorum.hold(report, encode_reply(&instruction));
+}

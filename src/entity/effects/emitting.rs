@@ -1,0 +1,127 @@
+//! An attempt emits its entity's events. Each is a call to the entity, so it follows the partition and counts once.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tumen_actors::partitions::router::CallOptions;
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::condition::Condition;
+use tumen_core::entities::mail::effect::{EMIT, Emission, STARTER_DELETED};
+use tumen_core::entities::requests::{CALL, Envelope};
+use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::request::CallError;
+
+use super::EffectContext;
+use crate::entity::EntityEvents;
+use crate::entity::events::encode_event;
+use crate::error::{Error, Result};
+use crate::message::encode;
+use crate::methods::advice::Emits;
+
+/// Deadline of one call. It outlasts a move or a failover, because an error would cost the whole attempt.
+const EMIT_WITHIN: Duration = Duration::from_secs(30);
+/// Pause after a call that has changed nothing.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// An [`EffectContext`] that knows its entity, and so can [emit](Self::emit) its events.
+pub struct EffectContextOf<E> {
+    context: EffectContext,
+    entity: PhantomData<fn() -> E>,
+}
+
+impl<E> EffectContextOf<E> {
+    /// Emits an event of the effect's entity, and waits until it is stored as a handler's would be.
+    ///
+    /// The events of an attempt precede those of the next one, and the result. They stay if it fails, so begin each attempt with
+    /// an event that tells watchers to start over.
+    ///
+    /// ```no_run
+    /// # use tumen::{EffectContextOf, prelude::*};
+    /// # #[derive(Default, Serialize, Deserialize)] struct Report;
+    /// # #[derive(Serialize, Deserialize)] enum Progress { Begun { attempt: u32 }, Page(u32) }
+    /// # #[tumen::entity("report")] impl Report {
+    /// type Event = Progress;
+    ///
+    /// #[effect]
+    /// async fn print(cx: &EffectContextOf<Self>) -> Result<()> {
+    ///     cx.emit(&Progress::Begun { attempt: cx.attempt() }).await?;
+    ///     cx.emit(&Progress::Page(1)).await
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// The event has more than 64 KiB, the entity was deleted, or the attempt was replaced: nothing was emitted. After a
+    /// timeout the event may have been emitted. Return the error from the effect.
+    pub fn emit<'a>(&'a self, event: &E::Event) -> impl Future<Output = Result<()>> + Send + use<'a, E>
+    where
+        E: EntityEvents,
+    {
+        self.context.emit_encoded(E::KIND, E::EVENTS_KEPT, encode_event::<E>(event))
+    }
+}
+
+impl<E> Deref for EffectContextOf<E> {
+    type Target = EffectContext;
+
+    fn deref(&self) -> &EffectContext {
+        &self.context
+    }
+}
+
+impl<E> fmt::Debug for EffectContextOf<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.context, f)
+    }
+}
+
+impl EffectContext {
+    /// Only for the macro.
+    #[doc(hidden)]
+    pub fn __of<E>(&self) -> EffectContextOf<E> {
+        let context = Self {
+            id: self.id,
+            key: self.key.clone(),
+            incarnation: self.incarnation.clone(),
+            node: self.node.clone(),
+            info: self.info.clone(),
+        };
+        EffectContextOf { context, entity: PhantomData }
+    }
+
+    /// Exists for its compile error.
+    #[doc(hidden)]
+    pub fn emit<T: Emits>(&self, _: T) -> std::future::Pending<Result<()>> {
+        std::future::pending()
+    }
+
+    async fn emit_encoded(&self, kind: &'static str, kept: u32, event: Result<Bytes>) -> Result<()> {
+        let emission =
+            Emission { from: self.info.id, incarnation: self.incarnation.clone(), kept, event: event? };
+        let mut body = Vec::new();
+        Envelope::begin(kind, &self.key, EMIT, &mut body);
+        Condition::IfExists.write(&mut body);
+        body.extend_from_slice(&encode(&emission, Encoding::Positional).map_err(Error::invalid)?);
+        let body = Bytes::from(body);
+
+        let router = self.node_handle().runtime().router();
+        let options = CallOptions { within: EMIT_WITHIN, ..CallOptions::default() };
+        // The time limit of the attempt ends this loop.
+        loop {
+            match router.call(self.key.as_bytes(), CALL, body.clone(), options).await {
+                Ok(_) => return Ok(()),
+                Err(
+                    CallError::Overloaded | CallError::NoQuorum | CallError::Timeout { maybe_applied: false },
+                ) => {}
+                Err(why) if Refusal::of(&why) == Some(Refusal::NoSuchEntity) => {
+                    return Err(Error::invalid(STARTER_DELETED));
+                }
+                Err(why) => return Err(Error::from_refusal(why)),
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+}
