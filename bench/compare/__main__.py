@@ -4,6 +4,7 @@
   python3 bench/compare install
   python3 bench/compare run         # writes and failover of three nodes, beside etcd, Valkey and Restate
   python3 bench/compare messages    # calls and casts to one actor, beside Erlang/OTP, ractor and kameo
+  python3 bench/compare overload    # more calls than an actor can answer, beside Erlang/OTP and kameo
 
 It needs Linux, Python 3.11, cc, unshare and ip, and either root or user namespaces.
 bench/README.md describes the method.
@@ -20,6 +21,7 @@ import arguments
 import isolation
 import machine
 import messages
+import overload
 import peers
 import report
 from errors import CompareError
@@ -42,6 +44,8 @@ def main() -> int:
             print(f"the peers are in {options.peers}")
         elif options.command == "messages":
             messages.compare(options)
+        elif options.command == "overload":
+            overload.compare(options)
         else:
             compare(options)
     except (CompareError, OSError) as error:

@@ -20,9 +20,10 @@ def parse(description: str) -> Namespace:
         formatter_class=RawDescriptionHelpFormatter,
     )
     messages = commands.add_parser("messages", help="measure calls, casts and idle actors, and print a Markdown table")
-    for command in (install, run, messages):
+    overload = commands.add_parser("overload", help="overload an actor, print Markdown tables, and write a plot")
+    for command in (install, run, messages, overload):
         add_path(command, "--peers", "folder of the installed peers", TARGET / "compare/peers")
-    install.add_argument("--only-erlang", action="store_true", help="install only what `messages` needs")
+    install.add_argument("--only-erlang", action="store_true", help="install only what `messages` and `overload` need")
 
     run.add_argument("systems", nargs="*", type=system_name, metavar="SYSTEM", help="what to measure (default: all)")
     run.add_argument("--seconds", type=positive, default=5, help="time for each rate (default: %(default)s)")
@@ -42,8 +43,13 @@ def parse(description: str) -> Namespace:
     messages.add_argument("--rounds", type=positive, default=5, help="turns of each system (default: %(default)s)")
     messages.add_argument("--millis", type=positive, default=500, help="time for each rate (default: %(default)s)")
     messages.add_argument("--idle", type=positive, default=10_000, help="idle actors to measure (default: %(default)s)")
-    add_path(messages, "--program", "the program of messages.rs", TARGET / "fastest/compare-messages")
-    add_path(messages, "--erl", "Erlang's erl, with erlc beside it")
+
+    overload.add_argument("--rounds", type=positive, default=3, help="runs of each load (default: %(default)s)")
+    overload.add_argument("--seconds", type=positive, default=6, help="time for each load (default: %(default)s)")
+    add_path(overload, "--plot", "the SVG file to write", TARGET / "compare/overload.svg")
+    for command in (messages, overload):
+        add_path(command, "--program", "the program of messages.rs", TARGET / "fastest/compare-messages")
+        add_path(command, "--erl", "Erlang's erl, with erlc beside it")
     return parser.parse_args()
 
 

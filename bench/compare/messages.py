@@ -81,19 +81,32 @@ class Figures:
 
 def compare(options: Namespace) -> None:
     isolation.enter()
-    program = Program(options.program, "--program", "cargo build --profile fastest -p tumen-compare").require()
-    install = f"python3 bench/compare install --only-erlang --peers {options.peers}"
-    erl = Program(options.erl or options.peers / "erlang/bin/erl", "--erl", install).require()
-    release = run([erl, "-noshell", "-eval", "io:put_chars(erlang:system_info(otp_release)), halt()."])
+    program, erl = locate(options)
 
     with tempfile.TemporaryDirectory() as build:
-        run([erl.with_name("erlc"), "-Wall", "-Werror", "-o", build, Path(__file__).with_suffix(".erl")])
+        compile_erlang(erl, Path(__file__).with_suffix(".erl"), build)
         figures = measure([rust_roles(program, options), erlang_roles(erl, Path(build), options)], options)
 
     print("- Machine: " + ", ".join(f"{name} {value}" for name, value in machine.describe().items()))
-    print(f"- Erlang/OTP {release}; {options.millis} ms for each rate; rounds: {options.rounds}")
+    print(f"- Erlang/OTP {erlang_release(erl)}; {options.millis} ms for each rate; rounds: {options.rounds}")
     print(f"- Median of the messages a second (ratio to {REFERENCE}); in the last row less is better\n")
     print(figures.as_markdown())
+
+
+def locate(options: Namespace) -> tuple[Path, Path]:
+    """Returns the program of messages.rs, and Erlang's erl."""
+    program = Program(options.program, "--program", "cargo build --profile fastest -p tumen-compare").require()
+    install = f"python3 bench/compare install --only-erlang --peers {options.peers}"
+    erl = Program(options.erl or options.peers / "erlang/bin/erl", "--erl", install).require()
+    return program, erl
+
+
+def erlang_release(erl: Path) -> str:
+    return run([erl, "-noshell", "-eval", "io:put_chars(erlang:system_info(otp_release)), halt()."])
+
+
+def compile_erlang(erl: Path, source: Path, folder: str) -> None:
+    run([erl.with_name("erlc"), "-Wall", "-Werror", "-o", folder, source])
 
 
 def rust_roles(program: Path, options: Namespace) -> Roles:

@@ -4,6 +4,7 @@
 #![expect(clippy::print_stdout, reason = "messages.py reads the figures")]
 
 mod adders;
+mod overload;
 
 use std::time::{Duration, Instant};
 
@@ -15,8 +16,8 @@ use adders::{Adder, CastAdder, InChild, InEntity, InKameo, InRactor, InStreaming
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "the arguments are `local MILLISECONDS`, `server PORT`, `client PORT MILLISECONDS` \
-                     or `idle child|ractor|kameo COUNT`";
+const USAGE: &str = "the arguments are `local MILLISECONDS`, `server PORT`, `client PORT MILLISECONDS`, \
+                     `idle child|ractor|kameo COUNT` or `overload worker|child|entity|kameo LOAD SECONDS`";
 /// Number of calls between two readings of the clock.
 const CALLS: u64 = 16;
 /// Number of casts before a call waits for them, so that no mailbox grows without limit.
@@ -40,6 +41,9 @@ fn main() -> Result {
             runtime.block_on(client(port.parse()?, Duration::from_millis(millis.parse()?)))
         }
         ["idle", actor, count] => runtime.block_on(idle(actor, count.parse()?)),
+        ["overload", actor, load, seconds] => {
+            runtime.block_on(overload::run(actor, load.parse()?, seconds.parse()?))
+        }
         _ => Err(USAGE.into()),
     }
 }
