@@ -615,7 +615,8 @@ impl<C> Builder<C> {
         self.shards_with::<K>(name, count, args, ChildSpec::new())
     }
 
-    /// As [`Self::shards`], with labels, a zone or a limit of restarts for each shard. The set is even over the nodes that fit.
+    /// As [`Self::shards`], with labels, a zone or a limit of restarts for each shard, or with another
+    /// [mapping](ChildSpec::mapping) of keys. The set is even over the nodes that fit.
     #[expect(
         clippy::needless_pass_by_value,
         reason = "what a child is started with is given away, as to a node"
@@ -625,9 +626,10 @@ impl<C> Builder<C> {
         name: impl AsRef<str>,
         count: u32,
         args: K::Args,
-        spec: ChildSpec,
+        mut spec: ChildSpec,
     ) -> Self {
-        self.children.sets.push(DeclaredSet::new(name.as_ref(), count, spec.of_child::<K>(&args)));
+        let mapping = spec.take_mapping();
+        self.children.sets.push(DeclaredSet::new(name.as_ref(), count, mapping, spec.of_child::<K>(&args)));
         self
     }
 

@@ -81,6 +81,9 @@ pub struct ShardSet {
     pub count: u32,
     /// The count on which the builders have agreed last.
     pub declared: u32,
+    /// The rule by which it divides keys.
+    #[serde(default)]
+    pub mapping: Mapping,
     /// The count that [`Admin::resume_shards`](crate::Admin::resume_shards) sets. `None`: the set is not paused.
     pub resumes_with: Option<u32>,
     /// True while instances with the former count are ending.

@@ -68,6 +68,8 @@ pub enum Feature {
     DetachedAttempts,
     /// The node reads messages of topics that carry their publisher's trace.
     TopicTraces,
+    /// The node knows sets of shards with another mapping of keys.
+    ShardMappings,
 }
 
 impl Feature {
@@ -103,6 +105,7 @@ impl Feature {
         Self::CopyParts,
         Self::DetachedAttempts,
         Self::TopicTraces,
+        Self::ShardMappings,
     ];
 }
 

@@ -7,6 +7,7 @@
 //! An instance reads the count from the record when it starts. The count changes only while no shard has a node, so instances
 //! with different counts never run together.
 
+mod guard;
 mod mapping;
 mod orders;
 mod spread;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::guard::{add_guard, is_guard};
 pub use self::mapping::{Layout, Mapping, Target, index_of_hash};
 pub use self::orders::{Order, Step, next_steps, validate_order, validate_request};
 pub(super) use self::spread::spread;
@@ -57,10 +59,21 @@ pub struct Record {
     pub mapping: Mapping,
 }
 
+/// The stored form of a set with another mapping than [`Mapping::Ranges`]. Older nodes [must fail](guard) to decode it.
+#[derive(Serialize, Deserialize)]
+struct Mapped {
+    mapping: Mapping,
+    set: Record,
+}
+
 impl Record {
     /// Reads an entry of the metadata, if it is such a record.
     pub fn decode(key: &Name, value: &[u8]) -> Option<Self> {
-        let record: Self = is_key(key).then(|| encoding::decode(value).ok())??;
+        if !is_key(key) {
+            return None;
+        }
+        let mapped = |_| encoding::decode(value).map(|Mapped { mapping, set }| Self { mapping, ..set });
+        let record: Self = encoding::decode(value).or_else(mapped).ok()?;
         (record.wanted.max(record.count) <= COUNT_MAX && key_of(&record.name) == *key).then_some(record)
     }
 
@@ -114,7 +127,12 @@ impl Record {
     }
 
     fn encode(&self) -> Bytes {
-        encoding::encode(self).expect("plain data").into()
+        let encoded = if self.mapping == Mapping::Ranges {
+            encoding::encode(self)
+        } else {
+            encoding::encode(&Mapped { mapping: self.mapping, set: self.clone() })
+        };
+        encoded.expect("plain data").into()
     }
 }
 
@@ -161,9 +179,10 @@ pub fn index_in_key(key: &Name) -> Option<u32> {
     parse(&Name::new(name).ok()?).map(|(_, index)| index)
 }
 
-/// Returns a member that doesn't know sets, and could lead a directory.
-pub fn older_member(snapshot: &Snapshot) -> Option<&NodeName> {
-    let older = snapshot.servers().find(|it| it.status.may_serve() && !it.info.has(Feature::Shards))?;
+/// Returns a member that doesn't know sets with this mapping, and could lead a directory.
+pub fn older_member(snapshot: &Snapshot, mapping: Mapping) -> Option<&NodeName> {
+    let feature = if mapping == Mapping::Ranges { Feature::Shards } else { Feature::ShardMappings };
+    let older = snapshot.servers().find(|it| it.status.may_serve() && !it.info.has(feature))?;
     Some(older.name())
 }
 

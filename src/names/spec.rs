@@ -10,6 +10,7 @@ use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
 use tumen_core::names::needs::{Needs, stored_placing};
 use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::restart_limit::{RestartLimit, stored_window};
+use tumen_core::names::shards::Mapping;
 use tumen_core::names::tree::Rules;
 use tumen_core::supervision::Restart;
 
@@ -41,6 +42,7 @@ pub struct ChildSpec {
     value: Bytes,
     rules: Rules,
     keeps_state: bool,
+    mapping: Mapping,
 }
 
 impl Default for ChildSpec {
@@ -66,6 +68,7 @@ impl ChildSpec {
             value: Bytes::new(),
             rules: Rules { escalates: false, all_for_one: false },
             keeps_state: false,
+            mapping: Mapping::Ranges,
         }
     }
 
@@ -191,6 +194,22 @@ impl ChildSpec {
         self
     }
 
+    /// Chooses how a new [set of shards](crate::Builder::shards_with) divides its keys. An existing set keeps its mapping, and
+    /// health reports the difference. A set with another mapping than the default runs only while all members have 0.1.9.
+    ///
+    /// ```
+    /// let spec = tumen::ChildSpec::new().mapping(tumen::shards::Mapping::Consistent);
+    /// ```
+    pub const fn mapping(mut self, mapping: Mapping) -> Self {
+        self.mapping = mapping;
+        self
+    }
+
+    /// Removes the setting that the record of a set stores.
+    pub(crate) fn take_mapping(&mut self) -> Mapping {
+        std::mem::take(&mut self.mapping)
+    }
+
     /// Replaces the labels and the zone.
     pub(crate) fn with_needs(self, needs: Needs) -> Self {
         Self { needs, ..self }
@@ -211,7 +230,12 @@ impl ChildSpec {
 
     /// Returns the runtime's specification with a kind and its arguments, and the public value.
     pub(crate) fn of(self, kind: Kind, args: Bytes) -> Result<(Spec, Bytes)> {
-        let Self { restart, restarts_max, window, placing, needs, value, rules, keeps_state } = self;
+        let Self { restart, restarts_max, window, placing, needs, value, rules, keeps_state, mapping } = self;
+        if mapping != Mapping::Ranges {
+            return Err(Error::invalid(
+                "only a set of shards has a mapping; nothing changed; see `Builder::shards_with`",
+            ));
+        }
         if rules != Rules::default() {
             return Err(Error::refused(
                 "`escalate` and `all_for_one` need an owner; nothing changed; start the child with `cx.start_child_with`",

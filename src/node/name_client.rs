@@ -16,7 +16,7 @@ use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::trace::{self, Step};
 use tumen_core::call_chain::{CHAINED, child_label};
-use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Spec};
+use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Spec, shards};
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
 use tumen_core::supervision::{Case, Role, Trouble};
 use tumen_core::{Kind, NodeBoot};
@@ -70,6 +70,10 @@ impl ChildInfo {
     /// Converts the claim of a name, if a child holds it.
     pub(crate) fn of(names: &Names, name: Name, claim: Claim) -> Option<Self> {
         let Owner::Child(child) = claim.owner else { return None };
+        if shards::is_guard(&child.spec) {
+            return None;
+        }
+
         let stage = child.status;
         let spec = child.spec;
         let restarts = child.restarts;

@@ -29,12 +29,14 @@ impl Primary {
             return Err(CallError::NotReady);
         }
 
-        let awaits_upgrade = shards::older_member(&snapshot).is_some();
+        let mapping = Record::read(&self.directory, set).map(|record| record.mapping).unwrap_or_default();
+        let awaits_upgrade = shards::older_member(&snapshot, mapping).is_some();
         match shards::validate_order(&self.directory, set, order, awaits_upgrade) {
             Ok(changes) => self.commit_all(&changes, false)?,
             Err(refused) => return Ok(Err(refused)),
         }
         if let Some(record) = Record::read(&self.directory, set) {
+            self.commit_all(&shards::add_guard(&self.directory, &record, from), false)?;
             for step in shards::next_steps(&self.directory, &record) {
                 self.take_step(step, &record, from)?;
             }
@@ -63,6 +65,11 @@ impl Primary {
             Some((set, _)) if Record::read(&self.directory, &set).is_some() => {
                 Err(refusal::invalid(format!(
                     "{name} is a shard of the set {set}; nothing changed; resize the set instead, to 0 for a pause"
+                )))
+            }
+            None if self.directory.get(name).is_some() && Record::read(&self.directory, name).is_some() => {
+                Err(refusal::invalid(format!(
+                    "{name} is a set of shards; nothing changed; pause or remove the set"
                 )))
             }
             _ => Ok(()),

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use tumen_core::UnixMillis;
 use tumen_core::ids::NodeBoot;
-use tumen_core::names::{ActorAddress, Child, Claim, FencingToken, Name, Owner};
+use tumen_core::names::{ActorAddress, Child, Claim, FencingToken, Name, Owner, shards};
 
 use crate::names::queue::NameQueue;
 
@@ -166,7 +166,12 @@ impl NameEntry {
 
     /// The name of an actor ends with its node. The name of a child stays until the child has ended for good.
     pub(super) fn is_visible(&self) -> bool {
-        matches!(self.owner, EntryOwner::Child { .. }) || self.serves()
+        if self.child().is_some() { !self.is_guard() } else { self.serves() }
+    }
+
+    /// Returns whether it only reserves the name of a set of shards.
+    pub(super) fn is_guard(&self) -> bool {
+        self.child().is_some_and(|child| shards::is_guard(&child.spec))
     }
 
     /// The claim as the directory has it.

@@ -15,7 +15,7 @@ impl NameTable {
     /// Returns the queue of a name, and its holder if it has one. `None`: the name is not registered.
     pub(in crate::names) fn send_target(&self, name: &Name) -> Option<(Arc<NameQueue>, Option<Instance>)> {
         self.read(directory_of(name), |shard| {
-            let entry = shard.entries.get(name)?;
+            let entry = shard.entries.get(name).filter(|entry| !entry.is_guard())?;
             Some((Arc::clone(entry.queue(name)), self.instance_of(entry)))
         })?
     }

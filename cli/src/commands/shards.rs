@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use tumen::http::shapes::{ShardSets, ShardsPurged};
-use tumen::shards::{ShardSet, ShardStatus};
+use tumen::shards::{Mapping, ShardSet, ShardStatus};
 
 use super::client::{CliError, Client, CommonArgs, encoded};
 use super::confirmation;
@@ -161,7 +161,10 @@ fn sets_text(sets: &[ShardSet]) -> String {
 
     let mut lines =
         vec![table(["SET", "KIND", "COUNT", "DECLARED", "STATE", "NODES"], sets.iter().map(set_row))];
-    for ShardSet { name, count, resumes_with, waits_for, removed_with_state, .. } in sets {
+    for ShardSet { name, count, resumes_with, waits_for, removed_with_state, mapping, .. } in sets {
+        if *mapping != Mapping::default() {
+            lines.push(format!("{name} has the mapping `{mapping}`"));
+        }
         if let Some(reason) = waits_for {
             lines.push(format!("{name} waits: {reason}"));
         }

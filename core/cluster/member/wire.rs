@@ -210,6 +210,7 @@ impl Feature {
             Self::IndexSamples => "index-samples",
             Self::CastRuns => "cast-runs",
             Self::Shards => "shards",
+            Self::ShardMappings => "shard-mappings",
             Self::KeptState => "kept-state",
             Self::CopyParts => "copy-parts",
             Self::DetachedAttempts => "detached-attempts",

@@ -117,6 +117,9 @@ impl StartCommands {
         name: &Name,
         spec: &Spec,
     ) -> bool {
+        if shards::is_guard(spec) {
+            return true;
+        }
         let Some((set, index)) = shards::set_of(name) else { return false };
         let Some(record) = Record::read(directory, &set) else { return false };
         let has_failed = self.has_failed(name);

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    COUNT_MAX, Mapping, Record, index_in_key, is_key, key_of, name_of, set_of, shards_in, state_prefixes,
+    COUNT_MAX, Mapping, Record, guard, index_in_key, is_key, key_of, name_of, set_of, shards_in,
+    state_prefixes,
 };
 use crate::ids::Kind;
 use crate::names::directory::{Change, Refused};
@@ -43,6 +44,15 @@ pub enum Order {
     Purge,
     /// Deletes a set that has no shards, with all its records.
     Remove,
+    /// As a [`Self::Declare`] that is not agreed, with a mapping. Needs `Feature::ShardMappings`.
+    Create {
+        /// Specification of each shard.
+        spec: Arc<Spec>,
+        /// Number of shards.
+        count: u32,
+        /// The rule for keys.
+        mapping: Mapping,
+    },
 }
 
 /// One step towards the shards that a record describes.
@@ -68,7 +78,10 @@ pub fn validate_order(
 ) -> Result<Vec<Change>, Refused> {
     let mut record = match (Record::read(directory, set), order) {
         (Some(record), _) => record,
-        (None, Order::Declare { spec, count, .. }) => new_record(directory, set, spec, *count)?,
+        (None, Order::Declare { spec, count, .. }) => {
+            new_record(directory, set, spec, *count, Mapping::Ranges)?
+        }
+        (None, Order::Create { spec, count, mapping }) => new_record(directory, set, spec, *count, *mapping)?,
         (None, _) => return Err(Refused::NotFound(set.clone())),
     };
     record.awaits_upgrade = awaits_upgrade;
@@ -96,9 +109,10 @@ pub fn validate_order(
         Order::Remove if record.wanted == 0 && record.count == 0 => {
             let mut changes = purge(directory, &record);
             changes.push(directory.validate_remove_meta(&key_of(set))?);
+            changes.extend(guard::removal(directory, set));
             return Ok(changes);
         }
-        Order::Advance | Order::Declare { .. } | Order::Remove => {}
+        Order::Advance | Order::Declare { .. } | Order::Create { .. } | Order::Remove => {}
     }
     put(directory, &record)
 }
@@ -122,7 +136,9 @@ pub fn validate_request(directory: &Directory, request: &Request) -> Option<Resu
             Record::read(directory, set.as_ref().unwrap_or(name))?;
 
             // After a loss the nodes bring back what they knew. The record decides which shards there are.
-            if set.is_some() && matches!(request, Request::KeepRunning { .. }) {
+            if let Request::KeepRunning { spec, .. } = request
+                && (set.is_some() || guard::is_guard(spec))
+            {
                 return Some(Ok(Vec::new()));
             }
             let number = directory.last_number();
@@ -186,8 +202,18 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
 }
 
 /// A set begins with the count 0, so any instances from another cluster end first.
-fn new_record(directory: &Directory, set: &Name, spec: &Arc<Spec>, count: u32) -> Result<Record, Refused> {
-    if let Some(claim) = directory.get(set) {
+fn new_record(
+    directory: &Directory,
+    set: &Name,
+    spec: &Arc<Spec>,
+    count: u32,
+    mapping: Mapping,
+) -> Result<Record, Refused> {
+    // After a loss the guard may return before the record.
+    let is_own_guard = mapping != Mapping::Ranges && guard::removal(directory, set).is_some();
+    if let Some(claim) = directory.get(set)
+        && !is_own_guard
+    {
         let holder = claim.holder().cloned();
         return Err(Refused::AlreadyRegistered { name: set.clone(), holder, number: claim.number });
     }
@@ -201,18 +227,21 @@ fn new_record(directory: &Directory, set: &Name, spec: &Arc<Spec>, count: u32) -
         count: 0,
         awaits_upgrade: false,
         paused_from: None,
-        mapping: Mapping::Ranges,
+        mapping,
     })
 }
 
 /// A restore is a resize to the count of the backup. The builders decide the arguments of an existing set.
 fn validate_restore(directory: &Directory, key: &Name, value: &[u8]) -> Result<Vec<Change>, Refused> {
-    let Record { name, spec, declared, wanted, paused_from, .. } =
+    let Record { name, spec, declared, wanted, paused_from, mapping, .. } =
         Record::decode(key, value).ok_or_else(|| Refused::NotFound(key.clone()))?;
     let present = match Record::read(directory, &name) {
         Some(present) => present,
-        None => new_record(directory, &name, &spec, declared)?,
+        None => new_record(directory, &name, &spec, declared, mapping)?,
     };
+    if present.mapping != mapping {
+        return Err(Refused::AlreadyRegistered { name, holder: None, number: directory.last_number() });
+    }
     put(directory, &Record { declared, wanted, paused_from, ..present })
 }
 

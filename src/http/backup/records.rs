@@ -100,7 +100,9 @@ impl ChildRecord {
     /// follows from the record of its set, which is metadata.
     pub(super) fn of(name: &Name, claim: &Claim, in_tree: Option<Record>) -> Option<Self> {
         let Owner::Child(child) = &claim.owner else { return None };
-        if matches!(child.status, ChildStatus::Stopping { moves: false, .. }) || shards::parse(name).is_some()
+        if matches!(child.status, ChildStatus::Stopping { moves: false, .. })
+            || shards::parse(name).is_some()
+            || shards::is_guard(&child.spec)
         {
             return None;
         }

@@ -85,6 +85,10 @@ pub(super) async fn restore(
             records.retain(|record| selection.has_name(&record.key.0));
             // A node of an older version takes internal records for the users' metadata.
             records.retain(|record| !is_internal(&record.key.0));
+            records
+                .iter()
+                .try_for_each(|record| check_mapping(node, record))
+                .map_err(|why| without_records(why.into()))?;
             write_each(records, |record| restore_meta(node, record, existing)).await
         }
         Subject::Children => {
@@ -235,6 +239,21 @@ async fn restore_meta(
         node.names().put_meta(&key, value, node.config().call_deadline).await?;
     }
     Ok((text_of(key.as_bytes()), present, written))
+}
+
+/// Refuses a set whose saved states would reach shards that own other keys.
+fn check_mapping(node: &Node, record: &ValueRecord) -> Result<()> {
+    let restored =
+        Name::new(&record.key.0).ok().and_then(|key| shards::Record::decode(&key, &record.value.0));
+    let Some(shards::Record { name, mapping, .. }) = restored else { return Ok(()) };
+
+    match node.shard_client().sets.mapping_of(&name) {
+        Some(present) if present != mapping => Err(Error::invalid(format!(
+            "the set of shards {name} has the mapping `{mapping}` in the backup and `{present}` here, so its saved state would \
+             belong to other keys; restore into a cluster that declares the set with the backup's mapping"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Only the count of a set is data. One that no command has changed gives way.

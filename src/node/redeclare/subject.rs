@@ -92,7 +92,9 @@ impl Subject {
 
     /// Returns false during a restore, and beside a member that is too old.
     pub(super) fn may_change(&self, node: &Node) -> bool {
-        let is_halted = self.is_set && node.snapshot().is_none_or(|it| shards::older_member(&it).is_some());
+        let mapping = || node.shard_client().sets.mapping_of(&self.name).unwrap_or_default();
+        let is_halted =
+            self.is_set && node.snapshot().is_none_or(|it| shards::older_member(&it, mapping()).is_some());
         !is_halted
             && node.names().is_upgraded()
             && !node.runtime().lease_guard().restore_pause().blocks_timers()

@@ -198,9 +198,7 @@ impl Admin<'_> {
         if sets.get(set).is_none()
             && let Some(declared) = sets.declaration(set)
         {
-            let order =
-                Order::Declare { spec: Arc::clone(&declared.spec), count: declared.count, is_agreed: false };
-            sets.send(set, order).await?;
+            sets.send(set, declared.creation()).await?;
         }
         sets.get(set).ok_or_else(|| sets.not_found(set))
     }

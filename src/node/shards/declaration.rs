@@ -8,7 +8,7 @@ use tumen_actors::names::child::{ChildFactory, ChildStartInfo, FactoryError};
 use tumen_core::Kind;
 use tumen_core::names::arguments::Arguments;
 use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::shards::{self, COUNT_MAX};
+use tumen_core::names::shards::{self, COUNT_MAX, Mapping, Order};
 use tumen_core::names::{Name, Spec};
 use tumen_core::supervision::Restart;
 
@@ -24,12 +24,18 @@ const ARGS_LEN_MAX: usize = 15 << 10;
 pub(crate) struct DeclaredSet {
     pub(crate) name: Name,
     pub(crate) count: u32,
+    pub(crate) mapping: Mapping,
     pub(crate) spec: Arc<Spec>,
 }
 
 impl DeclaredSet {
     /// Checks a line of the builder. `child` is the specification with the public value.
-    pub(crate) fn new(name: &str, count: u32, child: Result<(Spec, Bytes)>) -> Result<Self> {
+    pub(crate) fn new(
+        name: &str,
+        count: u32,
+        mapping: Mapping,
+        child: Result<(Spec, Bytes)>,
+    ) -> Result<Self> {
         let refusal = |why: String| Error::Registration(format!("the set of shards {name:?} {why}"));
         let (mut spec, value) = child?;
         Kind::new(name).map_err(|why| refusal(format!("has an invalid name: {why}")))?;
@@ -53,7 +59,16 @@ impl DeclaredSet {
         if len > ARGS_LEN_MAX {
             return Err(refusal(format!("has {len} bytes of arguments, and the limit is {ARGS_LEN_MAX}")));
         }
-        Ok(Self { name: Name::new(name)?, count, spec: Arc::new(spec) })
+        Ok(Self { name: Name::new(name)?, count, mapping, spec: Arc::new(spec) })
+    }
+
+    /// Returns the order that creates the set, and leaves an existing one as it is.
+    pub(super) fn creation(&self) -> Order {
+        let spec = Arc::clone(&self.spec);
+        if self.mapping == Mapping::Ranges {
+            return Order::Declare { spec, count: self.count, is_agreed: false };
+        }
+        Order::Create { spec, count: self.count, mapping: self.mapping }
     }
 }
 

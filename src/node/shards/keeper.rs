@@ -102,13 +102,16 @@ impl<'a> Keeper<'a> {
             (Some(declared), Some(why), _) => self.report(&declared.spec, Trouble::FailsToStart, why),
             (Some(declared), None, None) => {
                 self.reported = None;
-                let order = Order::Declare {
-                    spec: Arc::clone(&declared.spec),
-                    count: declared.count,
-                    is_agreed: false,
-                };
-                sets.send(&self.name, order).await?;
+                sets.send(&self.name, declared.creation()).await?;
                 return Ok(Progress::Due);
+            }
+            (Some(declared), None, Some(known)) if declared.mapping != known.record.mapping => {
+                let detail = format!(
+                    "the set keeps its mapping `{}`, because with `{}` its saved state would belong to other keys; declare \
+                     the former mapping, or give the set a new name",
+                    known.record.mapping, declared.mapping
+                );
+                self.report(&declared.spec, Trouble::FailsToStart, detail);
             }
             (None, _, Some(known)) if leads => self.report_if_undeclared(&known).await,
             _ => self.reported = None,

@@ -8,7 +8,7 @@ use tumen_actors::names::NameTable;
 use tumen_actors::node::Runtime;
 use tumen_core::SortedMap;
 use tumen_core::names::request::Request;
-use tumen_core::names::shards::{self, Order, Record};
+use tumen_core::names::shards::{self, Mapping, Order, Record};
 use tumen_core::names::{ChildStatus, Claim, Meta, Name, directory_of, given_up};
 use tumen_core::sorting::SharedSort;
 
@@ -104,6 +104,11 @@ impl Sets {
         stored.or_else(|| Some(self.declaration(&set)?.count)).ok_or_else(|| self.not_found(&set))
     }
 
+    /// Returns the mapping that a set has, or that this node would create it with.
+    pub(crate) fn mapping_of(&self, set: &Name) -> Option<Mapping> {
+        self.get(set).map(|known| known.record.mapping).or_else(|| Some(self.declaration(set)?.mapping))
+    }
+
     pub(super) fn not_found(&self, set: &Name) -> Error {
         knowledge::check_name(&self.runtime, set).err().unwrap_or_else(|| {
             Error::NotFound(format!("there is no set of shards {set}; declare it with `Builder::shards`"))
@@ -113,10 +118,19 @@ impl Sets {
     /// Returns why no shard of a set can run.
     pub(super) fn obstacle(&self, set: &Name) -> Option<String> {
         let snapshot = self.runtime.snapshots().newest()?;
-        if let Some(older) = shards::older_member(&snapshot) {
-            return Some(format!("sets of shards need tumen 0.1.8 on all nodes; upgrade {older} first"));
+        let mapping = self.mapping_of(set).unwrap_or_default();
+        if let Some(older) = shards::older_member(&snapshot, mapping) {
+            return Some(if mapping == Mapping::Ranges {
+                format!("sets of shards need tumen 0.1.8 on all nodes; upgrade {older} first")
+            } else {
+                format!("the mapping `{mapping}` needs tumen 0.1.9 on all nodes; upgrade {older} first")
+            });
         }
-        let is_taken = self.table().claim(set).is_some() && self.get(set).is_none();
+
+        let claim = self.table().claim(set)?;
+        let is_own_guard =
+            mapping != Mapping::Ranges && claim.child().is_some_and(|it| shards::is_guard(&it.spec));
+        let is_taken = !is_own_guard && self.get(set).is_none();
         is_taken
             .then(|| format!("the name {set} is taken by a child or an actor; stop that, or rename the set"))
     }
@@ -153,6 +167,7 @@ impl Sets {
             kind: spec.kind.to_string(),
             count,
             declared,
+            mapping: self.mapping_of(set).unwrap_or_default(),
             resumes_with: known.as_ref().and_then(|known| known.record.resumes_with()),
             is_resizing: known.as_ref().is_some_and(|known| known.record.is_resizing()),
             waits_for: self.obstacle(set),
