@@ -39,6 +39,7 @@ pub mod node_supervisor;
 pub mod partitions;
 pub mod replication;
 pub mod restore_pause;
+pub mod streams;
 pub mod subscription;
 pub mod supervision;
 pub mod tasks;

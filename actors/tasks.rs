@@ -13,6 +13,7 @@
 mod group;
 mod inbox;
 mod linked_actor;
+mod linked_streams;
 mod members;
 mod spawn_error;
 mod spawner;
@@ -34,6 +35,7 @@ use self::inbox::Inbox;
 pub(crate) use self::inbox::TaskMessage;
 pub use self::linked_actor::LinkedActor;
 pub(crate) use self::linked_actor::send_marker;
+pub(crate) use self::linked_streams::LinkedStream;
 use self::members::Member;
 pub use self::spawn_error::SpawnError;
 pub use self::spawner::Spawner;
@@ -65,6 +67,8 @@ struct State {
     alive: usize,
     last_id: u64,
     inbox: Inbox,
+    /// Some of them may have ended.
+    streams: Vec<Arc<dyn LinkedStream>>,
     exit: Option<Result<(), Interrupted>>,
     /// True once no task begins and no message is accepted.
     is_closed: bool,
@@ -175,6 +179,7 @@ impl Tasks {
     fn begin_stop(&self) {
         let mut state = self.0.state.lock();
         state.stop = state.stop.max(Stop::Begun);
+        state.cut_streams();
     }
 
     /// Aborts the tasks and drops their messages. Linked actors stay for the owner's stop hooks.
@@ -246,6 +251,7 @@ impl fmt::Debug for Tasks {
 impl State {
     fn close(&mut self) {
         self.is_closed = true;
+        self.cut_streams();
         self.members.retain(|_, member| member.is_actor());
     }
 

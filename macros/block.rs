@@ -17,6 +17,7 @@ mod handler;
 pub(crate) mod hook;
 pub(crate) mod method;
 pub(crate) mod question_marks;
+mod stream;
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, format_ident, quote};

@@ -2,6 +2,7 @@
 
 pub use bytes::Bytes;
 pub use serde;
+pub use tumen_actors::streams::Ticket as StreamTicket;
 pub use tumen_core::entities::index::PartType;
 pub use tumen_core::entities::index::requests::RowRange;
 pub use tumen_core::entities::mail::effect::EffectPolicy;
@@ -24,6 +25,7 @@ pub use crate::methods::message::{
 };
 pub use crate::names::arguments::{ArgsReader, ArgsWriter};
 pub use crate::names::child_client::ChildCalls;
+pub use crate::streams::opening::{OnlyStreams, ReadsStreams, open_stream, read_stream};
 pub use crate::worker::worker_ref::WorkerReplica;
 
 /// A macro can cause a warning only by using a deprecated item.

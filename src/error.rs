@@ -211,6 +211,12 @@ pub enum Error {
     /// A lookup has an invalid value, limit or cursor. Nothing was sent.
     #[error("{0}")]
     BadLookup(String),
+    /// A [streamed reply](crate::streams) ended before its sender had finished it. The text gives the reason.
+    #[error("the stream is incomplete, because {0}; open it again")]
+    StreamCut(String),
+    /// A [streamed reply](crate::streams) accepts no more items. A linked task that returns this error has not failed.
+    #[error("the stream is closed: its reader has left, or it was cut")]
+    StreamClosed,
 }
 
 impl From<LeaderRequestError> for Error {
@@ -325,6 +331,7 @@ impl Error {
             {
                 None
             }
+            Self::StreamCut(_) | Self::StreamClosed => None,
             Self::NoAnswer | Self::NotRecovered(NotRecovered::Failed(_)) => None,
             Self::NotRecovered(NotRecovered::Slow) | Self::ChildWaits(_) => Some(true),
             Self::Name(NameFailure::StartTimeout | NameFailure::NotVisible)
@@ -408,6 +415,8 @@ impl Error {
             Self::Name(NameFailure::StartFailed(_)) => "start_failed",
             Self::Name(NameFailure::Ignored) | Self::Ignore => "ignored",
             Self::ReplyLater => "reply_later",
+            Self::StreamCut(_) => "stream_cut",
+            Self::StreamClosed => "stream_closed",
             Self::Name(NameFailure::QueueFull(_)) => "queue_full",
             Self::Name(NameFailure::Overtaken(_)) => "overtaken",
             Self::Name(NameFailure::StartTimeout) | Self::ChildWaits(_) => "start_timeout",

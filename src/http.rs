@@ -73,6 +73,7 @@ mod spelling;
 mod state;
 mod storage;
 mod stored_entities;
+mod streams;
 #[cfg(test)]
 pub(crate) mod testing;
 mod transfers;

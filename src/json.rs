@@ -89,6 +89,8 @@ pub(crate) struct JsonRoute {
     pub(crate) is_idempotent: bool,
     /// True if the message changes nothing.
     pub(crate) is_query: bool,
+    /// True if the reply is a stream. Its JSON and its schema are then those of an item.
+    pub(crate) is_stream: bool,
     read_message: fn(&[u8], &Schema, Encoding) -> Result<Bytes, JsonError>,
     /// Reads the content of an encoded message, for a call with an idempotency key.
     pub(crate) read_content: fn(Receiver, &[u8], Encoding) -> Result<Box<KeyedContent>>,
@@ -116,12 +118,20 @@ impl JsonRoute {
             message_name: M::name(),
             is_idempotent: M::IDEMPOTENT,
             is_query: receiver == Receiver::EntityQuery,
+            is_stream: false,
             read_message: convert::<M>,
             read_content: read_content::<M>,
             write_reply: write_reply::<M::Reply>,
             schemas: LazyLock::new(|| [schema::of::<M>(), schema::of::<M::Reply>()]),
             docs: RouteDocs::default(),
         }
+    }
+
+    /// Makes the reply a stream of `T`.
+    pub(crate) fn stream<M: Message, T: Serialize + DeserializeOwned>(&mut self) {
+        self.is_stream = true;
+        self.write_reply = write_reply::<T>;
+        self.schemas = LazyLock::new(|| [schema::of::<M>(), schema::of::<T>()]);
     }
 
     /// Converts the JSON of a message into an encoding.

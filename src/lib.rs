@@ -106,6 +106,7 @@ mod reports;
 pub mod shards;
 pub mod state;
 mod stored_state;
+pub mod streams;
 pub mod supervision;
 pub mod tasks;
 pub mod telemetry;

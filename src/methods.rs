@@ -27,7 +27,7 @@ pub trait ActorMethods: 'static {
     fn methods_via<V>(via: V) -> Self::MethodsVia<V>;
 }
 
-/// Defines the method `describe` for the handlers of `$actor`, which have the field `routes`.
+/// Defines the methods `describe` and `describe_stream` for the handlers of `$actor`, which have the field `routes`.
 macro_rules! describe_route {
     ($actor:ident) => {
         /// Gives the last route the doc comments of its method and parameters. Only for the macro.
@@ -44,6 +44,20 @@ macro_rules! describe_route {
             if let Some(route) = self.routes.last_mut() {
                 let error = <$actor::Error as $crate::methods::errors::MethodError>::SCHEMA;
                 route.docs = $crate::json::RouteDocs { text, parameters, error };
+            }
+            self
+        }
+
+        /// Lets the last route answer with a stream of `T`. Only for the macro.
+        #[doc(hidden)]
+        #[must_use]
+        pub fn describe_stream<M, T>(mut self) -> Self
+        where
+            M: $crate::message::Message,
+            T: ::serde::Serialize + ::serde::de::DeserializeOwned,
+        {
+            if let Some(route) = self.routes.last_mut() {
+                route.stream::<M, T>();
             }
             self
         }

@@ -6,7 +6,19 @@
 mod methods;
 mod myself;
 
+use tumen_actors::supervision::Failure;
+
+use crate::error::{Error, Result};
+
 pub use myself::{Answers, AsChild, AsEntity, AsWorker, Handles, Myself};
+
+/// Converts the result of a task. A reader that leaves its stream must not restart the actor.
+pub(crate) fn outcome(result: Result<()>) -> Result<(), Failure> {
+    match result {
+        Ok(()) | Err(Error::StreamClosed) => Ok(()),
+        Err(why) => Err(Failure::of(why)),
+    }
+}
 
 /// Defines the task methods of a context whose `Spawner` is in this field. The method `$check` may refuse a task.
 macro_rules! task_methods {
@@ -17,6 +29,7 @@ macro_rules! task_methods {
         ///   that fails starts and cancels nothing, unless it has committed a change.
         /// - It is not polled while the node has no lease.
         /// - Its panic or error is a failure of the actor, and aborts the actor's other tasks.
+        ///   [`Error::StreamClosed`](crate::Error::StreamClosed) only ends the task.
         /// - Before a move or a stop, [`Self::stopping`] completes. The task then has half of the kind's stop time, 4 s by
         ///   default, in which it can still call the actor. After that it is aborted.
         /// - It is not stored: the next instance starts its own tasks. An entity stays active while it has a task.
@@ -43,7 +56,7 @@ macro_rules! task_methods {
         /// The name is empty or longer than 255 bytes, or the actor has 1,024 tasks. The task was not started.
         pub fn spawn(&mut self, name: &str, task: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
             $(self.$check("a task")?;)?
-            let task = Box::pin(async move { task.await.map_err(tumen_actors::supervision::Failure::of) });
+            let task = Box::pin(async move { $crate::tasks::outcome(task.await) });
             let spawned = self.$($spawner).+.spawn(name, task);
             spawned.map_err(|why| $crate::Error::refused(format!("the task {name:.255} was not started: {why}")))
         }

@@ -38,7 +38,7 @@ impl TaskGroup {
         }
     }
 
-    /// See [`Tasks::finish`]. An owner without tasks notices nothing. Later tasks begin with their signal raised, and a
+    /// See [`Tasks::finish`]. An owner without tasks only loses its streams. Later tasks begin with their signal raised, and a
     /// further call waits for them.
     pub(crate) async fn finish(&self) {
         let spent = self.stopping_since.get_or_init(Instant::now).elapsed();

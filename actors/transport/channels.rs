@@ -74,10 +74,12 @@ pub enum Service {
     Load = 12,
     /// Requests and transfers of relayed sessions.
     Relay = 13,
+    /// Items and credits of streamed replies.
+    Streams = 14,
 }
 
 /// One more than the largest number of a service.
-pub(crate) const SERVICES: usize = 14;
+pub(crate) const SERVICES: usize = 15;
 
 impl Service {
     pub(crate) const fn from_wire(byte: u8) -> Option<Self> {
@@ -95,6 +97,7 @@ impl Service {
             11 => Self::Exchange,
             12 => Self::Load,
             13 => Self::Relay,
+            14 => Self::Streams,
             _ => return None,
         })
     }

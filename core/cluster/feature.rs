@@ -70,11 +70,13 @@ pub enum Feature {
     TopicTraces,
     /// The node knows sets of shards with another mapping of keys.
     ShardMappings,
+    /// The node sends and reads streamed replies.
+    Streams,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 32] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -106,6 +108,7 @@ impl Feature {
         Self::DetachedAttempts,
         Self::TopicTraces,
         Self::ShardMappings,
+        Self::Streams,
     ];
 }
 

@@ -34,6 +34,7 @@ impl Method {
             checks.extend(require(&self.cfg, &parameter.ty, advice));
         }
 
+        checks.extend(self.stream_item.as_ref().map(|item| require(&self.cfg, item, "Data")));
         if let ReturnType::Type(_, ty) = &self.signature.output {
             let returns = function::returns(target, &self.signature);
             let reply = quote_spanned!(at(ty.span())=> #returns::Reply);

@@ -27,14 +27,16 @@ pub(super) fn expand(target: &Target, methods: &[Method], ways: &[Way]) -> Token
 
     let reference = format_ident!("{}", target.actor.reference_name());
     let wrapper = (target.actor == Actor::Child).then(|| quote!(::tumen::__private::ChildCalls));
+    // A stream needs a reader on a node, so it is no cast, no timer and no message of a task.
+    let plain = || all.iter().filter(|typed| typed.method.stream_item.is_none());
     let direct = [
-        direct(target, &all, &quote!(::tumen::#reference<#ty>), wrapper),
-        direct(target, &all, &quote!(::tumen::Myself<#ty>), None),
+        direct(target, all.iter(), &quote!(::tumen::#reference<#ty>), wrapper),
+        direct(target, plain(), &quote!(::tumen::Myself<#ty>), None),
     ];
     let messages = all
         .iter()
         .map(|typed| typed.method(&quote!(&self), &typed.method.message_type(target), &typed.message));
-    let delivered = all.iter().filter(|typed| !typed.is_entity_query).map(|typed| {
+    let delivered = plain().filter(|typed| !typed.is_entity_query).map(|typed| {
         let message = &typed.message;
         let message_type = typed.method.message_type(target);
         let deliver = quote!(::tumen::__private::Deliver<#message_type>);
@@ -90,9 +92,9 @@ pub(super) fn expand(target: &Target, methods: &[Method], ways: &[Way]) -> Token
 }
 
 /// Returns the calls of one type of reference. They go through `wrapper`, if there is one.
-fn direct(
+fn direct<'a>(
     target: &Target,
-    all: &[Typed<'_>],
+    all: impl Iterator<Item = &'a Typed<'a>>,
     reference: &TokenStream,
     wrapper: Option<TokenStream>,
 ) -> TokenStream {
@@ -101,7 +103,7 @@ fn direct(
     if let Some(wrapper) = wrapper {
         receiver = quote!(#wrapper(#receiver));
     }
-    let methods = all.iter().map(|typed| typed.call(&receiver, &quote!('_)));
+    let methods = all.map(|typed| typed.call(&receiver, &quote!('_)));
     quote!(impl dyn #calls<#reference> { #(#methods)* })
 }
 
@@ -166,6 +168,13 @@ impl<'a> Typed<'a> {
     /// Returns a method that calls through `receiver` and waits for the reply.
     pub(crate) fn call(&self, receiver: &TokenStream, lifetime: &TokenStream) -> TokenStream {
         let Self { message, reply, .. } = self;
+        if let Some(item) = &self.method.stream_item {
+            let node = quote!(::tumen::__private::ReadsStreams::reading_node(&#receiver));
+            let call = quote!(::tumen::__private::read_stream::<#item>(#node, #receiver.call(#message)));
+            let future = self.future(&quote!(::tumen::streams::ReplyStream<#item>), lifetime);
+            return self.method(&quote!(&self), &future, &self.with_error(&call));
+        }
+
         let verb = if self.is_entity_query { quote!(query) } else { quote!(call) };
         let body = self.with_error(&quote!(#receiver.#verb(#message)));
         self.method(&quote!(&self), &self.future(reply, lifetime), &body)

@@ -3,7 +3,10 @@
 use proc_macro2::{Span, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::spanned::Spanned;
-use syn::{Attribute, Error, FnArg, ImplItemFn, PatType, PathSegment, Result, ReturnType, Signature, Type};
+use syn::{
+    Attribute, Error, FnArg, GenericArgument, ImplItemFn, PatType, PathArguments, PathSegment, Result,
+    ReturnType, Signature, Type,
+};
 
 use super::Target;
 use crate::tokens::{at, take};
@@ -77,6 +80,14 @@ pub(crate) fn parameters(signature: &Signature) -> impl Iterator<Item = &PatType
 pub(crate) fn has_type(parameter: &PatType, name: &str) -> bool {
     let ty = if let Type::Reference(reference) = &*parameter.ty { &reference.elem } else { &parameter.ty };
     last_segment(ty).is_some_and(|segment| segment.ident == name)
+}
+
+/// Returns the `T` of a parameter whose type is `name<T>`.
+pub(crate) fn type_argument<'a>(parameter: &'a PatType, name: &str) -> Option<&'a Type> {
+    let segment = last_segment(&parameter.ty).filter(|segment| segment.ident == name)?;
+    let PathArguments::AngleBracketed(generics) = &segment.arguments else { return None };
+    let GenericArgument::Type(ty) = generics.args.first()? else { return None };
+    Some(ty)
 }
 
 pub(crate) fn is_context(parameter: &PatType) -> bool {

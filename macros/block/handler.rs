@@ -2,11 +2,11 @@
 
 use proc_macro2::{Span, TokenStream, TokenTree};
 use quote::{ToTokens, format_ident, quote, quote_spanned};
-use syn::{Error, GenericArgument, Ident, ImplItemFn, Pat, PatType, PathArguments, Result, Signature};
+use syn::{Error, Ident, ImplItemFn, Pat, PatType, Result, Signature};
 
 use super::actor::Actor;
 use super::method::{Method, Parameter};
-use super::{Target, function};
+use super::{Target, function, stream};
 use crate::tokens::{at, doc_text};
 
 /// Common methods of a worker's context that don't read the key of the call.
@@ -23,7 +23,9 @@ impl Method {
         let declaration = self.declaration();
         let handlers = self.handlers(target);
         let span = function::output_span(signature);
-        let reply = self.later_reply.clone().unwrap_or_else(|| quote_spanned!(span=> #returns::Reply));
+        let ticket = self.stream_item.as_ref().map(|_| quote!(::tumen::__private::StreamTicket));
+        let reply =
+            self.later_reply.clone().or(ticket).unwrap_or_else(|| quote_spanned!(span=> #returns::Reply));
         quote_spanned! {span=>
             #declaration
 
@@ -85,9 +87,13 @@ impl Method {
         let mut sent = self.parameters.iter().map(|Parameter { member, .. }| quote!(message.0.#member));
         let arguments = function::parameters(&self.signature).filter_map(|parameter| {
             let reply = is_reply(target.actor, parameter).then(|| quote!(reply));
-            function::context_argument(parameter).or(reply).or_else(|| sent.next())
+            let stream = stream::is_stream(parameter).then(|| quote!(stream));
+            function::context_argument(parameter).or(reply).or(stream).or_else(|| sent.next())
         });
         let call = function::fallible_call(target, &self.signature, &arguments.collect::<Vec<_>>());
+        if self.stream_item.is_some() {
+            return stream::handler_body(&self.signature, &call);
+        }
         if self.later_reply.is_none() {
             return call;
         }
@@ -112,7 +118,8 @@ impl Method {
         let parameters = self.parameters_type();
         let documented = self.parameters.iter().filter(|parameter| !parameter.doc.is_empty());
         let documented = documented.map(|Parameter { wire_name, doc, .. }| quote!((#wire_name, #doc)));
-        let describe = quote!(describe::<#parameters>(#text, &[#(#documented),*]));
+        let stream = self.stream_item.as_ref().map(|item| quote!(.describe_stream::<#message, #item>()));
+        let describe = quote!(describe::<#parameters>(#text, &[#(#documented),*]) #stream);
         quote!(#(#cfg)* let handlers = handlers.#plain::<#message>() #(.#http::<#message>(#routes).#describe)*;)
     }
 }
@@ -123,10 +130,7 @@ pub(super) fn is_reply(actor: Actor, parameter: &PatType) -> bool {
 }
 
 fn reply_type(parameter: &PatType) -> Option<&syn::Type> {
-    let segment = function::last_segment(&parameter.ty).filter(|segment| segment.ident == "ReplyTo")?;
-    let PathArguments::AngleBracketed(generics) = &segment.arguments else { return None };
-    let GenericArgument::Type(ty) = generics.args.first()? else { return None };
-    Some(ty)
+    function::type_argument(parameter, "ReplyTo")
 }
 
 /// Returns the type of the reply, if the method keeps it for later.

@@ -12,7 +12,7 @@ use syn::{
 use super::actor::Actor;
 use super::former_name::{self, Form};
 use super::function::{self, Options, ParameterOptions};
-use super::{Target, advice, check_name, handler, question_marks};
+use super::{Target, advice, check_name, handler, question_marks, stream};
 use crate::tokens::{at, at_most_one, copy, doc_text};
 
 pub(crate) struct Method {
@@ -30,6 +30,8 @@ pub(crate) struct Method {
     pub(super) needs_key: bool,
     /// The `T` of a parameter `ReplyTo<T>`.
     pub(super) later_reply: Option<TokenStream>,
+    /// The `T` of a parameter `StreamTo<T>`.
+    pub(crate) stream_item: Option<TokenStream>,
     pub(crate) signature: Signature,
 }
 
@@ -47,7 +49,9 @@ pub(crate) struct Parameter {
 impl Method {
     pub(crate) fn parse(target: &Target, method: &mut ImplItemFn, options: &Options) -> Result<Self> {
         let parsed = Self::parse_any(target, method, options);
-        Ok(Self { is_query: check_signature(target.actor, &method.sig)?, ..parsed? })
+        let only_reads = check_signature(target.actor, &method.sig)?;
+        let parsed = parsed?;
+        Ok(Self { is_query: only_reads && parsed.stream_item.is_none(), ..parsed })
     }
 
     /// As [`Self::parse`], for a function with any name and receiver.
@@ -60,7 +64,9 @@ impl Method {
         let sent: Vec<_> = function::parameters(signature)
             .zip(&options.parameters)
             .filter(|(parameter, _)| {
-                !function::is_context(parameter) && !handler::is_reply(target.actor, parameter)
+                !function::is_context(parameter)
+                    && !handler::is_reply(target.actor, parameter)
+                    && !stream::is_stream(parameter)
             })
             .collect();
 
@@ -86,6 +92,7 @@ impl Method {
             is_idempotent: is_idempotent(target.actor, options)?,
             needs_key: handler::needs_key(target.actor, method),
             later_reply: handler::later_reply(target, signature)?,
+            stream_item: stream::item_type(target, signature)?,
             parameters: parameters.collect::<Result<_>>()?,
             form,
             routes: options.http.iter().map(route).collect::<Result<_>>()?,

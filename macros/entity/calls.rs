@@ -14,7 +14,7 @@ pub(super) fn expand(target: &Target, all: &[Typed<'_>]) -> TokenStream {
     let via = target.item("Methods");
     let private = quote!(::tumen::__private);
     let with_options = all.iter().map(|typed| typed.call(&quote!(self.0), &quote!('a)));
-    let handlers = || all.iter().filter(|typed| !typed.method.is_query);
+    let handlers = || all.iter().filter(|typed| !typed.method.is_query && typed.method.stream_item.is_none());
     let outbox = handlers().map(|typed| {
         let message = &typed.message;
         typed.method(&quote!(self), &quote!(::tumen::Result<()>), &quote!(self.0.send(#message)))

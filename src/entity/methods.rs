@@ -12,7 +12,8 @@ use super::entity_ref::EntityRef;
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
 use crate::message::Message;
-use crate::node::ReplicaRead;
+use crate::node::{Node, ReplicaRead};
+use crate::streams::opening::ReadsStreams;
 
 /// An entity whose messages are methods. Only [`#[tumen::entity]`](macro@crate::entity) implements this trait.
 #[diagnostic::on_unimplemented(
@@ -90,6 +91,18 @@ impl<'a, E: Entity> WithOptions<'a, E> {
         E: EntityAsyncQuery<M>,
     {
         self.entity.query_with(message, self.options)
+    }
+}
+
+impl<E> ReadsStreams for &EntityRef<E> {
+    fn reading_node(&self) -> Node {
+        self.address.node.clone()
+    }
+}
+
+impl<E> ReadsStreams for WithOptions<'_, E> {
+    fn reading_node(&self) -> Node {
+        self.entity.address.node.clone()
     }
 }
 

@@ -35,6 +35,15 @@ pub(super) fn watchers_max(node: &Node) -> usize {
     Limits::of(node).connections_allowed() * 5 / 8
 }
 
+pub(super) fn too_many_watchers(app: &AppState) -> Response {
+    let message = format!(
+        "this node has reached its limit of {} watchers and streams; use another node, or retry later",
+        watchers_max(&app.node)
+    );
+    let refusal = ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message);
+    (axum::Extension(ShareUsedUp), refusal).into_response()
+}
+
 /// Adds the header with the id from which a client can watch what it has just read.
 pub(super) fn with_event_id(mut response: Response, id: Option<EventId>) -> Response {
     let value = id.and_then(|id| HeaderValue::try_from(id.to_string()).ok());
@@ -72,12 +81,7 @@ pub(super) async fn watch(
         after.map(|id| id.parse().map_err(|why| ErrorResponse::bad_request(format!("{why}")))).transpose()?;
 
     let Ok(slot) = Arc::clone(&app.watchers).try_acquire_owned() else {
-        let message = format!(
-            "this node has reached its limit of {} watchers; use another node, or retry later",
-            watchers_max(&app.node)
-        );
-        let refusal = ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message);
-        return Ok((axum::Extension(ShareUsedUp), refusal).into_response());
+        return Ok(too_many_watchers(&app));
     };
     let watched = app.node.event_requests().watch_entity(&kind, &key, after);
 

@@ -195,6 +195,8 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::Lost(_)
         | Error::Storage(_)
         | Error::KeysFull
+        | Error::StreamCut(_)
+        | Error::StreamClosed
         | Error::BacklogFull(_)
         | Error::NotRunning(_)
         | Error::Restoring

@@ -19,9 +19,10 @@ use tumen_core::partitions::request::{BODY_LEN_MAX, Reply};
 
 use super::app::AppState;
 use super::entities::query;
-use super::entity_events::with_event_id;
+use super::entity_events::{too_many_watchers, with_event_id};
 use super::error_response::ErrorResponse;
 use super::role::MayChange;
+use super::streams::StreamSlot;
 use super::{child_messages, kv};
 use crate::entity::check_understood;
 use crate::error::Error;
@@ -76,9 +77,14 @@ async fn answer_on(
         ))
     })?;
 
+    let stream = if route.is_stream { StreamSlot::take(app)? } else { None };
+    if route.is_stream && stream.is_none() {
+        return Ok(too_many_watchers(app));
+    }
+
     if route.receiver == Receiver::Child {
         let reply = child_messages::call(&app.node, route, &key, shard, body, encoding, options).await?;
-        return respond(route, reply, encoding);
+        return respond(route, reply, encoding, stream);
     }
 
     let mut keyed =
@@ -154,11 +160,19 @@ async fn answer_on(
 
     check_understood(condition, &reply)?;
     node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
-    Ok(with_event_id(respond(route, reply, encoding)?, last_event))
+    Ok(with_event_id(respond(route, reply, encoding, stream)?, last_event))
 }
 
-fn respond(route: &JsonRoute, reply: Reply, encoding: Encoding) -> Result<Response, ErrorResponse> {
+fn respond(
+    route: &JsonRoute,
+    reply: Reply,
+    encoding: Encoding,
+    stream: Option<StreamSlot>,
+) -> Result<Response, ErrorResponse> {
     let reply = reply.map_err(|failure| Error::from(with_message_name(failure, route.message_name)))?;
+    if let Some(stream) = stream {
+        return stream.respond(route, &reply, encoding);
+    }
     let json = (route.write_reply)(&reply, encoding);
     let json = json.map_err(|why| Error::failed(format!("the reply has no JSON form: {why}")))?;
     Ok(json_response(json))
@@ -178,6 +192,9 @@ pub(super) fn sending_delay(route: &JsonRoute, uri: &Uri) -> Result<Option<Durat
     }
     match query(uri)? {
         SendQuery { send: false, delay_ms: None } => Ok(None),
+        _ if route.is_stream => Err(ErrorResponse::bad_request(
+            "nobody would read the stream of a sent message; omit send and delay_ms",
+        )),
         SendQuery { send: true, delay_ms } if route.receiver == Receiver::EntityHandler => {
             Ok(Some(Duration::from_millis(delay_ms.unwrap_or(0))))
         }

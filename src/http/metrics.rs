@@ -8,6 +8,7 @@ mod actors;
 mod page;
 mod shards;
 mod storage;
+mod streams;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -58,6 +59,7 @@ fn page(app: &AppState) -> String {
     put_backlogs(&mut page, node);
     actors::put(&mut page, node);
     shards::put(&mut page, node);
+    streams::put(&mut page, node);
     storage::put(&mut page, &NodeStorage::of(node.runtime()));
     put_durations(&mut page, app);
     put_queues(&mut page, node);

@@ -89,6 +89,7 @@ fn describe(application: &JsonInterface, indexes: &[(&str, IndexInfo)]) -> Value
 
 fn message(route: &JsonRoute) -> Value {
     let parameters = match route.receiver {
+        Receiver::EntityHandler if route.is_stream => "Idempotency-Key",
         Receiver::EntityHandler => MESSAGE_PARAMETERS,
         Receiver::Worker => "Idempotency-Key",
         Receiver::Child => "shard_key shard_index",
@@ -97,12 +98,18 @@ fn message(route: &JsonRoute) -> Value {
     let bodies = route.schemas().map(|schema| Some(json!({ "application/json": { "schema": schema } })));
     let mut operation =
         operation(&route.path(), parameters, bodies, &format!("Send {} to {}", route.name, route.kind));
-    let [request, _] = route.schemas();
+    let [request, reply] = route.schemas();
+    if route.is_stream {
+        operation["responses"]["2XX"] = json!({
+            "description": "An event for each item. Only a stream that ends with the event `end` is complete; `failed` has an error.",
+            "content": { "text/event-stream": { "schema": reply } },
+        });
+    }
     let is_value = request.get("type").is_some_and(|it| it != "object" && it != "null");
     operation["requestBody"]["required"] = (is_value || request.get("required").is_some()).into();
     // Generators take the type of the reply from the lowest exact status.
     operation["responses"]["200"] = operation["responses"]["2XX"].clone();
-    if route.receiver == Receiver::EntityHandler {
+    if route.receiver == Receiver::EntityHandler && !route.is_stream {
         operation["responses"]["202"] =
             json!({ "description": "With send=true: the message is stored. The body is empty." });
     }

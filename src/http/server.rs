@@ -12,11 +12,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
+use axum::http::header::CONTENT_TYPE;
 use axum::http::{Request, StatusCode};
 use axum::response::IntoResponse;
 use futures_util::future::{Either, ready};
@@ -38,7 +40,7 @@ use tumen_actors::transport::tls::{TLS_HANDSHAKE, Tls};
 use super::audit_layer::Encrypted;
 use super::head_timer::HeadTimer;
 use super::shortcut::Shortcut;
-use super::slots::{Admission, ShareUsedUp, Slots};
+use super::slots::{Admission, ShareUsedUp, Slots, is_event_stream};
 use super::socket::{Closer, Socket, Stream};
 use crate::node::{Node, Server};
 
@@ -221,7 +223,9 @@ impl Acceptor {
 
         let routes = TowerToHyperService::new(self.routes);
         let shortcut = self.shortcut.as_deref();
+        let is_streaming = &AtomicBool::new(false);
         let service = service_fn(move |mut request: Request<Incoming>| {
+            is_streaming.store(false, Ordering::Relaxed);
             let short = match slots.admit(&request, has_slot) {
                 Admission::Free => None,
                 Admission::Short(short) => Some(short),
@@ -248,6 +252,7 @@ impl Acceptor {
                 {
                     slots.record_refusal();
                 }
+                is_streaming.store(is_event_stream(response.headers().get(CONTENT_TYPE)), Ordering::Relaxed);
                 match response.status() {
                     StatusCode::SWITCHING_PROTOCOLS => shared.begin_upgrade(),
                     _ => shared.begin_response(),
@@ -264,7 +269,12 @@ impl Acceptor {
             .with_upgrades();
         let Some(ended) = self.stopping.run_until_cancelled(&mut connection).await else {
             Pin::new(&mut connection).graceful_shutdown();
-            drop(connection.await);
+            if is_streaming.load(Ordering::Relaxed) {
+                // A client that doesn't read its last events must not hold up the stop.
+                drop(tokio::time::timeout(UPGRADED_STOP_WITHIN, connection).await);
+            } else {
+                drop(connection.await);
+            }
             return;
         };
 

@@ -19,6 +19,7 @@ use crate::message::Message;
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
 use crate::node::{Node, PreparedCall, ReplyBody, read_reply};
+use crate::streams::opening::ReadsStreams;
 
 /// A reference to a child or singleton of the kind `C`, with the child's [methods](macro@crate::child) as its own. It reaches
 /// the present instance, on whichever node that runs. To pass it in a message, send a [`ChildRef`].
@@ -159,6 +160,12 @@ impl<C> fmt::Debug for ChildClient<C> {
 /// The calls of a child's methods. Unlike with the `async fn` [`ChildClient::call`], their futures are compiled once for each
 /// type of reply, not for each method.
 pub struct ChildCalls<'a, C>(pub &'a ChildClient<C>);
+
+impl<C> ReadsStreams for ChildCalls<'_, C> {
+    fn reading_node(&self) -> Node {
+        self.0.node.clone()
+    }
+}
 
 impl<'a, C> ChildCalls<'a, C> {
     /// Sends a message and waits for the reply.

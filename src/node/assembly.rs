@@ -4,10 +4,12 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tumen_actors::entities::EntityKinds;
 use tumen_actors::node::Runtime;
+use tumen_actors::streams::Streams;
 use tumen_actors::task;
 use tumen_core::Kind;
 
@@ -143,6 +145,7 @@ impl Node {
             orders: NodeOrders::new(cluster.clone()),
             event_requests: EventRequests::new(partitions.clone(), entities.clone(), stopping.clone()),
             letters: Letters::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),
+            reply_streams: Streams::start(runtime.transport().clone(), runtime.lease_guard().clone()),
             cuts: Cuts::new(partitions.clone(), entities.clone()),
             restores: Restores::new(partitions.clone()),
             config,
@@ -190,6 +193,9 @@ fn start_tasks(
     node.inner.inquiries.serve(node.runtime());
     node.event_log().record_events(node, stopping.clone());
     delivery::start(node, listeners, &stopping);
+
+    let streams = Arc::clone(node.reply_streams());
+    task::spawn(stopping.clone().cancelled_owned().map(move |()| streams.stop_reading()));
 
     let rollout = rollout::follow(node.clone(), singletons.iter().map(|it| it.name.clone()).collect());
     task::spawn(stopping.clone().run_until_cancelled_owned(rollout));

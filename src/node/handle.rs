@@ -13,6 +13,7 @@ use tumen_actors::names::Names;
 use tumen_actors::node::{NotReady, Runtime};
 use tumen_actors::opaque::Opaque;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::streams::Streams;
 use tumen_actors::task;
 use tumen_core::cluster::programs::PartitionKind;
 use tumen_core::{NodeBoot, NodeName};
@@ -79,6 +80,7 @@ pub(super) struct Inner {
     pub(super) entity_client: EntityClient,
     pub(super) event_requests: EventRequests,
     pub(super) letters: Letters,
+    pub(super) reply_streams: Arc<Streams>,
     pub(super) backups: Arc<Backups>,
     pub(super) cuts: Cuts,
     pub(super) restores: Restores,
@@ -198,6 +200,10 @@ impl Node {
     #[inline]
     pub(crate) fn message_sender(&self) -> &MessageSender {
         &self.inner.message_sender
+    }
+
+    pub(crate) fn reply_streams(&self) -> &Arc<Streams> {
+        &self.inner.reply_streams
     }
 
     pub(crate) fn json(&self) -> &JsonInterface {

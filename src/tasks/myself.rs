@@ -17,7 +17,7 @@ use crate::node::{ReplyBody, read_named_reply};
 /// Messages arrive in the order in which they were sent, and wait while the node has no lease. Their types must be
 /// registered. Once the instance has ended they fail, so they never reach its successor.
 pub struct Myself<A> {
-    tasks: Tasks,
+    pub(crate) tasks: Tasks,
     actor: PhantomData<fn() -> A>,
 }
 

@@ -18,6 +18,7 @@ use crate::message::Message;
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
 use crate::node::{Node, PreparedCall, ReplicaRead, ReplyBody, read_reply};
+use crate::streams::opening::ReadsStreams;
 
 /// A reference to the worker of the kind `W` that serves a key or a partition, on whichever node it runs. It has the worker's
 /// [methods](macro@crate::worker) as its own.
@@ -201,6 +202,12 @@ fn cast_address<W>(worker: &WorkerRef<W>) -> Result<&Address> {
     match worker.options.idempotency_key {
         Some(_) => Err(Error::refused("a cast has no idempotency key, so it was not sent; call the method")),
         None => Ok(&worker.address),
+    }
+}
+
+impl<W> ReadsStreams for &WorkerRef<W> {
+    fn reading_node(&self) -> Node {
+        self.node.clone()
     }
 }
 

@@ -169,9 +169,9 @@ impl Activation {
         self.tasks.as_ref().map(|linked| Spawner::of(linked.tasks.clone())).unwrap_or_default()
     }
 
-    /// Time at which the host looks at the entity again, if tasks keep it active.
+    /// Time at which the host looks at the entity again, if tasks or streams keep it active.
     pub(super) fn next_task_check(&self, now: Instant) -> Option<Instant> {
-        let is_busy = self.stop.is_none() && !self.tasks.as_ref()?.tasks.is_idle();
+        let is_busy = self.stop.is_none() && self.tasks.as_ref()?.tasks.is_in_use();
         let pause = self.kind.idle_after.clamp(CHECK_AFTER_MIN, SLEEP_MAX);
         self.restart_at().or(is_busy.then_some(now + pause))
     }
@@ -185,7 +185,7 @@ impl Activation {
 
     /// An operator restarts the entity. That continues at its next turn, because a handler may still run.
     pub(super) fn interrupt_tasks(&mut self) {
-        if let Some(linked) = self.tasks.as_mut().filter(|it| !it.tasks.is_idle() || it.restart_at.is_some())
+        if let Some(linked) = self.tasks.as_mut().filter(|it| it.tasks.is_in_use() || it.restart_at.is_some())
         {
             linked.failures = 0;
             linked.tasks.restart();

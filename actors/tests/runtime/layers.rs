@@ -13,10 +13,10 @@ const CORE_ORDER: &str = "self_checks sorting sorted_map text wire encoding time
                           storage assignment table cluster partitions entities supervision crashes names call_chain exchange";
 
 const ACTORS_ORDER: &str = "actor_port upkeep log_limit subscription restore_pause node_supervisor capacity crashes trace call_chain \
-                            supervision transport cluster alarm tasks calls replication partitions entities names exchange node";
+                            supervision transport cluster alarm tasks streams calls replication partitions entities names exchange node";
 
 const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \
-                         methods timers logs reports shards node admin cluster partitions supervision tasks replies worker kv state \
+                         methods timers logs reports shards node admin cluster partitions supervision tasks replies streams worker kv state \
                          entity index names contexts topics http builder testing old_names prelude __private";
 
 #[test]

@@ -214,6 +214,7 @@ impl Feature {
             Self::KeptState => "kept-state",
             Self::CopyParts => "copy-parts",
             Self::DetachedAttempts => "detached-attempts",
+            Self::Streams => "streams",
             Self::TopicTraces => "topic-traces",
         }
     }

@@ -1,0 +1,16 @@
+//! Metrics of streamed replies.
+
+use super::page::Page;
+use crate::node::Node;
+
+pub(super) fn put(page: &mut Page, node: &Node) {
+    let counts = node.reply_streams().counts();
+    page.gauge("tumen_streams_open", "Streamed replies that this node sends or reads.", counts.open);
+    page.gauge(
+        "tumen_streams_buffered_bytes",
+        "Memory for the unread items of streamed replies.",
+        counts.bytes,
+    );
+    page.counter("tumen_streams_cut_total", "Streamed replies that this node has cut.", counts.cut);
+    page.counter("tumen_streams_refused_total", "Streamed replies for which it had no room.", counts.refused);
+}

@@ -1,0 +1,74 @@
+//! What the macros put around the call and the handler of a method with a stream.
+
+use serde::de::DeserializeOwned;
+use tumen_actors::streams::{Opening, Ticket};
+use tumen_core::NodeName;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::encoding;
+use tumen_core::partitions::request::CallError;
+
+use super::{ReplyStream, StreamTo};
+use crate::error::{Error, Result};
+use crate::node::Node;
+use crate::tasks::Myself;
+
+/// A reference whose calls can return streams.
+pub trait ReadsStreams {
+    /// The node through which it calls.
+    fn reading_node(&self) -> Node;
+}
+
+/// The value of a method with a stream. The trait exists for its error.
+#[diagnostic::on_unimplemented(
+    message = "a method with a `StreamTo` cannot also return `{Self}`",
+    note = "return nothing or a `Result<()>`, and send the value as an item"
+)]
+pub trait OnlyStreams: Sized {
+    /// Does nothing.
+    fn check(self) {}
+}
+
+impl OnlyStreams for () {}
+
+/// Opens the stream for a handler that is about to run.
+pub fn open_stream<A, T>(node: &Node, owner: &Myself<A>) -> Result<(Opening, StreamTo<T>)> {
+    check_members(node)?;
+    // Only this variant reaches the caller as it is, and leaves an idempotency key unused.
+    let full = || Error::Storage(CallError::Overloaded);
+    let (opening, sender) = Opening::begin(node.reply_streams(), &owner.tasks).ok_or_else(full)?;
+    Ok((opening, StreamTo::new(sender)))
+}
+
+/// Makes a call whose reply is a ticket, and returns its stream.
+pub async fn read_stream<T: DeserializeOwned>(
+    node: Node,
+    call: impl Future<Output = Result<Ticket>>,
+) -> Result<ReplyStream<T>> {
+    check_reader(&node)?;
+    let ticket = call.await?;
+    Ok(ReplyStream::claim(&node, ticket, |item, _| Ok(encoding::decode(item)?)))
+}
+
+/// Refuses a stream that this node could not read, before its handler changes anything.
+pub(crate) fn check_reader(node: &Node) -> Result<()> {
+    check_members(node)?;
+    if node.stopping().is_cancelled() {
+        return Err(Error::Stopped);
+    }
+    if !node.reply_streams().admits() {
+        return Err(CallError::Overloaded.into());
+    }
+    Ok(())
+}
+
+fn check_members(node: &Node) -> Result<()> {
+    let older = node.snapshot().map(|it| it.members_without(Feature::Streams)).unwrap_or_default();
+    if older.is_empty() {
+        return Ok(());
+    }
+    let older: Vec<&str> = older.iter().map(NodeName::as_str).collect();
+    Err(Error::refused(format!(
+        "streamed replies need tumen 0.1.9 on all nodes, and these are older: {}; nothing changed; retry after the upgrade",
+        older.join(", ")
+    )))
+}

@@ -1,0 +1,134 @@
+//! The sending end of a streamed reply.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use serde::Serialize;
+use tumen_actors::codec;
+use tumen_actors::streams::{End, ITEM_LEN_MAX, Sender};
+
+use crate::error::{Error, Result};
+use crate::message::{EncodeError, encode_named};
+
+/// The right to answer one call with a stream of items. A method takes it as a parameter, and moves it into a task or keeps it
+/// in its actor. See the [module](crate::streams) for an example.
+///
+/// Only [`Self::finish`] completes the stream. If this is dropped, or the actor's instance ends, the reader receives
+/// [`Error::StreamCut`].
+#[must_use = "the stream is cut if this is dropped; complete it with `finish()`"]
+pub struct StreamTo<T> {
+    sender: Sender,
+    item: PhantomData<fn(T)>,
+}
+
+impl<T> StreamTo<T> {
+    pub(super) const fn new(sender: Sender) -> Self {
+        Self { sender, item: PhantomData }
+    }
+
+    /// Sends an item, and waits while the reader is behind. If the future is dropped, the item is not sent. In the handler
+    /// that opens the stream, this is [`Self::send_now`].
+    ///
+    /// # Errors
+    /// [`Error::StreamClosed`]: the reader has left, or the stream is cut. A task that returns this error has not failed.
+    /// An item that exceeds 1 MiB or can't be encoded closes the stream, and the reader receives the reason.
+    pub fn send(&self, item: T) -> impl Future<Output = Result<()>> + Send + use<'_, T>
+    where
+        T: Serialize,
+    {
+        let encoded = encode_named(&item);
+        drop(item);
+        send_encoded(&self.sender, encoded)
+    }
+
+    /// Sends an item without waiting, so that a slow reader doesn't block a handler. It cuts a stream with 4 MiB unread.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # fn f(mut members: Vec<StreamTo<String>>, text: String) {
+    /// members.retain(|member| member.send_now(text.clone()).is_ok());
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Self::send`].
+    pub fn send_now(&self, item: T) -> Result<()>
+    where
+        T: Serialize,
+    {
+        let encoded = check_item(&self.sender, encode_named(&item))?;
+        drop(item);
+        check_open(self.sender.send_now(&encoded))
+    }
+
+    /// Completes the stream. The reader still receives the items that were sent.
+    ///
+    /// # Errors
+    /// [`Error::StreamClosed`].
+    pub fn finish(self) -> Result<()> {
+        check_open(self.sender.end(End::Complete))
+    }
+
+    /// Ends the stream with an error. The reader receives it after the items, as if a handler had returned it.
+    ///
+    /// # Errors
+    /// [`Error::StreamClosed`].
+    pub fn fail(self, error: impl Into<Error>) -> Result<()> {
+        fail(&self.sender, error.into())
+    }
+
+    /// Returns whether the reader has left, or the stream is cut.
+    pub fn is_closed(&self) -> bool {
+        !self.sender.is_open()
+    }
+
+    /// Completes once the stream has ended for any reason: at once if the reader drops it, and within 5 s if the reader's
+    /// node is lost. The future doesn't borrow `self`, so a task can wait for it while the actor keeps the stream.
+    pub fn closed(&self) -> impl Future<Output = ()> + Send + use<T> {
+        self.sender.closed()
+    }
+
+    /// Returns a name that no other stream of this instance has. Give it to the stream's task: with a fixed name, the task for
+    /// a second reader would replace that for the first.
+    pub fn name(&self) -> String {
+        format!("stream-{}", self.sender.id())
+    }
+}
+
+impl<T> fmt::Debug for StreamTo<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StreamTo").field("is_closed", &self.is_closed()).finish_non_exhaustive()
+    }
+}
+
+async fn send_encoded(sender: &Sender, encoded: Result<Bytes, EncodeError>) -> Result<()> {
+    let item = check_item(sender, encoded)?;
+    check_open(sender.send(&item).await)
+}
+
+/// Ends a stream whose item can't be sent, so that it has no gap.
+fn check_item(sender: &Sender, encoded: Result<Bytes, EncodeError>) -> Result<Bytes> {
+    let why = match encoded {
+        Ok(item) if item.len() <= ITEM_LEN_MAX => return Ok(item),
+        Ok(_) | Err(EncodeError::TooLong(_)) => "exceeds 1 MiB; split it".to_owned(),
+        Err(why) => why.to_string(),
+    };
+    fail(sender, Error::failed(format!("an item of the stream {why}")))?;
+    Err(Error::StreamClosed)
+}
+
+fn fail(sender: &Sender, error: Error) -> Result<()> {
+    let end = match error {
+        Error::StreamCut(why) => End::Cut(why),
+        other => End::Failed(other.into_call_error()),
+    };
+    if codec::packed_len(&end) > ITEM_LEN_MAX {
+        return fail(sender, Error::failed("the error that ended the stream exceeds 1 MiB"));
+    }
+    check_open(sender.end(end))
+}
+
+fn check_open(was_open: bool) -> Result<()> {
+    if was_open { Ok(()) } else { Err(Error::StreamClosed) }
+}
