@@ -18,7 +18,7 @@ use crate::bench::measuring::default_threads;
 use crate::bench::protocol::{Contestant, Role};
 use crate::bench::{
     assign, calls, child, children, config, deploy, entities, failover, handover, indexes, names, pubsub,
-    route, tables, tls, write,
+    route, streams, tables, tls, write,
 };
 
 /// Writes an authority and one certificate for these nodes into a directory.
@@ -35,7 +35,7 @@ pub struct BenchArgs {
     /// For `failover`: how long to watch for unnecessary elections under load.
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = <Duration as Value>::parse_input)]
     load: Duration,
-    /// For `calls`, `entities`, `indexes`, `pubsub`, `tls` and `write`: number of measurements per contestant; the median counts. Default: 9,
+    /// For `calls`, `entities`, `indexes`, `pubsub`, `streams`, `tls` and `write`: number of measurements per contestant; the median counts. Default: 9,
     /// and 5 for `pubsub` and `write`.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: Option<u32>,
@@ -52,7 +52,7 @@ pub struct BenchArgs {
     /// For `indexes`: number of entities. A first run has a tenth of them.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=20_000_000))]
     entities: u64,
-    /// For `calls`, `deploy` and `entities`: worker threads per process. Default: half of the cores, because two processes run at a time.
+    /// For `calls`, `deploy`, `entities` and `streams`: worker threads per process. Default: half of the cores, because two processes run at a time.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_024))]
     threads: Option<u32>,
     /// For `deploy`: number of children whose start needs one of their node's 5 connections for 50 ms. 0 skips them.
@@ -187,6 +187,8 @@ enum Bench {
     Tables,
     /// A page of an index on three nodes, writes with and without it, and the time and memory of its build.
     Indexes,
+    /// Items a second of one streamed reply and of 1,000, compared with casts between the same two processes.
+    Streams,
     /// Time from a node's death to the first reply for each of its keys; also start-up time, memory and elections.
     Failover,
     /// Write pauses while primaries move, throughput of state transfers compared with a bare socket, and delays on the topic
@@ -260,6 +262,7 @@ pub fn run_bench(args: &BenchArgs, allocations: fn() -> u64, issue: IssueCertifi
             }
         }
         Bench::Entities => run_rounds(args, entities::measure),
+        Bench::Streams => run_rounds(args, streams::measure),
         Bench::Tables => run_rounds(args, tables::measure),
         Bench::Indexes => {
             run_rounds(args, |rounds, threads| indexes::measure(args.entities, rounds, threads))

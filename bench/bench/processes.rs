@@ -48,9 +48,11 @@ impl ProcessPair {
     ) -> Result<Self, ProcessError> {
         // tumen's caller founds the cluster and leads it, so that the cluster continues when the other node is frozen.
         let (first, second) = match contestant {
-            Contestant::Tumen | Contestant::Entities | Contestant::Tables | Contestant::Methods => {
-                (Role::Caller, Role::Echo)
-            }
+            Contestant::Tumen
+            | Contestant::Entities
+            | Contestant::Tables
+            | Contestant::Methods
+            | Contestant::Streams => (Role::Caller, Role::Echo),
             Contestant::Raw
             | Contestant::RactorCluster
             | Contestant::Kv

@@ -38,6 +38,8 @@ pub(crate) enum Contestant {
     Tables,
     /// Workers and children with methods on one of two nodes.
     Methods,
+    /// Streamed replies and casts between two nodes.
+    Streams,
 }
 
 /// The receivers of calls.
@@ -88,6 +90,7 @@ impl fmt::Display for Contestant {
             Self::Entities => "entities",
             Self::Tables => "tables",
             Self::Methods => "methods",
+            Self::Streams => "streams",
         })
     }
 }
@@ -170,6 +173,10 @@ pub(super) enum BenchCommand {
     WatchAlone,
     /// Let entities send `count` messages: each call begins a chain of `hops`. Return the seconds until all are handled.
     Send { count: u64, hops: u64 },
+    /// Cast the items of one turn. Return their rate. This order and the next are for streams only.
+    CastItems,
+    /// Read the items of one turn from `count` streams. Return their rate.
+    ReadStreams { count: u64 },
     /// An order for deploy only.
     Deploy(super::deploy::nodes::Order),
     /// An order for tables only.
