@@ -2,6 +2,7 @@
 
 pub(crate) mod call_details;
 pub mod call_durations;
+pub(crate) mod call_ids;
 pub(crate) mod cast_order;
 pub(crate) mod cast_run;
 pub mod cluster_kinds;

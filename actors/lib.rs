@@ -25,7 +25,9 @@
 
 pub mod actor_port;
 mod alarm;
+mod backlog;
 pub mod call_chain;
+pub mod caller;
 pub mod calls;
 pub mod capacity;
 pub mod cluster;

@@ -17,6 +17,7 @@
 //! storage        the memory that storage may use, and its progress
 //! trace_context  the place of a span in a trace
 //! partitioner    key → partition, by hash or by range
+//! admission      the calls that an overloaded actor refuses
 //! backoff        waits that double
 //! random         numbers from a seed
 //! ids            newtypes: names, epochs, log positions
@@ -38,6 +39,7 @@ compile_error!(
     "tumen runs on Linux and macOS. On Windows, build and run it in WSL 2: https://learn.microsoft.com/windows/wsl/install"
 );
 
+pub mod admission;
 pub mod assignment;
 pub mod backoff;
 pub mod call_chain;

@@ -11,6 +11,7 @@
 pub(crate) mod actor;
 pub(crate) mod advice;
 pub(crate) mod calls;
+mod deadlines;
 pub(crate) mod former_name;
 pub(crate) mod function;
 mod handler;
@@ -37,6 +38,8 @@ pub(crate) struct Target {
     pub(crate) ty: TokenStream,
     /// Last segment of the type's path.
     pub(crate) name: Ident,
+    /// True if the block has the constant `ENDS_WITH_CALLER`.
+    has_ends_with_caller: bool,
 }
 
 /// The constants, hooks and messages of a block.
@@ -111,7 +114,17 @@ fn parse_block(actor: Actor, kind: String, input: TokenStream) -> Result<(Target
         return Err(misplaced());
     }
     let name = function::last_segment(&block.self_ty).ok_or_else(misplaced)?;
-    Ok((Target { actor, kind, ty: block.self_ty.to_token_stream(), name: name.ident.clone() }, block))
+    let has_ends_with_caller = deadlines::has_constant(&block);
+    Ok((
+        Target {
+            actor,
+            kind,
+            ty: block.self_ty.to_token_stream(),
+            name: name.ident.clone(),
+            has_ends_with_caller,
+        },
+        block,
+    ))
 }
 
 impl Items {
@@ -194,6 +207,7 @@ impl Items {
         let checks = self.methods.iter().map(|method| method.checks(target));
         let messages = self.methods.iter().map(|method| method.message(target));
         let calls = calls::expand(target, &self.methods, ways);
+        let within = deadlines::within(target, &self.methods);
         quote! {
             #block
 
@@ -204,6 +218,7 @@ impl Items {
                 #traits
                 #(#messages)*
                 #calls
+                #within
             };
         }
     }

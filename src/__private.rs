@@ -21,7 +21,7 @@ pub use crate::methods::errors::{
     typed, typed_value,
 };
 pub use crate::methods::message::{
-    IsNoResult, Method, MethodMessage, NoReply, ReturnType, Returns, StartsAsDefault,
+    IsNoResult, Method, MethodMessage, NoReply, ReturnType, Returns, StartsAsDefault, Within,
 };
 pub use crate::names::arguments::{ArgsReader, ArgsWriter};
 pub use crate::names::child_client::ChildCalls;

@@ -6,6 +6,7 @@ pub(crate) mod untyped;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -87,6 +88,8 @@ pub(crate) struct JsonRoute {
     /// See [`Message::name`].
     pub(crate) message_name: &'static str,
     pub(crate) is_idempotent: bool,
+    /// See [`Message::CALL_DEADLINE`].
+    pub(crate) deadline: Option<Duration>,
     /// True if the message changes nothing.
     pub(crate) is_query: bool,
     /// True if the reply is a stream. Its JSON and its schema are then those of an item.
@@ -117,6 +120,7 @@ impl JsonRoute {
             name,
             message_name: M::name(),
             is_idempotent: M::IDEMPOTENT,
+            deadline: M::CALL_DEADLINE,
             is_query: receiver == Receiver::EntityQuery,
             is_stream: false,
             read_message: convert::<M>,

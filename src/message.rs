@@ -9,6 +9,7 @@ mod keyed_content;
 pub(crate) mod table;
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
@@ -63,6 +64,14 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     /// `true` if the key of the call travels with the message, so that a worker can read it with
     /// [`Context::key`](crate::worker::Context::key). Default: `false`.
     const WITH_KEY: bool = false;
+
+    /// Time for which a call waits for the reply, unless it has a deadline of its own. Default: `None`, which leaves that to
+    /// [`Config::call_deadline`](crate::config::Config).
+    const CALL_DEADLINE: Option<Duration> = None;
+
+    /// `true` if a call whose caller has gone is skipped, and the calls of its handler get no more time than that caller has
+    /// left. Default: `false`.
+    const ENDS_WITH_CALLER: bool = false;
 
     /// `true` if the message is always encoded without field names, regardless of the members' versions.
     #[doc(hidden)]

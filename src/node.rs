@@ -24,6 +24,7 @@ mod cluster_settings;
 mod cluster_view;
 mod cluster_wide;
 mod cuts;
+mod deadlines;
 mod draining;
 pub(crate) mod entity_copies;
 pub(crate) mod entity_events;

@@ -6,6 +6,8 @@
 //!                └ dropped: not handled
 //! ```
 
+mod turns;
+
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
@@ -24,10 +26,13 @@ use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::keys::{KeyNote, WITH_NOTE};
 
 use super::call_details::{CallDetails, WITH_DETAILS};
+use super::call_ids::{self, WITH_ID};
 use super::cast_order::{BatchPlace, IN_BATCH};
 use super::cast_run::{CAST_RUN, CastRun, RunCast};
 use super::mailbox::MailboxPlace;
 use super::request_counters::PartitionCounters;
+use crate::backlog::Turn;
+use crate::caller::CallId;
 use crate::codec;
 use crate::tasks::TaskMessage;
 use crate::transport::Responder;
@@ -142,6 +147,12 @@ pub struct Delivery {
     pub(crate) is_refused: bool,
     /// Its place in the mailbox of a child or a hosted actor, until its handler begins.
     pub(crate) place: Option<MailboxPlace>,
+    /// Set while it counts in the backlog of an actor with slow handlers.
+    pub(crate) turn: Option<Box<Turn>>,
+    /// By this id its caller reports that it has gone.
+    pub(crate) call_id: Option<CallId>,
+    /// The choice of its method, from its turn on.
+    ends_with_caller: bool,
     is_cast: bool,
     is_from_task: bool,
     reply_target: Option<ReplyTarget>,
@@ -196,6 +207,9 @@ impl Delivery {
             run: None,
             is_refused: false,
             place: None,
+            turn: None,
+            call_id: None,
+            ends_with_caller: false,
             is_cast: false,
             is_from_task: false,
             reply_target: Some(to),
@@ -259,9 +273,15 @@ impl Delivery {
         std::mem::take(&mut self.body)
     }
 
-    /// Unpacks a message that carries its call chain. A malformed one keeps a type that no actor handles.
+    /// Unpacks a message that carries its id or its call chain. A malformed one keeps a type that no actor handles.
     #[inline]
     pub fn unwrap_chain(&mut self) {
+        if self.message == WITH_ID
+            && let Some((id, message)) = call_ids::unwrap(&mut self.body)
+        {
+            self.message = message;
+            self.call_id = Some(id);
+        }
         if self.message == CHAINED
             && let Some(inner) = CallChain::unwrap(&mut self.body)
         {
@@ -403,6 +423,7 @@ impl Delivery {
     #[inline]
     pub(crate) fn send_outcome_in_place(&mut self, outcome: AttemptOutcome) {
         self.place = None;
+        self.turn = None;
         if let Some(counters) = self.counters.take() {
             counters.record_ended(outcome.ending());
         }
@@ -498,7 +519,9 @@ pub(crate) fn decode(mut bytes: Bytes) -> AttemptOutcome {
     let failure = |bytes: &[u8]| codec::decode_body(bytes).ok();
     let outcome = match bytes.try_get_u8().ok() {
         Some(REPLIED) => Some(AttemptOutcome::Reply(Ok(bytes))),
-        Some(FAILED) => failure(&bytes).map(|failure| AttemptOutcome::Reply(Err(failure))),
+        Some(FAILED) => {
+            failure(&bytes).map(call_ids::retry_if_unread).map(|failure| AttemptOutcome::Reply(Err(failure)))
+        }
         Some(FINAL) => failure(&bytes).map(AttemptOutcome::Final),
         Some(REPLIED_WITH_POSITION) => decode_with_position(bytes),
         Some(RUNNING) => Some(AttemptOutcome::Running),

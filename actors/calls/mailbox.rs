@@ -1,14 +1,15 @@
 //! The limit of the messages that wait for a child or a hosted actor. Each message carries its [`MailboxPlace`], so the count is right
 //! wherever the message waits and however it ends.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::names::queue::outbox::MAILBOX_LEN_MAX;
 use tumen_core::supervision::ActorName;
 
+use crate::backlog::Backlog;
 use crate::supervision::{Overseer, Watched};
 
 /// Counts the messages that wait for one actor.
@@ -19,6 +20,7 @@ pub(crate) struct Mailbox {
     /// after its caller has given up.
     sampled_deadline: Mutex<Option<Instant>>,
     owner: Mutex<Option<ActorName>>,
+    backlog: OnceLock<Arc<Backlog>>,
 }
 
 /// The place of one message in a mailbox. Dropping it frees the place.
@@ -32,6 +34,7 @@ impl Mailbox {
     /// Shows the length in the metrics of this actor, and an overload in its health.
     pub(crate) fn report_to(self: &Arc<Self>, watched: &Watched) {
         *self.owner.lock() = Some(watched.actor().clone());
+        self.backlog.get_or_init(|| Arc::clone(watched.backlog()));
         let mailbox = Arc::clone(self);
         watched.set_mailbox(move || mailbox.len.load(Ordering::Relaxed));
     }
@@ -69,6 +72,12 @@ impl Mailbox {
         self.len.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).ok()
     }
 
+    /// The backlog of the actor, if it is watched.
+    #[inline]
+    pub(crate) fn backlog(&self) -> Option<&Arc<Backlog>> {
+        self.backlog.get()
+    }
+
     /// The actor, if it is watched.
     pub(crate) fn owner(&self) -> Option<ActorName> {
         self.owner.lock().clone()
@@ -88,7 +97,7 @@ impl Mailbox {
         false
     }
 
-    fn record_overload(&self, overseer: &Overseer) {
+    pub(crate) fn record_overload(&self, overseer: &Overseer) {
         if let Some(owner) = self.owner() {
             overseer.record_overload(&owner);
         }

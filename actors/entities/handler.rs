@@ -28,6 +28,7 @@ use super::object::Object;
 use super::oversight::{Ending, Failure, Oversight};
 use super::post::{Produced, drop_cancelled_results};
 use crate::call_chain;
+use crate::caller::{self, Caller};
 use crate::calls::call_durations::Outcome;
 use crate::calls::worker::panic_text;
 use crate::table::Table;
@@ -80,9 +81,15 @@ pub(super) struct Update {
 
 impl HandlerRun {
     /// Runs the handler, after the activation if there is no object. Returns `tag` with the result.
-    pub(super) async fn run<T>(self, tag: T, oversight: Oversight, callers: CallChain) -> (T, HandlerResult) {
+    pub(super) async fn run<T>(
+        self,
+        tag: T,
+        oversight: Oversight,
+        callers: CallChain,
+        caller: Option<Caller>,
+    ) -> (T, HandlerResult) {
         let handler = pin!(self.activate_and_handle(&oversight));
-        let handler = call_chain::scope(Arc::clone(&oversight.id), callers, handler);
+        let handler = call_chain::scope(Arc::clone(&oversight.id), callers, caller::scope(caller, handler));
         let span = handler.span().clone();
 
         // The overseer catches the panics of polls. This is for the destructors of an interrupted handler.

@@ -7,11 +7,12 @@
 //! ```
 //!
 //! The host decides the order of the steps: here, and in `requests`, `turns`, `batches`, `endings`, `letters`, `reminders`, `restores`,
-//! `tasks` and `stopping`. Each other file has a part that owns its fields. A part receives the [`Partition`] and other parts, never the host.
+//! `computing`, `tasks` and `stopping`. Each other file has a part that owns its fields. A part receives the [`Partition`] and other parts, never the host.
 
 mod activations;
 mod arrivals;
 mod batches;
+mod computing;
 mod couriers;
 mod cuts;
 mod delayed;
@@ -45,7 +46,7 @@ use std::task::Poll;
 
 use tokio::sync::mpsc::UnboundedReceiver;
 use tumen_core::entities::requests::CALL;
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::supervision::ActorName;
 
 use self::activations::Activations;
@@ -79,6 +80,8 @@ pub(super) struct EntityHost {
     batch: HandlerBatch,
     lanes: Lanes,
     queues: Queues,
+    /// The method of the call that began last.
+    last_method: Option<MessageId>,
     schedule: Schedule,
     suspects: Suspects,
     mail: Mail,
@@ -112,6 +115,7 @@ impl EntityHost {
             batch: HandlerBatch::new(records),
             lanes: Lanes::default(),
             queues: Queues::new(waiting),
+            last_method: None,
             schedule: Schedule::new(partition.now.instant),
             suspects: Suspects::new(&partition),
             effects: Effects::new(&mail),

@@ -25,7 +25,7 @@ use super::conflicts::NameLost;
 use crate::calls::delivery::Delivery;
 use crate::calls::mailbox::{Mailbox, MailboxPlace};
 use crate::cluster::LeaseGuard;
-use crate::supervision::Watched;
+use crate::supervision::{Overseer, Watched};
 use crate::watch;
 
 /// Number of ended actors whose reason is kept for later requests.
@@ -107,6 +107,18 @@ pub(super) struct Admission {
 }
 
 impl Admission {
+    /// As [`Self::deliver`], but refuses a call that the actor can't answer in time.
+    pub(super) fn offer(self, mut delivery: Delivery, overseer: &Overseer) {
+        delivery.unwrap_chain();
+        if let Some(backlog) = self.place.mailbox.backlog()
+            && let Err(refusal) = delivery.enter(backlog, delivery.message)
+        {
+            self.place.mailbox.record_overload(overseer);
+            return delivery.reply(Err(refusal));
+        }
+        self.deliver(delivery);
+    }
+
     pub(super) fn deliver(self, mut delivery: Delivery) {
         delivery.unwrap_chain();
         delivery.place = Some(self.place);

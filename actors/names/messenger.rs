@@ -49,6 +49,8 @@ use super::queue::{
     CloseReason, EnqueueResult, InFlight, NameMessage, NameQueue, QueueUsage, Retry, Sender, not_registered,
 };
 use super::table::NameTable;
+use crate::caller::CallId;
+use crate::calls::call_ids::CallIds;
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::calls::local_reply::{LocalReply, SharedTimer};
 use crate::clock::Clock;
@@ -99,6 +101,7 @@ struct MessengerParts {
     sets: Sets,
     arrivals: Arrivals,
     timer: SharedTimer,
+    call_ids: CallIds,
     queue_usage: Arc<QueueUsage>,
     /// Notified about each new snapshot. `true`: this node stops, so nothing waits for a name any longer.
     wakeups: watch::Sender<bool>,
@@ -120,6 +123,7 @@ impl Messenger {
             links: Links::new(transport.clone(), clock),
             arrivals: Arrivals::new(table.clone(), actors.clone(), lease_guard.clone()),
             timer: SharedTimer::new(transport.control_runtime()),
+            call_ids: CallIds::new(&me, lease_guard.overseer(), &transport),
             me,
             table,
             actors,
@@ -192,8 +196,11 @@ impl Messenger {
 
         let waiting = match self.route(to) {
             Some(MessageRoute::Direct(in_flight, holder)) => {
+                let call = self.shared.call_ids.open(Some(&holder.node));
+                let timer = Some(&self.shared.timer);
                 let reply =
-                    self.try_call(&holder, message, body.clone(), deadline, Some(&self.shared.timer)).await;
+                    self.try_call(&holder, Some(call.id), message, body.clone(), deadline, timer).await;
+                call.finish();
                 match self.check_retry(reply, || options.idempotent && Instant::now() < deadline.instant()) {
                     Ok(retry) => Waiting::Returned(in_flight, retry),
                     Err(reply) => {
@@ -221,7 +228,9 @@ impl Messenger {
         options: &CallOptions,
     ) -> Result<Bytes, NameFailure> {
         let (to, result) = oneshot::channel();
+        let call = self.shared.call_ids.open(None);
         let mut item = NameMessage::new(message, body, deadline, options, Sender::Call(to));
+        item.call_id = Some(call.id);
         item.shard = shard.map(|target| self.shared.sets.choose(target));
         item.is_from_own_set = shard.is_some() && is_called_by_set(name);
 
@@ -235,7 +244,9 @@ impl Messenger {
         }
 
         // The task of the queue answers a message after its deadline.
-        match tokio::time::timeout_at(deadline + REPLY_GRACE, result).await {
+        let result = tokio::time::timeout_at(deadline + REPLY_GRACE, result).await;
+        call.finish();
+        match result {
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) | Err(_) => Err(CallError::Timeout { maybe_applied: true }.into()),
         }
@@ -383,13 +394,14 @@ impl Messenger {
         body: Bytes,
         deadline: Deadline,
     ) -> Reply {
-        self.try_call(holder, message, body, deadline, None).await
+        self.try_call(holder, None, message, body, deadline, None).await
     }
 
     /// Only a call whose deadline has just been set may pass the shared timer.
     async fn try_call(
         &self,
         holder: &ActorAddress,
+        id: Option<CallId>,
         message: MessageId,
         body: Bytes,
         deadline: Deadline,
@@ -398,14 +410,20 @@ impl Messenger {
         check_len(&body)?;
         if holder.node == self.shared.me {
             let (to, outcome) = oneshot::channel();
-            self.deliver(holder.actor, Delivery::local(message, body, deadline.instant(), None, to));
+            // The block keeps the delivery out of the future.
+            {
+                let mut delivery = Delivery::local(message, body, deadline.instant(), None, to);
+                delivery.call_id = id;
+                self.deliver(holder.actor, delivery);
+            }
             let mut reply = LocalReply::new(outcome);
             return poll_fn(|cx| reply.poll(timer, deadline, cx)).await.into_reply();
         }
 
         if let Some(link) = self.shared.links.for_call(holder) {
             let (to, reply) = oneshot::channel();
-            let parcel = Parcel { message, body, deadline: deadline.instant(), is_cast: false };
+            let parcel =
+                self.with_id(id, Parcel { message, body, deadline: deadline.instant(), is_cast: false });
             link.send(holder.actor, parcel, Box::new(|ending: Ending| drop(to.send(ending.reply))));
             let reply = Box::pin(tokio::time::timeout_at(deadline.instant(), reply));
             let reply = reply.await.ok().and_then(Result::ok);
@@ -414,8 +432,9 @@ impl Messenger {
 
         let header = ActorHeader { boot: holder.node.boot, actor: holder.actor, message };
         let encode = |buffer: &mut BytesMut| {
-            header.encode(buffer);
-            buffer.put_slice(&body);
+            self.shared.call_ids.encode(id, message, &body, buffer, |message, into| {
+                ActorHeader { message, ..header }.encode(into);
+            });
         };
         let reply =
             self.shared.transport.send_request(&holder.node.node, Service::Application, deadline, encode);
@@ -425,10 +444,17 @@ impl Messenger {
         }
     }
 
+    fn with_id(&self, id: Option<CallId>, mut parcel: Parcel) -> Parcel {
+        if let Some(id) = id {
+            self.shared.call_ids.wrap(id, &mut parcel.message, &mut parcel.body);
+        }
+        parcel
+    }
+
     fn deliver(&self, actor: u64, delivery: Delivery) {
         let deadline = (!delivery.is_cast()).then_some(delivery.deadline);
         match self.shared.actors.admit(actor, deadline, &self.shared.lease_guard) {
-            Ok(admission) => admission.deliver(delivery),
+            Ok(admission) => admission.offer(delivery, self.shared.lease_guard.overseer()),
             Err(why) => delivery.reply(Err(why)),
         }
     }
@@ -561,6 +587,7 @@ impl Messenger {
         let deadline =
             if is_cast && is_request { Deadline::after(item.within).instant() } else { item.deadline };
         let parcel = Parcel { message: item.message, body: item.body.clone(), deadline, is_cast };
+        let parcel = self.with_id(item.call_id, parcel);
         let messenger = self.clone();
         let on_end = move |ending| {
             item.keeps_place = !is_request && item.is_accepted_cast();
@@ -572,8 +599,8 @@ impl Messenger {
     /// Queues a message again, or passes the result of its try to its sender.
     fn handle_ending(&self, in_flight: InFlight, item: NameMessage, Ending { reply, cause }: Ending) {
         let reply = match reply {
-            // Its sender knows that it waits, so it continues to wait.
-            Err(CallError::Overloaded) if item.waited => Err(CallError::NotReady),
+            // Its sender knows that it waits, so it continues to wait. The retries of a call would add to the overload.
+            Err(CallError::Overloaded) if item.waited && item.is_cast() => Err(CallError::NotReady),
             Err(CallError::NoQuorum) if item.keeps_place => Err(CallError::NotReady),
             reply => reply,
         };

@@ -27,6 +27,7 @@ use tumen_core::supervision::ActorName;
 
 use super::failure::{NameFailure, WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
 use super::messenger::dropped::{CastReceipt, DropReason};
+use crate::caller::CallId;
 use crate::partitions::router::CallOptions;
 
 /// Reason why a queue is closed.
@@ -366,6 +367,7 @@ pub(super) struct NameMessage {
     pub(super) keeps_place: bool,
     /// The message has waited, and its sender knows that.
     pub(super) waited: bool,
+    pub(super) call_id: Option<CallId>,
     maybe_applied: bool,
     /// Reason why the last try failed.
     pub(super) last_error: CallError,
@@ -399,6 +401,7 @@ impl NameMessage {
             is_from_own_set: false,
             keeps_place: false,
             waited: false,
+            call_id: None,
             maybe_applied: false,
             last_error,
             sender,

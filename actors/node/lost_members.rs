@@ -70,5 +70,8 @@ async fn abandon_requests(parts: Arc<Opaque<NodeParts>>, node: NodeBoot) {
             return;
         }
     }
+    if services.contains(&Service::Application) {
+        parts.lease_guard.overseer().callers().handle_lost(node.boot);
+    }
     parts.transport.abandon_requests(&node, &services);
 }

@@ -37,6 +37,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tumen_core::Moment;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, Kind, NodeBoot, PartitionId, Version};
 use tumen_core::partitions::identity::LogPosition;
@@ -57,6 +58,7 @@ use self::state_transfer::StateTransfers;
 use self::unregistered::Unregistered;
 use super::worker_table::WorkerTable;
 use crate::calls::call_durations::CallDurations;
+use crate::calls::call_ids::CallIds;
 use crate::calls::local_reply::SharedTimer;
 use crate::calls::worker::{Kinds, KindsByGroup};
 use crate::cluster::lease_guard::LeaseGuard;
@@ -99,6 +101,7 @@ struct RouterParts {
     casts: Casts,
     durations: CallDurations,
     timer: SharedTimer,
+    call_ids: CallIds,
     unregistered: Unregistered,
 }
 
@@ -114,6 +117,7 @@ impl Router {
         built_in: Kinds,
     ) -> Self {
         let shared = RouterParts {
+            call_ids: CallIds::new(&me, lease_guard.overseer(), &transport),
             me,
             timer: SharedTimer::new(transport.control_runtime()),
             routing_table: ArcSwap::default(),
@@ -131,6 +135,7 @@ impl Router {
         };
         let router = Self { shared: Arc::new(shared) };
 
+        router.shared.call_ids.serve();
         router.shared.transport.serve(Service::Partition, Arc::new(router.clone()));
         router.shared.transport.serve_bulk(Service::Partition, Arc::new(router.clone()));
         router
@@ -153,6 +158,7 @@ impl Router {
         }
         self.shared.unregistered.handle_snapshot(snapshot);
         self.shared.casts.handle_snapshot(snapshot);
+        self.shared.lease_guard.overseer().callers().set_all_read_ids(snapshot.all_have(Feature::CallIds));
         self.store_table(RoutingTable::new(snapshot));
         self.shared.version.send_replace(snapshot.version);
     }
@@ -259,7 +265,16 @@ impl Router {
         position: Option<&'a Mutex<LogPosition>>,
     ) -> Call<'a> {
         let began_without_old_nodes = self.is_without_old_nodes();
-        Call { target, message, body, options, position, key_details: None, began_without_old_nodes }
+        Call {
+            target,
+            message,
+            body,
+            options,
+            position,
+            key_details: None,
+            number: None,
+            began_without_old_nodes,
+        }
     }
 
     /// Durations of the calls that the application has made on this node.

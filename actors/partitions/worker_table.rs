@@ -13,11 +13,12 @@ use tumen_core::Moment;
 use tumen_core::cluster::restore;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::entities::mail::requests::DROP_ALL;
-use tumen_core::entities::requests::RESTORE;
+use tumen_core::entities::requests::{CALL, Envelope, RESTORE};
 use tumen_core::ids::{Epoch, GroupId, Kind, PartitionId};
 use tumen_core::names::FencingToken;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::CallError;
+use tumen_core::supervision::ActorName;
 
 use super::partition_worker::PartitionWorkerMsg;
 use super::promotions::Promotions;
@@ -94,21 +95,27 @@ impl Mailbox {
 
     /// Sends one delivery to the worker, or refuses it.
     #[inline]
-    pub(super) fn deliver_one(&self, delivery: Delivery) {
+    pub(super) fn deliver_one(&self, mut delivery: Delivery) {
         if self.waiting() >= MAILBOX_LEN_MAX {
             self.watched.record_overload();
+            return delivery.reply(Err(CallError::Overloaded));
+        }
+        if self.watched.backlog().is_measured() && !self.admits(&mut delivery) {
             return delivery.reply(Err(CallError::Overloaded));
         }
         self.waiting.fetch_add(1, Ordering::Relaxed);
         drop(self.inbox.put_with(|_| Some(delivery)));
     }
 
-    /// Sends deliveries that arrived together to the worker. Returns those for which the mailbox has no room.
+    /// Sends deliveries that arrived together to the worker. Returns those for which it has no room or no time.
     pub fn deliver(&self, mut batch: Vec<Delivery>) -> Vec<Delivery> {
         let room = MAILBOX_LEN_MAX.saturating_sub(self.waiting());
-        let refused = if batch.len() > room { batch.split_off(room) } else { Vec::new() };
+        let mut refused = if batch.len() > room { batch.split_off(room) } else { Vec::new() };
         if !refused.is_empty() {
             self.watched.record_overload();
+        }
+        if self.watched.backlog().is_measured() {
+            refused.extend(batch.extract_if(.., |delivery| !self.admits(delivery)));
         }
         if !batch.is_empty() {
             self.waiting.fetch_add(batch.len(), Ordering::Relaxed);
@@ -116,6 +123,26 @@ impl Mailbox {
             drop(self.inbox.put(batch));
         }
         refused
+    }
+
+    /// Returns whether a worker with slow handlers can answer this message in time.
+    #[cold]
+    fn admits(&self, delivery: &mut Delivery) -> bool {
+        let backlog = self.watched.backlog();
+        if self.kind.as_str() != WORKER_KIND {
+            return delivery
+                .enter(backlog, delivery.message)
+                .inspect_err(|_| self.watched.record_overload())
+                .is_ok();
+        }
+        if delivery.message != CALL {
+            return true;
+        }
+
+        let body = delivery.body.clone();
+        let Some(Envelope { id, message, .. }) = Envelope::decode(&body) else { return true };
+        let entered = delivery.enter(backlog, message);
+        entered.inspect_err(|_| self.watched.overseer().record_overload(&ActorName::entity(id))).is_ok()
     }
 }
 

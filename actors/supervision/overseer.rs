@@ -23,6 +23,7 @@ use super::run::catch_panic;
 use super::stop_signal::StopSignal;
 use super::tree::{TreeEntry, TreeRole};
 use super::watched::{Instance, Watched};
+use crate::caller::Callers;
 use crate::clock::Clock;
 use crate::crashes::Crashes;
 
@@ -65,6 +66,7 @@ pub(super) struct OverseerRecords {
     /// True if the newest snapshot has no other node that could take over.
     is_alone: AtomicBool,
     crashes: Crashes,
+    callers: Callers,
     message_names: Mutex<SortedMap<MessageId, &'static str>>,
     /// The clock that the application sees. It differs from the lease's in a simulation.
     pub(super) clock: Clock,
@@ -86,6 +88,7 @@ impl Overseer {
             is_lease_awaited: AtomicBool::new(false),
             is_alone: AtomicBool::new(false),
             crashes: Crashes::default(),
+            callers: Callers::default(),
             message_names: Mutex::default(),
             clock: clock.running(),
             instances: Mutex::default(),
@@ -95,6 +98,12 @@ impl Overseer {
             reported: ReportedTroubles::default(),
             injector: OnceLock::new(),
         }))
+    }
+
+    /// What the node knows about the callers of its handlers.
+    #[inline]
+    pub fn callers(&self) -> &Callers {
+        &self.0.callers
     }
 
     /// Registers one instance of an actor.
@@ -165,7 +174,7 @@ impl Overseer {
 
     /// Records that a full mailbox refused a message, or that a call expired in it. Health reports it if it repeats.
     pub fn record_overload(&self, actor: &ActorName) {
-        let why = "its mailbox is full, or calls expire in it";
+        let why = "its mailbox is full, or calls expire in it or are refused as too late";
         self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, why);
     }
 

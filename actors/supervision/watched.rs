@@ -17,6 +17,7 @@ use super::overseer::Overseer;
 use super::part::{Link, Part};
 use super::run::Run;
 use super::stop_signal::StopSignal;
+use crate::backlog::Backlog;
 
 type OnRestart = Box<dyn Fn(&ActorName) + Send + Sync>;
 
@@ -30,6 +31,7 @@ struct Registration {
     instance: Arc<Instance>,
     policy: Supervision,
     signal: StopSignal,
+    backlog: Arc<Backlog>,
 }
 
 /// The part of a [`Watched`] that the overseer sees.
@@ -122,7 +124,7 @@ impl Watched {
             task_messages: AtomicUsize::new(0),
         });
         let key = overseer.0.instances.lock().insert(Arc::clone(&instance));
-        Self(Arc::new(Registration { overseer, key, instance, policy, signal }))
+        Self(Arc::new(Registration { overseer, key, instance, policy, signal, backlog: Arc::default() }))
     }
 
     /// Registers a task or a linked actor below this instance. It is replaced together with this one, and receives no
@@ -241,6 +243,12 @@ impl Watched {
     /// Name of the actor.
     pub fn actor(&self) -> &ActorName {
         &self.instance().actor
+    }
+
+    /// The calls that wait for it.
+    #[inline]
+    pub(crate) fn backlog(&self) -> &Arc<Backlog> {
+        &self.0.backlog
     }
 
     /// Policy of its kind.

@@ -76,10 +76,12 @@ pub enum Service {
     Relay = 13,
     /// Items and credits of streamed replies.
     Streams = 14,
+    /// Reports of calls that their callers have dropped.
+    Callers = 15,
 }
 
 /// One more than the largest number of a service.
-pub(crate) const SERVICES: usize = 15;
+pub(crate) const SERVICES: usize = 16;
 
 impl Service {
     pub(crate) const fn from_wire(byte: u8) -> Option<Self> {
@@ -98,6 +100,7 @@ impl Service {
             12 => Self::Load,
             13 => Self::Relay,
             14 => Self::Streams,
+            15 => Self::Callers,
             _ => return None,
         })
     }

@@ -64,6 +64,8 @@ pub enum Feature {
     KeptState,
     /// The node reads an arbiter's copy that is stored in parts.
     CopyParts,
+    /// The node reads calls that carry their id, and reports of dropped calls.
+    CallIds,
     /// The node takes reports and events from the attempt of an effect that runs on another node.
     DetachedAttempts,
     /// The node reads messages of topics that carry their publisher's trace.
@@ -76,7 +78,7 @@ pub enum Feature {
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 33] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -105,6 +107,7 @@ impl Feature {
         Self::Shards,
         Self::KeptState,
         Self::CopyParts,
+        Self::CallIds,
         Self::DetachedAttempts,
         Self::TopicTraces,
         Self::ShardMappings,

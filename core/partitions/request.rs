@@ -96,8 +96,8 @@ pub enum CallError {
         /// True if the worker may have processed the call.
         changed: bool,
     },
-    /// A queue is full. Nothing changed; retry later, or at a lower rate.
-    #[error("overloaded: a queue is full; nothing changed; retry later")]
+    /// A queue is full, or too long for the deadline. Nothing changed; retry later, or at a lower rate.
+    #[error("overloaded: a queue is full, or too long for the deadline; nothing changed; retry later")]
     Overloaded,
     /// The partition does not exist or has no primary.
     #[error("{0}")]

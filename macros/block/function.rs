@@ -16,6 +16,8 @@ pub(crate) struct Options {
     pub(crate) http: Vec<Attribute>,
     pub(crate) was: Vec<Attribute>,
     pub(crate) idempotent: Vec<Attribute>,
+    pub(crate) deadline: Vec<Attribute>,
+    pub(crate) ends_with_caller: Vec<Attribute>,
     pub(crate) returned: Vec<Attribute>,
     /// For each parameter after `self`.
     pub(crate) parameters: Vec<ParameterOptions>,
@@ -45,6 +47,8 @@ impl Options {
             http: take(attributes, "http"),
             was: take(attributes, "was"),
             idempotent: take(attributes, "idempotent"),
+            deadline: take(attributes, "deadline"),
+            ends_with_caller: take(attributes, "ends_with_caller"),
             returned: take(attributes, "returned"),
             parameters,
         }
@@ -53,7 +57,8 @@ impl Options {
     /// Refuses the attributes of a message on a function that is none.
     pub(crate) fn check_no_message(&self, why: &str) -> Result<()> {
         let of_parameters = self.parameters.iter().flat_map(|it| [&it.default, &it.was, &it.serde]);
-        match [&self.http, &self.was, &self.idempotent].into_iter().chain(of_parameters).flatten().next() {
+        let own = [&self.http, &self.was, &self.idempotent, &self.deadline, &self.ends_with_caller];
+        match own.into_iter().chain(of_parameters).flatten().next() {
             Some(attribute) => Err(Error::new_spanned(attribute, format!("{why}; remove this attribute"))),
             None => Ok(()),
         }

@@ -16,7 +16,7 @@ const WITHOUT_KEY: [&str; 8] =
 impl Method {
     /// Returns the struct with the parameters, and the implementations that make it a message with a handler.
     pub(crate) fn message(&self, target: &Target) -> TokenStream {
-        let Self { cfg, wire_name, signature, is_idempotent, needs_key, .. } = self;
+        let Self { cfg, wire_name, signature, is_idempotent, needs_key, deadlines, .. } = self;
         let ty = &target.ty;
         let parameters = self.parameters_type();
         let returns = function::returns(target, signature);
@@ -36,6 +36,7 @@ impl Method {
                 const NAME: &'static str = #wire_name;
                 const IDEMPOTENT: bool = #is_idempotent;
                 const WITH_KEY: bool = #needs_key;
+                #deadlines
             }
 
             #handlers

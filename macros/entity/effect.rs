@@ -236,7 +236,10 @@ fn is_emitting_context(parameter: &PatType) -> bool {
 
 fn check_effect(signature: &Signature, options: &Options) -> Result<()> {
     if let Some(attribute) =
-        [&options.http, &options.idempotent, &options.returned].into_iter().flatten().next()
+        [&options.http, &options.idempotent, &options.deadline, &options.ends_with_caller, &options.returned]
+            .into_iter()
+            .flatten()
+            .next()
     {
         return Err(Error::new_spanned(attribute, "only its entity starts an effect; remove this attribute"));
     }

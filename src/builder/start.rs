@@ -144,6 +144,7 @@ async fn start_node(
     let runtime = Runtime::start(settings, kinds).await?;
     let overseer = runtime.lease_guard().overseer();
     overseer.name_messages(application.message_names.iter().flatten().copied());
+    overseer.callers().set_ending_methods(&application.ending_methods);
     runtime.log_last_crash();
     callback_guard.report_to(overseer);
 

@@ -26,6 +26,8 @@ pub(super) struct EntityAddress {
     /// UTF-8. A short key is inline, which saves each call a cache miss.
     key: SmallVec<[u8; 24]>,
     pub(super) condition: Condition,
+    /// Time for which its calls wait.
+    pub(super) within: Duration,
 }
 
 /// A request that is not sent yet.
@@ -42,12 +44,17 @@ type Prepared = Result<Request, Box<Error>>;
 impl EntityAddress {
     #[inline]
     pub(super) fn new(node: &Node, key: &str, condition: Condition) -> Self {
-        Self { node: node.clone(), key: key.as_bytes().into(), condition }
+        Self { node: node.clone(), key: key.as_bytes().into(), condition, within: node.call_options().within }
     }
 
     #[inline]
     pub(super) fn key(&self) -> &str {
         std::str::from_utf8(&self.key).unwrap_or_default()
+    }
+
+    #[inline]
+    pub(super) fn options(&self) -> CallOptions {
+        CallOptions { within: self.within, ..CallOptions::default() }
     }
 
     /// Encodes a `CALL` or a `QUERY`.
@@ -94,13 +101,14 @@ impl EntityAddress {
         request: MessageId,
         message_name: &'static str,
         prepared: Prepared,
-        options: CallOptions,
+        mut options: CallOptions,
     ) -> impl Future<Output = Result<ReplyBody>> + Send {
         async move {
             let node = &self.node;
             let key = &*self.key;
             let Request { envelope, forms, keyed_query } = prepared.map_err(|error| *error)?;
             node.partition_client().check_served(|| node.partition_client().partition_of(key))?;
+            node.partition_client().inherit(&mut options)?;
 
             let query = (request == QUERY).then(|| envelope.clone());
             let first = || CallOptions {
@@ -141,9 +149,7 @@ impl EntityAddress {
         node.partition_client().check_not_restoring()?;
         let Request { envelope, forms, .. } = prepared.map_err(|error| *error)?;
 
-        let read = |body| {
-            node.runtime().replica_reads().read(&self.key, QUERY, body, max_age, node.config().call_deadline)
-        };
+        let read = |body| node.runtime().replica_reads().read(&self.key, QUERY, body, max_age, self.within);
         let read = match forms.and_then(|forms| forms.moved) {
             None => read(envelope.clone()).await,
             Some(name) => Box::pin(node.message_sender().read_under_paths(name, &envelope, read)).await,
@@ -151,9 +157,7 @@ impl EntityAddress {
 
         if read.as_ref().is_err_and(is_unknown_type) {
             let position = Mutex::default();
-            if let Some(reply) =
-                call_instead(node, envelope, None, node.call_options(), Some(&position)).await
-            {
+            if let Some(reply) = call_instead(node, envelope, None, self.options(), Some(&position)).await {
                 let value = ReplyBody::new(reply, Encoding::Named, message_name)?;
                 let LogPosition { epoch, sequence } = position.into_inner();
                 return Ok(ReplicaRead { value, epoch, sequence, age: Duration::ZERO });

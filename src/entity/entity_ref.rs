@@ -14,6 +14,7 @@ use super::address::EntityAddress;
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::Result;
 use crate::message::Message;
+use crate::methods::message::Within;
 use crate::node::{Node, ReplicaRead, read_named_reply};
 
 /// A reference to the entity of the kind `E` with one key, on whichever node it runs. To pass it in a message, send its key.
@@ -76,7 +77,7 @@ impl<E: Entity> EntityRef<E> {
     where
         E: EntityHandler<M>,
     {
-        self.request(CALL, message, self.address.node.call_options())
+        self.request(CALL, message, self.address.options())
     }
 
     /// Calls with another deadline, or with an idempotency key. Each entity has its own idempotency keys.
@@ -102,7 +103,7 @@ impl<E: Entity> EntityRef<E> {
     where
         E: EntityAsyncQuery<M>,
     {
-        self.request(QUERY, message, self.address.node.call_options())
+        self.request(QUERY, message, self.address.options())
     }
 
     /// Reads at the primary with another deadline. An idempotency key counts only where the query is a handler.
@@ -142,7 +143,16 @@ impl<E: Entity> EntityRef<E> {
     ) -> impl Future<Output = Result<M::Reply>> + Send {
         let prepared = self.address.prepare(E::KIND, request, &message, options.idempotency_key.is_some());
         drop(message);
+        let options = self.address.node.partition_client().declared(M::CALL_DEADLINE, options);
         self.address.send(request, M::name(), prepared, options).map(read_named_reply::<M::Reply>)
+    }
+}
+
+impl<E> Within for EntityRef<E> {
+    fn within(reference: &Self, time: Duration) -> Self {
+        let mut address = reference.address.clone();
+        address.within = address.node.partition_client().within(time, address.options()).within;
+        Self { address, entity: PhantomData }
     }
 }
 

@@ -34,7 +34,9 @@ use super::state::{self, Surplus, state_as_json};
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
 use crate::json::{JsonEvents, JsonRoute, Receiver, WriteState};
-use crate::message::table::{MessageTable, SameName, SortedMessages, find_message, names_of, rejected};
+use crate::message::table::{
+    MessageTable, SameName, SortedMessages, ending_methods, find_message, names_of, rejected,
+};
 use crate::message::{AnyHandler, Message, encode_named, reply_to};
 use crate::methods::describe_route;
 use crate::node::{Application, NodeCell};
@@ -245,6 +247,7 @@ impl Messages {
         };
         let handlers = handlers.sorted().map_err(same_name)?;
         let queries = queries.sorted().map_err(same_name)?;
+        application.ending_methods.extend(ending_methods(&handlers));
         application.message_names.extend([names_of(&handlers), names_of(&queries)]);
         Ok(Self { handlers, queries })
     }

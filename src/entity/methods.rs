@@ -54,7 +54,7 @@ impl<E: EntityMethods> EntityRef<E> {
     ///
     /// The macro adds short forms for a text or bytes: `account.once_for("order-7")?.deposit(5)`, and `sender_once_for`.
     pub fn with_idempotency_key(&self, key: IdempotencyKey) -> E::Methods<WithOptions<'_, E>> {
-        self.with_options(CallOptions { idempotency_key: Some(key), ..self.address.node.call_options() })
+        self.with_options(CallOptions { idempotency_key: Some(key), ..self.address.options() })
     }
 
     /// Calls a query on a replica that is at most `max_age` old: `account.replica(max_age).balance()`. The reply is a
@@ -128,5 +128,5 @@ impl<'a, E: Entity> Replica<'a, E> {
 /// Returns the options of `once_for` and `sender_once_for`.
 pub fn keyed_options<E: Entity>(entity: &EntityRef<E>, key: &[u8]) -> Result<CallOptions> {
     let idempotency_key = Some(IdempotencyKey::new(key).map_err(Error::invalid)?);
-    Ok(CallOptions { idempotency_key, ..entity.address.node.call_options() })
+    Ok(CallOptions { idempotency_key, ..entity.address.options() })
 }

@@ -106,7 +106,7 @@ impl<E: Entity> EntityRef<E> {
     where
         E: EntityHandler<M>,
     {
-        self.send_with(delay, message, self.address.node.call_options()).await
+        self.send_with(delay, message, self.address.options()).await
     }
 
     /// As [`Self::send_after`], with another deadline or with an idempotency key.

@@ -59,7 +59,8 @@ async fn answer_on(
     let key = segment(request.uri(), 2)?;
     let delay = sending_delay(route, request.uri())?;
     let shard = child_messages::shard_address(route, request.uri())?;
-    let mut options = kv::change_options(app, request.headers())?;
+    let options = kv::change_options(app, request.headers())?;
+    let mut options = app.node.partition_client().declared(route.deadline, options);
     options.idempotent = route.is_idempotent;
     let may_change = request.extensions().get::<MayChange>().is_some();
 

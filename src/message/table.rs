@@ -29,6 +29,8 @@ pub(crate) struct MessageEntry {
     pub(crate) handler: AnyHandler,
     /// Answers the message without changing the actor, if it only reads.
     pub(crate) query: Option<AnyHandler>,
+    /// See [`Message::ENDS_WITH_CALLER`].
+    pub(crate) ends_with_caller: bool,
 }
 
 /// Entries in the order of their ids.
@@ -48,7 +50,7 @@ impl MessageTable {
 
     /// Adds messages of type `M` under each of their ids. No effect if they are registered already.
     pub(crate) fn add<M: Message>(&mut self, handler: AnyHandler, query: Option<AnyHandler>) {
-        self.add_type(M::name(), TypeId::of::<M>(), type_name::<M>(), handler, query);
+        self.add_type(M::name(), TypeId::of::<M>(), type_name::<M>(), handler, query, M::ENDS_WITH_CALLER);
     }
 
     fn add_type(
@@ -58,12 +60,22 @@ impl MessageTable {
         type_name: &'static str,
         handler: AnyHandler,
         query: Option<AnyHandler>,
+        ends_with_caller: bool,
     ) {
         if self.contains(message) {
             return;
         }
         for (id, encoding) in MessageId::all_of(name) {
-            self.entries.push(MessageEntry { id, encoding, name, message, type_name, handler, query });
+            self.entries.push(MessageEntry {
+                id,
+                encoding,
+                name,
+                message,
+                type_name,
+                handler,
+                query,
+                ends_with_caller,
+            });
         }
     }
 
@@ -100,6 +112,11 @@ impl fmt::Debug for MessageTable {
 /// Returns the names of the messages, each several times.
 pub(crate) fn names_of(entries: &[MessageEntry]) -> Vec<&'static str> {
     entries.iter().map(|entry| entry.name).collect()
+}
+
+/// Returns the ids of the messages that end with their callers.
+pub(crate) fn ending_methods(entries: &[MessageEntry]) -> Vec<MessageId> {
+    entries.iter().filter(|entry| entry.ends_with_caller).map(|entry| entry.id).collect()
 }
 
 /// Finds the entry of a received message, whose sender may have its type in another module.

@@ -1,6 +1,7 @@
 //! The message of a method, and the reply that follows from its return type.
 
 use std::marker::PhantomData;
+use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,16 @@ pub trait Method<P>: 'static {
     const IDEMPOTENT: bool = false;
     /// See [`Message::WITH_KEY`].
     const WITH_KEY: bool = false;
+    /// See [`Message::CALL_DEADLINE`].
+    const CALL_DEADLINE: Option<Duration> = None;
+    /// See [`Message::ENDS_WITH_CALLER`].
+    const ENDS_WITH_CALLER: bool = false;
+}
+
+/// A reference to an actor, for the `within` that the macros add to its typed calls.
+pub trait Within {
+    /// Returns a reference whose calls wait this long.
+    fn within(reference: &Self, time: Duration) -> Self;
 }
 
 /// A call of a method. It is encoded as its parameters are.
@@ -41,6 +52,8 @@ impl<E: Method<P>, P: Serialize + DeserializeOwned + Send + 'static> Message for
 
     const IDEMPOTENT: bool = E::IDEMPOTENT;
     const WITH_KEY: bool = E::WITH_KEY;
+    const CALL_DEADLINE: Option<Duration> = E::CALL_DEADLINE;
+    const ENDS_WITH_CALLER: bool = E::ENDS_WITH_CALLER;
 
     fn name() -> &'static str {
         E::NAME

@@ -18,6 +18,7 @@ use crate::error::Result;
 use crate::message::Message;
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
+use crate::methods::message::Within;
 use crate::node::{Node, PreparedCall, ReplyBody, read_reply};
 use crate::streams::opening::ReadsStreams;
 
@@ -142,6 +143,15 @@ impl<'a, M: Message, C: Receive<M>> Deliver<M> for CastWithin<'a, ChildClient<C>
     }
 }
 
+impl<C> Within for ChildClient<C> {
+    fn within(reference: &Self, time: Duration) -> Self {
+        Self {
+            options: reference.node.partition_client().within(time, reference.options),
+            ..reference.clone()
+        }
+    }
+}
+
 impl<C> Clone for ChildClient<C> {
     fn clone(&self) -> Self {
         Self { node: self.node.clone(), name: self.name.clone(), ..*self }
@@ -176,7 +186,8 @@ impl<'a, C> ChildCalls<'a, C> {
         let ChildClient { node, name, shard, options, .. } = self.0;
         let prepared = node.name_client().prepare(&message);
         drop(message);
-        call_prepared(node, name, *shard, prepared, *options).map(read_reply::<M::Reply>)
+        let options = node.partition_client().declared(M::CALL_DEADLINE, *options);
+        call_prepared(node, name, *shard, prepared, options).map(read_reply::<M::Reply>)
     }
 }
 

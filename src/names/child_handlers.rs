@@ -31,7 +31,9 @@ use super::schedules::run_offered;
 use crate::error::{ChildError, Error};
 use crate::json::{JsonRoute, Receiver};
 use crate::message::Message;
-use crate::message::table::{MessageTable, SameName, SortedMessages, find_message, names_of, rejected};
+use crate::message::table::{
+    MessageTable, SameName, SortedMessages, ending_methods, find_message, names_of, rejected,
+};
 use crate::methods::describe_route;
 use crate::node::application::ChildKind;
 use crate::node::{Application, NodeCell};
@@ -126,6 +128,7 @@ fn register_messages(
         first,
         second,
     })?;
+    application.ending_methods.extend(ending_methods(&table));
     application.message_names.push(names_of(&table));
     Ok(table)
 }

@@ -279,7 +279,9 @@ impl<M: Message> RemoteRef<M> {
     pub async fn call(&self, node: &Node, message: M) -> Result<M::Reply> {
         let encoded = EncodedMessage::new(node.message_sender(), &message)?;
         drop(message);
-        let deadline = Deadline::after(node.config().call_deadline);
+        let mut options = node.partition_client().declared(M::CALL_DEADLINE, node.call_options());
+        node.partition_client().inherit(&mut options)?;
+        let deadline = Deadline::after(options.within);
         let encoding = encoded.encoding();
         let call = |id, body| {
             let (id, body) = node.runtime().router().with_chain(&call_chain::without_actors(), id, body);

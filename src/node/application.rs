@@ -10,6 +10,7 @@ use tumen_actors::entities::EntityKind;
 use tumen_actors::names::child::ChildFactory;
 use tumen_actors::opaque::Opaque;
 use tumen_core::Kind;
+use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::Supervision;
 
 use super::handle::{Inner, Node};
@@ -24,6 +25,8 @@ pub(crate) struct Application {
     pub(crate) json: JsonInterface,
     /// Names of the messages that each kind of entity and of child must tell apart.
     pub(crate) message_names: Vec<Vec<&'static str>>,
+    /// The messages that end with their callers.
+    pub(crate) ending_methods: Vec<MessageId>,
     /// True if the node sends messages as it does beside members without movable ids, for a test.
     pub(crate) always_sends_paths: bool,
     pub(crate) providers: Providers,
@@ -49,6 +52,7 @@ impl Application {
             entities: Vec::new(),
             json,
             message_names: Vec::new(),
+            ending_methods: Vec::new(),
             always_sends_paths: false,
             providers: Providers::new(),
             runs_handlers_twice: false,

@@ -96,6 +96,7 @@ impl WorkerClient {
         message: M,
         options: CallOptions,
     ) -> impl Future<Output = Result<M::Reply>> {
+        let options = self.partitions.declared(M::CALL_DEADLINE, options);
         let prepared = self.prepare(Some(key.as_ref()), &message, &options);
         drop(message);
         self.call_prepared(key, prepared, options).map(read_reply::<M::Reply>)
@@ -107,6 +108,7 @@ impl WorkerClient {
         message: M,
         options: CallOptions,
     ) -> Result<WithPosition<M::Reply>> {
+        let options = self.partitions.declared(M::CALL_DEADLINE, options);
         let prepared = self.prepare(None, &message, &options);
         drop(message);
         let (reply, position) = self.call_partition_prepared(partition, prepared, options).await?;
@@ -135,7 +137,7 @@ impl WorkerClient {
         &self,
         key: impl AsRef<[u8]>,
         mut prepared: PreparedCall,
-        options: CallOptions,
+        mut options: CallOptions,
     ) -> impl Future<Output = Result<ReplyBody>> {
         async move {
             let encoded = match prepared {
@@ -143,6 +145,7 @@ impl WorkerClient {
                 Err(error) => return Err(*error),
             };
             self.partitions.check_served(|| self.partitions.partition_of(key.as_ref()))?;
+            self.partitions.inherit(&mut options)?;
 
             // `EncodedMessage::send` does the same with a larger future.
             let reply = if let Some(forms) = encoded.forms.take() {
@@ -187,11 +190,12 @@ impl WorkerClient {
         &self,
         partition: PartitionId,
         prepared: PreparedCall,
-        options: CallOptions,
+        mut options: CallOptions,
     ) -> Result<(ReplyBody, LogPosition)> {
         self.partitions.check_partition(partition)?;
         let encoded = prepared.map_err(|error| *error)?;
         self.partitions.check_served(|| Ok(partition))?;
+        self.partitions.inherit(&mut options)?;
 
         let name = encoded.message_type.name;
         let position = Mutex::new(LogPosition::ZERO);

@@ -160,6 +160,7 @@ impl NameClient {
         message: M,
         options: CallOptions,
     ) -> impl Future<Output = Result<M::Reply>> + Send {
+        let options = self.partitions.declared(M::CALL_DEADLINE, options);
         let prepared = self.prepare(&message);
         drop(message);
         self.call_prepared(name.into(), prepared, options).map(read_reply::<M::Reply>)
@@ -176,7 +177,8 @@ impl NameClient {
         options: CallOptions,
     ) -> Result<ReplyBody> {
         let encoded = prepared.map_err(|error| *error)?;
-        let options = encoded.options(options);
+        let mut options = encoded.options(options);
+        self.partitions.inherit(&mut options)?;
         let encoding = encoded.encoding();
         let message_name = encoded.message_type.name;
 

@@ -17,6 +17,7 @@ use crate::error::{Error, Result};
 use crate::message::Message;
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
+use crate::methods::message::Within;
 use crate::node::{Node, PreparedCall, ReplicaRead, ReplyBody, read_reply};
 use crate::streams::opening::ReadsStreams;
 
@@ -102,7 +103,8 @@ impl<W: Worker> WorkerRef<W> {
     {
         let prepared = self.node.worker_client().prepare(self.address.key(), &message, &self.options);
         drop(message);
-        self.address.call(&self.node, prepared, self.options).map(read_reply::<M::Reply>)
+        let options = self.node.partition_client().declared(M::CALL_DEADLINE, self.options);
+        self.address.call(&self.node, prepared, options).map(read_reply::<M::Reply>)
     }
 
     /// Returns a reference whose calls have another deadline, or an idempotency key.
@@ -208,6 +210,15 @@ fn cast_address<W>(worker: &WorkerRef<W>) -> Result<&Address> {
 impl<W> ReadsStreams for &WorkerRef<W> {
     fn reading_node(&self) -> Node {
         self.node.clone()
+    }
+}
+
+impl<W> Within for WorkerRef<W> {
+    fn within(reference: &Self, time: Duration) -> Self {
+        Self {
+            options: reference.node.partition_client().within(time, reference.options),
+            ..reference.clone()
+        }
     }
 }
 

@@ -16,11 +16,13 @@ use tokio::time::Instant;
 use tumen_base::cache_hint::will_use;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::Number;
+use tumen_core::partitions::request::MessageId;
 
 use super::handler_batch::BATCH_LEN;
 use super::lanes::Work;
 use super::shares::Shares;
 use super::tasks::EntityTasks;
+use crate::backlog::Backlog;
 use crate::calls::delivery::Delivery;
 use crate::entities::kind::{EntityKind, Hosting};
 use crate::entities::object::Object;
@@ -62,6 +64,10 @@ pub(super) struct Activation {
     pub(super) running: Option<Cause>,
     /// Waiting calls, in order.
     pub(super) queue: VecDeque<QueuedCall>,
+    /// `None` until one of its calls was slow.
+    pub(super) backlog: Option<Arc<Backlog>>,
+    /// The method of its last call.
+    pub(super) method: MessageId,
     /// Time of the last message.
     pub(super) used_at: Instant,
     pub(super) shares: Shares,
@@ -133,6 +139,8 @@ impl Activations {
             entity: None,
             running: None,
             queue: VecDeque::new(),
+            backlog: None,
+            method: MessageId(0),
             used_at: now,
             shares: Shares::new(now),
             check_at: None,

@@ -51,7 +51,21 @@ impl EntityHost {
         };
         body.advance(start);
 
-        self.active[place].running = Some(Cause::Call(Box::new(delivery)));
+        let overseer = self.partition.watched.overseer();
+        if let Err(gone) = delivery.check_caller(overseer.callers(), message) {
+            return delivery.reply(Err(gone));
+        }
+        let activation = &mut self.active[place];
+        if let Some(backlog) = &activation.backlog
+            && let Err(refusal) = delivery.begin_turn(backlog, message)
+        {
+            overseer.record_overload(&ActorName::entity(&activation.id));
+            return delivery.reply(Err(refusal));
+        }
+
+        self.last_method = Some(message);
+        activation.method = message;
+        activation.running = Some(Cause::Call(Box::new(delivery)));
         self.batch.admit(place, Trigger::Message(message, body));
     }
 
@@ -93,6 +107,7 @@ impl EntityHost {
 
         let mut instance = self.take_instance(place, &cause);
         let callers = self.record_cause(place, &cause, &mut instance);
+        let caller = if let Cause::Call(delivery) = &cause { delivery.caller() } else { None };
 
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_letter = matches!(cause, Cause::Letter(_));
@@ -110,7 +125,7 @@ impl EntityHost {
         let noting = self.suspects.crashes().is_alert().then_some(noting);
         let oversight = Oversight { watched: self.partition.watched.clone(), kind, id, noting };
         let mut handler = HandlerRun { instance, stored, trigger, runs_twice }
-            .run(Running { place, lane }, oversight, callers)
+            .run(Running { place, lane }, oversight, callers, caller)
             .boxed();
 
         // Most handlers never wait, and so never enter the set of running ones.

@@ -136,6 +136,10 @@ impl EntityHost {
         let call = activation.running.take_if(|cause| matches!(cause, Cause::Call(_)));
 
         if let Some(Cause::Call(mut delivery)) = call {
+            let took = self.partition.now.instant - activation.used_at;
+            if delivery.end_turn(took) {
+                activation.backlog.get_or_insert_default().record(activation.method, took);
+            }
             if self.partition.now.instant > delivery.deadline {
                 self.partition.watched.overseer().record_late_reply(&ActorName::entity(&activation.id));
             }

@@ -37,6 +37,8 @@ impl EntityHost {
             return self.handle_queries(batch, counters);
         }
 
+        let begun_at = self.partition.now.instant;
+        let len = batch.len();
         let mut reads = Vec::new();
         let has_only_letters = batch.iter().all(|delivery| delivery.message == DELIVER);
         let mut for_files = Vec::new();
@@ -60,6 +62,11 @@ impl EntityHost {
             delivery.count_with(counters.detach_request());
             match (self.admit(&delivery), delivery.message) {
                 (Err(refusal), _) => delivery.reply(Err(refusal)),
+                (Ok(()), CALL)
+                    if delivery.turn.is_some() || self.partition.watched.backlog().is_measured() =>
+                {
+                    self.handle_measured_call(delivery);
+                }
                 (Ok(()), CALL) => self.handle_call(delivery),
                 (Ok(()), message)
                     if self.indexes.exist() && (message == RESTORE || Clear::is_id(message)) =>
@@ -116,6 +123,7 @@ impl EntityHost {
             return self.alarm.wake();
         }
         self.end_event();
+        self.notice_long_batch(begun_at, len);
     }
 
     /// `None`: the answer may have to read files.

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::request::CallError;
+use tumen_core::supervision::ActorName;
 
 use super::EntityHost;
 use super::activations::{ActivationPlace, Cause};
@@ -26,26 +27,33 @@ const ACTIVE_MAX: usize = 4 * ACTIVE_KEPT;
 impl EntityHost {
     pub(super) fn handle_call(&mut self, mut delivery: Delivery) {
         let envelope = Envelope::decode(&delivery.body).ok_or_else(malformed);
-        let place = envelope.and_then(|Envelope { id, kind, key, .. }| {
+        let place = envelope.and_then(|Envelope { id, kind, key, message, .. }| {
             if let Some(note) = &mut delivery.key_note {
                 note.exclude_other_way(kind, key);
             }
             // This comes before the queue, in which the call would wait for its own caller.
             delivery.callers.check(id)?;
-            self.activate(id, kind)
+            Ok((self.activate(id, kind)?, message))
         });
+        let (place, method) = match place {
+            Ok(found) => found,
+            Err(why) => return self.partition.reject(delivery, why),
+        };
 
-        match place {
-            Err(why) => self.partition.reject(delivery, why),
-            Ok(place) if self.active[place].running.is_some() => {
-                self.queues.push(&self.partition, &mut self.active[place], delivery);
-            }
-            Ok(place) => {
-                self.admit_call(place, delivery);
-                // If the call was refused, only this removes the activation or sets its next check.
-                self.advance(place, true);
-            }
+        let activation = &mut self.active[place];
+        if let Some(backlog) = &activation.backlog
+            && let Err(refusal) = delivery.enter(backlog, method)
+        {
+            self.partition.watched.overseer().record_overload(&ActorName::entity(&activation.id));
+            return delivery.reply(Err(refusal));
         }
+        if activation.running.is_some() {
+            return self.queues.push(&self.partition, activation, delivery);
+        }
+
+        self.admit_call(place, delivery);
+        // If the call was refused, only this removes the activation or sets its next check.
+        self.advance(place, true);
     }
 
     /// Lets the processor load the memory of the entities whose handlers are next. One by one, each would wait for its own.

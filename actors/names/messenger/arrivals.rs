@@ -155,8 +155,9 @@ impl Inbound {
         let Offered { number, message, body, .. } = offered;
         let message = MessageId(message);
         if let Some(deadline) = deadline {
+            let overseer = self.lease_guard.overseer().clone();
             let callback = Box::new(move |outcome: AttemptOutcome| self.end(number, outcome.into_reply()));
-            return admission.deliver(Delivery::with_callback(message, body, deadline, callback));
+            return admission.offer(Delivery::with_callback(message, body, deadline, callback), &overseer);
         }
         let mailbox = admission.mailbox();
         let callback = Box::new(move |outcome: AttemptOutcome| {

@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 use tokio::task::coop;
 use tokio::time::Instant;
 use tumen_core::Moment;
+use tumen_core::admission::SLOW_FROM;
 use tumen_core::call_chain::CallChain;
 use tumen_core::crashes::fingerprint;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -22,7 +23,9 @@ use tumen_core::supervision::Activity;
 
 use super::life::Life;
 use super::{PartitionWorker, PartitionWorkerState};
+use crate::backlog::LONG_FROM;
 use crate::call_chain;
+use crate::caller;
 use crate::calls::cast_order::{BATCH_WITHIN, CastOrder};
 use crate::calls::delivery::Delivery;
 use crate::calls::request_counters::BatchCounters;
@@ -107,8 +110,16 @@ impl PartitionWorker {
                 context.share_thread(&self.lease_guard).await;
             }
             self.waiting.fetch_sub(group.len(), Ordering::Relaxed);
+            let begun_at = context.now;
             self.handle_group(worker, slot, group, ready, context).await;
             self.send_ready_replies(slot, group, ready, context);
+
+            // Handlers that don't wait share one reading of the clock, so only their mean shows that they are slow.
+            let took = context.now.since(begun_at);
+            if took >= SLOW_FROM && !self.watched.backlog().is_measured() {
+                let mean = took / group.len() as u32;
+                group[0].end_at(&self.watched, mean);
+            }
         }
         context.failure.take().map_or(Ok(()), Err)
     }
@@ -132,7 +143,9 @@ impl PartitionWorker {
                 Box::pin(self.handle_run(worker, slot, &mut group[at], context)).await;
                 continue;
             }
-            if let Err(refusal) = self.admit(slot, &group[at], context) {
+            if let Err(refusal) =
+                self.admit(slot, &group[at], context).and_then(|()| group[at].begin_at(&self.watched))
+            {
                 context.reply(&mut group[at], Err(refusal));
                 continue;
             }
@@ -149,6 +162,7 @@ impl PartitionWorker {
             let callers = std::mem::take(&mut group[at].callers);
             let content = self.content_of(&body);
             let key = group[at].key.take();
+            let begun_at = context.now;
 
             let handled = {
                 let handler = pin!(async {
@@ -160,7 +174,7 @@ impl PartitionWorker {
                 });
                 let mut handler = self
                     .watched
-                    .run(Activity::Message(message), handler)
+                    .run(Activity::Message(message), caller::scope(group[at].caller(), handler))
                     .content(content)
                     .answering_by(group[at].deadline);
                 match futures_util::poll!(&mut handler) {
@@ -176,6 +190,9 @@ impl PartitionWorker {
                 }
             };
 
+            let is_measured = group[at].turn.is_some();
+            group[at].end_at(&self.watched, context.now.since(begun_at));
+
             if let Ok(Err(failure)) = &handled {
                 if let Some(kept) = worker.take_kept_reply() {
                     let mut delivery = group[at].detach();
@@ -190,6 +207,9 @@ impl PartitionWorker {
 
             let reply = handled.unwrap_or_else(|why| Err(context.handle_interrupted(why)));
             ready.push(ReadyReply { at, reply });
+            if is_measured {
+                self.send_ready_replies(slot, group, ready, context);
+            }
         }
     }
 
@@ -337,7 +357,9 @@ impl PartitionWorker {
     ) -> Result<(), Interrupted> {
         for mut delivery in batch {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
-            if let Err(refusal) = self.admit(slot, &delivery, context) {
+            if let Err(refusal) =
+                self.admit(slot, &delivery, context).and_then(|()| delivery.begin_at(&self.watched))
+            {
                 context.reply(&mut delivery, Err(refusal));
                 continue;
             }
@@ -350,6 +372,10 @@ impl PartitionWorker {
 
             // The answer may leave long after this batch has ended.
             delivery.count_with(context.counters.detach_request());
+            if delivery.is_session_request() || delivery.message == self.merge_message {
+                // These run no handler, and their answers may leave much later.
+                delivery.turn = None;
+            }
             if delivery.is_session_request() {
                 log.handle_session_request(delivery);
                 continue;
@@ -382,7 +408,7 @@ impl PartitionWorker {
                 });
                 let mut handler = self
                     .watched
-                    .run(Activity::Message(message), handler)
+                    .run(Activity::Message(message), caller::scope(delivery.caller(), handler))
                     .content(content)
                     .answering_by(delivery.deadline);
                 match futures_util::poll!(&mut handler) {
@@ -394,10 +420,15 @@ impl PartitionWorker {
                 }
             };
 
-            context.now = self.lease_guard.now();
+            let begun_at = std::mem::replace(&mut context.now, self.lease_guard.now());
+            let took = context.now.since(begun_at);
+            delivery.end_at(&self.watched, took);
             let has_succeeded = finish_replicated(context, &mut **worker, request, delivery, handled);
             if has_succeeded && let Some(place) = batch_place {
                 cast_order.handle_succeeded(place);
+            }
+            if took >= LONG_FROM {
+                log.flush();
             }
 
             if log.must_wait() {

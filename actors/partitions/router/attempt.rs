@@ -19,6 +19,7 @@ use super::Router;
 use super::call::{Call, Target};
 use super::receiving::deliver_one;
 use crate::call_chain;
+use crate::caller::CallId;
 use crate::calls::call_details::{CallDetails, WITH_DETAILS};
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::calls::local_reply::{LocalReply, SharedTimer};
@@ -82,13 +83,14 @@ impl Router {
             .as_ref()
             .map_or((header, body), |body| (Header { message: WITH_DETAILS, ..header }, body));
 
+        let id = call.number.map(|number| self.shared.call_ids.id_of(number));
         let pending = if primary.boot == self.shared.me.boot && primary.node == self.shared.me.node {
-            self.send_local(header, body.clone(), callers, deadline)
+            self.send_local(id, header, body.clone(), callers, deadline)
         } else if callers.is_empty() || !table.all_read_call_chains() {
-            self.send_remote(&primary.node, header, body, deadline)
+            self.send_remote(&primary.node, id, header, body, deadline)
         } else {
             let body = callers.wrap(header.message, body);
-            self.send_remote(&primary.node, Header { message: CHAINED, ..header }, &body, deadline)
+            self.send_remote(&primary.node, id, Header { message: CHAINED, ..header }, &body, deadline)
         };
         (table.version(), Ok(pending))
     }
@@ -115,6 +117,7 @@ impl Router {
 
     fn send_local(
         &self,
+        id: Option<CallId>,
         header: Header,
         body: Bytes,
         callers: CallChain,
@@ -123,6 +126,7 @@ impl Router {
         let (to, reply) = oneshot::channel();
         let mut delivery = Delivery::local(header.message, body, deadline.instant(), header.identity, to);
         delivery.callers = callers;
+        delivery.call_id = id;
         delivery.unwrap_details();
         delivery.unwrap_key_note();
 
@@ -139,10 +143,18 @@ impl Router {
     }
 
     #[inline(always)]
-    fn send_remote(&self, node: &NodeName, header: Header, body: &Bytes, deadline: Deadline) -> PendingReply {
+    fn send_remote(
+        &self,
+        node: &NodeName,
+        id: Option<CallId>,
+        header: Header,
+        body: &Bytes,
+        deadline: Deadline,
+    ) -> PendingReply {
         let encode = |buffer: &mut bytes::BytesMut| {
-            header.encode(buffer);
-            buffer.extend_from_slice(body);
+            self.shared.call_ids.encode(id, header.message, body, buffer, |message, into| {
+                Header { message, ..header }.encode(into);
+            });
         };
         PendingReply::Remote(self.shared.transport.send_request(node, Service::Partition, deadline, encode))
     }

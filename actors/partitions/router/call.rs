@@ -1,6 +1,7 @@
 //! One call from its first attempt to its reply.
 
-use std::future::poll_fn;
+use std::num::NonZeroU64;
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -43,6 +44,8 @@ pub(super) struct Call<'a> {
     /// Receives the position on which the reply depends, if the caller asked for it.
     pub(super) position: Option<&'a Mutex<LogPosition>>,
     pub(super) key_details: Option<&'a KeyDetails>,
+    /// Number in its [id](crate::caller), once a call of the application has begun.
+    pub(super) number: Option<NonZeroU64>,
     /// True if the message may have a movable id. See [`Call::is_too_new_for`].
     pub(super) began_without_old_nodes: bool,
 }
@@ -107,6 +110,37 @@ enum CallProgress<'a> {
     Other(BoxFuture<'a, Reply>),
 }
 
+/// A call that has begun. If it is dropped before its end, the primary learns that its caller has gone.
+struct RunningCall<'a> {
+    router: &'a Router,
+    call: &'a Call<'a>,
+    deadline: Deadline,
+    /// `None` after its end.
+    progress: Option<CallProgress<'a>>,
+}
+
+impl Future for RunningCall<'_> {
+    type Output = Reply;
+
+    #[inline]
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Reply> {
+        let this = self.get_mut();
+        let progress = this.progress.as_mut().expect("a call is not polled after its end");
+        let reply = ready!(this.router.poll_call(this.call, this.deadline, progress, cx));
+        this.progress = None;
+        Poll::Ready(reply)
+    }
+}
+
+impl Drop for RunningCall<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if self.progress.is_some() {
+            self.router.report_dropped(self.call);
+        }
+    }
+}
+
 /// Outcome of a try, and the version of the routing table that it used.
 pub(super) type EndedAttempt = (Version, AttemptOutcome);
 
@@ -135,7 +169,7 @@ impl Router {
     #[inline]
     fn run_call<'a>(
         &'a self,
-        call: Call<'a>,
+        mut call: Call<'a>,
         takes_detour: bool,
     ) -> impl Future<Output = Reply> + Send + use<'a> {
         async move {
@@ -147,9 +181,27 @@ impl Router {
                 };
                 return detour.await;
             }
-            let deadline = Deadline::after(call.options.within);
-            let mut progress = self.begin_call(&call, deadline);
-            poll_fn(|cx| self.poll_call(&call, deadline, &mut progress, cx)).await
+            self.start_call(&mut call).await
+        }
+    }
+
+    #[inline]
+    fn start_call<'a>(&'a self, call: &'a mut Call<'_>) -> RunningCall<'a> {
+        if call.is_from_application() && !matches!(call.target, Target::Cast(_)) {
+            call.number = Some(self.shared.lease_guard.overseer().callers().next_number());
+        }
+
+        let call = &*call;
+        let deadline = Deadline::after(call.options.within);
+        RunningCall { router: self, call, deadline, progress: Some(self.begin_call(call, deadline)) }
+    }
+
+    #[cold]
+    fn report_dropped(&self, call: &Call<'_>) {
+        let Some(number) = call.number else { return };
+        let Some(partition) = self.partition_of_target(&call.target) else { return };
+        if let Ok(route) = self.shared.routing_table.load().primary_of(partition) {
+            self.shared.call_ids.report_dropped(self.shared.call_ids.id_of(number), Some(route.primary));
         }
     }
 

@@ -306,6 +306,7 @@ impl Router {
             options,
             position: None,
             key_details: None,
+            number: None,
             began_without_old_nodes: self.is_without_old_nodes(),
         };
         drop(self.send_attempt(&call, None, Deadline::after(options.within)));

@@ -80,6 +80,7 @@ impl Router {
             options,
             position,
             key_details: Some(&details),
+            number: None,
             began_without_old_nodes: self.is_without_old_nodes(),
         })
         .await

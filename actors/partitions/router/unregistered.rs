@@ -147,6 +147,7 @@ impl Router {
                 options: CallOptions { idempotency_key: None, ..options },
                 position: None,
                 key_details: None,
+                number: None,
                 began_without_old_nodes: false,
             };
             let description: Description = match self.execute(call).await {

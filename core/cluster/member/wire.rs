@@ -213,6 +213,7 @@ impl Feature {
             Self::ShardMappings => "shard-mappings",
             Self::KeptState => "kept-state",
             Self::CopyParts => "copy-parts",
+            Self::CallIds => "call-ids",
             Self::DetachedAttempts => "detached-attempts",
             Self::Streams => "streams",
             Self::TopicTraces => "topic-traces",

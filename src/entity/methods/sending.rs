@@ -97,7 +97,7 @@ impl<E: EntityMethods> EntityRef<E> {
 
     /// As [`Self::sender`]. The entity gets the message after this delay.
     pub fn sender_after(&self, delay: Duration) -> E::Methods<Sender<'_, E>> {
-        self.sender_with(delay, self.address.node.call_options())
+        self.sender_with(delay, self.address.options())
     }
 
     /// As [`Self::sender_after`], with another deadline or with an idempotency key.

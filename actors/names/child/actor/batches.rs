@@ -5,12 +5,14 @@ use std::task::Poll;
 use ractor::{ActorProcessingErr, ActorRef};
 use tokio::task::coop;
 use tokio::time::Instant;
+use tumen_core::Moment;
 use tumen_core::crashes::fingerprint;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::Activity;
 
 use super::{Arrival, ChildActor, ChildMsg, ChildState, Next};
 use crate::call_chain;
+use crate::caller;
 use crate::calls::delivery::Delivery;
 use crate::names::child::ChildHost;
 use crate::names::mailbox;
@@ -22,6 +24,8 @@ use crate::supervision::Interrupted;
 pub(super) struct Lease {
     /// True if the lease was valid, and the child has neither waited nor run the application's code since.
     is_confirmed: bool,
+    /// Time of the last reading.
+    read_at: Moment,
 }
 
 impl Lease {
@@ -151,8 +155,13 @@ impl ChildActor {
                 delivery.reply_in_place(Err(self.refusal().unwrap_or(CallError::NotReady)));
                 return Ok(());
             }
+            if let Err(refusal) = delivery.begin_at(watched) {
+                delivery.reply_in_place(Err(refusal));
+                return Ok(());
+            }
         }
 
+        let begun_at = lease.read_at;
         lease.is_confirmed = false;
         let body = delivery.take_body();
         let message = delivery.message;
@@ -162,7 +171,7 @@ impl ChildActor {
         } else {
             state.host.handle(message, body)
         };
-        let handler = call_chain::called_by(&delivery.callers, handler);
+        let handler = caller::scope(delivery.caller(), call_chain::called_by(&delivery.callers, handler));
         let handler = watched.run(Activity::Message(message), handler).content(content);
         let reply = match handler.answering_by(delivery.deadline).await {
             Ok(reply) => reply,
@@ -175,6 +184,7 @@ impl ChildActor {
 
         if let Err(failure) = &reply {
             if let Some(kept) = state.host.take_kept_reply() {
+                delivery.end_at(watched, self.lease_guard.now().since(begun_at));
                 kept.attach(delivery.detach(), watched, &self.lease_guard);
                 self.stop_if_requested(&mut *state.host).await;
                 return Ok(());
@@ -186,7 +196,8 @@ impl ChildActor {
         self.stop_if_requested(&mut *state.host).await;
 
         // The value is taken first, and the lease is checked afterwards.
-        lease.is_confirmed = self.lease_guard.is_open();
+        self.read_lease(lease);
+        delivery.end_at(watched, lease.read_at.since(begun_at));
         delivery.reply_in_place(if lease.is_confirmed { reply } else { Err(without_lease(&reply)) });
         Ok(())
     }
@@ -242,8 +253,16 @@ impl ChildActor {
     /// Returns whether a handler may begin on this node now.
     #[inline]
     fn may_run(&self, lease: &mut Lease) -> bool {
-        lease.is_confirmed = lease.is_confirmed || self.lease_guard.is_open();
+        if !lease.is_confirmed {
+            self.read_lease(lease);
+        }
         lease.is_confirmed && !self.lease_guard.restore_pause().blocks_calls()
+    }
+
+    #[inline]
+    fn read_lease(&self, lease: &mut Lease) {
+        lease.read_at = self.lease_guard.now();
+        lease.is_confirmed = self.lease_guard.is_open_at(lease.read_at);
     }
 
     /// Reason why no handler may begin on this node now.

@@ -1,0 +1,183 @@
+//! The caller of the handler that is running: its deadline, and whether it still waits.
+//!
+//! Each call of the application has a [`CallId`]. A caller that drops its call sends that id to the receiver's node, whose
+//! [`Callers`] keep it. So a call that ends normally leaves no record anywhere.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::poll_fn;
+use std::num::NonZeroU64;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+use tumen_core::Boot;
+use tumen_core::partitions::request::MessageId;
+
+/// Number of dropped calls that a node remembers. An older one counts as gone only at its deadline.
+const GONE_MAX: usize = 65_536;
+
+thread_local! {
+    static CURRENT: Cell<Option<Caller>> = const { Cell::new(None) };
+}
+
+/// Identifies one call in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CallId {
+    /// That of the caller's node.
+    pub(crate) boot: Boot,
+    pub(crate) number: NonZeroU64,
+}
+
+/// The caller of one handler.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    /// It waits no longer than this.
+    pub deadline: Instant,
+    /// True if the method has chosen to end with its caller.
+    pub ends_handler: bool,
+    /// `None`: its node reports no dropped calls.
+    pub(crate) id: Option<CallId>,
+}
+
+/// What one node knows about callers.
+#[derive(Debug, Default)]
+pub struct Callers {
+    last_number: Counter,
+    all_read_ids: AtomicBool,
+    /// The methods that end with their callers.
+    ending_methods: OnceLock<BTreeSet<MessageId>>,
+    gone: Mutex<Gone>,
+}
+
+/// Each call writes it, so it shares its cache line with nothing that calls read.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct Counter(AtomicU64);
+
+#[derive(Debug, Default)]
+struct Gone {
+    ids: BTreeSet<CallId>,
+    oldest_first: VecDeque<CallId>,
+    /// Dropping a channel ends its wait.
+    waits: BTreeMap<WaitKey, oneshot::Sender<()>>,
+}
+
+/// A call, and the number of one wait for it.
+type WaitKey = (CallId, NonZeroU64);
+
+/// Removes a wait when its future is dropped.
+struct Wait<'a> {
+    callers: &'a Callers,
+    key: WaitKey,
+}
+
+/// Restores the former caller, also after a panic.
+struct Restore(Option<Caller>);
+
+/// Returns the caller of the handler that is running. Casts, timers, hooks and tasks have none.
+#[inline]
+pub fn current() -> Option<Caller> {
+    CURRENT.get()
+}
+
+/// Runs a handler for this caller.
+#[inline]
+pub(crate) fn scope<F: Future + Unpin>(
+    caller: Option<Caller>,
+    mut handler: F,
+) -> impl Future<Output = F::Output> + Unpin {
+    poll_fn(move |cx| {
+        let _restore = Restore(CURRENT.replace(caller));
+        handler.poll_unpin(cx)
+    })
+}
+
+impl Callers {
+    /// Sets, once, the methods that end with their callers.
+    pub fn set_ending_methods(&self, methods: &[MessageId]) {
+        self.ending_methods.get_or_init(|| methods.iter().copied().collect());
+    }
+
+    /// Returns whether this caller is known to wait no longer.
+    pub fn is_gone(&self, caller: Caller) -> bool {
+        Instant::now() >= caller.deadline || caller.id.is_some_and(|id| self.gone.lock().ids.contains(&id))
+    }
+
+    /// Completes once [`Self::is_gone`] is true.
+    pub async fn gone(&self, caller: Caller) {
+        let Some(id) = caller.id else { return tokio::time::sleep_until(caller.deadline).await };
+        let wait = Wait { callers: self, key: (id, self.next_number()) };
+        let (end, ended) = oneshot::channel();
+        self.gone.lock().waits.insert(wait.key, end);
+
+        if !self.is_gone(caller) {
+            let _ = timeout_at(caller.deadline, ended).await;
+        }
+    }
+
+    #[inline]
+    pub(crate) fn next_number(&self) -> NonZeroU64 {
+        NonZeroU64::MIN.saturating_add(self.last_number.0.fetch_add(1, Ordering::Relaxed))
+    }
+
+    #[inline]
+    pub(crate) fn ends_with_caller(&self, method: MessageId) -> bool {
+        self.ending_methods.get().is_some_and(|methods| methods.contains(&method))
+    }
+
+    /// Returns whether every member has `Feature::CallIds`.
+    #[inline]
+    pub(crate) fn all_read_ids(&self) -> bool {
+        self.all_read_ids.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_all_read_ids(&self, all_read_ids: bool) {
+        self.all_read_ids.store(all_read_ids, Ordering::Release);
+    }
+
+    /// The caller has dropped this call, which may still be on its way here.
+    pub(crate) fn handle_dropped(&self, id: CallId) {
+        self.gone.lock().insert(id);
+    }
+
+    /// Ends the waits for the callers of a node that is lost.
+    pub(crate) fn handle_lost(&self, boot: Boot) {
+        let mut gone = self.gone.lock();
+        let lost: Vec<CallId> = gone.waits.keys().map(|(id, _)| *id).filter(|id| id.boot == boot).collect();
+        lost.into_iter().for_each(|id| gone.insert(id));
+    }
+}
+
+impl Gone {
+    fn insert(&mut self, id: CallId) {
+        if self.ids.insert(id) {
+            self.oldest_first.push_back(id);
+        }
+        if self.oldest_first.len() > GONE_MAX
+            && let Some(oldest) = self.oldest_first.pop_front()
+        {
+            self.ids.remove(&oldest);
+        }
+
+        while let Some((&key, _)) = self.waits.range((id, NonZeroU64::MIN)..=(id, NonZeroU64::MAX)).next() {
+            self.waits.remove(&key);
+        }
+    }
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        self.callers.gone.lock().waits.remove(&self.key);
+    }
+}
+
+impl Drop for Restore {
+    #[inline]
+    fn drop(&mut self) {
+        CURRENT.set(self.0);
+    }
+}

@@ -1,0 +1,153 @@
+//! The [id of a call](crate::caller) between nodes: in front of its message, and alone once its caller has dropped it.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use tokio::runtime::Handle;
+use tumen_core::ids::{Boot, NodeBoot};
+use tumen_core::partitions::request::{CallError, MessageId};
+
+use crate::caller::CallId;
+use crate::supervision::Overseer;
+use crate::task;
+use crate::transport::{IncomingRequest, Service, Transport};
+
+/// Type of a message that contains another one with the id of its call. The value is arbitrary, but must never change.
+pub(crate) const WITH_ID: MessageId = MessageId(0x7475_6d65_6e2e_6964);
+
+/// Deadline of the report of a dropped call. If that is lost, the caller counts as gone at its own deadline.
+const REPORT_WITHIN: Duration = Duration::from_secs(2);
+
+/// Gives the calls of one node their ids, and reports those that are dropped.
+pub(crate) struct CallIds {
+    boot: Boot,
+    overseer: Overseer,
+    transport: Transport,
+}
+
+/// Reports its call as dropped, unless [`Self::finish`] comes first.
+pub(crate) struct OpenCall<'a> {
+    ids: &'a CallIds,
+    receiver: Option<&'a NodeBoot>,
+    pub(crate) id: CallId,
+}
+
+impl CallIds {
+    pub(crate) fn new(me: &NodeBoot, overseer: &Overseer, transport: &Transport) -> Self {
+        Self { boot: me.boot, overseer: overseer.clone(), transport: transport.clone() }
+    }
+
+    /// Receives the reports of other nodes from now on.
+    pub(crate) fn serve(&self) {
+        let overseer = self.overseer.clone();
+        let serve = move |batch: &mut Vec<IncomingRequest>| {
+            for mut request in batch.drain(..) {
+                if let Some(id) = decode(&mut request.body) {
+                    overseer.callers().handle_dropped(id);
+                }
+                request.reply.send(&[]);
+            }
+        };
+        self.transport.serve(Service::Callers, Arc::new(serve));
+    }
+
+    /// Begins a call to this node, or to one that is not known yet.
+    #[inline]
+    pub(crate) fn open<'a>(&'a self, receiver: Option<&'a NodeBoot>) -> OpenCall<'a> {
+        OpenCall { ids: self, receiver, id: self.id_of(self.overseer.callers().next_number()) }
+    }
+
+    #[inline]
+    pub(crate) const fn id_of(&self, number: NonZeroU64) -> CallId {
+        CallId { boot: self.boot, number }
+    }
+
+    /// Appends a message, with its id if all nodes read that. `header` appends what precedes a message of the given type.
+    #[inline]
+    pub(crate) fn encode(
+        &self,
+        id: Option<CallId>,
+        message: MessageId,
+        body: &[u8],
+        into: &mut BytesMut,
+        header: impl FnOnce(MessageId, &mut BytesMut),
+    ) {
+        let id = if self.overseer.callers().all_read_ids() { id } else { None };
+        header(if id.is_some() { WITH_ID } else { message }, into);
+        if let Some(id) = id {
+            into.extend_from_slice(
+                [id.boot.0, id.number.get(), message.0].map(u64::to_le_bytes).as_flattened(),
+            );
+        }
+        into.extend_from_slice(body);
+    }
+
+    /// As [`Self::encode`], for a message that doesn't go straight into a connection.
+    pub(crate) fn wrap(&self, id: CallId, message: &mut MessageId, body: &mut Bytes) {
+        let mut wrapped = BytesMut::new();
+        self.encode(Some(id), *message, body, &mut wrapped, |outer, _| *message = outer);
+        *body = wrapped.freeze();
+    }
+
+    /// Reports a dropped call to its receiver's node, or to all if that is unknown.
+    #[cold]
+    pub(crate) fn report_dropped(&self, id: CallId, receiver: Option<&NodeBoot>) {
+        let callers = self.overseer.callers();
+        callers.handle_dropped(id);
+        if !callers.all_read_ids() || receiver.is_some_and(|node| node.boot == self.boot) {
+            return;
+        }
+        let Ok(runtime) = Handle::try_current() else { return };
+
+        // A future may be dropped under any lock, so a task sends the report.
+        let transport = self.transport.clone();
+        let receiver = receiver.cloned();
+        task::spawn_on(&runtime, async move {
+            let nodes = match receiver {
+                Some(node) => vec![node],
+                None => transport.sessions().into_iter().map(|session| session.peer).collect(),
+            };
+            let report = [id.boot.0, id.number.get()].map(u64::to_le_bytes);
+            for to in nodes {
+                let encode = |into: &mut BytesMut| into.extend_from_slice(report.as_flattened());
+                transport.request(&to.node, Service::Callers, REPORT_WITHIN, encode, drop);
+            }
+        });
+    }
+}
+
+impl OpenCall<'_> {
+    /// The call has its result.
+    #[inline]
+    pub(crate) const fn finish(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        self.ids.report_dropped(self.id, self.receiver);
+    }
+}
+
+/// Removes the id and the inner type from the body of a [`WITH_ID`] message. `None`: it is malformed.
+#[inline]
+pub(crate) fn unwrap(body: &mut Bytes) -> Option<(CallId, MessageId)> {
+    Some((decode(body)?, MessageId(body.try_get_u64_le().ok()?)))
+}
+
+/// In a rollback, an older node may receive an id before the sender's snapshot shows that node. The call is then repeated.
+pub(crate) fn retry_if_unread(failure: CallError) -> CallError {
+    match failure {
+        CallError::Rejected(why) if why.ends_with(&WITH_ID.to_string()) => CallError::NotReady,
+        other => other,
+    }
+}
+
+#[inline]
+fn decode(bytes: &mut Bytes) -> Option<CallId> {
+    let boot = Boot(bytes.try_get_u64_le().ok()?);
+    Some(CallId { boot, number: NonZeroU64::new(bytes.try_get_u64_le().ok()?)? })
+}

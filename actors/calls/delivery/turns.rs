@@ -1,0 +1,83 @@
+//! The steps of a call that workers, children and entities share: its arrival, its turn, and the end of its handler.
+//! `method` is the type of the application's message, which a call to an entity has in its envelope.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tumen_core::admission::SLOW_FROM;
+use tumen_core::partitions::request::{CallError, MessageId};
+
+use super::Delivery;
+use crate::backlog::{Backlog, LONG_FROM};
+use crate::caller::{Caller, Callers};
+use crate::calls::inbox::release_receiver;
+use crate::supervision::Watched;
+
+impl Delivery {
+    /// Returns the caller, if one waits with a deadline.
+    #[inline]
+    pub(crate) fn caller(&self) -> Option<Caller> {
+        let caller =
+            Caller { deadline: self.deadline, ends_handler: self.ends_with_caller, id: self.call_id };
+        (!self.is_cast && !self.is_from_task).then_some(caller)
+    }
+
+    /// The message arrives. An error refuses it.
+    #[inline]
+    pub(crate) fn enter(&mut self, backlog: &Arc<Backlog>, method: MessageId) -> Result<(), CallError> {
+        if backlog.is_measured() && self.caller().is_some() {
+            self.turn = Some(backlog.enter(method, self.deadline)?);
+        }
+        Ok(())
+    }
+
+    /// The message is next at a worker or a child. After an error its handler must not run.
+    #[inline]
+    pub(crate) fn begin_at(&mut self, watched: &Watched) -> Result<(), CallError> {
+        self.check_caller(watched.overseer().callers(), self.message)?;
+        self.begin_turn(watched.backlog(), self.message).inspect_err(|_| watched.record_overload())
+    }
+
+    /// The handler of a worker or a child has returned, after about this time.
+    #[inline]
+    pub(crate) fn end_at(&mut self, watched: &Watched, took: Duration) {
+        if self.end_turn(took) && !watched.actor().is_built_in() {
+            watched.backlog().record(self.message, took);
+        }
+    }
+
+    /// Returns an error if the method ends with its caller, and that has gone.
+    #[inline]
+    pub(crate) fn check_caller(&mut self, callers: &Callers, method: MessageId) -> Result<(), CallError> {
+        self.ends_with_caller = callers.ends_with_caller(method);
+        if self.ends_with_caller && self.caller().is_some_and(|it| self.is_abandoned() || callers.is_gone(it))
+        {
+            return Err(CallError::Timeout { maybe_applied: false });
+        }
+        Ok(())
+    }
+
+    /// Returns an error if the handler would end too late.
+    #[inline]
+    pub(crate) fn begin_turn(&mut self, backlog: &Arc<Backlog>, method: MessageId) -> Result<(), CallError> {
+        if self.turn.is_none() && backlog.is_measured() && self.caller().is_some() {
+            self.turn = Some(backlog.uncounted(method));
+        }
+        if let Some(turn) = &mut self.turn
+            && turn.begin(self.deadline)? >= LONG_FROM
+        {
+            // The task that passes on the last reply would wait for a handler that computes.
+            release_receiver(&Handle::current());
+        }
+        Ok(())
+    }
+
+    /// The handler has returned. Returns true if it was slow and not measured, so that the backlog still has to record it.
+    #[inline]
+    pub(crate) fn end_turn(&mut self, took: Duration) -> bool {
+        let Some(turn) = self.turn.take() else { return took >= SLOW_FROM && self.caller().is_some() };
+        turn.record();
+        false
+    }
+}

@@ -1,0 +1,57 @@
+//! Admission for handlers that compute. They hold up all entities of the partition, so their calls wait in the worker's mailbox,
+//! and not in an entity's queue. The backlog of that mailbox counts only the time for which a handler keeps the thread.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_core::entities::requests::Envelope;
+use tumen_core::supervision::ActorName;
+
+use super::EntityHost;
+use crate::backlog::LONG_FROM;
+use crate::calls::delivery::Delivery;
+
+impl EntityHost {
+    /// Starts the measurements if a batch of `len` messages has taken long. A single call that delays none reads no clock.
+    #[inline]
+    pub(super) fn notice_long_batch(&mut self, begun_at: Instant, len: usize) {
+        let Some(method) = self.last_method.take() else { return };
+        let backlog = self.partition.watched.backlog();
+        if backlog.is_measured() || (len == 1 && !self.queues.has_waiting()) {
+            return;
+        }
+
+        let took = begun_at.elapsed() / len as u32;
+        if took >= LONG_FROM {
+            backlog.record(method, took);
+        }
+    }
+
+    /// Begins a call in a batch of its own, and measures that.
+    #[cold]
+    pub(super) fn handle_measured_call(&mut self, mut delivery: Delivery) {
+        let body = delivery.body.clone();
+        let Some(Envelope { id, message, .. }) = Envelope::decode(&body) else {
+            return self.handle_call(delivery);
+        };
+        if let Err(refusal) = delivery.begin_turn(self.partition.watched.backlog(), message) {
+            self.partition.watched.overseer().record_overload(&ActorName::entity(id));
+            return delivery.reply(Err(refusal));
+        }
+
+        let turn = delivery.turn.take();
+        let begun_at = Instant::now();
+        self.handle_call(delivery);
+        self.run_batch();
+        self.read_clocks();
+        drop(turn);
+
+        // Shorter handlers count as free, because they gain more from batches.
+        let took = self.partition.now.instant - begun_at;
+        let is_long = took >= LONG_FROM;
+        self.partition.watched.backlog().record(message, if is_long { took } else { Duration::ZERO });
+        if is_long {
+            self.partition.log.flush();
+        }
+    }
+}

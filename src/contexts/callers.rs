@@ -1,0 +1,68 @@
+//! What a handler of a worker, child or entity can learn about its caller.
+
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+use tumen_actors::caller;
+
+use crate::entity::{Entity, EntityContext};
+use crate::names::ChildContext;
+use crate::node::Node;
+use crate::worker::Context;
+
+macro_rules! caller_methods {
+    ($actor:ident) => {
+        /// Returns the time until which the caller of this handler waits. Casts, sent messages, timers, hooks and the messages
+        /// of tasks have none.
+        pub fn deadline(&self) -> Option<Instant> {
+            caller::current().map(|caller| caller.deadline)
+        }
+
+        /// Returns whether the caller has dropped its call, or its [deadline](Self::deadline) has passed.
+        pub fn is_caller_gone(&self) -> bool {
+            is_gone(self.node_handle())
+        }
+
+        /// Completes when the caller has dropped its call, its node is lost, or its [deadline](Self::deadline) has passed. An
+        /// HTTP client drops its call by closing the connection. Without a deadline it never completes.
+        ///
+        /// ```no_run
+        /// # use tumen::prelude::*;
+        /// # async fn render() -> String { String::new() }
+        /// # #[derive(Default)] struct Reports;
+        /// # #[tumen::child("reports")] impl Reports {
+        /// async fn report(&mut self, cx: &mut ChildContext<Self>) -> Option<String> {
+        ///     tokio::select! {
+        ///         biased;
+        ///         () = cx.caller_gone() => None,
+        ///         report = render() => Some(report),
+        ///     }
+        /// }
+        /// # }
+        /// ```
+        pub fn caller_gone(&self) -> impl Future<Output = ()> + Send + 'static + use<$actor> {
+            gone(self.node_handle())
+        }
+    };
+}
+
+impl<C: 'static> ChildContext<C> {
+    caller_methods!(C);
+}
+
+impl<W: 'static> Context<W> {
+    caller_methods!(W);
+}
+
+impl<E: Entity> EntityContext<E> {
+    caller_methods!(E);
+}
+
+fn is_gone(node: &Node) -> bool {
+    caller::current().is_some_and(|caller| node.runtime().lease_guard().overseer().callers().is_gone(caller))
+}
+
+fn gone(node: &Node) -> BoxFuture<'static, ()> {
+    let Some(caller) = caller::current() else { return Box::pin(std::future::pending()) };
+    let overseer = node.runtime().lease_guard().overseer().clone();
+    Box::pin(async move { overseer.callers().gone(caller).await })
+}
