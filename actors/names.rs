@@ -18,6 +18,7 @@
 //! | `messenger`, `queue` | messages to actors, queued while a name has no holder |
 //! | [`mailbox`] | the limit of the messages that wait for one actor |
 //! | `children`, [`distributed_supervisor`] | children: requests from any node, and those that run on this one |
+//! | [`mover`], `start_gate` | the pace at which children move and start |
 //! | [`trees`], [`name_monitor`] | children that own children, and the ends of a name's holders |
 //! | `reclaim` | claims names again after the node has joined another cluster, or a directory has lost them |
 //! | `roll_call` | delays the starts after such a loss |
@@ -39,6 +40,7 @@ mod local_actors;
 mod log_follower;
 pub mod mailbox;
 mod messenger;
+pub mod mover;
 pub mod name_monitor;
 mod partial_directory;
 mod peer_requests;
@@ -47,6 +49,7 @@ mod queue;
 mod reclaim;
 pub mod registry;
 mod roll_call;
+mod start_gate;
 pub mod supervision_link;
 pub mod table;
 pub mod trees;
@@ -63,7 +66,6 @@ use tokio::sync::broadcast;
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
-use tumen_core::names::balance::Balance;
 use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::placement_registry::PlacementRegistry;
 use tumen_core::names::request::Request;
@@ -86,6 +88,7 @@ use self::log_follower::LogFollower;
 use self::mailbox::hosted::{Converted, HostedMailbox};
 use self::messenger::Messenger;
 pub use self::messenger::{Recipient, is_called_by_set};
+use self::mover::Mover;
 use self::name_monitor::NameMonitor;
 pub(crate) use self::peer_requests::StopStage;
 use self::peer_requests::{PeerReply, PeerRequest, PeerRequests};
@@ -93,6 +96,7 @@ use self::pending_reclaims::PendingReclaims;
 use self::reclaim::Reclaimer;
 use self::registry::{Registry, RegistryActor, RegistryMsg};
 use self::roll_call::RollCall;
+use self::start_gate::StartGate;
 use self::supervision_link::{DistributedSupervisorMsg, SupervisionLink};
 pub use self::table::{NameEntry, NameHolder, NameTable};
 use self::trees::Trees;
@@ -124,6 +128,7 @@ struct Parts {
     messenger: Messenger,
     children: Children,
     trees: Trees,
+    mover: Mover,
     supervisor: DistributedSupervisor,
     supervision_link: Arc<SupervisionLink>,
     reclaimer: Reclaimer,
@@ -136,6 +141,7 @@ pub(crate) struct Dependencies {
     pub(crate) me: NodeBoot,
     pub(crate) table: NameTable,
     pub(crate) kinds: ChildKinds,
+    pub(crate) rebalance_after: Option<Duration>,
     pub(crate) placements: PlacementRegistry,
     pub(crate) snapshots: Snapshots,
     pub(crate) router: Router,
@@ -175,6 +181,7 @@ impl Names {
             me,
             table,
             kinds,
+            rebalance_after,
             placements,
             snapshots,
             router,
@@ -212,10 +219,18 @@ impl Names {
             each_side_serves,
         };
 
+        let supervision_link = Arc::new(SupervisionLink {
+            me: me.clone(),
+            snapshots: snapshots.clone(),
+            transport: transport.clone(),
+            supervisor: ActorPort::default(),
+            agents: DashMap::new(),
+            start_gate: StartGate::default(),
+        });
         let registry =
             Registry::new(me.clone(), actors.clone(), directories.clone(), lease_guard.clone(), clock);
         let messenger = Messenger::new(
-            me.clone(),
+            Arc::clone(&supervision_link),
             table.clone(),
             actors.clone(),
             Arc::clone(&reclaims),
@@ -229,15 +244,18 @@ impl Names {
             kinds: kinds.clone(),
             table: table.clone(),
             directories: directories.clone(),
-            snapshots: snapshots.clone(),
-        };
-        let supervision_link = Arc::new(SupervisionLink {
-            me: me.clone(),
             snapshots,
-            transport: transport.clone(),
-            supervisor: ActorPort::default(),
-            agents: DashMap::new(),
-        });
+            link: Arc::clone(&supervision_link),
+        };
+        let mover = Mover {
+            table: table.clone(),
+            link: Arc::clone(&supervision_link),
+            children: children.clone(),
+            peers: peers.clone(),
+            clock,
+            rebalance_after,
+            stop_time: Arc::default(),
+        };
         let trees = Trees {
             table: table.clone(),
             directories: directories.clone(),
@@ -295,6 +313,7 @@ impl Names {
             messenger,
             children,
             trees,
+            mover,
             supervisor,
             supervision_link,
             reclaimer,
@@ -377,6 +396,7 @@ impl Names {
     /// This node begins to stop. Handlers and hooks of children that stop from now on end before `until`.
     pub(crate) fn stop_children_by(&self, until: tokio::time::Instant) {
         self.parts.supervisor.set_node_deadline(until);
+        self.parts.mover.stop_by(until);
         *self.parts.peers.stop_stage.lock() = StopStage::Stopping;
     }
 
@@ -875,9 +895,9 @@ impl Names {
         self.parts.children.is_upgraded()
     }
 
-    /// Returns how the running children are spread over the nodes.
-    pub fn balance(&self) -> Balance {
-        self.parts.children.balance()
+    /// Returns the part that moves children.
+    pub fn mover(&self) -> &Mover {
+        &self.parts.mover
     }
 
     /// Returns the former names of the singletons that wait for their rename.

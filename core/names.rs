@@ -13,14 +13,15 @@
 //! saved               the record of a child's saved state
 //! ending              the one rule for when saved state and schedules end
 //! declaration         the record of a builder's singleton, and its rename
-//! shards              the record of a set of shards, its resize, and its even distribution
+//! shards              the record of a set of shards, and its resize
 //! records             what these records have in common
 //! arguments           the stored form of a child's arguments
 //! era                 the time between two losses of a directory
 //! fences              fencing tokens that keep rising through such losses
 //! kept                what the arbiter keeps of a directory, and its restore
 //! cluster_copy        the arbiter's copy of all directories and of the configuration
-//! balance             the moves that spread children evenly
+//! planner             which children move, and where to
+//! pace                when these moves begin
 //! tree                children that own children, and the orders that end and restart them together
 //! conflict            a name with a holder on each of two sides of the cluster, and which holder keeps it
 //! needs               the labels and the zone that a child asks of its node
@@ -47,7 +48,6 @@ use crate::ids::{GroupId, PartitionId};
 use crate::partitioner::Partitioner;
 
 pub mod arguments;
-pub mod balance;
 pub mod claim;
 pub mod cluster_copy;
 pub mod commands;
@@ -61,8 +61,10 @@ pub mod given_up;
 pub mod kept;
 pub mod meta;
 pub mod needs;
+pub mod pace;
 pub mod placement;
 pub mod placement_registry;
+pub mod planner;
 pub mod queue;
 pub mod records;
 pub mod request;

@@ -245,6 +245,7 @@ impl Builder {
         initial_format(u32) |n| n.show();
         create(CreatePolicy) |when| when.show();
         rebalance(RebalancePolicy) |when| when.show();
+        rebalance_children_after(Duration) |time| time.show();
         rebuild_after(Duration) |time| time.show();
         failback_pause(Duration) |time| time.show();
         silence_grace(Duration) |time| time.show();

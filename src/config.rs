@@ -311,6 +311,12 @@ settings_table! {
         /// partitions, and nodes whose connections have closed, are replaced after the lease. So is everything with 0s.
         plain silence_grace: Duration = "3s" [in "0s" to "10m"];
     }
+    "Children" {
+        /// Keeps the children even. Those of a node that leaves go to the emptiest nodes. Others, shards included, move once no
+        /// node has joined or left for this time, so choose more than the pause between two steps of a deploy. Give all nodes
+        /// the same value. Without it, a node that joins gets running children only from `tumen rebalance`.
+        maybe rebalance_children_after: Duration [in "0s" to "24h"];
+    }
     "Role" {
         /// Joins the cluster only to call it, as a web server does. A caller has no data, no vote and no children, and no
         /// partition moves when it comes or goes. It calls workers, entities and children without registering them. It

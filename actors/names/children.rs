@@ -9,7 +9,6 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::child_kinds_of;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
 use tumen_core::names::arguments::Arguments;
-use tumen_core::names::balance::Balance;
 use tumen_core::names::commands::{fitting_hosts, missing_labels};
 use tumen_core::names::request::Request;
 use tumen_core::names::restart_limit::is_same_child;
@@ -21,6 +20,7 @@ use super::departing_children::has_children_for_others;
 use super::directory_agent::member_facts;
 use super::directory_client::DirectoryClient;
 use super::failure::NameFailure;
+use super::supervision_link::SupervisionLink;
 use super::table::{NameHolder, NameTable, NameWatch};
 use crate::cluster::snapshots::Snapshots;
 
@@ -36,6 +36,7 @@ pub(super) struct Children {
     pub(super) table: NameTable,
     pub(super) directories: DirectoryClient,
     pub(super) snapshots: Snapshots,
+    pub(super) link: Arc<SupervisionLink>,
 }
 
 impl Children {
@@ -100,7 +101,8 @@ impl Children {
                 return Err(NameFailure::StartTimeout);
             }
 
-            match tokio::time::timeout_at(deadline, wait_for_change(&mut watch)).await {
+            let changed = self.link.urging(&self.table, name, wait_for_change(&mut watch));
+            match tokio::time::timeout_at(deadline, changed).await {
                 Ok(()) => {}
                 Err(_) => return Err(NameFailure::StartTimeout),
             }
@@ -193,12 +195,6 @@ impl Children {
         let Some(snapshot) = self.snapshots.newest() else { return Vec::new() };
         let members = member_facts(&snapshot);
         fitting_hosts(&members, spec).into_iter().map(|member| member.node.node.clone()).collect()
-    }
-
-    pub(super) fn balance(&self) -> Balance {
-        let Some(snapshot) = self.snapshots.newest() else { return Balance::default() };
-        let children = self.table.select(b"", usize::MAX, |_, entry| entry.child().is_some());
-        Balance::of(&member_facts(&snapshot), &children)
     }
 
     /// Ends a child for good, and waits until it no longer runs. Dismisses one that was given up.

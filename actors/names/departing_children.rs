@@ -44,10 +44,9 @@ impl DepartingChildren {
 /// Returns whether a node still has an instance of a child that will run on another one.
 pub fn has_children_for_others(table: &NameTable, snapshot: &Snapshot, node: &NodeBoot) -> bool {
     let members = member_facts(snapshot);
-    let is_moving = |_: &Name, entry: &NameEntry| {
+    table.has_entry(|entry| {
         entry.node() == Some(node) && entry.child().is_some_and(|child| moves(&members, child, &node.node))
-    };
-    table.count(b"", is_moving) > 0
+    })
 }
 
 fn moves(members: &[MemberFacts], child: &Child, from: &NodeName) -> bool {

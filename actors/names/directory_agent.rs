@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::Moment;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::labels::NodeTraits;
 use tumen_core::cluster::member::child_kinds_of;
 use tumen_core::cluster::snapshot::Snapshot;
@@ -261,6 +262,8 @@ pub(super) fn member_facts(snapshot: &Snapshot) -> Vec<MemberFacts> {
             traits: NodeTraits::from(&member.info),
             serves: member.status.may_serve(),
             accepts_children: member.status.may_lead(),
+            moves_children: member.info.has(Feature::Mover),
+            unbalanced_kinds: member.info.unbalanced_kinds(),
         }
     });
     facts.collect()
@@ -363,6 +366,9 @@ impl Actor for DirectoryAgent {
             DirectoryAgentMsg::CommitFailed(changes) => {
                 changes.iter().for_each(|change| commands.handle_commit_failed(now, change));
                 commands.handle_tick(now, directory)
+            }
+            DirectoryAgentMsg::Moves(orders) => {
+                orders.into_iter().flat_map(|order| commands.handle_move(directory, order)).collect()
             }
             DirectoryAgentMsg::Restart(name) => commands.handle_restart(now, directory, &name),
             DirectoryAgentMsg::Wake => commands.handle_tick(now, directory),

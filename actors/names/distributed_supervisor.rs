@@ -291,8 +291,19 @@ impl DistributedSupervisor {
         let tasks = start_info.tasks.clone();
         let table = self.shared.context.table.clone();
         let epoch = self.with_children(|children| children.epoch_of(instance.directory));
-        let child =
-            ChildActor { tasks, table, epoch, name, lease_guard, factory, control: Arc::clone(&control) };
+        let gate = self.shared.link.start_gate.clone();
+        let kind = spec.kind.clone();
+        let child = ChildActor {
+            gate,
+            kind,
+            tasks,
+            table,
+            epoch,
+            name,
+            lease_guard,
+            factory,
+            control: Arc::clone(&control),
+        };
         let actor = start_info.actor;
 
         // The start takes this lock first. So the child is a local actor before it can join a group.

@@ -48,6 +48,7 @@ use super::pending_reclaims::PendingReclaims;
 use super::queue::{
     CloseReason, EnqueueResult, InFlight, NameMessage, NameQueue, QueueUsage, Retry, Sender, not_registered,
 };
+use super::supervision_link::SupervisionLink;
 use super::table::NameTable;
 use crate::caller::CallId;
 use crate::calls::call_ids::CallIds;
@@ -91,6 +92,7 @@ pub(super) struct Messenger {
 
 struct MessengerParts {
     me: NodeBoot,
+    supervision: Arc<SupervisionLink>,
     table: NameTable,
     actors: LocalActors,
     reclaims: Arc<PendingReclaims>,
@@ -111,7 +113,7 @@ struct MessengerParts {
 
 impl Messenger {
     pub(super) fn new(
-        me: NodeBoot,
+        supervision: Arc<SupervisionLink>,
         table: NameTable,
         actors: LocalActors,
         reclaims: Arc<PendingReclaims>,
@@ -124,7 +126,8 @@ impl Messenger {
             arrivals: Arrivals::new(table.clone(), actors.clone(), lease_guard.clone()),
             timer: SharedTimer::new(transport.control_runtime()),
             call_ids: CallIds::new(&me, lease_guard.overseer(), &transport),
-            me,
+            me: supervision.me.clone(),
+            supervision,
             table,
             actors,
             reclaims,
@@ -234,6 +237,11 @@ impl Messenger {
         item.shard = shard.map(|target| self.shared.sets.choose(target));
         item.is_from_own_set = shard.is_some() && is_called_by_set(name);
 
+        let child = match &waiting {
+            Waiting::Returned(in_flight, _) => in_flight.queue().name.clone(),
+            Waiting::InQueue(queue) => queue.name.clone(),
+            Waiting::ForName => name.clone(),
+        };
         match waiting {
             Waiting::Returned(in_flight, retry) => {
                 let queue = Arc::clone(in_flight.queue());
@@ -243,6 +251,7 @@ impl Messenger {
             Waiting::ForName => self.resend(name, vec![item]).await,
         }
 
+        let result = self.shared.supervision.urging(&self.shared.table, &child, result);
         // The task of the queue answers a message after its deadline.
         let result = tokio::time::timeout_at(deadline + REPLY_GRACE, result).await;
         call.finish();

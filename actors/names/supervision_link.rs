@@ -7,25 +7,34 @@
 //!
 //! Any message may be lost. Commands without a report are sent again.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dashmap::DashMap;
 use ractor::ActorRef;
 use serde::{Deserialize, Serialize};
+use tumen_core::backoff::Backoff;
+use tumen_core::call_chain::child_label;
+use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, NodeBoot, PartitionId};
 use tumen_core::names::directory::Change;
+use tumen_core::names::planner::MoveOrder;
 use tumen_core::names::running_children::{ChildStartError, CommandBatch, InstanceId, NodeReport};
-use tumen_core::names::{FencingToken, Name, Reason};
+use tumen_core::names::{ChildStatus, FencingToken, Name, Reason};
 
+use super::start_gate::{StartGate, Urgency};
+use super::table::NameTable;
 use crate::actor_port::ActorPort;
 use crate::cluster::snapshots::Snapshots;
-use crate::codec;
 use crate::transport::{Deadline, IncomingRequest, Serve, Service, Transport};
+use crate::{call_chain, codec};
 
 /// Deadline for sending a message.
 const SEND_WITHIN: Duration = Duration::from_secs(2);
+/// Pauses between the reports that somebody waits for a child.
+const URGE_PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
 /// The longest message, in bytes.
 const MESSAGE_LEN_MAX: usize = 8 << 20;
 
@@ -48,6 +57,10 @@ pub(super) enum SupervisionMessage {
         /// Reports for each directory.
         reports: Vec<(PartitionId, Vec<NodeReport>)>,
     },
+    /// A mover's orders for one directory. Needs `Feature::Mover`.
+    Moves { cluster: ClusterId, directory: PartitionId, orders: Vec<MoveOrder> },
+    /// Somebody waits for a child that the receiver is to start. Needs `Mark::LimitsStarts`.
+    Awaited { name: Name, urgency: Urgency },
 }
 
 /// Messages of the distributed supervisor.
@@ -102,6 +115,8 @@ pub enum DirectoryAgentMsg {
     Wake,
     /// An operator wants a child to start now that pauses or was given up.
     Restart(Name),
+    /// A mover sent orders.
+    Moves(Vec<MoveOrder>),
 }
 
 impl ractor::Message for DirectoryAgentMsg {}
@@ -114,6 +129,7 @@ pub(super) struct SupervisionLink {
     pub(super) supervisor: ActorPort<DistributedSupervisorMsg>,
     /// Agents of the directories that this node leads.
     pub(super) agents: DashMap<PartitionId, ActorRef<DirectoryAgentMsg>>,
+    pub(super) start_gate: StartGate,
 }
 
 impl SupervisionLink {
@@ -136,14 +152,53 @@ impl SupervisionLink {
         drop(self.transport.send_request(&to.node, Service::Supervision, deadline, encode));
     }
 
+    /// Runs a wait for a child. If that child waits for its turn to start, it goes before those that nobody waits for.
+    pub(super) async fn urging<T>(&self, table: &NameTable, name: &Name, wait: impl Future<Output = T>) -> T {
+        tokio::select! {
+            biased;
+            result = wait => result,
+            never = self.urge(table, name) => match never {},
+        }
+    }
+
+    async fn urge(&self, table: &NameTable, name: &Name) -> Infallible {
+        let chain = call_chain::current();
+        let urgency = if chain.actors().is_empty() { Urgency::Call } else { Urgency::Actor };
+        let _loan = self.start_gate.lend(&chain);
+
+        let mut pause = URGE_PAUSES.first;
+        while let Some(snapshot) = self.snapshots.newest()
+            && snapshot.servers().any(|it| it.info.shows(Mark::LimitsStarts))
+        {
+            if let Some((_, ChildStatus::Starting { node })) = table.child_status(name)
+                && snapshot.member(node.node.as_str()).is_some_and(|it| it.info.shows(Mark::LimitsStarts))
+            {
+                self.send(&node, SupervisionMessage::Awaited { name: name.clone(), urgency });
+            }
+            tokio::time::sleep(pause).await;
+            pause = URGE_PAUSES.next(pause);
+        }
+        std::future::pending().await
+    }
+
     fn receive(&self, from: &NodeBoot, message: SupervisionMessage) {
         match message {
             // Messages of the cluster that this node has left are dropped: their senders do not know yet that it left.
-            SupervisionMessage::Commands { cluster, .. } | SupervisionMessage::Reports { cluster, .. }
+            SupervisionMessage::Commands { cluster, .. }
+            | SupervisionMessage::Reports { cluster, .. }
+            | SupervisionMessage::Moves { cluster, .. }
                 if self.cluster() != Some(cluster) => {}
             SupervisionMessage::Commands { to, batch, .. } => {
                 if to == self.me {
                     self.supervisor.cast(DistributedSupervisorMsg::Commands(batch));
+                }
+            }
+            SupervisionMessage::Awaited { name, urgency } => {
+                self.start_gate.urge(&child_label(&name), urgency)
+            }
+            SupervisionMessage::Moves { directory, orders, .. } => {
+                if let Some(agent) = self.agents.get(&directory) {
+                    drop(agent.cast(DirectoryAgentMsg::Moves(orders)));
                 }
             }
             SupervisionMessage::Reports { reports, .. } => {

@@ -9,6 +9,7 @@
 //! Only committed changes arrive here, in the order of the directory's log. The table ignores changes that are older
 //! than its contents.
 
+mod children;
 mod entry;
 mod kept;
 mod part;

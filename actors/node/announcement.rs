@@ -14,12 +14,14 @@ use crate::calls::{Kinds, WorkerKind};
 pub(super) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitration>) -> Announcement {
     let serves = !settings.is_caller;
     let has_strong_kind = kinds.modes().iter().any(|(_, mode)| *mode == Some(Mode::Strong));
+    let children = &settings.child_kinds;
     let marks = [
         (Mark::InMemory, settings.storage().is_none()),
         (Mark::Founds, settings.may_found),
         (Mark::Caller, settings.is_caller),
         (Mark::Arbiter, serves && settings.arbiter.is_some()),
         (Mark::KeepsCopy, arbitration.is_some_and(Arbitration::keeps_copy)),
+        (Mark::LimitsStarts, children.iter().any(|kind| children.policy(kind).concurrent_starts().is_some())),
         (Mark::FoundsOldFormat, settings.coordinator.initial_format < Format::Tables),
         (Mark::Replicates, serves && kinds.iter().any(WorkerKind::is_replicated)),
         (Mark::StrongKind, serves && has_strong_kind),
@@ -27,7 +29,8 @@ pub(super) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
 
     Announcement {
         workers: kinds.iter().map(|kind| kind.name.clone()).collect(),
-        children: settings.child_kinds.iter().cloned().collect(),
+        children: children.iter().cloned().collect(),
+        unbalanced: children.iter().filter(|kind| !children.policy(kind).is_rebalanced()).cloned().collect(),
         entities: crate::entities::kinds_in(kinds).all.iter().map(|kind| kind.name).collect(),
         features: Feature::ALL.to_vec(),
         marks: marks.into_iter().filter(|(_, holds)| *holds).map(|(mark, _)| mark).collect(),

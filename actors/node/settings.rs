@@ -125,6 +125,8 @@ pub struct Settings {
     pub strategies: StrategyFactory,
     /// Kinds of children that this node can start.
     pub child_kinds: ChildKinds,
+    /// Time without a change of members after which the children are evened. `None`: only an operator evens them.
+    pub rebalance_children_after: Option<Duration>,
     /// The user's own placement strategies for children.
     pub placements: PlacementRegistry,
     /// The clock.

@@ -64,6 +64,8 @@ pub enum Feature {
     KeptState,
     /// The node reads an arbiter's copy that is stored in parts.
     CopyParts,
+    /// The node moves its children when it leaves, and its directories take the orders of movers.
+    Mover,
     /// The node reads calls that carry their id, and reports of dropped calls.
     CallIds,
     /// The node takes reports and events from the attempt of an effect that runs on another node.
@@ -78,7 +80,7 @@ pub enum Feature {
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 34] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -107,6 +109,7 @@ impl Feature {
         Self::Shards,
         Self::KeptState,
         Self::CopyParts,
+        Self::Mover,
         Self::CallIds,
         Self::DetachedAttempts,
         Self::TopicTraces,

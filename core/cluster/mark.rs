@@ -25,6 +25,8 @@ pub enum Mark {
     Arbiter,
     /// Its arbiter keeps a copy of the children, which the node stores and restores.
     KeepsCopy,
+    /// One of its kinds limits its starts, so callers report the children that they wait for.
+    LimitsStarts,
 }
 
 impl NodeInfo {

@@ -6,7 +6,7 @@
 //!   Starting ──────────────────▶ Start{number}, again ──▶  Started ─────────────────▶ Started
 //!                                                           NotStarted ─────────────▶ Unassigned, or Released
 //!   Running                                                 Ended ──────────────────▶ Unassigned, or Released
-//!   ··· on a node that is leaving, or no longer the selected one ───────────────────▶ Stopping, to move
+//!   ··· for which a mover has sent an order ────────────────────────────────────────▶ Stopping, to move
 //!   Stopping ──────────────────▶ Stop{number}, again ───▶  Ended ──────────────────▶ Unassigned, or Released
 //!   on a node that was removed  ────────────────────────────────────────────────────▶ NodeRemoved
 //! ```
@@ -42,8 +42,8 @@ use crate::ids::{Epoch, Kind, NodeBoot, PartitionId, Version};
 use crate::names::claim::{Child, ChildStatus, FencingToken, Owner, Reason};
 use crate::names::directory::{Change, Directory, restarts_without_node};
 use crate::names::name::Name;
-use crate::names::placement::PlacementStrategy;
 use crate::names::placement_registry::{PlacementError, PlacementRegistry};
+use crate::names::planner::MoveOrder;
 use crate::names::running_children::{BatchPosition, ChildCommand, CommandBatch};
 use crate::names::tree::Record;
 use crate::supervision::Supervision;
@@ -97,6 +97,10 @@ pub struct MemberFacts {
     pub serves: bool,
     /// True if the node may receive more of them.
     pub accepts_children: bool,
+    /// True if the node moves its children itself when it leaves. Older versions don't.
+    pub moves_children: bool,
+    /// Its kinds of children that no rebalance moves.
+    pub unbalanced_kinds: Vec<Kind>,
 }
 
 /// An action for the primary's actor.
@@ -163,6 +167,8 @@ pub struct StartCommands {
     /// Numbers of the claims with a change on its way to the log. No further change is logged for them meanwhile.
     pending_changes: SortedMap<Name, FencingToken>,
     histories: SortedMap<Name, History>,
+    /// The next nodes of the children that move by an order.
+    targets: SortedMap<Name, NodeBoot>,
     /// Pauses of the kinds, as their nodes have reported them.
     policies: SortedMap<Kind, Supervision>,
     given_up: GivenUpChildren,
@@ -201,6 +207,7 @@ impl StartCommands {
             due: BTreeSet::new(),
             pending_changes: SortedMap::new(),
             histories: SortedMap::new(),
+            targets: SortedMap::new(),
             policies: SortedMap::new(),
             changed_troubles: given_up.names().cloned().collect(),
             given_up,
@@ -238,7 +245,7 @@ impl StartCommands {
         }
 
         self.snapshot_version = version;
-        self.review_sets(now, directory, self.members != members);
+        self.review_sets(now, directory);
         self.members = members;
 
         // Children that wait for a node may find one now, and nodes that were unfit may have changed.
@@ -295,6 +302,8 @@ impl StartCommands {
                 self.forget(name);
             }
             Change::Assigned { name, node, .. } => {
+                self.targets.remove(name);
+                self.redistribution_due |= self.leaves_without_mover(node);
                 self.schedule_audit(now, node);
                 self.update_task(now, directory, name);
             }
@@ -310,6 +319,22 @@ impl StartCommands {
                 self.update_task(now, directory, name);
             }
         }
+    }
+
+    /// Processes the order of a mover, which repeats it until the child has its next node.
+    pub fn handle_move(&mut self, directory: &Directory, order: MoveOrder) -> Vec<Effect> {
+        let MoveOrder { name, number, to } = order;
+        let Some(claim) = directory.get(&name).filter(|claim| claim.number == number) else {
+            return Vec::new();
+        };
+        // This primary or the mover may lack the newest snapshot.
+        if let Some(to) = to {
+            if !self.members.iter().any(|member| member.node == to && member.accepts_children) {
+                return Vec::new();
+            }
+            self.targets.insert(name.clone(), to);
+        }
+        self.move_away(directory, &name, |next| Some(next) != claim.node())
     }
 
     /// A change could not be logged. It is created again if the reason for it persists.
@@ -350,7 +375,6 @@ impl StartCommands {
             if std::mem::take(&mut self.redistribution_due) {
                 effects.extend(self.redistribute(directory));
             }
-            effects.extend(self.evacuate(directory));
             effects.extend(self.given_up.take_removals(directory).into_iter().map(Effect::Commit));
         }
         let due = self.due.iter().take_while(|(due, _)| *due <= now).map(|(_, name)| name.clone());
@@ -420,21 +444,14 @@ impl StartCommands {
         effects
     }
 
-    /// Moves children away from nodes that are leaving, if another node is available.
-    fn evacuate(&mut self, directory: &Directory) -> Vec<Effect> {
-        let leaving = self.members.iter().filter(|member| member.serves && !member.accepts_children);
-        let leaving: Vec<NodeBoot> = leaving.map(|member| member.node.clone()).collect();
-        let mut effects = Vec::new();
-        for node in leaving {
-            for name in directory.on_node(&node) {
-                effects.extend(self.move_away(directory, name, |_| true));
-            }
-        }
-        effects
+    fn leaves_without_mover(&self, node: &NodeBoot) -> bool {
+        self.members
+            .iter()
+            .any(|it| it.serves && !it.accepts_children && !it.moves_children && it.node == *node)
     }
 
-    /// Moves children with [`PlacementStrategy::UniformActive`] to the node that the placement selects among the current
-    /// members. Also takes children from nodes without their required labels, where a primary of an older version put them.
+    /// Moves the children of leaving nodes of older versions, at once, because their deadline is unknown. Also takes children
+    /// from nodes without their required labels, where a primary of an older version put them.
     fn redistribute(&mut self, directory: &Directory) -> Vec<Effect> {
         let mut effects = Vec::new();
         for (name, claim) in directory.iter() {
@@ -444,8 +461,8 @@ impl StartCommands {
                 if let Some(change) = directory.validate_move(name) {
                     effects.extend(self.commit_change(name.clone(), claim.number, change));
                 }
-            } else if child.spec.strategy() == PlacementStrategy::UniformActive {
-                effects.extend(self.move_away(directory, name, |wanted| wanted != node));
+            } else if self.leaves_without_mover(node) {
+                effects.extend(self.move_away(directory, name, |_| true));
             }
         }
         effects
@@ -526,6 +543,7 @@ impl StartCommands {
 
     /// Drops the history of a claim that has ended.
     fn forget(&mut self, name: &Name) {
+        self.targets.remove(name);
         if self.histories.remove(name).is_some() || self.given_up.get(name).is_some() {
             self.changed_troubles.insert(name.clone());
         }

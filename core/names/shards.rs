@@ -10,7 +10,6 @@
 mod guard;
 mod mapping;
 mod orders;
-mod spread;
 
 use std::sync::Arc;
 
@@ -20,7 +19,6 @@ use serde::{Deserialize, Serialize};
 pub use self::guard::{add_guard, is_guard};
 pub use self::mapping::{Layout, Mapping, Target, index_of_hash};
 pub use self::orders::{Order, Step, next_steps, validate_order, validate_request};
-pub(super) use self::spread::spread;
 use crate::cluster::feature::Feature;
 use crate::cluster::snapshot::Snapshot;
 use crate::encoding;

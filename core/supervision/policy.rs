@@ -19,6 +19,8 @@ pub struct Supervision {
     handler_limit: Option<Duration>,
     paused_limit: Option<Duration>,
     runs_without_lease: bool,
+    starts_limit: Option<u32>,
+    is_rebalanced: bool,
 }
 
 impl Supervision {
@@ -36,6 +38,8 @@ impl Supervision {
             handler_limit: None,
             paused_limit: None,
             runs_without_lease: false,
+            starts_limit: None,
+            is_rebalanced: true,
         }
     }
 
@@ -52,6 +56,28 @@ impl Supervision {
     #[must_use]
     pub const fn start_within(mut self, limit: Duration) -> Self {
         self.start_limit = bounded(limit, Duration::ZERO);
+        self
+    }
+
+    /// Sets how many children of the kind start at a time on one node, at least 1. By default there is no limit. Children with
+    /// waiting calls go first, and the wait doesn't count against [`Self::start_within`]. A start that waits for another child
+    /// lends it its place. Workers and entities ignore this.
+    ///
+    /// ```
+    /// # use tumen_core::supervision::Supervision;
+    /// const SUPERVISION: Supervision = Supervision::new().starts_max(5);
+    /// ```
+    #[must_use]
+    pub const fn starts_max(mut self, limit: u32) -> Self {
+        self.starts_limit = Some(if limit == 0 { 1 } else { limit });
+        self
+    }
+
+    /// Keeps the kind's children where they run when the nodes are evened, by an operator or by `rebalance_children_after`.
+    /// They still leave a node that stops or is drained, and each set of shards stays even. Workers and entities ignore this.
+    #[must_use]
+    pub const fn never_rebalanced(mut self) -> Self {
+        self.is_rebalanced = false;
         self
     }
 
@@ -139,6 +165,16 @@ impl Supervision {
     /// The time of [`Self::start_within`].
     pub const fn start_limit(&self) -> Duration {
         self.start_limit
+    }
+
+    /// The number of [`Self::starts_max`], if it is set.
+    pub const fn concurrent_starts(&self) -> Option<u32> {
+        self.starts_limit
+    }
+
+    /// False after [`Self::never_rebalanced`].
+    pub const fn is_rebalanced(&self) -> bool {
+        self.is_rebalanced
     }
 
     /// The time of [`Self::stop_within`].

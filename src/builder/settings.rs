@@ -179,6 +179,7 @@ pub(super) fn settings(
         state_dir: config.state_dir.clone().or_else(state_dir),
         runtime_dir: absolute_path("XDG_RUNTIME_DIR").map(|base| base.join("tumen")),
         rejoin_grace: config.rejoin_grace,
+        rebalance_children_after: config.rebalance_children_after,
         simulated_disk: None,
         stop_within: config.stop_deadline,
         capacity: tumen_actors::capacity::Settings {

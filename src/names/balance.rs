@@ -1,23 +1,11 @@
-//! Spreads the running children over the nodes again, at a bounded rate.
+//! Spreads the running children over the nodes again, at the pace at which they start.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, sleep_until};
-use tumen_actors::task;
-use tumen_core::names::Name;
 
 use crate::error::{Error, Result};
 use crate::node::{Admin, Node};
-
-/// Number of children that move at a time.
-const STEP_MOVES_MAX: usize = 25;
-/// Least duration of one step.
-const STEP_EVERY: Duration = Duration::from_millis(250);
-/// Time in which a moved child has to run again.
-const RUNS_WITHIN: Duration = Duration::from_secs(35);
-const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// How the running children are spread over the nodes. Also the response to `GET` and `POST /balance/children`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,40 +28,25 @@ impl ChildBalance {
 
 impl Node {
     pub(crate) fn balance_of_children(&self) -> ChildBalance {
-        let balance = self.names().balance();
+        let balance = self.names().mover().balance();
         let nodes = balance.counts.iter().map(|(node, count)| (node.to_string(), *count)).collect();
         ChildBalance { nodes, to_move: balance.moves.len(), moved: 0 }
     }
 
     /// Moves the next children, and waits until they run.
     pub(crate) async fn take_rebalance_step(&self) -> Result<ChildBalance> {
-        let next_step = Instant::now() + STEP_EVERY;
-        let mut names = self.names().balance().moves;
-        names.truncate(STEP_MOVES_MAX);
-        if names.is_empty() {
-            return Ok(self.balance_of_children());
-        }
-
-        let moves = task::join_all(names.iter().map(|name| move_and_wait(self, name)));
-        moves.await.into_iter().collect::<Result<()>>()?;
-        sleep_until(next_step).await;
-        Ok(ChildBalance { moved: names.len(), ..self.balance_of_children() })
+        let outcome = self.names().mover().take_rebalance_step().await;
+        let why = if let Some(name) = outcome.down {
+            format!("the child {name} does not run after its move")
+        } else if let Some((node, kind)) = outcome.unfit.first() {
+            format!("children of the kind {kind} do not start on {}", node.node)
+        } else if let Some(name) = outcome.refused {
+            format!("the name directory of the child {name} did not accept its move")
+        } else {
+            return Ok(ChildBalance { moved: outcome.moved, ..self.balance_of_children() });
+        };
+        Err(Error::failed(format!("{why}, so no further ones move; see `tumen doctor`")))
     }
-}
-
-async fn move_and_wait(node: &Node, name: &Name) -> Result<()> {
-    node.names().relocate(name, node.config().call_deadline).await?;
-
-    let deadline = Instant::now() + RUNS_WITHIN;
-    while node.names().table().claim(name).is_some_and(|claim| claim.holder().is_none()) {
-        if Instant::now() >= deadline {
-            return Err(Error::failed(format!(
-                "the child {name} does not run {RUNS_WITHIN:?} after its move, so no further ones move; see `tumen doctor`"
-            )));
-        }
-        sleep(CHECK_EVERY).await;
-    }
-    Ok(())
 }
 
 impl Admin<'_> {
@@ -82,8 +55,8 @@ impl Admin<'_> {
         self.node.balance_of_children()
     }
 
-    /// Moves children from fuller nodes to emptier ones, 25 at a time and at most 100 a second, and waits until they run.
-    /// Temporary children stay, and so do those with a placement of your own.
+    /// Moves children from fuller nodes to emptier ones, as fast as they can start there, and waits until they run.
+    /// Temporary children stay, and so do those with a placement of your own and kinds that are `never_rebalanced`.
     ///
     /// # Errors
     /// A directory does not answer, or a moved child does not run again. Earlier moves stay.

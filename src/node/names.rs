@@ -166,9 +166,17 @@ impl Admin<'_> {
     /// decided, before it is complete.
     ///
     /// # Errors
-    /// There is no child with this name, or the directory of the name does not answer.
+    /// There is no child with this name, or the directory of the name does not answer. A shard swaps places with another if the
+    /// sets would be uneven, and its move is refused if that is impossible.
     pub async fn move_child(self, name: impl AsRef<[u8]>) -> Result<()> {
         let name = Name::new(name)?;
+        if tumen_core::names::shards::parse(&name).is_some()
+            && self.node.name_client().child_info(&name).is_some()
+        {
+            let swapped = self.node.names().mover().swap_shard(&name).await;
+            return swapped.map_err(|why| Error::refused(format!("the shard {name} has not moved: {why}")));
+        }
+
         self.node
             .names()
             .relocate(&name, self.node.config().call_deadline)

@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::call_chain::{ActorLabel, CallChain, child_label};
-use tumen_core::ids::Epoch;
+use tumen_core::ids::{Epoch, Kind};
 use tumen_core::names::Name;
 use tumen_core::names::directory::VALUE_LEN_MAX;
 use tumen_core::names::running_children::ChildStartError;
@@ -33,6 +33,7 @@ use crate::calls::inbox::{Inbox, Ticket};
 use crate::cluster::LeaseGuard;
 use crate::names::NameTable;
 use crate::names::messenger::LocalCasts;
+use crate::names::start_gate::{Place, StartGate};
 use crate::supervision::{Failure, Interrupted};
 use crate::tasks::{Owner, Tasks};
 use crate::{call_chain, task};
@@ -77,6 +78,8 @@ enum Next {
 /// One running child.
 pub(in crate::names) struct ChildActor {
     pub(in crate::names) name: Name,
+    pub(in crate::names) kind: Kind,
+    pub(in crate::names) gate: StartGate,
     pub(in crate::names) lease_guard: LeaseGuard,
     pub(in crate::names) factory: ChildFactory,
     pub(in crate::names) control: Arc<ChildControl>,
@@ -271,6 +274,11 @@ impl ChildActor {
         start_info: ChildStartInfo,
     ) -> Result<Box<dyn ChildHost>, ChildStartError> {
         let watched = &self.control.watched;
+        let _place = match watched.policy().concurrent_starts() {
+            Some(limit) => Some(Box::pin(self.wait_for_place(label, limit)).await?),
+            None => None,
+        };
+
         let made = async {
             // The command to start may arrive before its log entry.
             let fence = self.table.wait_for_claim(&self.name, start_info.number, self.epoch).await;
@@ -300,6 +308,18 @@ impl ChildActor {
         };
         watched.overseer().record_failed_start(watched.actor(), &why.to_string());
         Err(why)
+    }
+
+    async fn wait_for_place(&self, label: &ActorLabel, limit: u32) -> Result<Place, ChildStartError> {
+        tokio::select! {
+            biased;
+            () = self.control.watched.stop_signal().stopping() => {
+                // Like an operator's restart, this counts as no failure.
+                self.control.outcome.lock().is_restarted = true;
+                Err(ChildStartError::Failed("it was stopped before its turn to start".to_owned()))
+            }
+            place = self.gate.clone().enter(self.kind.clone(), limit as usize, label.clone()) => Ok(place),
+        }
     }
 
     fn defer_start(&self, myself: ActorRef<ChildMsg>, start_info: ChildStartInfo) -> Box<DeferredStart> {

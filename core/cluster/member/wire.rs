@@ -28,6 +28,7 @@ const FACT: char = '+';
 const CHILD: &str = "child:";
 const ENTITIES: &str = "+entities=";
 const LABELS: &str = "+labels=";
+const UNBALANCED: &str = "+unbalanced=";
 const OWN_LEASE: &str = "+own-lease=";
 const LOOPBACK: &str = "+loopback=";
 const SILENT: &str = "+silent";
@@ -46,6 +47,8 @@ pub struct Announcement {
     pub workers: Vec<Kind>,
     /// The kinds of children for which it has a factory.
     pub children: Vec<Kind>,
+    /// Those of them that no rebalance moves.
+    pub unbalanced: Vec<Kind>,
     /// The kinds of entities in its program.
     pub entities: Vec<&'static str>,
     /// The features of its build.
@@ -65,6 +68,7 @@ impl Announcement {
     pub fn into_services(mut self) -> Vec<String> {
         let mut services: Vec<String> = self.workers.iter().map(Kind::to_string).collect();
         services.extend(self.children.iter().map(|kind| format!("{CHILD}{kind}")));
+        services.extend(self.unbalanced.iter().map(|kind| format!("{UNBALANCED}{kind}")));
         services.extend(self.features.into_iter().map(Feature::service));
         services.extend(self.marks.into_iter().map(Mark::service));
         services.extend(self.own_lease.map(|length| format!("{OWN_LEASE}{}", length.as_nanos())));
@@ -108,6 +112,11 @@ impl NodeInfo {
     /// The kinds of workers that the node hosts, and its kinds of children as `child:KIND`.
     pub fn hosted(&self) -> impl Iterator<Item = &String> {
         self.services.iter().filter(|entry| !entry.starts_with(FACT))
+    }
+
+    /// The node's kinds of children that no rebalance moves.
+    pub fn unbalanced_kinds(&self) -> Vec<Kind> {
+        self.services.iter().filter_map(|entry| Kind::new(entry.strip_prefix(UNBALANCED)?).ok()).collect()
     }
 
     /// The node's labels.
@@ -213,6 +222,7 @@ impl Feature {
             Self::ShardMappings => "shard-mappings",
             Self::KeptState => "kept-state",
             Self::CopyParts => "copy-parts",
+            Self::Mover => "mover",
             Self::CallIds => "call-ids",
             Self::DetachedAttempts => "detached-attempts",
             Self::Streams => "streams",
@@ -246,6 +256,7 @@ impl Mark {
             Self::StrongKind => "strong-kind",
             Self::Arbiter => "arbiter",
             Self::KeepsCopy => "keeps-copy",
+            Self::LimitsStarts => "limits-starts",
             Self::Caller => "caller",
             Self::LeaseRecorded => "lease-recorded",
             Self::LeaseUnrecorded => "lease-unrecorded",

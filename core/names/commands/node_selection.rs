@@ -1,6 +1,7 @@
 //! Selection of a node for a child.
 //!
 //! ```text
+//!  a mover has named a node ─▶ that node
 //!  failed on a node, and may stay ─▶ that node
 //!  no node has its required labels ─▶ it waits
 //!  otherwise its placement ─┬▶ a node
@@ -174,6 +175,11 @@ impl StartCommands {
             ));
         }
 
+        if let Some(target) = self.targets.get(name)
+            && let Some(host) = all.iter().find(|it| it.node == *target)
+        {
+            return self.ask_placement(directory, name, placing, &[*host]);
+        }
         if let Some(node) = history.and_then(|it| it.stays_on(self.config.local_restarts))
             && all.iter().any(|it| it.node == *node)
         {

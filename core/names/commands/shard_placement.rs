@@ -1,8 +1,8 @@
-//! Places the [shards](crate::names::shards) of each set together, and keeps them even.
+//! Places the waiting [shards](crate::names::shards) of each set together. Only a mover moves those that run.
 //!
 //! ```text
 //!  waiting shard ─┬─ its set is resizing ───────▶ waits for the record
-//!                 ├─ it failed, or no node fits ─▶ as any child; the set rests before it moves shards again
+//!                 ├─ it failed, or no node fits ─▶ as any child
 //!                 └─ otherwise ─────────────────▶ placed with the others that wait
 //! ```
 
@@ -12,20 +12,19 @@ use std::time::Duration;
 
 use super::{Effect, StartCommands, Task, fitting_hosts};
 use crate::SortedMap;
-use crate::backoff::Backoff;
 use crate::ids::NodeBoot;
 use crate::names::directory::{Change, Directory};
+use crate::names::planner::spread;
 use crate::names::shards::{self, Record};
 use crate::names::{ChildStatus, Claim, Name, Reason, Spec};
 use crate::sorting::SharedSort;
 use crate::time::Moment;
+use crate::wire::stable_hash;
 
 /// Longest time for which a shard waits for others that are still stopping, so that all are placed in a known order.
 const GATHER_FOR: Duration = Duration::from_millis(250);
 /// Delay between a change of a shard and the check of its set. One check serves many changes.
 const CHECK_AFTER: Duration = Duration::from_millis(100);
-/// Times without moves after a failure. A node on which shards don't start would otherwise interrupt them all the time.
-const RESTS: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
 /// What a primary remembers about one set. Its loss costs at most some moves.
 #[derive(Debug, Default)]
@@ -35,36 +34,20 @@ pub(super) struct SetState {
     nodes: SortedMap<Name, NodeBoot>,
     /// Shards that a request moves away from that node.
     leaving: BTreeSet<Name>,
-    /// Number of recent rests.
-    rests: u32,
-    rests_until: Option<Moment>,
 }
 
 impl SetState {
     fn check_by(&mut self, at: Moment) {
         self.check_at = Some(self.check_at.map_or(at, |known| known.min(at)));
     }
-
-    fn rest(&mut self, now: Moment) {
-        match self.rests_until {
-            Some(until) if until > now => return,
-            Some(until) if now.since(until) < RESTS.longest => self.rests += 1,
-            _ => self.rests = 1,
-        }
-        self.rests_until = Some(now + RESTS.after(self.rests));
-    }
 }
 
 impl StartCommands {
     /// Checks all sets, because the members may have changed.
-    pub(super) fn review_sets(&mut self, now: Moment, directory: &Directory, has_other_members: bool) {
+    pub(super) fn review_sets(&mut self, now: Moment, directory: &Directory) {
         let records = directory.meta_under(shards::KEY_PREFIX);
         for record in records.filter_map(|(key, meta)| Record::decode(key, &meta.value)) {
-            let set = self.sets.entry(record.name).or_default();
-            set.check_by(now);
-            if has_other_members {
-                set.rests_until = None;
-            }
+            self.sets.entry(record.name).or_default().check_by(now);
         }
     }
 
@@ -104,7 +87,7 @@ impl StartCommands {
         }
     }
 
-    /// A move could not be logged.
+    /// A change could not be logged.
     pub(super) fn check_sets_again(&mut self, at: Moment) {
         self.sets.values_mut().for_each(|set| set.check_by(at));
     }
@@ -130,9 +113,6 @@ impl StartCommands {
             set.check_by(now);
             return true;
         }
-        if has_failed {
-            set.rest(now);
-        }
         false
     }
 
@@ -140,7 +120,7 @@ impl StartCommands {
         self.sets.values().filter_map(|set| set.check_at).min()
     }
 
-    /// Starts and moves the shards of the sets whose check is due.
+    /// Starts the shards of the sets whose check is due.
     pub(super) fn check_sets(&mut self, now: Moment, directory: &Directory) -> Vec<Effect> {
         let due = self.sets.iter().filter(|(_, set)| set.check_at.is_some_and(|at| at <= now));
         let due: Vec<Name> = due.map(|(name, _)| name.clone()).collect();
@@ -172,7 +152,7 @@ impl StartCommands {
         // A shard that runs never gives way to one that doesn't.
         all.shared_sort_by_key(|(_, name, claim)| (!self.is_placed(name, claim), claim.number));
 
-        let hosts = self.hosts_of(&record.spec);
+        let mut hosts = self.hosts_of(&record.spec);
         let mut waiting_since = None;
         for (_, name, claim) in &all {
             set.nodes.extend(claim.node().map(|node| (name.clone(), node.clone())));
@@ -194,11 +174,15 @@ impl StartCommands {
             return Vec::new();
         }
 
+        // Directories decide independently, so each set favours other hosts. The mover breaks the remaining ties.
+        let first = stable_hash(record.name.as_bytes()) % hosts.len() as u64;
+        hosts.rotate_left(first as usize);
+
         let host_of = |name: &Name| hosts.iter().position(|(node, _)| Some(node) == set.nodes.get(name));
         let present: Vec<Option<usize>> =
             all.iter().map(|(_, name, _)| host_of(name).filter(|_| !set.leaving.contains(name))).collect();
         let weights: Vec<u32> = hosts.iter().map(|(_, weight)| *weight).collect();
-        let targets = shards::spread(&weights, &present);
+        let targets = spread(&weights, &present);
 
         // The new numbers keep the order of the shards that stay. Of the others, the one that has moved last gets the lowest.
         let staying = (0..all.len()).filter(|at| present[*at] == Some(targets[*at]));
@@ -206,25 +190,20 @@ impl StartCommands {
         let mut effects = Vec::new();
         for at in staying.chain(moving) {
             let (_, name, claim) = &all[at];
-            let mut node = &hosts[targets[at]].0;
-            let change = if self.task_left_to_set(name).is_some() {
-                if set.leaving.remove(name) && set.nodes.get(name) == Some(node) {
-                    node = &hosts[(targets[at] + 1) % hosts.len()].0;
-                }
-                set.nodes.insert(name.clone(), node.clone());
-                Some(Change::Assigned { name: name.clone(), number: claim.number, node: node.clone() })
-            } else if claim.node().is_none_or(|present| present == node || !self.serves(present)) {
-                None
-            } else if let Some(until) = set.rests_until.filter(|until| *until > now) {
-                set.check_by(until);
-                None
-            } else {
-                directory.validate_move(name)
-            };
-
-            if let Some(change) = change {
-                effects.extend(self.commit_change(name.clone(), claim.number, change));
+            if self.task_left_to_set(name).is_none() {
+                continue;
             }
+
+            let mut host = targets[at];
+            if set.leaving.remove(name) && set.nodes.get(name) == Some(&hosts[host].0) {
+                host = (host + 1) % hosts.len();
+            }
+            let ordered = hosts.iter().position(|(node, _)| Some(node) == self.targets.get(name));
+            let node = hosts[ordered.unwrap_or(host)].0.clone();
+
+            set.nodes.insert(name.clone(), node.clone());
+            let change = Change::Assigned { name: name.clone(), number: claim.number, node };
+            effects.extend(self.commit_change(name.clone(), claim.number, change));
         }
         effects
     }

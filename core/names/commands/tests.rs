@@ -80,6 +80,8 @@ impl TestPrimary {
             weight: 100,
             kinds: vec![Kind::new("child").unwrap()],
             traits: Default::default(),
+            moves_children: false,
+            unbalanced_kinds: Vec::new(),
             serves: number <= available,
             accepts_children: number <= available.min(accepting),
         });

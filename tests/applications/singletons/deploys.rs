@@ -151,9 +151,8 @@ async fn a_rebalance_spreads_the_children_after_a_deploy() {
     let node = cluster.node(0);
     assert_eq!(node.admin().child_balance().nodes["node-2"], 0);
 
-    let begun = tokio::time::Instant::now();
     let after = node.admin().rebalance_children().await.unwrap();
     assert!(after.nodes.values().all(|count| (35..=45).contains(count)), "{after:?}");
-    assert!(after.moved as f64 <= 100.0 * begun.elapsed().as_secs_f64(), "{after:?}");
+    assert_eq!(after.moved, after.nodes["node-2"], "no child moves in vain");
     assert_eq!(node.admin().rebalance_children().await.unwrap().moved, 0);
 }

@@ -134,6 +134,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         pace: Pace::default(),
         strategies: Arc::new(Vec::new),
         child_kinds: ChildKinds::default(),
+        rebalance_children_after: None,
         placements: PlacementRegistry::default(),
         clock: Clock::tokio(),
         health: health::Config::default(),

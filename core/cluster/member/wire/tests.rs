@@ -31,6 +31,7 @@ fn an_announcement_keeps_its_spelling() {
     let mut info = announcing(Announcement {
         workers: vec![kind("kv"), kind("cache")],
         children: vec![kind("mail")],
+        unbalanced: vec![kind("mail")],
         entities: vec!["user", "cart"],
         features: vec![Feature::Tables],
         marks: vec![Mark::Founds],
@@ -42,7 +43,7 @@ fn an_announcement_keeps_its_spelling() {
     assert_eq!(
         info.services.join(" "),
         "+entities=cart/user +founds +labels=gpu,ssd +lease-recorded +loopback=00000000000000ab \
-         +own-lease=2000000000 +tables cache child:mail kv"
+         +own-lease=2000000000 +tables +unbalanced=mail cache child:mail kv"
     );
 
     assert!(info.hosted().eq(["cache", "child:mail", "kv"]));
@@ -61,7 +62,7 @@ fn features_and_marks_keep_their_spelling() {
     let features = "+named-fields +recovery +cluster-settings +node-orders +call-chains +control-bypass +state-frames \
         +catch-up +kind-names +key-notes +restore-pause +movable-ids +tables +relays +table-files +repairs \
         +supervision +trees +lease-setting +singletons +effect-control +batches +grace +index-samples \
-        +cast-runs +shards +kept-state +copy-parts +shard-mappings";
+        +cast-runs +shards +kept-state +copy-parts +mover +shard-mappings";
     assert_eq!(Feature::ALL.map(Feature::service).join(" "), features);
     for feature in Feature::ALL {
         assert!(node(&[&feature.service()]).has(feature));
@@ -77,11 +78,12 @@ fn features_and_marks_keep_their_spelling() {
         Mark::StrongKind,
         Mark::Arbiter,
         Mark::KeepsCopy,
+        Mark::LimitsStarts,
         Mark::Caller,
         Mark::LeaseRecorded,
         Mark::LeaseUnrecorded,
     ];
-    let expected = "+in-memory +founds +replicates +founds-old-format +strong-kind +arbiter +keeps-copy +caller \
+    let expected = "+in-memory +founds +replicates +founds-old-format +strong-kind +arbiter +keeps-copy +limits-starts +caller \
         +lease-recorded +lease-unrecorded";
     assert_eq!(marks.map(Mark::service).join(" "), expected);
 }

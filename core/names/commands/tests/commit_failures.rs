@@ -3,6 +3,7 @@
 use super::super::*;
 use crate::ids::{Boot, GroupId, NodeName};
 use crate::names::claim::{ActorAddress, Spec};
+use crate::names::placement::PlacementStrategy;
 use crate::supervision::Restart;
 use std::sync::Arc;
 
@@ -16,6 +17,8 @@ fn facts(nodes: &[u64], leaving: Option<u64>) -> Vec<MemberFacts> {
         weight: 100,
         kinds: vec![Kind::new("echo").unwrap()],
         traits: Default::default(),
+        moves_children: false,
+        unbalanced_kinds: Vec::new(),
         serves: true,
         accepts_children: leaving != Some(*n),
     });

@@ -1,0 +1,255 @@
+//! Moves children, for whatever reason.
+//!
+//! ```text
+//!  NameTable ─▶ planner (core) ─▶ Pace (core) ─ orders ─▶ DirectoryAgent ─▶ log ─┐
+//!      ▲─────────────────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! A node that [leaves](leaving) moves its own children. One node [keeps the rest even](balancing), and an operator's request
+//! runs where it arrives. Nothing is stored: after a change of members the next plan starts from the table.
+
+mod balancing;
+mod leaving;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use tumen_core::SortedMap;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::member::Member;
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::ids::{NodeName, PartitionId};
+use tumen_core::names::commands::MemberFacts;
+use tumen_core::names::pace::{Outcome, Pace, StopTime};
+use tumen_core::names::planner::{self, ChildFacts, Goal, Move, MoveOrder};
+use tumen_core::names::{Name, directories, directory_of, shards};
+
+use super::children::Children;
+use super::directory_agent::member_facts;
+use super::peer_requests::PeerRequests;
+use super::supervision_link::{SupervisionLink, SupervisionMessage};
+use super::table::NameTable;
+use crate::clock::Clock;
+use crate::task;
+
+/// Interval at which moves are followed.
+const TICK_EVERY: Duration = Duration::from_millis(10);
+/// Maximum number of orders in one message.
+const ORDERS_MAX: usize = 1024;
+/// Time in which one step of an operator's rebalance begins moves.
+const STEP_FOR: Duration = Duration::from_secs(2);
+/// Number of moves in such a step for primaries of older versions, which take no orders.
+const OLDER_MOVES_MAX: usize = 25;
+
+/// The mover of one node. Cheap to clone.
+#[derive(Clone)]
+pub struct Mover {
+    pub(super) table: NameTable,
+    pub(super) link: Arc<SupervisionLink>,
+    pub(super) children: Children,
+    pub(super) peers: PeerRequests,
+    pub(super) clock: Clock,
+    /// The setting `rebalance_children_after`.
+    pub(super) rebalance_after: Option<Duration>,
+    pub(super) stop_time: Arc<Mutex<Option<StopTime>>>,
+}
+
+/// The distribution of the children.
+#[derive(Clone, Debug, Default)]
+pub struct Balance {
+    /// Their number on each node that accepts children, or has some.
+    pub counts: BTreeMap<NodeName, usize>,
+    /// The moves that make it even.
+    pub moves: Vec<Move>,
+}
+
+/// The work of this node's mover while the members stay the same.
+#[derive(PartialEq, Eq)]
+enum Duty {
+    Idle,
+    Leave(Vec<MemberFacts>),
+    Balance(Vec<MemberFacts>),
+}
+
+impl Mover {
+    /// Runs for as long as the node.
+    pub(crate) async fn run(self) {
+        let mut snapshots = self.link.snapshots.subscribe();
+        loop {
+            let duty = self.duty();
+            let changed = async { while snapshots.changed().await.is_ok() && self.duty() == duty {} };
+            tokio::select! {
+                biased;
+                () = changed => {}
+                () = self.perform(&duty) => {}
+            }
+        }
+    }
+
+    /// Returns how the children are spread over the nodes.
+    pub fn balance(&self) -> Balance {
+        let Some(snapshot) = self.link.snapshots.newest() else { return Balance::default() };
+        let members = member_facts(&snapshot);
+        let children = pin_older_sets(&snapshot, self.table.child_facts(|_| true));
+
+        let mut counts = BTreeMap::new();
+        for member in &members {
+            if member.accepts_children && member.weight > 0 && !member.kinds.is_empty() {
+                counts.insert(member.node.node.clone(), 0);
+            }
+        }
+        for node in children.iter().filter_map(|child| child.node.as_ref()) {
+            *counts.entry(node.node.clone()).or_default() += 1;
+        }
+
+        let mut moves = planner::plan(&members, &children, Goal::Even);
+        moves.retain(|planned| !planned.is_forced);
+        Balance { counts, moves }
+    }
+
+    /// Begins the moves of [`Self::balance`] for some seconds, and waits for those.
+    pub async fn take_rebalance_step(&self) -> Outcome {
+        let Some(snapshot) = self.link.snapshots.newest() else { return Outcome::default() };
+        let (mut moves, older): (Vec<_>, Vec<_>) = self
+            .balance()
+            .moves
+            .into_iter()
+            .partition(|planned| takes_orders(&snapshot, &planned.order.name));
+        let older = &older[..older.len().min(OLDER_MOVES_MAX)];
+        moves
+            .extend(older.iter().cloned().map(|it| Move { order: MoveOrder { to: None, ..it.order }, ..it }));
+
+        let until = Instant::now() + STEP_FOR;
+        let mut requests: Vec<&Name> = older.iter().map(|planned| &planned.order.name).collect();
+        let mut pace = Pace::new(self.clock.now(), moves);
+        while !pace.is_done() {
+            for order in self.tick(&mut pace, None).await {
+                // A repeated request would move the child again. The pace notices one that has failed.
+                if let Some(at) = requests.iter().position(|name| **name == order.name) {
+                    drop(self.children.relocate(requests.swap_remove(at), STEP_FOR).await);
+                }
+            }
+            if Instant::now() >= until {
+                pace.cancel_queued();
+            }
+        }
+        pace.outcome().clone()
+    }
+
+    /// Moves a shard, and others in exchange if the sets would be uneven. Returns once its directory has recorded the move.
+    ///
+    /// # Errors
+    /// The reason for people.
+    pub async fn swap_shard(&self, name: &Name) -> Result<(), &'static str> {
+        let snapshot = self.link.snapshots.newest().ok_or("this node is in no cluster")?;
+        if !takes_orders(&snapshot, name) {
+            return Err("its name directory has no primary with tumen 0.1.9 or later; retry when it has one");
+        }
+        let before = self.table.child_status(name);
+        if before.as_ref().is_none_or(|(_, status)| status.holder().is_none()) {
+            return Err("it does not run at present; retry when it does");
+        }
+        let shards = pin_older_sets(&snapshot, self.table.shard_facts());
+        let moves = planner::plan_swap(&member_facts(&snapshot), &shards, name)
+            .ok_or("no other node can take it while the sets stay even; add a node, or drain this one")?;
+
+        let mover = self.clone();
+        let moving = task::spawn(async move { drop(mover.carry_out(moves).await) });
+        while self.table.child_status(name) == before {
+            if moving.is_finished() {
+                return Err("its name directory did not answer; see `tumen doctor`");
+            }
+            sleep(TICK_EVERY).await;
+        }
+        Ok(())
+    }
+
+    fn duty(&self) -> Duty {
+        let Some(snapshot) = self.link.snapshots.newest() else { return Duty::Idle };
+        let me = &self.link.me;
+        let members = member_facts(&snapshot);
+        if members.iter().any(|it| it.node == *me && it.serves && !it.accepts_children) {
+            return Duty::Leave(members);
+        }
+
+        // Unlike the leader, this node has a mover as soon as any directory relies on one.
+        let mut primaries = directories().filter_map(|id| primary_for_orders(&snapshot, id));
+        let is_balancer = primaries.find(|it| it.status.may_lead()).is_some_and(|it| it.id() == me);
+        let has_silent = snapshot.servers().any(|it| snapshot.is_silent(it));
+        if !is_balancer || has_silent {
+            return Duty::Idle;
+        }
+        // Callers come and go without a deploy.
+        Duty::Balance(members.into_iter().filter(|it| !it.kinds.is_empty()).collect())
+    }
+
+    async fn perform(&self, duty: &Duty) {
+        match duty {
+            Duty::Idle => std::future::pending().await,
+            Duty::Leave(members) => self.leave(members).await,
+            Duty::Balance(members) => self.keep_even(members).await,
+        }
+    }
+
+    /// Leaves out the directories on nodes of older versions, which move their children themselves.
+    fn plan(&self, members: &[MemberFacts], children: &[ChildFacts], goal: Goal) -> Vec<Move> {
+        let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
+        let open: Vec<_> = directories().filter(|id| primary_for_orders(&snapshot, *id).is_some()).collect();
+        let mut moves = planner::plan(members, children, goal);
+        moves.retain(|planned| open.contains(&directory_of(&planned.order.name)));
+        moves
+    }
+
+    async fn carry_out(&self, moves: Vec<Move>) -> Outcome {
+        let mut pace = Pace::new(self.clock.now(), moves);
+        while !pace.is_done() {
+            self.tick(&mut pace, None).await;
+        }
+        pace.outcome().clone()
+    }
+
+    /// Sends the next orders, and pauses. Returns those that no primary takes.
+    async fn tick(&self, pace: &mut Pace, stop: Option<StopTime>) -> Vec<MoveOrder> {
+        let begun = Instant::now();
+        let mut by_directory: SortedMap<PartitionId, Vec<MoveOrder>> = SortedMap::new();
+        for order in pace.handle_tick(self.clock.now(), stop, &|name| self.table.child_status(name)) {
+            by_directory.entry(directory_of(&order.name)).or_default().push(order);
+        }
+
+        let mut unsent = Vec::new();
+        for (directory, orders) in by_directory {
+            let Some(snapshot) = self.link.snapshots.newest() else { break };
+            let Some(primary) = primary_for_orders(&snapshot, directory) else {
+                unsent.extend(orders);
+                continue;
+            };
+            for orders in orders.chunks(ORDERS_MAX).map(<[_]>::to_vec) {
+                let message = SupervisionMessage::Moves { cluster: snapshot.cluster, directory, orders };
+                self.link.send(primary.id(), message);
+            }
+        }
+
+        // Following many moves must leave the processor to them.
+        sleep(TICK_EVERY.max(begun.elapsed() * 2)).await;
+        unsent
+    }
+}
+
+fn primary_for_orders(snapshot: &Snapshot, directory: PartitionId) -> Option<&Member> {
+    snapshot.primary(snapshot.assignment(directory)?).filter(|primary| primary.info.has(Feature::Mover))
+}
+
+fn takes_orders(snapshot: &Snapshot, name: &Name) -> bool {
+    primary_for_orders(snapshot, directory_of(name)).is_some()
+}
+
+/// A primary of an older version breaks the ties of its sets in its own way.
+fn pin_older_sets(snapshot: &Snapshot, mut children: Vec<ChildFacts>) -> Vec<ChildFacts> {
+    for child in &mut children {
+        child.is_pinned |= shards::parse(&child.name).is_some() && !takes_orders(snapshot, &child.name);
+    }
+    children
+}

@@ -1,0 +1,46 @@
+//! Reads the children for the mover.
+
+use tumen_core::names::planner::ChildFacts;
+use tumen_core::names::{ChildStatus, FencingToken, Name, Spec, directory_of, shards};
+
+use super::{NameEntry, NameTable};
+
+impl NameTable {
+    /// Returns the number and the stage of a child's present instance.
+    pub(in crate::names) fn child_status(&self, name: &Name) -> Option<(FencingToken, ChildStatus)> {
+        self.read(directory_of(name), |shard| {
+            let entry = shard.entries.get(name)?;
+            Some((entry.number, entry.child()?.status.clone()))
+        })?
+    }
+
+    /// Returns the wanted children, in no order.
+    pub(in crate::names) fn child_facts(&self, is_wanted: fn(&Spec) -> bool) -> Vec<ChildFacts> {
+        let mut found = Vec::new();
+        for shard in &self.shared.shards {
+            for (name, entry) in &shard.inner.read().entries {
+                let child = entry.child().filter(|child| is_wanted(&child.spec));
+                found.extend(child.map(|child| ChildFacts::new(name.clone(), entry.number, child)));
+            }
+        }
+        found
+    }
+
+    /// Returns the shards of all sets, without reading other names.
+    pub(in crate::names) fn shard_facts(&self) -> Vec<ChildFacts> {
+        let mut found = Vec::new();
+        for (key, meta) in self.select_meta(shards::KEY_PREFIX.as_bytes(), usize::MAX) {
+            let Some(record) = shards::Record::decode(&key, &meta.value) else { continue };
+            for name in (0..record.count).map(|index| shards::name_of(&record.name, index)) {
+                let Some(claim) = self.claim(&name) else { continue };
+                found.extend(claim.child().map(|child| ChildFacts::new(name, claim.number, child)));
+            }
+        }
+        found
+    }
+
+    /// Returns whether any entry is wanted.
+    pub(in crate::names) fn has_entry(&self, is_wanted: impl Fn(&NameEntry) -> bool) -> bool {
+        self.shared.shards.iter().any(|shard| shard.inner.read().entries.values().any(&is_wanted))
+    }
+}
