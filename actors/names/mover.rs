@@ -21,7 +21,7 @@ use tumen_core::SortedMap;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::Member;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::{NodeName, PartitionId};
+use tumen_core::ids::{NodeBoot, NodeName, PartitionId};
 use tumen_core::names::commands::MemberFacts;
 use tumen_core::names::pace::{Outcome, Pace, StopTime};
 use tumen_core::names::planner::{self, ChildFacts, Goal, Move, MoveOrder};
@@ -137,6 +137,21 @@ impl Mover {
             }
         }
         pace.outcome().clone()
+    }
+
+    /// Begins to move a child to this node. Returns false if it has no node, or its directory takes no orders.
+    pub fn move_to(&self, name: &Name, to: NodeBoot) -> bool {
+        let Some(claim) = self.table.claim(name) else { return false };
+        let (Some(kind), Some(from)) = (claim.kind(), claim.node()) else { return false };
+        if !self.link.snapshots.newest().is_some_and(|snapshot| takes_orders(&snapshot, name)) {
+            return false;
+        }
+
+        let order = MoveOrder { name: name.clone(), number: claim.number, to: Some(to) };
+        let moves = vec![Move { order, kind: kind.clone(), from: from.clone(), is_forced: false }];
+        let mover = self.clone();
+        task::spawn(async move { drop(mover.carry_out(moves).await) });
+        true
     }
 
     /// Moves a shard, and others in exchange if the sets would be uneven. Returns once its directory has recorded the move.
