@@ -49,6 +49,7 @@ mod shard_views;
 mod shards;
 mod singletons;
 mod stop_order;
+mod streams;
 mod supervised_children;
 mod supervised_workers;
 mod tasks;

@@ -62,6 +62,7 @@ mod scaling;
 mod schedules;
 mod security;
 mod signals;
+mod streams;
 mod supervised_children;
 mod supervised_workers;
 mod table_files;

@@ -17,6 +17,7 @@ mod plan;
 mod promises;
 mod rest;
 mod steps;
+mod streams;
 
 use std::cell::RefCell;
 use std::panic::catch_unwind;
@@ -127,7 +128,8 @@ impl Life {
             Box::pin(self.take(step)).await;
             is_over.cancel();
         };
-        tokio::join!(biased; self.run_clients(terms.service, &is_over), taking);
+        let reading = self.run_readers(terms.service, &is_over);
+        tokio::join!(biased; self.run_clients(terms.service, &is_over), reading, taking);
         self.come_to_rest(&format!("{step:?}")).await;
 
         let events = model(|model| std::mem::take(&mut model.events));

@@ -62,6 +62,7 @@ mod slow_handlers;
 mod slow_links;
 mod slow_voters;
 mod stop_hooks;
+mod streams;
 mod supervised_children;
 mod supervised_workers;
 mod tasks;

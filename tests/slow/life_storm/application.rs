@@ -180,6 +180,15 @@ impl Part {
         // The model counts only a save that succeeds.
         drop(save(&self.id, cx).await);
     }
+
+    pub(super) fn count(
+        &mut self,
+        cx: &mut ChildContext<Self>,
+        pause: Duration,
+        out: StreamTo<u32>,
+    ) -> Result<()> {
+        cx.spawn(&out.name(), super::streams::count(pause, out))
+    }
 }
 
 fn duties_of(id: &str, shard: Option<Shard>) -> Vec<String> {
@@ -237,6 +246,15 @@ impl Account {
             self.wrong_results += 1;
         }
     }
+
+    pub(super) fn count(
+        &mut self,
+        cx: &mut EntityContext<Self>,
+        pause: Duration,
+        out: StreamTo<u32>,
+    ) -> Result<()> {
+        cx.spawn(&out.name(), super::streams::count(pause, out))
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -256,6 +274,15 @@ impl Ledger {
         cx.commit(self, stamp)?;
         Ok(former)
     }
+
+    pub(super) fn count(
+        &mut self,
+        cx: &mut Context<Self>,
+        pause: Duration,
+        out: StreamTo<u32>,
+    ) -> Result<()> {
+        cx.spawn(&out.name(), super::streams::count(pause, out))
+    }
 }
 
 #[derive(Default)]
@@ -266,5 +293,14 @@ impl Cache {
     pub(super) fn note(&mut self, cx: &mut Context<Self>, message: Stamp) {
         model(|model| model.handle_work(&["cache".to_owned()], cx.fencing_token().0));
         model(|model| model.handle_message(message));
+    }
+
+    pub(super) fn count(
+        &mut self,
+        cx: &mut Context<Self>,
+        pause: Duration,
+        out: StreamTo<u32>,
+    ) -> Result<()> {
+        cx.spawn(&out.name(), super::streams::count(pause, out))
     }
 }

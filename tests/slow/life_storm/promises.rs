@@ -26,6 +26,7 @@ impl Life {
         outcome.schedules_stay()?;
         outcome.no_message_fails()?;
         within(WINDOW, async || self.health_names_losses(outcome)).await?;
+        self.streams_complete().await?;
 
         // The next drop needs a report of its own.
         if outcome.terms.loss == Loss::Draft {

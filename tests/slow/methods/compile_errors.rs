@@ -67,4 +67,5 @@ fn the_macros_explain_what_they_refuse() {
 fn wrong_types_are_reported_in_the_users_code() {
     check("types.rs");
     check("actor_types.rs");
+    check("streams.rs");
 }

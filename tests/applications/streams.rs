@@ -1,0 +1,270 @@
+//! Streamed replies: their order, their ends, and their HTTP form.
+
+#[allow(dead_code, reason = "other programs use the rest")]
+mod application;
+
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+use tumen::prelude::*;
+use tumen::streams::ReplyStream;
+use tumen::supervision::ActorId;
+use tumen::testing::TestCluster;
+
+use self::application::{Build, Feed, Ledger, Room, Then, read, setup};
+use crate::http_client::http;
+use crate::{SECOND, assert_fails};
+
+async fn start(nodes: usize) -> TestCluster {
+    let cluster = TestCluster::new(nodes).seed(1).start(setup).await;
+    cluster.wait_for_shards().await;
+    cluster
+}
+
+/// Returns a key whose primary is the shard's node, that node, and another one.
+fn places(cluster: &TestCluster) -> (String, usize, usize) {
+    let owner = cluster.owner_of("builds", "a");
+    let key = (0..100).map(|it| it.to_string()).find(|key| cluster.primary_of(key) == owner).unwrap();
+    (key, owner, (owner + 1) % cluster.numbers().len())
+}
+
+async fn open_each(node: &Node, key: &str, len: u64, then: Then) -> [ReplyStream<u64>; 3] {
+    [
+        node.entity::<Room>(key).count(len, then).await.unwrap(),
+        node.worker::<Feed>(key).count(len, then).await.unwrap(),
+        node.shard::<Build>("builds", key).count(len, then).await.unwrap(),
+    ]
+}
+
+async fn assert_complete(numbers: ReplyStream<u64>, expected: u64) {
+    let (len, end) = read(numbers).await;
+    end.unwrap();
+    assert_eq!(len, expected);
+}
+
+async fn assert_cut(streams: impl IntoIterator<Item = ReplyStream<u64>>) {
+    for numbers in streams {
+        assert_eq!(read(numbers).await.1.unwrap_err().code(), "stream_cut");
+    }
+}
+
+async fn assert_all_freed(cluster: &TestCluster) {
+    for node in cluster.numbers() {
+        let (_, metrics) = http(cluster, node, "GET /metrics", &[], "").await;
+        assert!(metrics.contains("\ntumen_streams_open 0\n"));
+        assert!(metrics.contains("\ntumen_streams_buffered_bytes 0\n"));
+    }
+}
+
+#[tokio::test]
+async fn each_actor_streams_in_order_to_each_node() {
+    let cluster = start(2).await;
+    cluster.node(0).start_child::<Build>("7", ()).await.unwrap();
+    sleep(SECOND).await;
+    for node in cluster.ready_nodes() {
+        for len in [0, 12_000] {
+            for numbers in open_each(&node, "a", len, Then::Finish).await {
+                assert_complete(numbers, len).await;
+            }
+            assert_complete(node.child::<Build>("7").count(len, Then::Finish).await.unwrap(), len).await;
+            assert_complete(node.worker::<Ledger>("a").count(len).await.unwrap(), len).await;
+        }
+    }
+    sleep(SECOND).await;
+    assert_all_freed(&cluster).await;
+}
+
+#[tokio::test]
+async fn only_finish_completes_a_stream() {
+    let cluster = start(2).await;
+    let (key, _, other) = places(&cluster);
+    let node = cluster.node(other);
+    let cut = "stream_cut";
+    for (then, code) in [(Then::Reject, "rejected"), (Then::Drop, cut), (Then::Fail, cut), (Then::Panic, cut)]
+    {
+        for numbers in open_each(&node, &key, 3, then).await {
+            let (len, end) = read(numbers).await;
+            assert_eq!(len, 3, "{then:?}");
+            assert_eq!(end.unwrap_err().code(), code, "{then:?}");
+        }
+        sleep(2 * SECOND).await;
+    }
+
+    let build = node.shard::<Build>("builds", "a");
+    let replaced = build.count_in_one_task().await.unwrap();
+    let _second = build.count_in_one_task().await.unwrap();
+    assert_fails(read(replaced).await.1, "same name");
+}
+
+#[tokio::test]
+async fn a_stalled_reader_slows_only_its_sender_and_restarts_nothing() {
+    let cluster = start(2).await;
+    let (_, _, other) = places(&cluster);
+    let build = cluster.node(other).shard::<Build>("builds", "a");
+    let endless = build.count(u64::MAX, Then::Finish).await.unwrap();
+    let late = build.count(40_000, Then::Finish).await.unwrap();
+    assert_complete(build.count(100, Then::Finish).await.unwrap(), 100).await;
+
+    sleep(8 * SECOND).await;
+    assert_complete(late, 40_000).await;
+    drop(endless);
+    sleep(SECOND).await;
+    assert_eq!(build.opened().await.unwrap(), 3);
+    assert_all_freed(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_stop_cuts_streams_without_waiting_for_them() {
+    let cluster = start(3).await;
+    let (key, owner, other) = places(&cluster);
+    let stalled = open_each(&cluster.node(other), &key, u64::MAX, Then::Finish).await;
+    let idle = open_each(&cluster.node(other), &key, 0, Then::Wait).await;
+    let mut kept = cluster.node(other).entity::<Room>(&key).join().await.unwrap();
+
+    let begun = Instant::now();
+    cluster.stop(owner).await;
+    assert!(begun.elapsed() < 3 * SECOND, "{:?}", begun.elapsed());
+    assert_fails(kept.next().await.unwrap(), "moved, restarted or stopped");
+    assert_cut(idle).await;
+    assert_cut(stalled).await;
+}
+
+#[tokio::test]
+async fn a_restart_cuts_the_streams_that_an_actor_keeps() {
+    let cluster = start(1).await;
+    let node = cluster.node(0);
+    let mut kept = node.entity::<Room>("a").join().await.unwrap();
+    node.admin().restart_actor(ActorId::entity("room", "a")).await.unwrap();
+    assert_fails(kept.next().await.unwrap(), "moved, restarted or stopped");
+}
+
+#[tokio::test]
+async fn a_crash_cuts_streams() {
+    let cluster = start(3).await;
+    let (key, owner, other) = places(&cluster);
+    let streams = open_each(&cluster.node(other), &key, 1, Then::Wait).await;
+    cluster.crash(owner).await;
+    assert_cut(streams).await;
+}
+
+#[tokio::test]
+async fn a_lost_lease_cuts_streams_on_both_sides() {
+    let cluster = start(3).await;
+    let (key, owner, other) = places(&cluster);
+    let local = open_each(&cluster.node(owner), &key, 1, Then::Wait).await;
+    let remote = open_each(&cluster.node(other), &key, 1, Then::Wait).await;
+    cluster.split(&[owner]);
+    assert_cut(local).await;
+    assert_cut(remote).await;
+}
+
+#[tokio::test]
+async fn a_stream_outlasts_a_lost_session() {
+    let cluster = start(3).await;
+    let (key, _, other) = places(&cluster);
+    let reader = cluster.node(other);
+    let owner = cluster.node(cluster.primary_of(&key));
+    let mut numbers = reader.worker::<Feed>(&key).count(50_000, Then::Finish).await.unwrap();
+    for expected in 0..50_000 {
+        assert_eq!(numbers.next().await.unwrap().unwrap(), expected);
+        if expected % 20_000 == 0 {
+            reader.runtime().transport().disconnect(owner.id());
+        }
+    }
+    assert!(numbers.next().await.is_none());
+}
+
+#[tokio::test]
+async fn a_room_stays_active_and_notices_members_that_leave_or_die() {
+    let cluster = start(3).await;
+    let (key, owner, other) = places(&cluster);
+    let room = cluster.node(owner).entity::<Room>(&key);
+    let mut staying = room.join().await.unwrap();
+    let leaving = cluster.node(other).entity::<Room>(&key).join().await.unwrap();
+    let _dying = cluster.node(other).entity::<Room>(&key).join().await.unwrap();
+    cluster.advance(60 * SECOND).await;
+    assert_eq!(room.say("one".into()).await.unwrap(), 3);
+
+    drop(leaving);
+    sleep(SECOND / 10).await;
+    assert_eq!(room.say("two".into()).await.unwrap(), 2);
+    assert_eq!(staying.next().await.unwrap().unwrap(), "one");
+
+    cluster.freeze(other);
+    sleep(5 * SECOND).await;
+    assert_eq!(room.say("three".into()).await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn an_entitys_stream_opens_only_if_its_handler_commits() {
+    let cluster = TestCluster::new(2).seed(1).handlers_twice().start(setup).await;
+    let room = cluster.node(0).entity::<Room>("a");
+    assert_fails(room.set_topic(0).await, "no topic");
+    assert_fails(room.set_topic(3 << 20).await, "the entity is unchanged");
+    assert_complete(room.set_topic(1).await.unwrap(), 1).await;
+    sleep(6 * SECOND).await;
+    assert_all_freed(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_repeated_key_gets_no_items_of_the_first_reader() {
+    let cluster = start(2).await;
+    for node in cluster.ready_nodes() {
+        let room = node.entity::<Room>("a");
+        let keyed = room.once_for(node.name().as_str()).unwrap();
+        let first = keyed.count(3, Then::Finish).await.unwrap();
+        let (len, end) = read(keyed.count(3, Then::Finish).await.unwrap()).await;
+        assert_eq!(len, 0);
+        assert_fails(end, "had a reader already");
+        assert_complete(first, 3).await;
+    }
+}
+
+#[tokio::test]
+async fn an_item_without_room_ends_its_stream() {
+    let cluster = start(1).await;
+    let room = cluster.node(0).entity::<Room>("a");
+    let mut member = room.join().await.unwrap();
+    assert_eq!(room.say("x".repeat(2 << 20)).await.unwrap(), 0);
+    assert_fails(member.next().await.unwrap(), "exceeds 1 MiB");
+
+    let mut member = room.join().await.unwrap();
+    for members in [1, 1, 1, 1, 1, 0] {
+        assert_eq!(room.say("x".repeat(1_000_000)).await.unwrap(), members);
+    }
+    for _ in 0..5 {
+        member.next().await.unwrap().unwrap();
+    }
+    assert_fails(member.next().await.unwrap(), "4 MiB were unread");
+}
+
+#[tokio::test]
+async fn http_clients_pass_the_hook_and_receive_events() {
+    let guarded = |node| setup(node).authorize(async |access| Ok(access.cookie("user") == Some("ann")));
+    let cluster = TestCluster::new(2).seed(1).start(guarded).await;
+    cluster.wait_for_shards().await;
+    let ann = [("cookie", "user=ann"), ("content-type", "application/json")];
+    for path in ["entities/room/a/count", "workers/feed/a/count", "children/build/builds/count?shard_key=a"] {
+        let request = format!("POST /{path}");
+        let finish = r#"{"len":2,"then":"Finish"}"#;
+        assert_eq!(http(&cluster, 0, &request, &ann[1..], finish).await.0, 403);
+
+        let (_, events) = http(&cluster, 0, &request, &ann, finish).await;
+        assert_eq!(events, ": open\n\ndata: 0\n\ndata: 1\n\nevent: end\ndata: {}\n\n");
+        let (_, events) = http(&cluster, 1, &request, &ann, r#"{"len":1,"then":"Drop"}"#).await;
+        assert!(
+            events.contains("data: 0\n\nevent: failed\ndata: {\"error\":{\"code\":\"stream_cut\""),
+            "{events}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn openapi_describes_the_items_and_a_stream_cannot_be_sent() {
+    let cluster = start(1).await;
+    let (_, text) = http(&cluster, 0, "GET /openapi.json", &[], "").await;
+    let description: Value = serde_json::from_str(&text).unwrap();
+    let responses = &description["paths"]["/entities/room/{key}/join"]["post"]["responses"];
+    assert_eq!(responses["200"]["content"]["text/event-stream"]["schema"]["type"], "string");
+    assert_eq!(responses.get("202"), None);
+    assert_eq!(http(&cluster, 0, "POST /entities/room/a/join?send=true", &[], "{}").await.0, 400);
+}
