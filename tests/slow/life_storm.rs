@@ -16,6 +16,7 @@ mod model;
 mod plan;
 mod promises;
 mod rest;
+mod rollout;
 mod steps;
 mod streams;
 
@@ -30,7 +31,7 @@ use tumen::testing::TestCluster;
 use self::application::Release;
 use self::backup::{Backup, Dump};
 use self::model::model;
-use self::plan::Step;
+use self::plan::{Service, Step};
 use self::promises::Outcome;
 
 /// Number of seeds without `TUMEN_SEEDS`.
@@ -102,7 +103,7 @@ impl Life {
             Platform::Disks => TestCluster::new(3).disks(),
             Platform::Pods => TestCluster::new(PODS[seed as usize / 2 % PODS.len()]).fleet().arbiter(),
         };
-        let release = Release::FIRST;
+        let release = Release { rebalances: !seed.is_multiple_of(3), ..Release::FIRST };
         let life = Self {
             begun: Instant::now(),
             cluster: builder.seed(seed).start(release.setup(platform)).await,
@@ -122,6 +123,7 @@ impl Life {
         let terms = step.terms(self.platform, nodes.len());
         let former_loss = self.last_loss();
         let saved_before = model(|model| model.values());
+        model(|model| model.events.hooks_send = terms.service == Service::Full);
 
         let is_over = CancellationToken::new();
         let taking = async {

@@ -19,6 +19,7 @@ use tumen::supervision::Supervision;
 use tumen::{Builder, EffectContext, Myself};
 
 use super::Platform;
+use super::clients::{Target, expect_cast};
 use super::model::{Stamp, model};
 use crate::SECOND;
 
@@ -44,6 +45,8 @@ pub(super) struct Release {
     pub(super) office: &'static str,
     /// The children that fail in `start`.
     pub(super) broken: &'static [Role],
+    /// True if it keeps the children even.
+    pub(super) rebalances: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +60,8 @@ pub(super) enum Role {
 }
 
 impl Release {
-    pub(super) const FIRST: Self = Self { edition: 1, shards: 2, office: "office", broken: &[] };
+    pub(super) const FIRST: Self =
+        Self { edition: 1, shards: 2, office: "office", broken: &[], rebalances: false };
 
     pub(super) fn setup(self, platform: Platform) -> impl Fn(Builder) -> Builder + Send + Sync + 'static {
         move |node| {
@@ -65,6 +69,9 @@ impl Release {
             let mut node = node.partitions(PARTITIONS).health_interval(SECOND).silence_grace(SECOND);
             if platform == Platform::Pods {
                 node = node.arbiter_window(WINDOW).arbiter_may_lose_data(true);
+            }
+            if self.rebalances {
+                node = node.rebalance_children_after(2 * SECOND);
             }
             node = node
                 .provide(self)
@@ -127,6 +134,7 @@ impl Part {
         let saved = cx.saved()?.unwrap_or_default();
         model(|model| model.handle_work(&duties, fence));
         model(|model| model.handle_found(&id, saved));
+        model(|model| model.events.absences.handle_start(&id));
 
         for (name, role, spec) in role.owned() {
             cx.spawn_child_with::<Self>(format!("{id}/{name}"), (role, 0), spec).await?;
@@ -179,6 +187,18 @@ impl Part {
         sleep(Duration::from_millis(cx.fence().0 * 37 % 50)).await;
         // The model counts only a save that succeeds.
         drop(save(&self.id, cx).await);
+
+        if model(|model| model.events.hooks_send) {
+            // A cast that is refused counts as missing.
+            let node = cx.node_handle();
+            drop(
+                node.child::<Self>("import")
+                    .cast()
+                    .note("import".to_owned(), expect_cast(node, Target::Tree)),
+            );
+            drop(node.worker::<Cache>("cache").cast().note(expect_cast(node, Target::Cache)));
+        }
+        model(|model| model.events.absences.handle_stop(&self.id));
     }
 
     pub(super) fn count(

@@ -50,7 +50,12 @@ impl Life {
 
     async fn send_through(&self, node: &Node, target: Target) {
         let sent_at = self.begun.elapsed();
-        let Err(why) = self.send(node, target).await else { return };
+        let sent = self.send(node, target).await;
+        model(|model| {
+            model.events.absences.handle_wait(&format!("{target:?}"), self.begun.elapsed() - sent_at)
+        });
+
+        let Err(why) = sent else { return };
         let failure = format!("{target:?} through {} at {sent_at:.3?}: {why}", node.name());
         tracing::info!(failure);
         model(|model| model.events.failed_calls.push(failure));
@@ -86,7 +91,7 @@ impl Life {
     }
 }
 
-fn expect_cast(node: &Node, target: Target) -> Stamp {
+pub(super) fn expect_cast(node: &Node, target: Target) -> Stamp {
     let stamp = model(Model::next_stamp);
     model(|model| model.events.open_casts.insert(stamp, format!("{target:?} from {}", node.name())));
     stamp

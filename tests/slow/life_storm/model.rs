@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use tumen::EffectId;
 
 use super::application::PERIOD;
+use super::rollout::Absences;
 
 /// A number that is larger than all before it. Each message and each stored value is one. Zero: nothing is stored.
 pub(super) type Stamp = u64;
@@ -46,6 +47,9 @@ pub(super) struct Events {
     pub(super) jumps: Vec<Jump>,
     /// The children whose schedules began again.
     pub(super) new_schedules: Vec<String>,
+    pub(super) absences: Absences,
+    /// True if stop hooks send casts in this step.
+    pub(super) hooks_send: bool,
     pub(super) failed_calls: Vec<String>,
     /// The receivers of the accepted casts that have not arrived.
     pub(super) open_casts: BTreeMap<Stamp, String>,

@@ -14,6 +14,8 @@ pub(super) enum Step {
     Deploy(Operation),
     /// A release in which these children can't start, and its rollback.
     BrokenDeploy(&'static [Role]),
+    /// Such a release on one node, whose gate stops it.
+    Canary(&'static [Role]),
     Operate(Operation),
     /// The count 0 pauses the set.
     Resize(u32),
@@ -81,7 +83,9 @@ impl Step {
             _ if stops_all => (Service::Interrupted, Loss::Nothing),
             Self::Operate(Operation::PauseSet) | Self::Resize(0) => (Service::WithoutSet, Loss::Nothing),
             Self::Deploy(_) | Self::Operate(_) | Self::Resize(_) => (Service::Full, Loss::Nothing),
-            Self::Purge | Self::ToggleJob | Self::DumpDatabase => (Service::Full, Loss::Nothing),
+            Self::Canary(_) | Self::Purge | Self::ToggleJob | Self::DumpDatabase => {
+                (Service::Full, Loss::Nothing)
+            }
             Self::BrokenDeploy(_) | Self::Escalate(_) => (Service::Interrupted, Loss::Draft),
             Self::Fault | Self::FaultInResize(_) if nodes < 3 => (Service::Interrupted, Loss::LastChanges),
             Self::Turmoil if is_pods => (Service::Interrupted, Loss::LastChanges),
@@ -125,6 +129,7 @@ impl Life {
             vec![Step::Deploy(SurgeDeploy)],
             vec![Step::Deploy(RecreateDeploy)],
             vec![Step::BrokenDeploy(broken)],
+            vec![Step::Canary(self.pick::<&[Role]>(&[&[Role::Office], &[Role::Import, Role::Shard]]))],
             vec![Step::Operate(ScaleUp), Step::Operate(Drain), Step::Operate(ScaleDown)],
             vec![Step::Operate(PauseSet), Step::Resize(count()), Step::Purge],
             vec![Step::Resize(0), Step::Resize(count())],

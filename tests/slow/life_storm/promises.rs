@@ -25,6 +25,7 @@ impl Life {
         outcome.saved_state_stays()?;
         outcome.schedules_stay()?;
         outcome.no_message_fails()?;
+        outcome.no_actor_is_away_for_long()?;
         within(WINDOW, async || self.health_names_losses(outcome)).await?;
         self.streams_complete().await?;
 
@@ -89,6 +90,13 @@ impl Outcome {
 
     fn schedules_stay(&self) -> Verdict {
         expect_none("schedules lost their progress", &self.events.new_schedules)
+    }
+
+    fn no_actor_is_away_for_long(&self) -> Verdict {
+        if self.terms.service != Service::Full {
+            return Ok(());
+        }
+        expect_none("actors were away", &self.events.absences.too_long)
     }
 
     fn no_message_fails(&self) -> Verdict {

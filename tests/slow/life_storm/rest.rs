@@ -38,6 +38,7 @@ pub(super) async fn within(time: Duration, check: impl AsyncFn() -> Verdict) -> 
 impl Life {
     pub(super) async fn come_to_rest(&self, after: &str) {
         self.wait_for_orders(after).await;
+        self.wait_for(after, async || self.check_spread()).await;
         self.wait_for(after, async || self.write_to_all().await).await;
         self.wait_for(after, async || self.check_effects().await).await;
     }

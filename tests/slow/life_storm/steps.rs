@@ -34,6 +34,7 @@ impl Life {
         match step {
             Step::Deploy(how) => self.deploy(how).await,
             Step::BrokenDeploy(broken) => self.deploy_and_roll_back(broken).await,
+            Step::Canary(broken) => self.try_canary(broken).await,
             Step::Operate(operation) => self.cluster.operate(operation).await,
             Step::Resize(count) => self.resize(count).await,
             Step::Purge => self.purge().await,
@@ -60,7 +61,7 @@ impl Life {
             edition: self.pick(&[1, 2]),
             shards: self.pick(&[2, 3]),
             office: self.pick(&["office", "bureau"]),
-            broken: &[],
+            ..former
         };
         eprintln!("{release:?}");
         self.cluster.deploy(release.setup(self.platform));
