@@ -125,7 +125,7 @@ impl Messenger {
             links: Links::new(transport.clone(), clock),
             arrivals: Arrivals::new(table.clone(), actors.clone(), lease_guard.clone()),
             timer: SharedTimer::new(transport.control_runtime()),
-            call_ids: CallIds::new(&me, lease_guard.overseer(), &transport),
+            call_ids: CallIds::new(&supervision.me, lease_guard.overseer(), &transport),
             me: supervision.me.clone(),
             supervision,
             table,

@@ -71,7 +71,7 @@ async fn abandon_requests(parts: Arc<Opaque<NodeParts>>, node: NodeBoot) {
         }
     }
     if services.contains(&Service::Application) {
-        parts.lease_guard.overseer().callers().handle_lost(node.boot);
+        parts.runtime.lease_guard.overseer().callers().handle_lost(node.boot);
     }
     parts.transport.abandon_requests(&node, &services);
 }
