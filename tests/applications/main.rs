@@ -17,6 +17,7 @@ mod calls_and_sends;
 mod clients;
 mod collections;
 mod cycles;
+mod declarations;
 mod effects;
 mod entities;
 mod entity_supervision;

@@ -5,6 +5,7 @@ import functools
 import itertools
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -25,6 +26,11 @@ FOLDER.mkdir()
 
 # No proxy, kubeconfig or database of the caller applies.
 ENVIRONMENT = {"PATH": os.environ["PATH"], "HOME": str(FOLDER)}
+
+DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
+MANIFEST = (DEPLOY / "fleet-arbiter.yaml").read_text()
+TOKEN = "the-token-that-all-these-pods-share"
+HEADERS = {"content-type": "application/json", "authorization": f"Bearer {TOKEN}"}
 
 
 def run(command, *arguments):
@@ -65,7 +71,7 @@ def create_certificates():
 
 def metric(address, name):
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(f"http://{address}/metrics", timeout=5) as response:
+    with opener.open(urllib.request.Request(f"http://{address}/metrics", headers=HEADERS), timeout=5) as response:
         lines = response.read().decode().splitlines()
     return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
 
@@ -163,7 +169,10 @@ class ApiServer(Process):
 
 
 class Pod(Process):
-    """The example with a new host name and a new address. The folder `run` is its `/var/run`."""
+    """The example with the manifest's variables, volumes, probes and read-only root, and a new host name and address.
+
+    Its volumes are below its own folder, and the folder `run` is its `/var/run`.
+    """
 
     numbers = itertools.count(1)
 
@@ -171,26 +180,46 @@ class Pod(Process):
         number = next(self.numbers)
         name = f"pod-{number}"
         self.http = f"127.0.0.1:{8000 + number}"
+        self.root = FOLDER / name
+
+        declared = dict(re.findall(r'name: (\w+), value: "?(.*?)"? }', MANIFEST))
+        paths = {key: f"{self.root}{value}" for key, value in declared.items() if value.startswith("/")}
         own = {
-            "TUMEN_COOKIE": "the cookie that all these pods share",
             "TUMEN_LISTEN": f"127.0.0.1:{7100 + number}",
             "TUMEN_HTTP_ADDR": self.http,
             # Between real pods, a refused connection proves nothing.
             "TUMEN_CRASH_PROOF": "never",
-            "HOME": str(FOLDER / name),
+            "HOME": str(self.root),
         }
-        (FOLDER / "run").mkdir(exist_ok=True)
-        script = f'hostname {name} && mount --no-mtab --bind run /var/run && exec "$0"'
+        variables = declared | paths | own | variables
+
+        script = " && ".join([f"hostname {name}", *self.prepare_mounts(), 'exec "$0"'])
+        cookie = variables.pop("TUMEN_COOKIE", "the cookie that all these pods share")
+        for key, secret in ("TUMEN_COOKIE_FILE", cookie), ("TUMEN_HTTP_TOKEN_FILE", TOKEN):
+            Path(paths[key]).write_text(secret)
+            Path(paths[key]).chmod(0o440)
         program = Path(os.environ["TARGET_DIR"], "debug/examples/fleet")
-        super().__init__(name, ["unshare", "--uts", "--mount", "sh", "-c", script, program], own | variables)
+        super().__init__(name, ["unshare", "--uts", "--mount", "sh", "-c", script, program], variables)
+
+    def prepare_mounts(self):
+        """Creates the volumes, and returns the commands for the pod's own mount namespace."""
+        (FOLDER / "run").mkdir(exist_ok=True)
+        mounts = ["--bind run /var/run", f"--bind {self.root.name} {self.root.name}"]
+        for path, is_read_only in re.findall(r"mountPath: ([\w/]+)(, readOnly: true)?", MANIFEST):
+            Path(f"{self.root}{path}").mkdir(parents=True)
+            if not is_read_only:
+                mounts.append(f"--bind {self.root.name}{path} {self.root.name}{path}")
+        mounts += [f"-o remount,bind,ro {path}" for path in (self.root.name, "/")]
+        return [f"mount --no-mtab {mount}" for mount in mounts]
+
+    def passes_probes(self):
+        return all(self.get(path) for path in re.findall(r'httpGet: { path: "?([^",]+)', MANIFEST))
 
     def put(self, path, value):
         return self.get(path, json.dumps(value).encode(), "PUT")
 
     def get(self, path, body=None, method="GET"):
-        request = urllib.request.Request(
-            f"http://{self.http}{path}", body, {"content-type": "application/json"}, method=method
-        )
+        request = urllib.request.Request(f"http://{self.http}{path}", body, HEADERS, method=method)
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         try:
             with opener.open(request, timeout=5) as response:
@@ -200,7 +229,7 @@ class Pod(Process):
 
     def doctor(self):
         words = [Path(os.environ["TARGET_DIR"], "debug/tumen"), "doctor"]
-        variables = ENVIRONMENT | {"TUMEN_HTTP": f"http://{self.http}"}
+        variables = ENVIRONMENT | {"TUMEN_HTTP": f"http://{self.http}", "TUMEN_HTTP_TOKEN": TOKEN}
         return subprocess.run(words, env=variables, capture_output=True, text=True, timeout=60).stdout
 
     def wait_for_log(self, text):

@@ -5,11 +5,9 @@ import random
 import signal
 import time
 import unittest
-from pathlib import Path
 
-from servers import FOLDER, ApiServer, Pod, Postgres, Process, create_certificates, metric, wait_for
+from servers import DEPLOY, FOLDER, ApiServer, Pod, Postgres, Process, create_certificates, metric, wait_for
 
-DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 WINDOW_SECONDS = 10
 
 # The example's table, with a history of its writes.
@@ -73,6 +71,14 @@ class Fleet:
             pod.kill(signal.SIGTERM)
         self.start_pod()
         self.report("both pods were stopped and replaced")
+
+    def test_the_manifest_leaves_no_protection_off(self):
+        pod = self.join()
+        wait_for("no finding", lambda: "no problems found" in pod.doctor())
+        self.assertEqual(len(list(pod.root.glob("var/lib/tumen/*/*.attempts"))), 1)
+
+        unprotected = self.join(XDG_RUNTIME_DIR="")
+        self.assertIn(f"{unprotected.name} has no writable directory", pod.doctor())
 
     def test_metadata_outlives_all_pods(self):
         pods = [self.join(), self.join()]
@@ -205,7 +211,7 @@ class Fleet:
         return [pod for pod in self.pods if pod.process.returncode is None]
 
     def wait_until_ready(self):
-        wait_for("ready pods", lambda: all(pod.get("/ready") for pod in self.running()))
+        wait_for("ready pods", lambda: all(pod.passes_probes() for pod in self.running()))
 
     def wait_for_health(self):
         wait_for("health", lambda: all(pod.get("/health/cluster")["status"] == "healthy" for pod in self.running()))
@@ -326,12 +332,11 @@ class Lease(Fleet, unittest.TestCase):
         cls.server = ApiServer()
         cls.addClassCleanup(cls.server.kill)
 
-        # There is no kubelet, so the test gives the pods the arbiter and the account of the Deployment.
+        # There is no kubelet, so the test gives the pods the account of the Deployment.
         cls.server.kubectl("apply --filename", DEPLOY / "fleet-arbiter.yaml")
         pod = json.loads(cls.server.kubectl("get deployment fleet --output jsonpath={.spec.template.spec}"))
         cls.account = pod["serviceAccountName"]
-        cls.variables = {it["name"]: it["value"] for it in pod["containers"][0]["env"] if "ARBITER" in it["name"]}
-        cls.variables |= {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": "6443"}
+        cls.variables = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": "6443"}
         cls.MOUNTED.mkdir(parents=True)
         (cls.MOUNTED / "namespace").write_text("default")
 

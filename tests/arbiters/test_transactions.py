@@ -6,7 +6,7 @@ import time
 import unittest
 import urllib.request
 
-from servers import FOLDER, Pod, Postgres, Process, create_certificates, run, wait_for
+from servers import FOLDER, HEADERS, Pod, Postgres, Process, create_certificates, run, wait_for
 
 POOL_SIZE = 4
 WINDOW_SECONDS = 10
@@ -141,12 +141,11 @@ class Transactions(unittest.TestCase):
     def join(self):
         pod = Pod({"DATABASE_URL": Pooler.URL, "TUMEN_ARBITER": Pooler.URL})
         self.addCleanup(pod.kill)
-        wait_for("a ready pod", lambda: pod.get("/ready"))
+        wait_for("a ready pod", pod.passes_probes)
         return pod
 
     def post(self, path, body):
-        headers = {"content-type": "application/json"}
-        request = urllib.request.Request(f"http://{self.voter.http}{path}", json.dumps(body).encode(), headers)
+        request = urllib.request.Request(f"http://{self.voter.http}{path}", json.dumps(body).encode(), HEADERS)
         urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=20).close()
 
     def close_gate(self):

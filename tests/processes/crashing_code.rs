@@ -55,6 +55,12 @@ fn it_becomes_one_without_data_directories() {
 
 #[test]
 #[ignore = "crashes nodes repeatedly: .ci/full runs it"]
+fn it_becomes_one_in_pods_with_a_read_only_root() {
+    bury_and_retry(Office::start(3, Storage::Pod));
+}
+
+#[test]
+#[ignore = "crashes nodes repeatedly: .ci/full runs it"]
 fn a_reminder_and_an_activation_wait_for_an_operator() {
     let mut office = Office::start(1, Storage::Disk);
     office.spoil("poison", "abort");

@@ -4,6 +4,7 @@
 
 mod history;
 
+mod advice;
 mod available;
 mod backup;
 mod certificates;

@@ -596,6 +596,22 @@ mod tests {
     }
 
     #[test]
+    fn each_command_in_an_advice_is_complete() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/commands");
+        let files = std::fs::read_dir(root.join("doctor")).unwrap().map(|entry| entry.unwrap().path());
+        for file in files.chain([root.join("doctor.rs")]).filter(|path| path.is_file()) {
+            let source = std::fs::read_to_string(&file).unwrap();
+            let code = source.split("#[cfg(test)]").next().unwrap();
+            for command in code.split('`').filter(|part| part.starts_with("tumen ")) {
+                let line =
+                    command.replace("{address}", "127.0.0.1:1").replace("replication N", "replication 3");
+                let parsed = <crate::commands::Cli as clap::Parser>::try_parse_from(line.split_whitespace());
+                assert_eq!(parsed.err().map(|why| why.to_string()), None, "{command}");
+            }
+        }
+    }
+
+    #[test]
     fn a_healthy_cluster_has_nothing_wrong() {
         assert_eq!(findings(&cluster(&["up"; 3]), &stats(&[5, 6, 5]), 0, &node_config(), None, &[]), []);
     }

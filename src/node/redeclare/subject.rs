@@ -76,11 +76,7 @@ impl Subject {
         if self.is_set {
             return node.shard_client().sets.version_of(&self.name);
         }
-        let spec = match node.name_client().child_info(&self.name) {
-            Some(child) => child.spec,
-            None => given_up(node, &self.name).filter(|record| record.is_complete)?.spec,
-        };
-        Some(Version::new(spec, 1))
+        Some(Version::new(node.name_client().child_info(&self.name)?.spec, 1))
     }
 
     /// Returns the version in force, if this node declares another.
@@ -127,12 +123,7 @@ impl Subject {
         if self.is_set {
             return node.shard_client().sets.redeclare(&self.name, version, within).await;
         }
-
-        node.names().respecify(&self.name, &version.spec, within).await?;
-        if node.names().table().claim(&self.name).is_none() && given_up(node, &self.name).is_some() {
-            node.names().keep_running(&self.name, Spec::clone(&version.spec), within).await?;
-        }
-        Ok(())
+        Ok(node.names().respecify(&self.name, &version.spec, within).await?)
     }
 
     /// Waits until each child runs or keeps failing, and returns those that fail. `None`: this version is no longer in force, or

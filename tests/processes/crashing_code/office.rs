@@ -17,6 +17,8 @@ const CRASHES_MAX: usize = 12;
 pub(super) enum Storage {
     Disk,
     Memory,
+    /// As in the manifests of a fleet: only the runtime directory is writable.
+    Pod,
 }
 
 pub(super) struct Office {
@@ -45,7 +47,12 @@ impl Office {
             let mut command = own_process::command();
             command.env(IS_NODE, "1").env("NODE_ID", format!("node-{at}")).env("TUMEN_LISTEN", listen);
             command.env("HTTP_ADDR", &http).env("TUMEN_REPLICATION", count.to_string());
-            command.env("TUMEN_STATE_DIR", dir.path().join(format!("{at}.state")));
+            let state = dir.path().join(format!("{at}.state"));
+            if storage == Storage::Pod {
+                command.env("XDG_STATE_HOME", "/dev/null").env("XDG_RUNTIME_DIR", state);
+            } else {
+                command.env("TUMEN_STATE_DIR", state);
+            }
             if storage == Storage::Disk {
                 command.env("TUMEN_DATA_DIR", dir.path().join(format!("{at}.data")));
             }
