@@ -12,6 +12,7 @@ mod history;
 mod ledger;
 mod observed;
 mod overseer;
+pub mod own_starts;
 mod part;
 mod pause_watch;
 mod reported;

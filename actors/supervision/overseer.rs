@@ -18,6 +18,7 @@ use super::failure::Panic;
 use super::history::{History, Past};
 use super::ledger::{Count, KindCount, Ledger};
 use super::observed::RuntimeActor;
+use super::own_starts::OwnStarts;
 use super::reported::{Reported, ReportedTroubles};
 use super::run::catch_panic;
 use super::stop_signal::StopSignal;
@@ -66,6 +67,7 @@ pub(super) struct OverseerRecords {
     /// True if the newest snapshot has no other node that could take over.
     is_alone: AtomicBool,
     crashes: Crashes,
+    own_starts: OwnStarts,
     callers: Callers,
     message_names: Mutex<SortedMap<MessageId, &'static str>>,
     /// The clock that the application sees. It differs from the lease's in a simulation.
@@ -88,6 +90,7 @@ impl Overseer {
             is_lease_awaited: AtomicBool::new(false),
             is_alone: AtomicBool::new(false),
             crashes: Crashes::default(),
+            own_starts: OwnStarts::default(),
             callers: Callers::default(),
             message_names: Mutex::default(),
             clock: clock.running(),
@@ -145,6 +148,11 @@ impl Overseer {
         if self.count_for_log(actor, Count::FailedStart, 1) {
             tracing::warn!(%actor, error = why, "child did not start on this node");
         }
+    }
+
+    /// Which children have started on this node.
+    pub fn own_starts(&self) -> &OwnStarts {
+        &self.0.own_starts
     }
 
     /// Sets the last error that the tree shows for an actor.

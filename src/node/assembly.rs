@@ -199,6 +199,7 @@ fn start_tasks(
 
     let rollout = rollout::follow(node.clone(), singletons.iter().map(|it| it.name.clone()).collect());
     task::spawn(stopping.clone().run_until_cancelled_owned(rollout));
+    task::spawn(stopping.clone().run_until_cancelled_owned(rollout::report_own_failures(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(singletons::report_undeclared(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(shards::keep_sets(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(report_dropped(node.clone())));

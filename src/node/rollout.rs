@@ -1,11 +1,12 @@
 //! Stops the rollout of a release whose actors can't start, while a node of the old release still runs them.
 //!
 //! ```text
-//!  the first probe ─▶ workers start here, children run on a newer node ─▶ passed, until this process ends
+//!  the first probe ─▶ workers and children start here, singletons on a newer node ─▶ passed, until this process ends
 //! ```
 //!
 //! Nodes don't know the application's releases. But while any node has the old one, the *eldest* has: the one that started first.
 
+mod own_failures;
 mod trials;
 
 use std::time::Duration;
@@ -22,6 +23,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::names::Name;
 use tumen_core::supervision::{Role, Trouble};
 
+pub(super) use self::own_failures::report_own_failures;
 use self::trials::Trials;
 use super::handle::Node;
 use super::supervision::troubled::TroubledActor;

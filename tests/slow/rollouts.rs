@@ -1,6 +1,7 @@
 //! The probes of a rollout stop a release whose actors can't start, and keep the nodes in service during an outage.
 
 use tokio::time::{Instant, sleep};
+use tumen::names::ChildSpec;
 use tumen::prelude::*;
 use tumen::supervision::ActorId;
 use tumen::testing::{Hook, Injection, TestCluster};
@@ -139,4 +140,55 @@ async fn an_outage_for_everyone_leaves_all_nodes_in_the_load_balancer() {
         probe(&cluster, number, MANIFEST, 30).await.unwrap();
     }
     assert_eq!(http(&cluster, 0, "GET /ready?actors=all", &[], "").await.0, 400);
+}
+
+/// Adds a node on which no tenant starts. It passes once an operator has mended the cause.
+async fn assert_canary_is_named(cluster: &TestCluster, children: &[String]) {
+    cluster.inject(Injection::error().kind("tenant").node(3).hook(Hook::Start));
+    let canary = cluster.add_node().await;
+    let why = probe(cluster, canary, MANIFEST, 9).await.unwrap_err();
+    assert!(why.contains("kind tenant"), "{why}");
+    let (_, health) = http(cluster, 0, "GET /health/cluster", &[], "").await;
+    assert!(health.contains("none like it has started on node-3"), "{health}");
+    for name in children {
+        cluster.node(0).child::<Tenant>(name).ping().await.unwrap();
+    }
+
+    cluster.end_failures();
+    cluster.node(0).admin().restart_actor(ActorId::kind("tenant")).await.unwrap();
+    probe(cluster, canary, MANIFEST, 9).await.unwrap();
+    assert_eq!(cluster.node(0).admin().troubled_actors(), []);
+}
+
+#[tokio::test]
+async fn a_canary_on_which_no_shard_starts_is_not_ready() {
+    // With the setting, only the trial brings a shard to the canary.
+    let with_set =
+        |node| setup(node).rebalance_children_after(600 * SECOND).shards::<Tenant>("orders", 6, ());
+    let cluster = TestCluster::new(3).seed(1).start(with_set).await;
+    sleep(SECOND).await;
+    let set = cluster.node(0).admin().shard_set("orders").unwrap();
+    let shards: Vec<String> = set.shards.into_iter().map(|shard| shard.name).collect();
+    assert_canary_is_named(&cluster, &shards).await;
+}
+
+#[tokio::test]
+async fn a_canary_tries_children_with_a_limit_and_gives_none_up() {
+    let cluster = TestCluster::new(3).seed(1).start(setup).await;
+    let names: Vec<String> = (0..6).map(|number| format!("tenant-{number}")).collect();
+    for name in &names {
+        cluster.node(0).start_child_with::<Tenant>(name, (), ChildSpec::new().restarts_max(0)).await.unwrap();
+    }
+    assert_canary_is_named(&cluster, &names).await;
+}
+
+#[tokio::test]
+async fn health_names_a_canary_that_is_not_probed() {
+    let cluster =
+        TestCluster::new(2).seed(1).start(|node| setup(node).shards::<Tenant>("orders", 6, ())).await;
+    cluster.inject(Injection::error().kind("tenant").node(2).hook(Hook::Start));
+    cluster.add_node().await;
+    sleep(12 * SECOND).await;
+    let (_, health) = http(&cluster, 0, "GET /health/cluster", &[], "").await;
+    assert!(health.contains("none like it has started on node-2"), "{health}");
 }

@@ -290,6 +290,7 @@ impl ChildActor {
         let why = match watched.run(Activity::Start, made).await {
             Ok(Ok(host)) => {
                 self.control.outcome.lock().handed = Bytes::new();
+                watched.overseer().own_starts().handle_started(&self.kind, &self.name);
                 return Ok(host);
             }
             Ok(Err(FactoryError::Ignored)) => return Err(ChildStartError::Ignored),
@@ -306,6 +307,10 @@ impl ChildActor {
                 ChildStartError::Failed(why.to_string())
             }
         };
+        // Without a fence or a lease, the cluster has ended the start.
+        if self.control.fence.get().is_some() && self.lease_guard.is_open() && !self.control.is_stopping() {
+            watched.overseer().own_starts().handle_failed(&self.kind, &self.name, &why.to_string());
+        }
         watched.overseer().record_failed_start(watched.actor(), &why.to_string());
         Err(why)
     }

@@ -33,7 +33,7 @@ pub(super) struct History {
     /// The latest failure, until an instance runs.
     failure: Option<Failure>,
     /// Node that the child moves away from, until an instance runs.
-    moved_from: Option<NodeBoot>,
+    pub(super) moved_from: Option<NodeBoot>,
     started_at: Option<Moment>,
     /// Set while the first start is tried on one node after another: the time of its first failure.
     pub(super) first_start_failed_at: Option<Moment>,

@@ -142,7 +142,11 @@ impl StartCommands {
         handed: Option<Bytes>,
     ) -> Change {
         let Failure { number, node, why, .. } = failure.clone();
-        let limit = RestartLimit::of(&child.spec);
+        let limit = if failure.is_start && self.could_have_stayed(name) {
+            None
+        } else {
+            RestartLimit::of(&child.spec)
+        };
         let policy = self.policy_of(child);
         let history = self.histories.entry(name.clone()).or_default();
         history.handle_failed(now, failure, limit);
@@ -157,6 +161,12 @@ impl StartCommands {
         jitter.write_u64(number.0);
         history.paused_until = Some(now + policy.pause(history.consecutive(), jitter.finish()));
         Change::Unassigned { name: name.clone(), number, reason: Reason::Crashed(why), handed }
+    }
+
+    /// True if a child has not run since it was moved from a node that still accepts children. Such a move must not end it for good.
+    fn could_have_stayed(&self, name: &Name) -> bool {
+        let from = self.histories.get(name).and_then(|history| history.moved_from.as_ref());
+        self.members.iter().any(|member| Some(&member.node) == from && member.accepts_children)
     }
 
     /// Returns the change that records a child which `release` gives up.

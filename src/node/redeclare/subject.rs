@@ -25,11 +25,11 @@ const RESTARTS_MAX: u32 = 2;
 /// A singleton or a set that this node declares.
 #[derive(Clone)]
 pub(crate) struct Subject {
-    pub(in crate::node) name: Name,
+    pub(super) name: Name,
     /// Its name among the members' declarations.
     pub(super) key: Name,
     pub(super) former_names: Vec<Name>,
-    pub(in crate::node) is_set: bool,
+    pub(super) is_set: bool,
     pub(super) declared: Version,
 }
 
@@ -72,7 +72,7 @@ impl Subject {
         singletons.chain(sets).collect()
     }
 
-    pub(in crate::node) fn in_force(&self, node: &Node) -> Option<Version> {
+    fn in_force(&self, node: &Node) -> Option<Version> {
         if self.is_set {
             return node.shard_client().sets.version_of(&self.name);
         }

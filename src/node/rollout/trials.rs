@@ -1,30 +1,39 @@
 //! Shows that children start in a new release. Only one instance may run, so a trial is an ordinary move.
 //!
 //! ```text
-//!  on the eldest node ─ move ─▶ starting ─▶ on another node ─ it keeps running ─▶ passed
-//!          ▲─ it failed there; a pause ─┴─ it fails on every node ─▶ no fault of the release
+//!  on another node ─ move ─▶ starting here ─▶ it keeps running ─▶ passed
+//!          ▲─ it failed; a pause ─┴─ it fails on every node ─▶ no fault of the release
 //! ```
 //!
-//! A child on another old node passes too. The node that starts after that one has stopped checks it again.
+//! Each node tries one child of each set and kind. An only child, such as a singleton, would then restart with each node. So it
+//! passes on any node but the eldest, and the node that starts after that one has stopped checks it again.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_actors::names::child::actor_name;
+use tumen_actors::supervision::Reported;
+use tumen_actors::supervision::own_starts::{Family, Starts};
+use tumen_core::NodeBoot;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::Member;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::names::needs::Needs;
 use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::restart_limit::RestartLimit;
-use tumen_core::names::{Child, Name, Spec};
+use tumen_core::names::{Child, Claim, Name, Spec};
 use tumen_core::supervision::{Restart, Supervision};
-use tumen_core::{Kind, NodeBoot};
+use tumen_core::wire::stable_hash;
 
-use super::{Obstacle, STEADY_FOR, eldest, up_members};
+use super::{Obstacle, STEADY_FOR, eldest, own_failures, up_members};
 use crate::node::{ChildInfo, Node};
 
 /// Pauses between the moves of one trial. Each move interrupts a child that works.
 const MOVES: Supervision = Supervision::new().pauses(Duration::from_secs(20), Duration::from_secs(600));
+/// Time after which a move is repeated that has not reached this node, because another one has overtaken it.
+const ARRIVES_WITHIN: Duration = Duration::from_secs(5);
+const MISSED_MOVES_MAX: u32 = 2;
+/// Number of children among which a node picks one.
+const CHOICES_MAX: usize = 64;
 
 /// The trials that have not passed.
 pub(super) struct Trials(Vec<Trial>);
@@ -34,27 +43,34 @@ struct Trial {
     /// Beginning of the time without an obstacle.
     steady_since: Instant,
     moves: u32,
-    next_move_at: Instant,
+    moved_at: Instant,
+    /// The child of the last move.
+    moved: Option<Name>,
+    reported: Option<Reported>,
     /// The child's number of starts when it was first seen not to run.
     down_since_start: Option<u32>,
 }
 
 enum Subject {
     Singleton(Name),
-    /// Any child of this kind.
-    Kind(Kind),
+    /// Any child of this set or kind.
+    Family(Family),
 }
 
 impl Trials {
     pub(super) fn new(node: &Node, singletons: Vec<Name>) -> Self {
         let now = Instant::now();
-        let kinds = node.names().child_kinds().into_iter().map(Subject::Kind);
-        let subjects = singletons.into_iter().map(Subject::Singleton).chain(kinds);
+        let kinds = node.names().child_kinds().into_iter().map(Family::Kind);
+        let sets = node.shard_client().sets.names().into_iter().map(Family::Set);
+        let subjects =
+            singletons.into_iter().map(Subject::Singleton).chain(kinds.chain(sets).map(Subject::Family));
         let trial = |subject| Trial {
             subject,
             steady_since: now,
             moves: 0,
-            next_move_at: now,
+            moved_at: now,
+            moved: None,
+            reported: None,
             down_since_start: None,
         };
         Self(subjects.map(trial).collect())
@@ -82,47 +98,96 @@ impl Trials {
 
 impl Trial {
     async fn check(&mut self, node: &Node, snapshot: &Snapshot) -> Option<Obstacle> {
-        let first = self.subject.find(node, None, |_| true)?;
-        let needs = first.spec.needs();
+        let _former_report = self.reported.take();
+        let first = self.subject.find(node, |child| can_be_tried(snapshot, &child.spec))?;
         let hosts = hosts_of(node, snapshot, &first.spec);
         let eldest_host = eldest(hosts.iter().copied())?;
         if !hosts.iter().any(|host| host.id() == node.id()) {
             return None;
         }
 
+        // Children with other needs have other hosts.
+        let needs = first.spec.needs();
+        let fits = |child: &Child| can_be_tried(snapshot, &child.spec) && child.spec.needs() == needs;
         let is_new = |host: &NodeBoot| host != eldest_host || host == node.id();
-        if self.subject.find(node, Some(&needs), |host| host.is_some_and(is_new)).is_some() {
+        let runs_on_new =
+            |child: &Child| fits(child) && child.status.holder().is_some_and(|it| is_new(&it.node));
+
+        let is_costly = hosts.iter().any(|host| host.info.unbalanced_kinds().contains(&first.spec.kind));
+        let own =
+            if is_costly || eldest_host == node.id() { None } else { self.pick_own(node, snapshot, fits) };
+        if own.is_none() && self.subject.find(node, runs_on_new).is_some() {
             return None;
         }
 
-        let Some(running) = self.subject.find(node, Some(&needs), |host| host.is_some()) else {
+        let running = || self.subject.find(node, |child| fits(child) && child.status.holder().is_some());
+        let child = own.or_else(running).unwrap_or(first);
+        let Some(holder) = child.stage.holder() else {
             // A child that fails to start tries all its hosts in turn.
-            let since = *self.down_since_start.get_or_insert(first.restarts);
+            let since = *self.down_since_start.get_or_insert(child.restarts);
             let fails_on_eldest =
-                eldest_host == node.id() || first.restarts.abs_diff(since) as usize > hosts.len();
+                eldest_host == node.id() || child.restarts.abs_diff(since) as usize > hosts.len();
             let weighted = up_members(snapshot).filter(|member| member.info.weight > 0);
             let is_old_kind = eldest(weighted).is_none_or(|eldest| eldest_host.boot <= eldest.boot);
 
             let text =
-                node.name_client().why_not_running(&first.name).unwrap_or_else(|| Obstacle::too_early().text);
+                node.name_client().why_not_running(&child.name).unwrap_or_else(|| Obstacle::too_early().text);
             return Some(Obstacle { text, is_of_release: !(is_old_kind && fails_on_eldest) });
         };
         self.down_since_start = None;
-        Some(self.move_away(node, &running, eldest_host).await)
+        Some(self.move_here(node, &child, &holder.node).await)
     }
 
-    async fn move_away(&mut self, node: &Node, child: &ChildInfo, from: &NodeBoot) -> Obstacle {
+    /// Returns the child that has to start on this node, if its family has several and none has started here.
+    fn pick_own(&self, node: &Node, snapshot: &Snapshot, fits: impl Fn(&Child) -> bool) -> Option<ChildInfo> {
+        let Subject::Family(family) = &self.subject else { return None };
+        let can_arrive = snapshot.all_have(Feature::Mover) && self.moves <= MISSED_MOVES_MAX;
+        match node.runtime().lease_guard().overseer().own_starts().of(family) {
+            Some(Starts::Succeeded) => return None,
+            None if !can_arrive => return None,
+            Some(Starts::Failed { .. }) | None => {}
+        }
+
+        // In an outage, each further move would end a child that works.
+        let moved = self.moved.as_ref().and_then(|name| node.name_client().child_info(name));
+        if moved.as_ref().is_some_and(|child| child.stage.holder().is_none()) {
+            return moved;
+        }
+
+        let running = running_in(node, family, CHOICES_MAX, fits);
+        if running.len() < 2 {
+            return None;
+        }
+        // Nodes that start together should pick different ones.
+        let choice = stable_hash(node.name().as_str().as_bytes()) % running.len() as u64;
+        node.name_client().child_info(&running[choice as usize])
+    }
+
+    async fn move_here(&mut self, node: &Node, child: &ChildInfo, from: &NodeBoot) -> Obstacle {
         let actor = actor_name(&child.name, &child.spec);
-        if Instant::now() >= self.next_move_at {
+        let family = Family::of(&child.spec.kind, &child.name);
+        let overseer = node.runtime().lease_guard().overseer();
+        let own_starts = overseer.own_starts().of(&family);
+
+        let may_have_missed = own_starts.is_none() && self.moves <= MISSED_MOVES_MAX;
+        let pause = if may_have_missed { ARRIVES_WITHIN } else { MOVES.pause(self.moves, 0) };
+        if self.moves == 0 || self.moved_at.elapsed() >= pause {
             self.moves += 1;
-            self.next_move_at = Instant::now() + MOVES.pause(self.moves, 0);
+            self.moved_at = Instant::now();
+            self.moved = Some(child.name.clone());
             tracing::info!(%actor, from = %from.node, "moving a child, to try its start on a newer node");
-            if let Err(error) = node.names().relocate(&child.name, node.config().call_deadline).await {
+            if !node.names().mover().move_to(&child.name, node.id().clone())
+                && let Err(error) = node.names().relocate(&child.name, node.config().call_deadline).await
+            {
                 tracing::warn!(%actor, %error, "child not moved, retrying");
             }
         }
 
-        let error = node.runtime().lease_guard().overseer().past_of(&actor).last_error;
+        self.reported = own_failures::report(node, &family);
+        let error = match own_starts {
+            Some(Starts::Failed { why, .. }) => Some(why),
+            _ => overseer.past_of(&actor).last_error,
+        };
         let error = error.as_deref().unwrap_or("if that lasts, see the logs of the other nodes");
         let text =
             format!("{actor} runs on {}, and has not kept running on a newer node: {error}", from.node);
@@ -131,38 +196,51 @@ impl Trial {
 }
 
 impl Subject {
-    /// Returns a child for whose node `is_wanted` holds. One that doesn't run has no node. Children with other `needs`
-    /// have other hosts, and don't count.
-    fn find(
-        &self,
-        node: &Node,
-        needs: Option<&Needs>,
-        is_wanted: impl Fn(Option<&NodeBoot>) -> bool,
-    ) -> Option<ChildInfo> {
-        let fits = |child: &Child| {
-            can_be_tried(&child.spec)
-                && needs.is_none_or(|needs| child.spec.needs() == *needs)
-                && is_wanted(child.status.holder().map(|it| &it.node))
-        };
-        let table = node.names().table();
+    fn find(&self, node: &Node, is_wanted: impl Fn(&Child) -> bool) -> Option<ChildInfo> {
         let (name, claim) = match self {
             Self::Singleton(name) => {
                 let name = node.names().aliases().get(name).unwrap_or_else(|| name.clone());
-                (name.clone(), table.claim(&name).filter(|it| it.child().is_some_and(fits))?)
+                let claim =
+                    node.names().table().claim(&name).filter(|it| it.child().is_some_and(is_wanted))?;
+                (name, claim)
             }
-            Self::Kind(kind) => {
-                let is_meant = |child: &Child| child.spec.kind == *kind && fits(child);
-                table.select(b"", 1, |_, entry| entry.child().is_some_and(is_meant)).pop()?
-            }
+            Self::Family(family) => select(node, family, 1, &is_wanted).pop()?,
         };
         ChildInfo::of(node.names(), name, claim)
     }
 }
 
-/// A failed trial must not end a child for good, and a placement of the user may keep it on its node.
-fn can_be_tried(spec: &Spec) -> bool {
+/// Returns up to `limit` running children of a family.
+pub(super) fn running_in(
+    node: &Node,
+    family: &Family,
+    limit: usize,
+    is_wanted: impl Fn(&Child) -> bool,
+) -> Vec<Name> {
+    let running = select(node, family, limit, &|child| child.status.holder().is_some() && is_wanted(child));
+    running.into_iter().map(|(name, _)| name).collect()
+}
+
+/// Leaves out the builder's singletons, which have trials of their own.
+fn select(
+    node: &Node,
+    family: &Family,
+    limit: usize,
+    is_wanted: &dyn Fn(&Child) -> bool,
+) -> Vec<(Name, Claim)> {
+    let prefix: &[u8] = if let Family::Set(set) = family { set.as_bytes() } else { &[] };
+    let declarations = &node.inquiries().declarations;
+    node.names().table().select(prefix, limit, |name, entry| {
+        let Some(child) = entry.child() else { return false };
+        Family::of(&child.spec.kind, name) == *family && is_wanted(child) && !declarations.is_own(name)
+    })
+}
+
+/// A failed trial must not end a child for good, and a placement of the user may keep it on its node. An older primary counts
+/// the failure against the child's limit.
+fn can_be_tried(snapshot: &Snapshot, spec: &Spec) -> bool {
     spec.restart != Restart::Temporary
-        && RestartLimit::of(spec).is_none()
+        && (RestartLimit::of(spec).is_none() || snapshot.all_have(Feature::Mover))
         && !matches!(spec.strategy(), PlacementStrategy::Own(_))
 }
 

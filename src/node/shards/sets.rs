@@ -63,7 +63,7 @@ impl Sets {
     }
 
     /// Returns the names of the sets that exist or that this node declares, in order.
-    pub(super) fn names(&self) -> Vec<Name> {
+    pub(in crate::node) fn names(&self) -> Vec<Name> {
         let stored = self.table().select_meta(shards::KEY_PREFIX.as_bytes(), usize::MAX);
         let records = stored.iter().filter_map(|(key, meta)| Record::decode(key, &meta.value));
         let mut names: Vec<Name> = records.map(|record| record.name).collect();

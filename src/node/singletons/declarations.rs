@@ -83,7 +83,7 @@ impl Declarations {
         }
     }
 
-    pub(super) fn is_own(&self, name: &Name) -> bool {
+    pub(in crate::node) fn is_own(&self, name: &Name) -> bool {
         self.own.hash_of(name).is_some()
     }
 
