@@ -51,6 +51,8 @@ spec:
     spec:
       serviceAccountName: fleet
       enableServiceLinks: false
+      # Longer than the stop delay and the stop deadline together. A pod ends as soon as its children have moved.
+      terminationGracePeriodSeconds: 75
       securityContext: { runAsNonRoot: true, fsGroup: 10001, seccompProfile: { type: RuntimeDefault } }
       # The loss of one host must leave a pod. Each version spreads by itself, because the old pods will be gone.
       topologySpreadConstraints:
@@ -78,6 +80,9 @@ spec:
             - { name: XDG_RUNTIME_DIR, value: /var/lib/tumen }
             - { name: TUMEN_HTTP_ADDR, value: ":8080" }
             - { name: TUMEN_STOP_DELAY, value: 5s }
+            - { name: TUMEN_STOP_DEADLINE, value: 60s }
+            # Longer than the start of a pod, minReadySeconds and the stop delay together.
+            - { name: TUMEN_REBALANCE_CHILDREN_AFTER, value: 25s }
             - { name: TUMEN_LOG, value: json }
             - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }

@@ -74,6 +74,8 @@ spec:
             - { name: TUMEN_BOOTSTRAP_EXPECT, value: "3" }
             - { name: TUMEN_MODE, value: sync }
             - { name: TUMEN_STOP_DELAY, value: 5s }
+            # Longer than the start of a pod, minReadySeconds and the stop delay together.
+            - { name: TUMEN_REBALANCE_CHILDREN_AFTER, value: 25s }
             - { name: TUMEN_LOG, value: json }
             - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }

@@ -67,7 +67,7 @@ pub(super) enum OperatorCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Rebalance the partitions across all nodes with as few moves as possible, and then the children, up to 100 a second.
+    /// Rebalance the partitions across all nodes with as few moves as possible, and then the children, as fast as they start.
     Rebalance(PlainArgs),
     /// Show which replicas would move if nodes were added or removed, without changing anything.
     Plan {
