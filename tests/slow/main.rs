@@ -46,6 +46,7 @@ mod lost_nodes;
 mod mailboxes;
 mod message_names;
 mod methods;
+mod moves;
 mod paused_code;
 mod placement;
 mod quorums;

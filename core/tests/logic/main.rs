@@ -10,5 +10,6 @@ mod coordinator;
 mod names_storm;
 mod parked_shards;
 mod partitioner_hash;
+mod planner;
 mod sessions;
 mod storms;
