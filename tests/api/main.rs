@@ -12,6 +12,7 @@ mod gone;
 mod handover;
 mod hanging_indexes;
 mod http_calls;
+mod isolation;
 mod life;
 mod lone_node;
 mod names;

@@ -1,10 +1,14 @@
-//! Handlers learn from the hook who called.
+//! Handlers learn from the hook or from the application's code who called.
 
 use tokio::time::sleep;
-use tumen::Builder;
-use tumen::http::{Access, identity};
+use tumen::axum::Router;
+use tumen::axum::extract::Request;
+use tumen::axum::middleware::{Next, from_fn};
+use tumen::axum::routing::get;
+use tumen::http::{Access, identity, with_identity};
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
+use tumen::{Builder, CallOptions, IdempotencyKey};
 
 use crate::SECOND;
 use crate::http_client::http;
@@ -134,4 +138,42 @@ async fn users_share_no_idempotency_keys_and_a_sent_message_has_no_identity() {
     http(&cluster, 0, "POST /entities/room/a/enter?send=true", &[ANN], "").await;
     sleep(SECOND).await;
     assert_eq!(cluster.node(0).entity::<Room>("a").guests().await.unwrap(), ["ann", "bob", "nobody"]);
+}
+
+#[tokio::test]
+async fn own_routes_and_code_set_the_identity_of_their_calls() {
+    let log_in = async |request: Request, next: Next| with_identity("ann", next.run(request)).unwrap().await;
+    let relay = async |node: Node| node.entity::<Room>("a").relay().await;
+    let routes = Router::new().route("/api/who", get(relay)).layer(from_fn(log_in));
+    let cluster = TestCluster::new(2).seed(1).start(move |node| house(node).routes(routes.clone())).await;
+    cluster.node(0).start_child::<Desk>("a", ()).await.unwrap();
+
+    for number in 0..2 {
+        assert_eq!(http(&cluster, number, "GET /api/who", &[], "").await, (200, "ann".into()));
+
+        let desk = cluster.node(number).child::<Desk>("a");
+        let cache = cluster.node(number).worker::<Cache>("a");
+        assert_eq!(with_identity("bob", desk.ring()).unwrap().await.unwrap(), "bob");
+        let inner = with_identity("bob", cache.look()).unwrap();
+        assert_eq!(with_identity("ann", inner).unwrap().await.unwrap(), "bob");
+        assert_eq!(desk.ring().await.unwrap(), "nobody");
+    }
+    assert!(with_identity("", async {}).is_err());
+    assert!(with_identity(&"a".repeat(4097), async {}).is_err());
+}
+
+#[tokio::test]
+async fn an_identity_from_code_has_the_same_idempotency_keys_as_over_http() {
+    let cluster = TestCluster::new(1).seed(1).start(house).await;
+    let room = cluster.node(0).entity::<Room>("a");
+    let options =
+        CallOptions { idempotency_key: Some(IdempotencyKey::new("1").unwrap()), ..CallOptions::default() };
+    for user in ["ann", "bob", "ann"] {
+        let call = room.call_with(Room::MESSAGES.enter(), options);
+        assert_eq!(with_identity(user, call).unwrap().await.unwrap(), user);
+    }
+    let repeated =
+        http(&cluster, 0, "POST /entities/room/a/enter", &[BOB, ("idempotency-key", "1")], "").await;
+    assert_eq!(repeated.0, 200);
+    assert_eq!(room.guests().await.unwrap(), ["ann", "bob"]);
 }

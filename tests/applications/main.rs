@@ -56,6 +56,7 @@ mod supervised_workers;
 mod tasks;
 mod time_zones;
 mod timers;
+mod traces;
 mod trees;
 mod unique_values;
 mod watching;

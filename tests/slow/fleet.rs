@@ -1,6 +1,7 @@
 //! Pods that find each other through one name, are some milliseconds apart, and are replaced under new names.
 
 mod pauses;
+mod throttled_disks;
 
 use std::time::Duration;
 

@@ -57,6 +57,25 @@ fn blank(term: u64, index: u64) -> Entry {
 }
 
 #[tokio::test]
+async fn a_leader_is_confirmed_only_until_the_write_of_another_vote_begins() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, _) = open_log_and_machine(&on_disk(&dir)).await;
+    let stored = Arc::clone(&log.stored_vote);
+    let leader = Vote::new_committed(3, 9);
+    let successor = Vote::new_committed(4, 7);
+    log.save_vote(&leader).await.unwrap();
+    assert!(stored.confirms(leader));
+
+    let _begun = futures_util::FutureExt::now_or_never(log.save_vote(&successor));
+    assert!(!stored.confirms(leader));
+
+    log.save_vote(&successor).await.unwrap();
+    assert!(stored.confirms(successor));
+    drop(log);
+    assert!(!stored.confirms(successor));
+}
+
+#[tokio::test]
 async fn the_snapshot_and_the_vote_are_there_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let store = on_disk(&dir);
