@@ -6,6 +6,7 @@
 
 mod cluster;
 mod config;
+mod deadlines;
 mod entity_commands;
 mod events;
 mod gone;

@@ -17,6 +17,7 @@ mod calls_and_sends;
 mod clients;
 mod collections;
 mod cycles;
+mod deadlines;
 mod declarations;
 mod effects;
 mod entities;

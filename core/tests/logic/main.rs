@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 #![allow(unreachable_pub, reason = "a test is its own crate")]
 
+mod admission;
 mod assignment_balanced;
 mod assignment_strategies;
 mod coordinator;

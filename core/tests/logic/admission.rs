@@ -1,0 +1,103 @@
+//! The calls that an actor with slow handlers refuses.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tumen_core::Moment;
+use tumen_core::admission::Admission;
+use tumen_core::ids::MessageId;
+
+const SLOW: MessageId = MessageId(1);
+const QUICK: MessageId = MessageId(2);
+
+const fn at(millis: u64) -> Moment {
+    Moment::from_millis(millis)
+}
+
+fn measured(millis: &[u64]) -> Admission {
+    let mut admission = Admission::default();
+    for took in millis {
+        admission.handle_measured(at(0), SLOW, Duration::from_millis(*took));
+    }
+    admission
+}
+
+/// Returns how many of 100 calls are admitted.
+fn burst(admission: &mut Admission, method: MessageId, deadline: u64) -> usize {
+    (0..100).filter_map(|_| admission.handle_arrived(at(0), method, at(deadline))).count()
+}
+
+#[test]
+fn a_burst_is_admitted_as_far_as_it_fits() {
+    let mut admission = measured(&[100, 100]);
+    assert_eq!(burst(&mut admission, SLOW, 5000), 49);
+    assert_eq!(burst(&mut admission, QUICK, 5000), 100);
+    assert_eq!(burst(&mut admission, SLOW, 15_000), 100, "a patient caller");
+}
+
+#[test]
+fn one_stall_changes_no_cost() {
+    assert_eq!(measured(&[60_000]).cost(SLOW), Duration::ZERO);
+    assert_eq!(measured(&[60_000, 0]).cost(SLOW), Duration::ZERO);
+    assert_eq!(measured(&[10, 10, 60_000]).cost(SLOW), Duration::from_millis(10));
+}
+
+#[test]
+fn an_idle_actor_refuses_nothing() {
+    let mut admission = measured(&[9000, 9000]);
+    let admitted = admission.handle_arrived(at(0), SLOW, at(10));
+    assert!(admitted.is_some());
+    assert!(admission.handle_turn(at(1), SLOW, at(10), admitted));
+}
+
+#[test]
+fn an_actor_that_is_never_idle_tries_a_refused_method_again() {
+    let mut admission = measured(&[6000, 6000]);
+    admission.handle_arrived(at(0), QUICK, Moment::MAX).unwrap();
+    let first = (0..60).find(|second| {
+        let now = second * 1000;
+        admission.handle_arrived(at(now), SLOW, at(now + 5000)).is_some()
+    });
+    assert_eq!(first, Some(16));
+}
+
+#[test]
+fn quick_handlers_end_the_measurements() {
+    let mut admission = measured(&[500]);
+    assert!(admission.is_needed());
+    (0..16).for_each(|_| admission.handle_measured(at(0), QUICK, Duration::ZERO));
+    assert!(!admission.is_needed());
+}
+
+#[test]
+fn uneven_handlers_keep_their_capacity_under_any_load() {
+    // Their mean is 100 ms, so 1,000 fit into the run.
+    const COSTS: [u64; 7] = [20, 150, 60, 300, 10, 90, 70];
+
+    for gap in [90, 66, 10, 1] {
+        let mut admission = Admission::default();
+        let mut costs = COSTS.into_iter().cycle();
+        let mut queue = VecDeque::new();
+        let mut running = None;
+        let mut in_time = 0;
+        for now in 0..100_000 {
+            if let Some((_, took, deadline)) = running.take_if(|(end, _, _)| *end == now) {
+                admission.handle_measured(at(now), SLOW, Duration::from_millis(took));
+                admission.handle_ended();
+                in_time += u32::from(at(now) < deadline);
+            }
+            if now % gap == 0 {
+                let deadline = at(now + 5000);
+                queue.extend(admission.handle_arrived(at(now), SLOW, deadline).map(|it| (it, deadline)));
+            }
+            while running.is_none()
+                && let Some((admitted, deadline)) = queue.pop_front()
+            {
+                if admission.handle_turn(at(now), SLOW, deadline, Some(admitted)) {
+                    running = costs.next().map(|took| (now + took, took, deadline));
+                }
+            }
+        }
+        assert!(in_time >= 950, "{in_time} answers with a call every {gap} ms");
+    }
+}

@@ -1,0 +1,185 @@
+//! Deadlines, callers that leave, and overload, for each kind of actor from its own node and from another.
+
+mod application;
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, join_all};
+use tokio::time::{Instant, sleep, timeout};
+use tumen::prelude::*;
+
+use self::application::{AChild, AnEntity, Area, Logged, MILLI, NOTES, Plain, start};
+use crate::SECOND;
+use crate::http_client::HttpClient;
+
+/// Runs a block with each reference.
+macro_rules! for_each_actor {
+    (|$actor:ident| $body:block) => {
+        let cluster = start(2).await;
+        for node in [cluster.node(0), cluster.node(1)] {
+            for_each_actor!(
+                node, $actor, $body,
+                node.entity::<AnEntity>("k"),
+                node.worker::<Plain>("k"),
+                node.worker::<Logged>("k"),
+                node.child::<AChild>("k"),
+                node.shard::<AChild>("set", "k")
+            );
+        }
+    };
+    ($node:ident, $actor:ident, $body:block, $($reference:expr),*) => {$(
+        let $actor = $reference;
+        eprintln!("{:?} from {}", $actor, $node.name());
+        NOTES.take();
+        async { $body }.boxed_local().await;
+    )*};
+}
+
+/// Makes calls at this distance, whether or not replies come. Returns the numbers of the answered ones, and how long each
+/// refusal took. No call may end otherwise.
+async fn offer<'a>(
+    count: u32,
+    gap: Duration,
+    call: &dyn Fn(u32) -> LocalBoxFuture<'a, Result<()>>,
+) -> (Vec<u32>, Vec<Duration>) {
+    let calls = (0..count).map(async |number| {
+        sleep(gap * number).await;
+        let begun = Instant::now();
+        (number, call(number).await, begun.elapsed())
+    });
+
+    let mut answered = Vec::new();
+    let mut refusals = Vec::new();
+    for (number, result, took) in join_all(calls).await {
+        match result {
+            Ok(()) => answered.push(number),
+            Err(Error::Call(CallError::Overloaded)) => refusals.push(took),
+            Err(why) => panic!("call {number}: {why}"),
+        }
+    }
+    (answered, refusals)
+}
+
+#[tokio::test]
+async fn an_overloaded_actor_keeps_its_rate_and_refuses_the_rest_at_once() {
+    for_each_actor!(|actor| {
+        let work = |number| actor.work(number).boxed_local();
+        offer(2, 200 * MILLI, &work).await;
+        NOTES.take();
+
+        let begun = Instant::now();
+        let quick = |_| actor.seconds_left().map(|left| left.map(drop)).boxed_local();
+        let ((answered, refusals), (_, quick_refusals)) =
+            tokio::join!(offer(600, 10 * MILLI, &work), offer(60, 100 * MILLI, &quick));
+
+        let rate = answered.len() as f64 / begun.elapsed().as_secs_f64();
+        assert!(rate > 9.5, "{rate}");
+        assert_eq!(NOTES.take(), answered, "only the answered calls ran, in order");
+        assert!(refusals.iter().all(|took| *took <= 10 * MILLI), "{:?}", refusals.iter().max());
+        assert_eq!(quick_refusals, []);
+    });
+}
+
+#[tokio::test]
+async fn a_burst_is_served_as_far_as_it_fits() {
+    for_each_actor!(|actor| {
+        let actor = actor.within(SECOND);
+        let (answered, _) = offer(20, MILLI, &|number| actor.work(number).boxed_local()).await;
+        assert_eq!(answered, Vec::from_iter(0..9));
+        assert_eq!(NOTES.take(), answered);
+    });
+}
+
+#[tokio::test]
+async fn a_nested_call_may_use_its_callers_time() {
+    for_each_actor!(|actor| {
+        assert_eq!(actor.seconds_left().await.unwrap(), Some(5));
+        assert_eq!(actor.within(30 * SECOND).nested().await.unwrap(), [30, 5]);
+        assert_eq!(actor.within(2 * SECOND).nested().await.unwrap(), [5, 5]);
+        assert_eq!(actor.within(30 * SECOND).nested_optional().await.unwrap(), [30, 5]);
+        assert_eq!(actor.within(2 * SECOND).nested_optional().await.unwrap(), [2, 2]);
+        actor.within(Duration::MAX).nested().await.unwrap();
+    });
+}
+
+#[tokio::test]
+async fn a_method_has_its_deadline_unless_the_reference_has_one() {
+    for_each_actor!(|actor| {
+        actor.long().await.unwrap();
+        assert_eq!(actor.within(5 * SECOND).long().await.unwrap_err().code(), "timeout");
+    });
+}
+
+#[tokio::test]
+async fn only_a_method_that_ends_with_its_caller_is_skipped() {
+    for_each_actor!(|actor| {
+        timeout(250 * MILLI, join_all((0..20).map(|number| actor.optional(number)))).await.unwrap_err();
+        actor.seconds_left().await.unwrap();
+        assert_eq!(NOTES.take(), [0, 1, 2]);
+
+        timeout(250 * MILLI, join_all((0..20).map(|number| actor.work(number)))).await.unwrap_err();
+        actor.seconds_left().await.unwrap();
+        assert_eq!(NOTES.take().len(), 20);
+    });
+}
+
+#[tokio::test]
+async fn a_handler_learns_that_its_caller_has_gone() {
+    for_each_actor!(|actor| {
+        timeout(250 * MILLI, actor.outlast()).await.unwrap_err();
+        timeout(250 * MILLI, actor.outlast_optional()).await.unwrap_err();
+        sleep(100 * MILLI).await;
+        assert_eq!(NOTES.take(), [1, 0]);
+    });
+}
+
+#[tokio::test]
+async fn a_call_behind_casts_is_skipped_too() {
+    let cluster = start(2).await;
+    for node in [cluster.node(0), cluster.node(1)] {
+        let child = node.child::<AChild>("k");
+        child.cast().optional(1).unwrap();
+        timeout(50 * MILLI, child.optional(2)).await.unwrap_err();
+        child.optional(3).await.unwrap();
+        assert_eq!(NOTES.take(), [1, 3]);
+    }
+}
+
+#[tokio::test]
+async fn the_callers_of_a_lost_node_have_gone() {
+    let cluster = start(3).await;
+    let other = (cluster.owner_of("set", "k") + 1) % 3;
+    let shard = cluster.node(other).shard::<AChild>("set", "k").within(600 * SECOND);
+    let mut call = Box::pin(shard.outlast_optional());
+    timeout(SECOND, &mut call).await.unwrap_err();
+
+    cluster.kill(other).await;
+    sleep(15 * SECOND).await;
+    assert_eq!(NOTES.take(), [0]);
+}
+
+#[tokio::test]
+async fn a_kind_can_end_with_its_callers_and_keeps_its_own_within() {
+    let cluster = start(1).await;
+    let area = cluster.node(0).worker::<Area>("k");
+    timeout(250 * MILLI, join_all([area.within(1), area.within(2)])).await.unwrap_err();
+    area.within(3).await.unwrap();
+    assert_eq!(NOTES.take(), [1, 3]);
+}
+
+#[tokio::test]
+async fn http_has_the_methods_deadline_and_names_an_overload() {
+    let cluster = start(1).await;
+    let http = HttpClient::of(&cluster);
+    for actor in ["entities/entity/k", "workers/plain/k", "children/child/k"] {
+        assert_eq!(http.send(&format!("POST /{actor}/long"), "{}").await.0, 200);
+
+        let work = format!("POST /{actor}/work");
+        let responses = join_all((0..60).map(|_| http.open(&work, &[], r#"{"number":0}"#))).await;
+        let last = responses.last().unwrap();
+        assert_eq!(last.status(), 503);
+        assert_eq!(last.headers()["retry-after"], "1");
+        assert_eq!(responses.iter().filter(|it| it.status() == 200).count(), NOTES.take().len());
+    }
+}
