@@ -37,6 +37,7 @@ mod later_replies;
 mod lease_interfaces;
 mod locations;
 mod lone_pod;
+mod long_effects;
 mod methods;
 mod observer;
 mod operations;

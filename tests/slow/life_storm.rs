@@ -12,6 +12,7 @@
 mod application;
 mod backup;
 mod clients;
+mod long_effects;
 mod model;
 mod plan;
 mod promises;
@@ -124,6 +125,7 @@ impl Life {
         let former_loss = self.last_loss();
         let saved_before = model(|model| model.values());
         model(|model| model.events.hooks_send = terms.service == Service::Full);
+        let speaker = self.start_speaker(terms).await;
 
         let is_over = CancellationToken::new();
         let taking = async {
@@ -137,6 +139,9 @@ impl Life {
         let events = model(|model| std::mem::take(&mut model.events));
         let outcome = Outcome { platform: self.platform, terms, events, saved_before, former_loss };
         if let Err(why) = self.check_promises(&outcome).await {
+            panic!("after {step:?}: {why}");
+        }
+        if let Err(why) = self.check_speaker(speaker, terms).await {
             panic!("after {step:?}: {why}");
         }
         self.cluster.assert_invariants();

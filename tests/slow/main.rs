@@ -42,6 +42,7 @@ mod labels;
 mod large_tables;
 mod lease_changes;
 mod life_storm;
+mod long_effects;
 mod lost_nodes;
 mod mailboxes;
 mod message_names;

@@ -1,22 +1,19 @@
 // The example `web_shop` behind nginx. Run it with `.ci/web`, in whose network namespace all ports are free.
 
 import assert from "node:assert/strict";
-import { execFileSync, spawn } from "node:child_process";
+import { execFileSync } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
-import { networkInterfaces, tmpdir } from "node:os";
-import { resolve } from "node:path";
 import { test } from "node:test";
 
 import { eventually, open, shows, start } from "../console/support.js";
+import { startNginx } from "./nginx.js";
 
 const API = "http://localhost:8000";
 const TOKEN = "a-token-for-the-login";
 const LIMIT = { timeout: 240000 };
-
-assert.deepEqual(Object.keys(networkInterfaces()), ["lo"], "run this with .ci/web");
 
 async function asOperator(path, body) {
   const response = await fetch(API + path, { method: body ? "POST" : "GET", body: JSON.stringify(body), headers: { authorization: `Bearer ${TOKEN}` } });
@@ -25,11 +22,7 @@ async function asOperator(path, body) {
 }
 
 async function startProxy(t) {
-  const folder = mkdtempSync(`${tmpdir()}/tumen-nginx-`);
-  const nginx = spawn("nginx", ["-p", folder, "-e", "error.log", "-c", resolve("nginx.conf")], { stdio: "ignore" });
-  const ended = once(nginx, "exit").then(() => rmSync(folder, { recursive: true }));
-  const stop = () => (nginx.kill(), ended);
-  t.after(stop);
+  const stop = startNginx(t, readFileSync("nginx.conf"));
   await eventually(() => asOperator("/ready"));
   return stop;
 }

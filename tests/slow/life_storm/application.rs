@@ -20,6 +20,7 @@ use tumen::{Builder, EffectContext, Myself};
 
 use super::Platform;
 use super::clients::{Target, expect_cast};
+use super::long_effects::Speaker;
 use super::model::{Stamp, model};
 use crate::SECOND;
 
@@ -79,6 +80,7 @@ impl Release {
                 .register::<Account>()
                 .register::<Ledger>()
                 .register::<Cache>()
+                .register::<Speaker>()
                 .singleton::<Part>(self.office, (Role::Office, self.edition))
                 .singleton::<Part>("import", (Role::Import, self.edition))
                 .shards::<Part>(SET, self.shards, (Role::Shard, self.edition));

@@ -34,7 +34,8 @@ fn errors_of(file: &Path) -> Vec<(usize, String)> {
     errors.collect()
 }
 
-fn check(name: &str) {
+/// Returns the marks that are not in the heading of the first error at their line.
+fn check(name: &str) -> Vec<String> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/slow/methods/mistakes").join(name);
     let source = std::fs::read_to_string(&file).unwrap();
     let errors = errors_of(&file);
@@ -54,6 +55,16 @@ fn check(name: &str) {
         missing.is_empty() && others.is_empty(),
         "missing: {missing:?}\n{instead}\nat other lines:\n{others}"
     );
+
+    let is_first = |line: usize, part: &str| {
+        let first = errors.iter().find(|(at, _)| *at == line);
+        first.and_then(|(_, text)| text.lines().next()).is_some_and(|heading| heading.contains(part))
+    };
+    marked
+        .iter()
+        .filter(|(line, part)| !is_first(*line, part))
+        .map(|(line, part)| format!("{line}: {part}"))
+        .collect()
 }
 
 #[test]
@@ -68,4 +79,9 @@ fn wrong_types_are_reported_in_the_users_code() {
     check("types.rs");
     check("actor_types.rs");
     check("streams.rs");
+}
+
+#[test]
+fn the_first_error_says_what_to_write() {
+    assert_eq!(check("advice.rs"), [""; 0]);
 }

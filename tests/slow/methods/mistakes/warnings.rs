@@ -18,3 +18,28 @@ struct Plain;
 impl Plain {
     fn wait(&mut self, cx: &mut Context<Self>) -> Result<u8> { cx.reply_later(drop) }
 }
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(crate = "tumen::__private::serde")]
+struct Stored;
+
+#[tumen::entity("stored")]
+impl Stored {
+    const MODE: Mode = Mode::Sync; //~ only in a replicated worker
+
+    fn on_start(&mut self) {} //~ use `on_activate`, `on_deactivate`
+    async fn on_stop(&mut self) {} //~ `on_stop` is no hook of this entity
+
+    #[allow(deprecated)]
+    fn on_promote(&mut self) {}
+}
+
+#[derive(Default)]
+struct Named;
+
+#[tumen::child("named")]
+impl Named {
+    const MODE: Mode = Mode::Sync; //~ only in a replicated worker
+
+    fn on_start() {} //~ `on_start` is no hook of this child
+}

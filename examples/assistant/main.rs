@@ -1,0 +1,43 @@
+//! A conversation with a language model. Its answers stream to a page, stop when told, and outlive a deploy.
+//!
+//! ```sh
+//! HTTP_ADDR=127.0.0.1:8101 cargo run --example assistant    # then open http://127.0.0.1:8101/?conversation=first
+//! curl -d '{"question": "Why is the sky blue?"}' http://127.0.0.1:8101/entities/conversation/first/ask
+//! curl -N 'http://127.0.0.1:8101/entities/conversation/first/events?after=0'
+//! ```
+//!
+//! A stand-in answers, unless `MODEL_URL` names a server of chat completions, such as
+//! `http://127.0.0.1:8080/v1/chat/completions`. `MODEL_NAME` and `MODEL_KEY` are sent to it. The example has no login.
+
+mod conversation;
+mod model;
+mod stand_in;
+
+use std::time::Duration;
+
+use tumen::axum::Router;
+use tumen::axum::response::Html;
+use tumen::axum::routing::get;
+use tumen::config::LogFormat;
+use tumen::prelude::*;
+
+use self::conversation::Conversation;
+use self::model::Model;
+
+/// Time limit of one answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(120);
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    tumen::logs::init(LogFormat::Text, "info")?;
+
+    let script = ([("content-type", "text/javascript; charset=utf-8")], include_str!("page.js"));
+    let routes =
+        Router::new().route("/", get(Html(include_str!("page.html")))).route("/page.js", get(script));
+
+    // Effects get 80 % of a stop's time.
+    let node =
+        Node::builder("assistant", "node-1").mode(Mode::Sync).stop_deadline(ANSWER_WITHIN * 5 / 4).env();
+    let node = node.provide(Model::from_env()?).register::<Conversation>().routes(routes);
+    node.start().await?.run_until_signal().await
+}
