@@ -17,7 +17,7 @@ async function call(method, parameters = {}) {
   for (;;) {
     const response = await fetch(`${url}/${method}`, { method: "POST", headers, body: JSON.stringify(parameters) }).catch(() => undefined);
     if (response?.ok) return response.json();
-    if (response?.status < 500 && response.status !== 429) throw new Error((await response.json()).message);
+    if (response?.status < 500 && response.status !== 429) throw new Error((await response.json()).error.message);
     await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
   }
 }
