@@ -28,6 +28,7 @@ mod damaged_start;
 mod doctor;
 mod durability;
 mod entity_requests;
+mod even_children;
 mod events;
 mod evolution;
 mod example_applications;
