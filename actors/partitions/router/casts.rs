@@ -48,6 +48,8 @@ const LINE_BYTES_MAX: usize = 32 << 20;
 const NODE_BYTES_MAX: usize = 256 << 20;
 /// Bytes that each cast counts besides its key and its message.
 const CAST_OVERHEAD: usize = 128;
+/// A cast behind this many leaves its trace, so that tracing causes no overload.
+const TRACED_BEHIND_MAX: usize = 256;
 /// Time for the answer to one cast.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3600);
 /// Pauses after a refusal.
@@ -157,7 +159,7 @@ impl Casts {
     }
 
     /// Returns the number of casts that the line has accepted since it began.
-    fn accept(&self, id: LineId, cast: Cast) -> Result<u64, CallError> {
+    fn accept(&self, id: LineId, mut cast: Cast) -> Result<u64, CallError> {
         if self.is_stopped() {
             return Err(CallError::NoPartition("this node has stopped; nothing was sent".into()));
         }
@@ -174,6 +176,9 @@ impl Casts {
         self.bytes.store(self.bytes.load(Ordering::Relaxed) + cast.size(), Ordering::Relaxed);
         line.bytes += cast.size();
         line.accepted += 1;
+        if line.casts.len() >= TRACED_BEHIND_MAX {
+            cast.cause = CallChain::EMPTY;
+        }
         line.casts.push_back(cast);
         Ok(line.accepted)
     }
