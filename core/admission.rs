@@ -13,8 +13,10 @@ use crate::time::Moment;
 /// Quicker handlers count as free: a full mailbox of them is served within the default deadline.
 pub const SLOW_FROM: Duration = Duration::from_micros(250);
 
-/// Number of a method's last handlers from which its cost follows.
-const SAMPLES_MAX: usize = 16;
+/// Number of a method's last handlers from which its cost can follow.
+const SAMPLES_MAX: usize = 64;
+/// Number of samples that suffice if they are alike. The cost then follows a change sooner.
+const SAMPLES_ENOUGH: usize = 16;
 /// The cost of a method that has not run for this long is forgotten, so that refusals can't keep it from being measured.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 /// Time after a refusal in which the queue of that method stays short.
@@ -46,6 +48,8 @@ struct Method {
     waiting: u32,
     /// Durations in microseconds, the newest last.
     samples: Vec<u32>,
+    /// Number of those that are slow.
+    slow_count: usize,
     cost: Duration,
     forgotten_at: Moment,
     crowded_until: Moment,
@@ -57,7 +61,7 @@ impl Admission {
     /// Returns whether calls have to be reported. Otherwise only handlers that turn out to be slow do.
     pub fn is_needed(&self) -> bool {
         let is_learning = self.quick_streak < SAMPLES_MAX;
-        self.methods.iter().any(|method| !method.cost.is_zero() || (is_learning && method.slow_count() > 0))
+        self.methods.iter().any(|method| !method.cost.is_zero() || (is_learning && method.slow_count > 0))
     }
 
     /// Expected duration of a handler. Zero if it is quick or unknown.
@@ -129,9 +133,10 @@ impl Admission {
         self.methods.retain_mut(|method| {
             if now >= method.forgotten_at {
                 method.samples.clear();
+                method.slow_count = 0;
                 method.cost = Duration::ZERO;
             }
-            method.waiting > 0 || method.slow_count() > 0
+            method.waiting > 0 || method.slow_count > 0
         });
     }
 
@@ -152,6 +157,7 @@ impl Method {
             id,
             waiting: 0,
             samples: Vec::new(),
+            slow_count: 0,
             cost: Duration::ZERO,
             forgotten_at: Moment::ZERO,
             crowded_until: Moment::ZERO,
@@ -164,25 +170,31 @@ impl Method {
             self.samples.remove(0);
         }
         self.samples.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
+        self.slow_count = self.samples.iter().filter(|it| u128::from(**it) >= SLOW_FROM.as_micros()).count();
+
         // The next sample of a long handler is at least its own duration away.
         self.forgotten_at = now + FORGOTTEN_AFTER + took;
         self.cost = self.estimate();
     }
 
-    /// The mean without the longest sample, which may be a stall. A few stalls among quick handlers don't count either.
+    /// The mean of the recent samples without the longest, which may be a stall. So may two among many quick ones.
     fn estimate(&self) -> Duration {
-        let slow_count = self.slow_count();
-        if slow_count < 2 || 4 * slow_count < self.samples.len() {
+        let stalls_max = if self.samples.len() > SAMPLES_ENOUGH / 2 { 2 } else { 1 };
+        if self.slow_count <= stalls_max {
             return Duration::ZERO;
         }
 
-        let samples = self.samples.iter().copied().map(u64::from);
-        let sum = samples.clone().sum::<u64>() - samples.max().unwrap_or(0);
-        Duration::from_micros(sum / (self.samples.len() as u64 - 1))
+        let recent = self.recent_samples().iter().copied().map(u64::from);
+        let count = recent.len() as u64 - 1;
+        let sum = recent.clone().sum::<u64>() - recent.max().unwrap_or(0);
+        Duration::from_micros(sum / count)
     }
 
-    fn slow_count(&self) -> usize {
-        self.samples.iter().filter(|micros| u128::from(**micros) >= SLOW_FROM.as_micros()).count()
+    /// A method that is only sometimes slow needs more samples, so those below half the mean don't count towards enough.
+    fn recent_samples(&self) -> &[u32] {
+        let mean = self.samples.iter().copied().map(u64::from).sum::<u64>() / self.samples.len() as u64;
+        let mut weighty = (0..self.samples.len()).filter(|at| u64::from(self.samples[*at]) >= mean / 2);
+        &self.samples[weighty.nth_back(SAMPLES_ENOUGH - 1).unwrap_or(0)..]
     }
 
     fn backlog(&self) -> Duration {

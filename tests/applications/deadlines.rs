@@ -92,6 +92,18 @@ async fn a_burst_is_served_as_far_as_it_fits() {
 }
 
 #[tokio::test]
+async fn more_refusals_than_a_session_has_numbers_block_no_call() {
+    let cluster = start(1).await;
+    let actor = cluster.node(0).entity::<AnEntity>("k");
+    let work = |number| actor.work(number).boxed_local();
+    offer(2, 200 * MILLI, &work).await;
+
+    let (_, refusals) = offer(5000, MILLI / 10, &work).await;
+    assert!(refusals.len() > 4900);
+    assert!(refusals.iter().all(|took| *took <= 10 * MILLI));
+}
+
+#[tokio::test]
 async fn a_nested_call_may_use_its_callers_time() {
     for_each_actor!(|actor| {
         assert_eq!(actor.seconds_left().await.unwrap(), Some(5));

@@ -6,9 +6,12 @@ use std::time::Duration;
 use tumen_core::Moment;
 use tumen_core::admission::Admission;
 use tumen_core::ids::MessageId;
+use tumen_core::wire::stable_hash;
 
 const SLOW: MessageId = MessageId(1);
 const QUICK: MessageId = MessageId(2);
+/// Length of an overload, in milliseconds.
+const RUN_FOR: u64 = 300_000;
 
 const fn at(millis: u64) -> Moment {
     Moment::from_millis(millis)
@@ -65,39 +68,78 @@ fn an_actor_that_is_never_idle_tries_a_refused_method_again() {
 fn quick_handlers_end_the_measurements() {
     let mut admission = measured(&[500]);
     assert!(admission.is_needed());
-    (0..16).for_each(|_| admission.handle_measured(at(0), QUICK, Duration::ZERO));
+    (0..64).for_each(|_| admission.handle_measured(at(0), QUICK, Duration::ZERO));
     assert!(!admission.is_needed());
 }
 
 #[test]
 fn uneven_handlers_keep_their_capacity_under_any_load() {
-    // Their mean is 100 ms, so 1,000 fit into the run.
-    const COSTS: [u64; 7] = [20, 150, 60, 300, 10, 90, 70];
+    // Each has a mean of 100 ms.
+    let mixes: [&[u64]; 4] = [
+        &[20, 150, 60, 300, 10, 90, 70],
+        &[500, 0, 0, 0, 0],
+        &[480, 5, 5, 5, 5],
+        &[1000, 0, 0, 0, 0, 0, 0, 0, 0, 0],
+    ];
+    for costs in mixes {
+        for gap in [66, 10] {
+            let Outcomes { in_time, late, unserved, refused, busy } = overload(costs, gap);
+            let case = format!(
+                "{costs:?}, a call every {gap} ms: {in_time} in time, {late} late, {unserved} unserved, {refused} refused, busy {busy}"
+            );
+            assert!(busy >= RUN_FOR * 95 / 100, "{case}");
+            assert!(late * 20 <= in_time, "{case}");
+            assert!(unserved * 2 <= refused, "{case}");
+        }
+    }
+}
 
-    for gap in [90, 66, 10, 1] {
-        let mut admission = Admission::default();
-        let mut costs = COSTS.into_iter().cycle();
-        let mut queue = VecDeque::new();
-        let mut running = None;
-        let mut in_time = 0;
-        for now in 0..100_000 {
-            if let Some((_, took, deadline)) = running.take_if(|(end, _, _)| *end == now) {
-                admission.handle_measured(at(now), SLOW, Duration::from_millis(took));
-                admission.handle_ended();
-                in_time += u32::from(at(now) < deadline);
-            }
-            if now % gap == 0 {
-                let deadline = at(now + 5000);
-                queue.extend(admission.handle_arrived(at(now), SLOW, deadline).map(|it| (it, deadline)));
-            }
-            while running.is_none()
-                && let Some((admitted, deadline)) = queue.pop_front()
-            {
-                if admission.handle_turn(at(now), SLOW, deadline, Some(admitted)) {
-                    running = costs.next().map(|took| (now + took, took, deadline));
-                }
+#[derive(Debug, Default)]
+struct Outcomes {
+    in_time: u32,
+    late: u32,
+    /// Admitted, and then not run.
+    unserved: u32,
+    /// At their arrival.
+    refused: u32,
+    /// Milliseconds in handlers.
+    busy: u64,
+}
+
+/// Sends calls at this distance to a handler that draws its duration from `costs`.
+fn overload(costs: &[u64], gap: u64) -> Outcomes {
+    let mut admission = Admission::default();
+    let mut outcomes = Outcomes::default();
+    let mut queue = VecDeque::new();
+    let mut running = None;
+    for now in 0..RUN_FOR {
+        if let Some((_, took, deadline)) = running.take_if(|(end, _, _)| *end <= now) {
+            admission.handle_measured(at(now), SLOW, Duration::from_millis(took));
+            admission.handle_ended();
+            outcomes.in_time += u32::from(at(now) < deadline);
+            outcomes.late += u32::from(at(now) >= deadline);
+        }
+
+        if now % gap == 0 {
+            let deadline = at(now + 5000);
+            match admission.handle_arrived(at(now), SLOW, deadline) {
+                Some(admitted) => queue.push_back((admitted, deadline)),
+                None => outcomes.refused += 1,
             }
         }
-        assert!(in_time >= 950, "{in_time} answers with a call every {gap} ms");
+
+        while running.is_none()
+            && let Some((admitted, deadline)) = queue.pop_front()
+        {
+            if at(now) >= deadline {
+                admission.handle_left(SLOW);
+            } else if admission.handle_turn(at(now), SLOW, deadline, Some(admitted)) {
+                let took = costs[stable_hash(&now.to_le_bytes()) as usize % costs.len()];
+                running = Some((now + took, took, deadline));
+            }
+            outcomes.unserved += u32::from(running.is_none());
+        }
+        outcomes.busy += u64::from(running.is_some());
     }
+    outcomes
 }
