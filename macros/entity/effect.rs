@@ -152,11 +152,12 @@ impl Effect {
                 const RESULT_NAME: &'static str = #result_name;
                 const IS_AWAITED: bool = #is_awaited;
                 const EMITS: bool = #emits;
-                const POLICY: ::tumen::__private::EffectPolicy = {
+
+                fn policy() -> ::tumen::__private::EffectPolicy {
                     let mut policy = ::tumen::__private::EffectPolicy::DEFAULT;
                     #limits
                     policy
-                };
+                }
 
                 async fn run(self, cx: &::tumen::EffectContext) -> ::core::result::Result<Self::Value, Self::Error> {
                     #returns::into_result(<#ty>::#name(#(#arguments),*).await)

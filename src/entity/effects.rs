@@ -52,8 +52,9 @@ pub trait Effect: Serialize + DeserializeOwned + Send + 'static {
     const IS_AWAITED: bool;
     /// True if it takes an [`EffectContextOf`].
     const EMITS: bool = false;
-    /// Its limits.
-    const POLICY: EffectPolicy;
+
+    /// Its limits. A constant could not multiply durations.
+    fn policy() -> EffectPolicy;
 
     /// Runs one attempt.
     fn run(self, cx: &EffectContext) -> impl Future<Output = Result<Self::Value, Self::Error>> + Send;
@@ -184,7 +185,7 @@ impl<P: Effect> Finished<P> {
 
 /// Returns the untyped form that the runtime runs.
 pub(super) fn kind_of<P: Effect>(node: NodeCell) -> EffectKind {
-    EffectKind::new(P::NAME, P::POLICY, Box::new(TypedEffect::<P> { node, parameters: PhantomData }))
+    EffectKind::new(P::NAME, P::policy(), Box::new(TypedEffect::<P> { node, parameters: PhantomData }))
 }
 
 /// Creates the effects of one kind of entity, or returns the mistake in them.
