@@ -46,7 +46,7 @@ macro_rules! actor {
             }
 
             #[http]
-            #[deadline(10 * SECOND)]
+            #[deadline(Duration::from_secs(10))]
             pub(super) async fn long(&mut self, _: &mut $context<Self>) {
                 sleep(7 * SECOND).await;
             }
