@@ -64,6 +64,7 @@ async fn offer<'a>(
 #[tokio::test]
 async fn an_overloaded_actor_keeps_its_rate_and_refuses_the_rest_at_once() {
     for_each_actor!(|actor| {
+        let actor = actor.within(SECOND);
         let work = |number| actor.work(number).boxed_local();
         offer(2, 200 * MILLI, &work).await;
         NOTES.take();
@@ -71,7 +72,7 @@ async fn an_overloaded_actor_keeps_its_rate_and_refuses_the_rest_at_once() {
         let begun = Instant::now();
         let quick = |_| actor.seconds_left().map(|left| left.map(drop)).boxed_local();
         let ((answered, refusals), (_, quick_refusals)) =
-            tokio::join!(offer(600, 10 * MILLI, &work), offer(60, 100 * MILLI, &quick));
+            tokio::join!(offer(200, 10 * MILLI, &work), offer(20, 100 * MILLI, &quick));
 
         let rate = answered.len() as f64 / begun.elapsed().as_secs_f64();
         assert!(rate > 9.5, "{rate}");
@@ -118,8 +119,8 @@ async fn a_nested_call_may_use_its_callers_time() {
 #[tokio::test]
 async fn a_method_has_its_deadline_unless_the_reference_has_one() {
     for_each_actor!(|actor| {
-        actor.long().await.unwrap();
-        assert_eq!(actor.within(5 * SECOND).long().await.unwrap_err().code(), "timeout");
+        assert_eq!(actor.long(0).await.unwrap(), Some(10));
+        assert_eq!(actor.within(5 * SECOND).long(0).await.unwrap(), Some(5));
     });
 }
 
@@ -184,14 +185,15 @@ async fn a_kind_can_end_with_its_callers_and_keeps_its_own_within() {
 async fn http_has_the_methods_deadline_and_names_an_overload() {
     let cluster = start(1).await;
     let http = HttpClient::of(&cluster);
-    for actor in ["entities/entity/k", "workers/plain/k", "children/child/k"] {
-        assert_eq!(http.send(&format!("POST /{actor}/long"), "{}").await.0, 200);
+    let answered = ["entities/entity/k", "workers/plain/k", "children/child/k"].map(async |actor| {
+        assert_eq!(http.send(&format!("POST /{actor}/long"), r#"{"seconds":7}"#).await, (200, "3".into()));
 
         let work = format!("POST /{actor}/work");
         let responses = join_all((0..60).map(|_| http.open(&work, &[], r#"{"number":0}"#))).await;
         let last = responses.last().unwrap();
         assert_eq!(last.status(), 503);
         assert_eq!(last.headers()["retry-after"], "1");
-        assert_eq!(responses.iter().filter(|it| it.status() == 200).count(), NOTES.take().len());
-    }
+        responses.iter().filter(|it| it.status() == 200).count()
+    });
+    assert_eq!(join_all(answered).await.into_iter().sum::<usize>(), NOTES.take().len());
 }

@@ -47,8 +47,9 @@ macro_rules! actor {
 
             #[http]
             #[deadline(Duration::from_secs(10))]
-            pub(super) async fn long(&mut self, _: &mut $context<Self>) {
-                sleep(7 * SECOND).await;
+            pub(super) async fn long(&mut self, cx: &mut $context<Self>, seconds: u32) -> Option<u32> {
+                sleep(seconds * SECOND).await;
+                self.seconds_left(cx)
             }
 
             pub(super) async fn nested(&mut self, cx: &mut $context<Self>) -> Result<[u32; 2]> {
