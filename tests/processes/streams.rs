@@ -31,7 +31,7 @@ impl Drop for Process {
 }
 
 fn builder(name: &str) -> Builder {
-    let node = Node::builder("streams", name).listen("127.0.0.1:0").partitions(2).set("lease", "10s");
+    let node = Node::builder("streams", name).listen("127.0.0.1:0").partitions(2).set("lease", "5s");
     node.register::<Room>().register::<Feed>()
 }
 
@@ -57,7 +57,7 @@ fn post(node: &Node, path: &str, body: &str) -> impl Iterator<Item = String> + u
 /// Reads a whole stream, and then stays in the room until it is killed.
 fn run_reader(seed: &str) {
     Runtime::new().unwrap().block_on(async {
-        let node = builder("reader").join([seed]).caller().start().await.unwrap();
+        let node = builder("reader").join([seed]).caller(true).start().await.unwrap();
         node.ready().await.unwrap();
         let room = node.entity::<Room>("a");
         let (len, end) = application::read(room.count(30_000, Then::Finish).await.unwrap()).await;
@@ -112,7 +112,7 @@ fn streams_are_refused_beside_an_older_node() {
 
     let state = tempfile::tempdir().unwrap();
     let mut command = Command::new(tumen_harness::old_program());
-    command.args("node --cluster streams --name old --listen 127.0.0.1:0 --http off --lease 10s".split(' '));
+    command.args("node --cluster streams --name old --listen 127.0.0.1:0 --http off --lease 5s".split(' '));
     command.args(["--join", node.address()]).env("XDG_STATE_HOME", state.path()).env("TUMEN_COOKIE", cookie);
     let _old = Process(command.stdout(Stdio::null()).spawn().unwrap());
     wait_until(|| node.snapshot().unwrap().members.len() == 2);
