@@ -6,14 +6,15 @@
 //!                           └─ it moves or is starting ─▶ NameQueue: waits for the next holder, in order
 //! ```
 //!
-//! A call to another node is one request. Casts travel in batches over [`links`], and as [`local_casts`] to children of this node.
+//! A call to another node is one request. Casts travel in batches over [`links`], and most are [`direct_casts`].
 //! A message to a shard takes the same way, once [`sets`] has picked its queue.
 
 mod arrivals;
+mod cast_batch;
+mod direct_casts;
 pub(super) mod dropped;
 mod frames;
 mod links;
-mod local_casts;
 mod queue_task;
 mod sets;
 
@@ -34,10 +35,10 @@ use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply}
 use tumen_core::supervision::ActorName;
 
 use self::arrivals::Arrivals;
+pub(super) use self::cast_batch::CastBatch;
 use self::dropped::{CastReceipt, DropReason, hosted_receiver};
 use self::frames::LINK_ACTOR;
 use self::links::{Link, Links};
-pub(super) use self::local_casts::LocalCasts;
 use self::queue_task::run_queue;
 use self::sets::Sets;
 pub use self::sets::is_called_by_set;
@@ -295,7 +296,7 @@ impl Messenger {
     fn receiver_of(&self, queue: &NameQueue) -> Arc<ActorName> {
         let table = &self.shared.table;
         let name = &queue.name;
-        queue.receiver(|| {
+        Arc::clone(queue.receiver(|| {
             let spec = match &queue.set {
                 Some((set, _)) => table.set_record(set).map(|record| Arc::clone(&record.spec)),
                 None => {
@@ -303,7 +304,7 @@ impl Messenger {
                 }
             };
             spec.map_or_else(|| hosted_receiver(name), |spec| actor_name(name, &spec))
-        })
+        }))
     }
 
     /// Returns the way to a receiver. `None`: there is no such name, set or index.

@@ -102,9 +102,14 @@ impl NameQueue {
         self.inner.lock()
     }
 
-    /// Returns the holder as metrics name it. `find` runs once.
-    pub(super) fn receiver(&self, find: impl FnOnce() -> ActorName) -> Arc<ActorName> {
-        Arc::clone(self.receiver.get_or_init(|| Arc::new(find())))
+    /// Returns the holder as metrics name it. The first result of `find` stays.
+    #[inline]
+    pub(super) fn receiver(&self, find: impl FnOnce() -> ActorName) -> &Arc<ActorName> {
+        self.receiver.get().unwrap_or_else(|| {
+            // It may lock the table, so no sender that holds that lock may wait for it.
+            let found = Arc::new(find());
+            self.receiver.get_or_init(|| found)
+        })
     }
 
     /// Returns whether an instance before this one may still return casts.

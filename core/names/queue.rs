@@ -15,6 +15,7 @@
 //! out meanwhile, or may be carried out by another instance: a repetition would then change the order, so the sender
 //! receives an error. While no message waits, a message costs two additions here.
 
+mod numbered;
 pub mod outbox;
 #[cfg(test)]
 mod tests;

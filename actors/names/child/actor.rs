@@ -32,7 +32,7 @@ use crate::calls::delivery::Delivery;
 use crate::calls::inbox::{Inbox, Ticket};
 use crate::cluster::LeaseGuard;
 use crate::names::NameTable;
-use crate::names::messenger::LocalCasts;
+use crate::names::messenger::CastBatch;
 use crate::names::start_gate::{Place, StartGate};
 use crate::supervision::{Failure, Interrupted};
 use crate::tasks::{Owner, Tasks};
@@ -61,8 +61,8 @@ pub(in crate::names) type ChildInbox = Inbox<Arrival, ChildMsg>;
 pub(in crate::names) enum Arrival {
     /// A message. It receives exactly one answer.
     Delivery(Delivery),
-    /// Casts of this node that followed each other.
-    Casts(LocalCasts),
+    /// Casts of one node that followed each other.
+    Casts(CastBatch),
 }
 
 /// What an instance does after a message or a timer.

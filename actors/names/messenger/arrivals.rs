@@ -10,13 +10,18 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
+use tumen_core::call_chain::CHAINED;
 use tumen_core::ids::NodeBoot;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
+use super::cast_batch::{CastBatch, Source, Stub};
+use super::direct_casts::DirectCast;
 use super::dropped::DropReason;
 use super::frames::{Ended, EndedRange, HOLD_MAX, LinkRequest, Offered, REPEAT_FOR, Step};
 use crate::calls::delivery::{AttemptOutcome, Delivery};
+use crate::calls::mailbox::Mailbox;
 use crate::cluster::LeaseGuard;
+use crate::names::child::Arrival;
 use crate::names::local_actors::{Admission, LocalActors};
 use crate::names::table::NameTable;
 use crate::transport::{DATA_LEN_MAX, Deadline, IncomingRequest, Responder, ServeError};
@@ -40,7 +45,7 @@ struct KnownLink {
     used_at: Instant,
 }
 
-struct Inbound {
+pub(super) struct Inbound {
     from: NodeBoot,
     number: u64,
     table: NameTable,
@@ -117,8 +122,14 @@ impl Arrivals {
         let mut refused = Vec::new();
         let mut refusing_actors = BTreeSet::new();
         let now = Instant::now();
-        for offered in batch {
-            let Offered { number, actor, within, .. } = offered;
+        let has_lease = self.lease_guard.is_open();
+        let mut batch = VecDeque::from(batch);
+        while let Some(&Offered { number, actor, within, .. }) = batch.front() {
+            if has_lease && !refusing_actors.contains(&actor) && self.admit_casts(link, actor, &mut batch) {
+                continue;
+            }
+
+            let Some(offered) = batch.pop_front() else { break };
             if refusing_actors.contains(&actor) {
                 refused.push(number);
                 continue;
@@ -142,6 +153,39 @@ impl Arrivals {
         }
         refused
     }
+
+    /// Moves the first messages into the inbox of a child, while they are plain casts for it that have room. Returns whether
+    /// it took any.
+    fn admit_casts(&self, link: &Arc<Inbound>, actor: u64, offers: &mut VecDeque<Offered>) -> bool {
+        let refused = self.actors.with_inbox(actor, |inbox, mailbox| {
+            let is_plain = |it: &Offered| it.actor == actor && it.within.is_none() && it.message != CHAINED.0;
+            let count = offers.iter().take_while(|it| is_plain(it) && mailbox.grow()).count();
+            if count == 0 {
+                return None;
+            }
+
+            let mut fill = |batch: &mut CastBatch| {
+                for Offered { number, message, body, .. } in offers.drain(..count) {
+                    // The sender keeps what a repetition needs.
+                    let cast =
+                        DirectCast { message: MessageId(message), body, is_idempotent: false, shard: None };
+                    batch.push(Stub::Number(number), cast);
+                }
+            };
+            Some(inbox.put_with(|last| match last {
+                Some(Arrival::Casts(last)) if last.is_from_link(link) => {
+                    fill(last);
+                    None
+                }
+                _ => {
+                    let mut batch = CastBatch::new(Source::Link(Arc::clone(link)), mailbox);
+                    fill(&mut batch);
+                    Some(Arrival::Casts(batch))
+                }
+            }))
+        });
+        refused.is_some()
+    }
 }
 
 impl Inbound {
@@ -161,19 +205,21 @@ impl Inbound {
         }
         let mailbox = admission.mailbox();
         let callback = Box::new(move |outcome: AttemptOutcome| {
-            let reply = outcome.into_reply().map(|_| Bytes::new());
-            // A sender that is gone neither counts the cast, nor sends it to the next instance.
-            if let Err(why) = &reply
-                && !self.table.is_member(&self.from)
-                && let Some(receiver) = mailbox.owner()
-            {
-                let reason =
-                    if why.is_safe_to_retry() { DropReason::SenderStopped } else { DropReason::of(why) };
-                reason.count(self.lease_guard.overseer(), &receiver);
-            }
-            self.end(number, reply);
+            self.end_cast(number, outcome.into_reply().map(drop), &mailbox);
         });
         admission.deliver(Delivery::cast(message, body, now, callback));
+    }
+
+    pub(super) fn end_cast(&self, number: u64, result: Result<(), CallError>, mailbox: &Mailbox) {
+        // A sender that is gone neither counts the cast, nor sends it to the next instance.
+        if let Err(why) = &result
+            && !self.table.is_member(&self.from)
+            && let Some(receiver) = mailbox.owner()
+        {
+            let reason = if why.is_safe_to_retry() { DropReason::SenderStopped } else { DropReason::of(why) };
+            reason.count(self.lease_guard.overseer(), &receiver);
+        }
+        self.end(number, result.map(|()| Bytes::new()));
     }
 
     fn end(&self, number: u64, reply: Reply) {

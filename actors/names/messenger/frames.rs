@@ -14,18 +14,18 @@ pub(super) const HOLD_MAX: Duration = Duration::from_secs(2);
 pub(super) const REPEAT_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct LinkRequest {
+pub(super) struct LinkRequest<B = Bytes> {
     /// Number of the link, which rises within the sender's boot.
     pub(super) link: u64,
     /// Number of the request among those of its step, from 1. A repetition receives the same answer, and has no effect.
     pub(super) round: u64,
-    pub(super) step: Step,
+    pub(super) step: Step<B>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) enum Step {
+pub(super) enum Step<B = Bytes> {
     /// Put these into their mailboxes. Answered at once, with the numbers of the refused ones.
-    Offer(Vec<Offered>),
+    Offer(Vec<Offered<B>>),
     /// Answered with a list of [`Ended`], as soon as there is one.
     Collect,
     /// The same, with a list of [`EndedRange`]. Needs `Feature::CastRuns`.
@@ -33,11 +33,12 @@ pub(super) enum Step {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Offered {
+pub(super) struct Offered<B = Bytes> {
     pub(super) number: u64,
     pub(super) actor: u64,
     pub(super) message: u64,
-    pub(super) body: Bytes,
+    /// The sender only borrows it.
+    pub(super) body: B,
     /// Remaining time of a call. `None`: a cast.
     pub(super) within: Option<Duration>,
 }

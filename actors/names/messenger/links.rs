@@ -22,9 +22,11 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 use tumen_core::names::ActorAddress;
+use tumen_core::names::queue::SendPermit;
 use tumen_core::names::queue::outbox::{Outbox, Outgoing, Unfinished};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
+use super::direct_casts::{DirectCast, Origin};
 use super::dropped::DropReason;
 use super::frames::{Ended, EndedRange, LINK_ACTOR, LinkRequest, Offered, REPEAT_FOR, Step};
 use super::{ActorHeader, Ending, OnEnd, Parcel};
@@ -66,9 +68,37 @@ pub(super) struct Link {
     wake_collection: Notify,
 }
 
-struct Pending {
-    parcel: Parcel,
-    on_end: OnEnd,
+enum Pending {
+    Parcel(Parcel, OnEnd),
+    Direct(Origin, SendPermit, DirectCast),
+}
+
+impl Pending {
+    #[inline]
+    fn end(self, ending: Ending) {
+        match self {
+            Self::Parcel(_, on_end) => on_end(ending),
+            Self::Direct(origin, permit, _) if ending.reply.is_ok() => {
+                origin.queue.complete_casts(std::iter::once(permit))
+            }
+            Self::Direct(origin, permit, cast) => origin.fail(permit, cast, ending),
+        }
+    }
+
+    /// Returns the message's type and body, and its deadline if it is a call.
+    #[inline]
+    fn content(&self) -> (MessageId, &Bytes, Option<Instant>) {
+        match self {
+            Self::Parcel(parcel, _) => {
+                (parcel.message, &parcel.body, (!parcel.is_cast).then_some(parcel.deadline))
+            }
+            Self::Direct(_, _, cast) => (cast.message, &cast.body, None),
+        }
+    }
+
+    const fn is_cast(&self) -> bool {
+        !matches!(self, Self::Parcel(Parcel { is_cast: false, .. }, _))
+    }
 }
 
 impl Links {
@@ -125,6 +155,29 @@ impl Links {
         link.clone()
     }
 
+    /// Accepts the cast that `take` returns, if the link is open and has room. The link is locked meanwhile.
+    #[inline]
+    pub(super) fn send_directly(
+        &self,
+        to: &ActorAddress,
+        take: impl FnOnce() -> Option<(Origin, SendPermit, DirectCast)>,
+    ) -> Option<()> {
+        let members = self.members.read();
+        let link = members.get(&to.node)?.link.as_ref()?;
+        let mut guard = link.outbox.lock();
+        let outbox = guard.as_mut().filter(|outbox| outbox.has_room(to.actor))?;
+
+        let (origin, permit, cast) = take()?;
+        let bytes = cast.body.len();
+        let item = Pending::Direct(origin, permit, cast);
+        let is_first = outbox.add(Outgoing { actor: to.actor, bytes, is_cast: true, item });
+        drop(guard);
+        if is_first {
+            link.wake_offers.notify_one();
+        }
+        Some(())
+    }
+
     /// Returns the link for a call, if the call could otherwise overtake a cast.
     pub(super) fn for_call(&self, to: &ActorAddress) -> Option<Arc<Link>> {
         if self.last_link.load(Ordering::Relaxed) == 0 {
@@ -166,17 +219,17 @@ impl Link {
     pub(super) fn send(&self, actor: u64, parcel: Parcel, on_end: OnEnd) {
         let bytes = parcel.body.len();
         let is_cast = parcel.is_cast;
-        let item = Pending { parcel, on_end };
+        let item = Pending::Parcel(parcel, on_end);
         let mut guard = self.outbox.lock();
         let Some(outbox) = guard.as_mut() else {
             drop(guard);
-            return (item.on_end)(Ending::lost(CallError::NotReady, DropReason::NodeLost));
+            return item.end(Ending::lost(CallError::NotReady, DropReason::NodeLost));
         };
         let pushed = outbox.push(Outgoing { actor, bytes, is_cast, item });
         drop(guard);
         match pushed {
             Ok(()) => self.wake_offers.notify_one(),
-            Err(item) => (item.on_end)(Ending::of(Err(CallError::Overloaded))),
+            Err(item) => item.end(Ending::of(Err(CallError::Overloaded))),
         }
     }
 
@@ -223,8 +276,9 @@ impl Link {
         let begun = Instant::now();
         let mut is_repeated = false;
         loop {
-            let offered = self.with_outbox(|outbox| offers(outbox, batch, is_repeated))?;
-            let answer = self.request(round, Step::Offer(offered));
+            let frame =
+                self.with_outbox(|outbox| self.pack(round, Step::Offer(offers(outbox, batch, is_repeated))))?;
+            let answer = self.request(&frame);
             self.with_outbox(Outbox::handle_sent)?;
             match answer.await {
                 Ok(refused) => return Some(refused),
@@ -266,30 +320,29 @@ impl Link {
 
     async fn request_ended(&self, round: u64) -> Result<Vec<EndedRange>, LaneError> {
         if self.answers_in_ranges {
-            return self.request(round, Step::CollectRanges).await;
+            return self.request(&self.pack(round, Step::CollectRanges)).await;
         }
-        let ended: Vec<Ended> = self.request(round, Step::Collect).await?;
+        let ended: Vec<Ended> = self.request(&self.pack(round, Step::Collect)).await?;
         Ok(ended.into_iter().map(|first| EndedRange { first, followers: 0 }).collect())
     }
 
     /// `None`: the link is closed.
     fn end(&self, number: u64, reply: Reply) -> Option<()> {
         if let Some(pending) = self.with_outbox(|outbox| outbox.end(number))? {
-            (pending.on_end)(Ending::of(reply));
+            pending.end(Ending::of(reply));
         }
         Some(())
     }
 
+    fn pack(&self, round: u64, step: Step<&Bytes>) -> Bytes {
+        codec::pack(&LinkRequest { link: self.number, round, step })
+    }
+
     /// Sends a request at once, and returns the wait for its answer.
-    fn request<T: DeserializeOwned>(
-        &self,
-        round: u64,
-        step: Step,
-    ) -> impl Future<Output = Result<T, LaneError>> {
-        let frame = codec::pack(&LinkRequest { link: self.number, round, step });
+    fn request<T: DeserializeOwned>(&self, frame: &[u8]) -> impl Future<Output = Result<T, LaneError>> {
         let encode = |buffer: &mut BytesMut| {
             ActorHeader { boot: self.to.boot, actor: LINK_ACTOR, message: MessageId(0) }.encode(buffer);
-            buffer.extend_from_slice(&frame);
+            buffer.extend_from_slice(frame);
         };
         let deadline = Deadline::after(REQUEST_WITHIN);
         let answer = self.transport.send_request(&self.to.node, Service::Application, deadline, encode);
@@ -316,13 +369,13 @@ impl Link {
         for Unfinished { maybe_delivered, item } in outbox.close() {
             let ending = if !maybe_delivered {
                 Ending::lost(CallError::NotReady, reason)
-            } else if item.parcel.is_cast && reason == DropReason::SenderStopped {
+            } else if item.is_cast() && reason == DropReason::SenderStopped {
                 // A cast in a mailbox is handled without its sender.
                 Ending::of(Ok(Bytes::new()))
             } else {
                 Ending::lost(CallError::Timeout { maybe_applied: true }, reason)
             };
-            (item.on_end)(ending);
+            item.end(ending);
         }
     }
 
@@ -332,15 +385,16 @@ impl Link {
     }
 }
 
-fn offers(outbox: &Outbox<Pending>, batch: &[u64], is_repeated: bool) -> Vec<Offered> {
+fn offers<'a>(outbox: &'a Outbox<Pending>, batch: &[u64], is_repeated: bool) -> Vec<Offered<&'a Bytes>> {
     let now = Instant::now();
-    let offer = |&number: &u64| {
-        let Outgoing { actor, item: Pending { parcel, .. }, .. } = outbox.message(number)?;
+    let mut offers = Vec::with_capacity(batch.len());
+    for &number in batch {
+        let Some(Outgoing { actor, item, .. }) = outbox.message(number) else { continue };
+        let (message, body, deadline) = item.content();
         // Later calls may have gone directly since the first try, so a repeated call must not begin.
         let within =
-            if is_repeated { Duration::ZERO } else { parcel.deadline.saturating_duration_since(now) };
-        let within = (!parcel.is_cast).then_some(within);
-        Some(Offered { number, actor: *actor, message: parcel.message.0, body: parcel.body.clone(), within })
-    };
-    batch.iter().filter_map(offer).collect()
+            deadline.map(|at| if is_repeated { Duration::ZERO } else { at.saturating_duration_since(now) });
+        offers.push(Offered { number, actor: *actor, message: message.0, body, within });
+    }
+    offers
 }

@@ -6,6 +6,7 @@ use tumen_core::names::shards::{self, Record};
 use tumen_core::names::{ActorAddress, FencingToken, Name, directory_of};
 
 use super::{NameEntry, NameTable, ShardState};
+use crate::names::child::actor_name;
 use crate::names::queue::NameQueue;
 
 /// An instance that can answer, with the number of its claim.
@@ -39,7 +40,10 @@ impl NameTable {
                 None => shard.entries.get(name)?,
             };
             let holder = entry.reachable_child().filter(|holder| !self.is_silent(&holder.node))?;
-            send(entry.number, holder, queue.unwrap_or_else(|| entry.queue(name)))
+            let queue = queue.unwrap_or_else(|| entry.queue(name));
+            let spec = &entry.child()?.spec;
+            queue.receiver(|| actor_name(&queue.name, spec));
+            send(entry.number, holder, queue)
         })?
     }
 

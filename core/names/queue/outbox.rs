@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use super::numbered::Numbered;
 use crate::time::Moment;
 
 /// Number of messages that can wait in the mailbox of a child or a hosted actor.
@@ -50,8 +51,7 @@ pub struct Unfinished<T> {
 /// The messages to one node that have not ended. Each has a number, which rises.
 #[derive(Debug)]
 pub struct Outbox<T> {
-    last_number: u64,
-    messages: BTreeMap<u64, Outgoing<T>>,
+    messages: Numbered<Outgoing<T>>,
     /// The actors with messages that a later one could overtake.
     lines: BTreeMap<u64, Line>,
     /// The actor with which the next batch begins, so that each gets its turn.
@@ -78,8 +78,7 @@ struct Usage {
 impl<T> Default for Outbox<T> {
     fn default() -> Self {
         Self {
-            last_number: 0,
-            messages: BTreeMap::new(),
+            messages: Numbered::new(),
             lines: BTreeMap::new(),
             next_actor: 0,
             usage_by_actor: BTreeMap::new(),
@@ -94,16 +93,28 @@ impl<T> Outbox<T> {
     /// # Errors
     /// Returns the message if a limit is reached.
     pub fn push(&mut self, message: Outgoing<T>) -> Result<(), T> {
-        let of_actor = self.usage_by_actor.get(&message.actor);
-        if self.usage.reaches(NODE_MAX) || of_actor.is_some_and(|usage| usage.reaches(ACTOR_MAX)) {
+        if !self.has_room(message.actor) {
             return Err(message.item);
         }
+        self.add(message);
+        Ok(())
+    }
+
+    /// Returns whether a further message to this actor is within the limits.
+    #[inline]
+    pub fn has_room(&self, actor: u64) -> bool {
+        !self.usage.reaches(NODE_MAX)
+            && self.usage_by_actor.get(&actor).is_none_or(|usage| !usage.reaches(ACTOR_MAX))
+    }
+
+    /// Adds a message for which there is [room](Self::has_room). Returns true if no other to its actor waits for a batch.
+    #[inline]
+    pub fn add(&mut self, message: Outgoing<T>) -> bool {
         self.usage.add(message.bytes);
         self.usage_by_actor.entry(message.actor).or_default().add(message.bytes);
-        self.last_number += 1;
-        self.lines.entry(message.actor).or_insert_with(Line::new).unsent.push_back(self.last_number);
-        self.messages.insert(self.last_number, message);
-        Ok(())
+        let line = self.lines.entry(message.actor).or_insert_with(Line::new);
+        line.unsent.push_back(self.messages.push(message));
+        line.unsent.len() == 1
     }
 
     /// Returns the numbers of the next messages to offer. [`Self::handle_answer`] must follow before the next batch.
@@ -119,7 +130,7 @@ impl<T> Outbox<T> {
             line.share = share.saturating_mul(4);
             for _ in 0..share {
                 let Some(number) = line.unsent.pop_front() else { break };
-                let Some(message) = self.messages.get(&number) else { continue };
+                let Some(message) = self.messages.get(number) else { continue };
                 line.has_offered_casts |= message.is_cast;
                 batch.push(number);
                 usage.add(message.bytes);
@@ -139,7 +150,7 @@ impl<T> Outbox<T> {
     /// All messages of the batch are in their mailboxes, except for these, which are in the order of the batch.
     pub fn handle_answer(&mut self, now: Moment, refused: &[u64]) {
         for number in refused.iter().rev() {
-            let Some(message) = self.messages.get(number) else { continue };
+            let Some(message) = self.messages.get(*number) else { continue };
             let line = self.lines.entry(message.actor).or_insert_with(Line::new);
             line.unsent.push_front(*number);
             line.paused_until = now + REFUSAL_PAUSE;
@@ -153,7 +164,7 @@ impl<T> Outbox<T> {
 
     /// Removes a message that has ended on the other node.
     pub fn end(&mut self, number: u64) -> Option<T> {
-        let message = self.messages.remove(&number)?;
+        let message = self.messages.remove(number)?;
         self.usage.remove(message.bytes);
         if let Some(usage) = self.usage_by_actor.get_mut(&message.actor) {
             usage.remove(message.bytes);
@@ -174,12 +185,12 @@ impl<T> Outbox<T> {
                 item: message.item,
             }
         };
-        messages.into_iter().map(unfinished).collect()
+        messages.into_items().map(unfinished).collect()
     }
 
     /// Returns a message that has not ended.
     pub fn message(&self, number: u64) -> Option<&Outgoing<T>> {
-        self.messages.get(&number)
+        self.messages.get(number)
     }
 
     /// Returns whether a call to this actor has to go through the outbox to keep its order.
@@ -193,7 +204,7 @@ impl<T> Outbox<T> {
     }
 
     /// Returns whether all messages have ended.
-    pub fn is_empty(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }
 }

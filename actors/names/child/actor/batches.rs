@@ -16,7 +16,7 @@ use crate::caller;
 use crate::calls::delivery::Delivery;
 use crate::names::child::ChildHost;
 use crate::names::mailbox;
-use crate::names::messenger::LocalCasts;
+use crate::names::messenger::CastBatch;
 use crate::supervision::Interrupted;
 
 /// Lets one reading of the clock end a handler and admit the next.
@@ -75,12 +75,12 @@ impl ChildActor {
         Ok(Next::Continue)
     }
 
-    /// Handles casts of this node.
+    /// Handles casts that follow each other.
     async fn handle_casts(
         &self,
         myself: &ActorRef<ChildMsg>,
         state: &mut ChildState,
-        casts: &mut LocalCasts,
+        casts: &mut CastBatch,
     ) -> Result<Next, ActorProcessingErr> {
         let mut lease = Lease::default();
         while casts.has_next() {
