@@ -279,9 +279,10 @@ impl ChildActor {
             None => None,
         };
 
+        let number = start_info.number;
         let made = async {
             // The command to start may arrive before its log entry.
-            let fence = self.table.wait_for_claim(&self.name, start_info.number, self.epoch).await;
+            let fence = self.table.wait_for_claim(&self.name, number, self.epoch).await;
             let fence = fence.ok_or_else(|| FactoryError::Failed(Interrupted::Replaced.to_string()))?;
             self.control.fence.get_or_init(|| fence);
             (self.factory)(ChildStartInfo { fence, ..start_info }).await
@@ -307,8 +308,9 @@ impl ChildActor {
                 ChildStartError::Failed(why.to_string())
             }
         };
-        // Without a fence or a lease, the cluster has ended the start.
-        if self.control.fence.get().is_some() && self.lease_guard.is_open() && !self.control.is_stopping() {
+        // A start that the cluster has ended says nothing about this node's program.
+        let is_current = self.table.claim(&self.name).is_none_or(|claim| claim.number <= number);
+        if is_current && self.lease_guard.is_open() && !self.control.is_stopping() {
             watched.overseer().own_starts().handle_failed(&self.kind, &self.name, &why.to_string());
         }
         watched.overseer().record_failed_start(watched.actor(), &why.to_string());
