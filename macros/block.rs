@@ -203,7 +203,7 @@ impl Items {
     ) -> TokenStream {
         check_wire_names(&self.methods, mistakes);
         let is_stored = matches!(target.actor, Actor::Entity | Actor::ReplicatedWorker);
-        let state = is_stored.then(|| advice::require(&[], &target.ty, "State"));
+        let state = is_stored.then(|| advice::require(&[], &target.ty, "Storable"));
         let checks = self.methods.iter().map(|method| method.checks(target));
         let messages = self.methods.iter().map(|method| method.message(target));
         let calls = calls::expand(target, &self.methods, ways);

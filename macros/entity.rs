@@ -52,6 +52,7 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
     let Parts { items, returns, events, effects, indexes } = parts;
     let Indexes { registrations: index_registrations, lookups } = indexes;
     let Effects { registrations: effect_registrations, declarations: effects, .. } = effects;
+    events.advise(&mut block.items);
     let on_returned = returns.expand();
     let (events, events_route) = events.expand(target, mistakes);
     let Target { kind, ty, .. } = target;

@@ -34,5 +34,8 @@ pub const REPLY_LATER: () = ();
 
 /// Traits that exist for their compile errors.
 pub mod advice {
-    pub use crate::methods::advice::{Casts, Data, Emits, NoChannel, NoLaterReply, NoStream, State};
+    pub use crate::entity::events::WithoutEvents;
+    pub use crate::methods::advice::{
+        Casts, Data, Declared, Emits, NoChannel, NoLaterReply, NoStream, Storable,
+    };
 }

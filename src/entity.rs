@@ -34,7 +34,7 @@ mod address;
 mod context;
 pub(crate) mod effects;
 mod entity_ref;
-mod events;
+pub(crate) mod events;
 mod handlers;
 pub(crate) mod indexes;
 mod listing;

@@ -1,9 +1,9 @@
 //! `type Event = ..;` and `EVENTS_KEPT` in the block, which make up `impl EntityEvents`.
 
 use proc_macro2::TokenStream;
-use quote::{quote, quote_spanned};
+use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
-use syn::{Error, ImplItemConst, ImplItemType, Meta, Result, Visibility};
+use syn::{Error, ImplItem, ImplItemConst, ImplItemType, Meta, Result, Visibility, parse_quote};
 
 use crate::block::{Target, advice};
 use crate::tokens::{Mistakes, at, copy, take};
@@ -30,6 +30,24 @@ impl Events {
                 Err(Error::new_spanned(named, "the route of events is always `events`; write #[http]"))
             }
             None => Ok(()),
+        }
+    }
+
+    /// Lets `cx.emit` without `type Event` fail with advice. The entity may still implement the trait by hand.
+    pub(super) fn advise(&self, items: &mut [ImplItem]) {
+        if self.ty.is_some() {
+            return;
+        }
+        for item in items {
+            if let ImplItem::Fn(function) = item
+                && function.block.to_token_stream().to_string().contains("emit")
+            {
+                let import = parse_quote! {
+                    #[allow(unused_imports)]
+                    use ::tumen::__private::advice::WithoutEvents as _;
+                };
+                function.block.stmts.insert(0, import);
+            }
         }
     }
 

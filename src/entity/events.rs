@@ -13,6 +13,7 @@ use super::traits::{Entity, EntityAsyncQuery};
 use crate::error::{Error, Result};
 use crate::json::{JsonError, untyped};
 use crate::message::{Message, decode, named_body};
+use crate::methods::advice::Declared;
 use crate::node::entity_events::Watched;
 use crate::node::{ReplyBody, read_named_reply};
 
@@ -52,6 +53,16 @@ impl<E: EntityEvents> EntityContext<E> {
         Ok(self.scope.emit(encode_event::<E>(event)?, E::EVENTS_KEPT)?)
     }
 }
+
+/// Exists for its compile error. The compiler finds it only where [`EntityContext::emit`] doesn't apply.
+pub trait WithoutEvents {
+    /// No call compiles.
+    fn emit<T: Declared>(&self, _: T) -> Result<()> {
+        unreachable!("no type is `Declared`")
+    }
+}
+
+impl<E> WithoutEvents for &mut EntityContext<E> {}
 
 impl<E: EntityEvents> EntityRef<E> {
     /// Returns the entity's events after this one, in order and without gaps, through moves and failovers. Pass

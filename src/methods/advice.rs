@@ -16,7 +16,7 @@ macro_rules! advice {
 }
 
 advice!(
-    State: Default Serialize DeserializeOwned,
+    Storable: Default Serialize DeserializeOwned,
     "write `#[derive(Default, Serialize, Deserialize)]` on `{Self}`",
     "this state is stored, and begins as its default"
 );
@@ -54,3 +54,10 @@ pub trait Casts {}
     label = "an `EffectContext` doesn't know the type of its entity's events"
 )]
 pub trait Emits {}
+
+/// No type has it.
+#[diagnostic::on_unimplemented(
+    message = "this entity has no events; write `type Event = ..;` in its #[tumen::entity] block",
+    label = "the type of this event is not declared"
+)]
+pub trait Declared {}

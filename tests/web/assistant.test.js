@@ -21,10 +21,12 @@ test("24 long answers and a page behind nginx outlive a deploy and a kill", { ti
   const assistant = await startAssistant(t, 40);
   const { cluster, requests, answer } = assistant;
   const servers = cluster.urls.map((url) => `server ${new URL(url).host} fail_timeout=1s;`).join(" ");
-  startNginx(t, readFileSync("nginx.conf", "utf8").replace("127.0.0.1:8101", "nodes").replace("server {", `upstream nodes { ${servers} } server {`));
+  const balancing = `upstream nodes { ${servers} } server { proxy_set_header Host $http_host;`;
+  startNginx(t, readFileSync("nginx.conf", "utf8").replace("127.0.0.1:8101", "nodes").replace("server {", balancing));
   await eventually(() => fetch(PROXY));
 
   const page = await open(t, PROXY);
+  await shows(page, "status", /^connected$/);
   await page.evaluate(recordTexts);
   await ask(page, "Does this answer outlive a deploy?");
   await shows(page, "turns", /wörd0/);

@@ -60,4 +60,7 @@ type ReplyTo<T> = Option<T>;
 #[tumen::entity("own")]
 impl Own {
     fn cast(&mut self, _from: Sender<u8>, _to: ReplyTo<u8>, #[serde(skip)] _local: Option<Opaque>) {}
+    fn tell(&mut self, cx: &mut EntityContext<Self>) -> Result<()> { cx.emit(&1) }
 }
+
+impl tumen::entity::EntityEvents for Own { type Event = u8; }
