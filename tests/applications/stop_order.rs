@@ -18,7 +18,7 @@ async fn start(nodes: usize) -> (TestCluster, usize, Node) {
     NOTES.take();
     let cluster = TestCluster::new(nodes).seed(1).start(setup).await;
     cluster.wait_for_shards().await;
-    let primary = cluster.primary_of("");
+    let primary = cluster.primary_of("k");
     let other = cluster.node((primary + 1) % nodes);
     (cluster, primary, other)
 }
@@ -113,9 +113,9 @@ async fn what_hooks_and_tasks_send_reaches_each_sort_of_receiver() {
 async fn a_stop_uses_its_time_for_casts_to_a_slow_worker() {
     let (cluster, primary, node) = start(3).await;
     for _ in 0..5 {
-        node.worker::<Pool>("").cast().run(SECOND, Then::Return).unwrap();
+        node.worker::<Pool>("k").cast().run(SECOND, Then::Return).unwrap();
     }
-    node.worker::<Pool>("").cast().note("last".to_owned()).unwrap();
+    node.worker::<Pool>("k").cast().note("last".to_owned()).unwrap();
     cluster.stop((primary + 1) % 3).await;
     assert_eq!(noted("last"), 1);
 }
@@ -131,7 +131,7 @@ async fn the_last_line_has_the_totals_of_what_was_dropped() {
     let (cluster, primary, node) = start(1).await;
     Actor::Entity("deaf").run(&node, Duration::ZERO, Then::IgnoreStop).await.unwrap();
     for _ in 0..50 {
-        node.worker::<Pool>("").cast().run(60 * SECOND, Then::Return).unwrap();
+        node.worker::<Pool>("k").cast().run(60 * SECOND, Then::Return).unwrap();
         node.child::<Reader>(SINGLETON).cast().run(60 * SECOND, Then::Return).unwrap();
     }
     cluster.stop(primary).await;

@@ -24,7 +24,7 @@ const CONNECTED_FOR: Duration = Duration::from_millis(50);
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
-const REBALANCE_AFTER: Duration = Duration::from_secs(20);
+const REBALANCE_AFTER: Duration = Duration::from_secs(25);
 const STOP_DEADLINE: Duration = Duration::from_secs(120);
 /// Number of first starts that are under way at once. The pools serve that many well within their limit.
 const STARTS_AT_ONCE: usize = 128;

@@ -50,7 +50,7 @@ impl Actor {
     pub(super) async fn run(self, node: &Node, time: Duration, then: Then) -> Result<()> {
         match self {
             Self::Entity(key) => node.entity::<Cart>(key).run(time, then).await,
-            Self::Worker => node.worker::<Pool>("").run(time, then).await,
+            Self::Worker => node.worker::<Pool>("k").run(time, then).await,
             Self::Shard(index) => node.shard_at::<Reader>(SET, index).run(time, then).await,
         }
     }
@@ -58,7 +58,7 @@ impl Actor {
 
 async fn send_to_all(node: &Node) -> Result<()> {
     for key in 0..BURST {
-        node.worker::<Pool>("").cast().note("worker".to_owned())?;
+        node.worker::<Pool>("k").cast().note("worker".to_owned())?;
         node.child::<Reader>(SINGLETON).cast().note("child".to_owned())?;
         node.shard::<Reader>(SET, key.to_string()).cast().note("shard".to_owned())?;
         node.topic::<u8>(TOPIC)?.publish(&0).await?;
