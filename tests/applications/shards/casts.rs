@@ -73,7 +73,7 @@ async fn a_hot_shard_refuses_only_its_own_casts() {
         let index = sink_on(&cluster, hot_node);
         let hot = node.shard_at::<Sink>("sinks", index);
 
-        let accepted = (0..20_000).take_while(|_| hot.cast().rest(4, String::new()).is_ok()).count();
+        let accepted = (0..20_000).take_while(|_| hot.cast().rest(8, String::new()).is_ok()).count();
         assert_eq!(accepted, 16_384);
         let mut others = node.shards::<Sink>("sources").unwrap();
         others.push(node.shard_at("sinks", (index + 1) % 3));
@@ -83,12 +83,18 @@ async fn a_hot_shard_refuses_only_its_own_casts() {
             assert_eq!(TAKEN.take(), [1, 2]);
         }
 
-        sleep(5 * SECOND).await;
+        for _ in 0..7 {
+            while hot.cast().rest(8, String::new()).is_ok() {}
+            sleep(SECOND).await;
+        }
+        sleep(2 * SECOND).await;
         let reason = reason(&cluster, 0, "actor_overloaded").unwrap();
         assert!(reason.contains(&format!("sinks/shard-{index}")), "{reason}");
         let (_, metrics) = http(&cluster, 0, "GET /metrics", &[], "").await;
         let waiting = metrics.lines().find(|line| line.starts_with("tumen_actor_waiting_casts")).unwrap();
-        assert!(waiting.ends_with(r#"kind="sink"} 16383"#), "{waiting}");
+        // One has ended. On its own node, a cast in its handler had made room for another.
+        let expected = if hot_node == 0 { 16_384 } else { 16_383 };
+        assert!(waiting.ends_with(&format!(r#"kind="sink"}} {expected}"#)), "{waiting}");
     }
 }
 
