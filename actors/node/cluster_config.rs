@@ -229,9 +229,14 @@ impl ClusterConfig {
         Err(failure.into())
     }
 
+    /// On slow disks a fixed time would end each attempt before its commit.
+    fn try_within(&self) -> Duration {
+        TRY_WITHIN + self.raft.consensus().allowance().for_message()
+    }
+
     /// Sends the write to the leader once.
     async fn try_write(&self, write: &Write, hint: Option<NodeName>, deadline: Instant) -> ConfigReply {
-        let deadline = deadline.min(Instant::now() + TRY_WITHIN);
+        let deadline = deadline.min(Instant::now() + self.try_within());
         let Some(to) = hint.or_else(|| self.view.leader()) else {
             return ConfigReply::NotLeader(None);
         };

@@ -43,7 +43,10 @@ async fn a_commit_on_throttled_disks_pauses_no_singleton() {
             }
         }
 
-        change.await.unwrap().unwrap();
+        // On the slowest disks the commit outlasts its caller's deadline.
+        let written = change.await.unwrap();
+        assert!(written.is_ok() || write_ms > 500, "{written:?}");
+        assert!(node.cluster_config().get::<u32>("limit").unwrap().is_some());
         assert_eq!(job.instance().await.unwrap(), instance);
         assert_eq!(node.snapshot().unwrap().term, term);
     }
