@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::LazyLock;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
@@ -24,6 +24,7 @@ const CONNECTED_FOR: Duration = Duration::from_millis(50);
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_millis(200);
 const REBALANCE_AFTER: Duration = Duration::from_secs(25);
 const STOP_DEADLINE: Duration = Duration::from_secs(120);
 /// Number of first starts that are under way at once. The pools serve that many well within their limit.
@@ -164,7 +165,17 @@ async fn start_node(role: Role, to: Option<String>) -> Result<Node, OrderError> 
 }
 
 async fn start_child(node: Node, number: u64, is_pooled: bool) -> Result<(), OrderError> {
-    node.spawn_child::<Tenant>(name(number), is_pooled).await?;
+    let begun = Instant::now();
+    while let Err(why) = node.spawn_child::<Tenant>(name(number), is_pooled).await {
+        // On a busy machine a start may succeed after its deadline.
+        sleep(RETRY_AFTER).await;
+        if node.lookup(name(number)).is_some() {
+            break;
+        }
+        if begun.elapsed() > READY_WITHIN {
+            return Err(why.into());
+        }
+    }
     Ok(())
 }
 

@@ -15,7 +15,7 @@ pub(super) enum Step {
     /// A release in which these children can't start, and its rollback.
     BrokenDeploy(&'static [Role]),
     /// Such a release on one node, whose gate stops it.
-    Canary(&'static [Role]),
+    Canary,
     Operate(Operation),
     /// The count 0 pauses the set.
     Resize(u32),
@@ -83,7 +83,7 @@ impl Step {
             _ if stops_all => (Service::Interrupted, Loss::Nothing),
             Self::Operate(Operation::PauseSet) | Self::Resize(0) => (Service::WithoutSet, Loss::Nothing),
             Self::Deploy(_) | Self::Operate(_) | Self::Resize(_) => (Service::Full, Loss::Nothing),
-            Self::Canary(_) | Self::Purge | Self::ToggleJob | Self::DumpDatabase => {
+            Self::Canary | Self::Purge | Self::ToggleJob | Self::DumpDatabase => {
                 (Service::Full, Loss::Nothing)
             }
             Self::BrokenDeploy(_) | Self::Escalate(_) => (Service::Interrupted, Loss::Draft),
@@ -129,7 +129,7 @@ impl Life {
             vec![Step::Deploy(SurgeDeploy)],
             vec![Step::Deploy(RecreateDeploy)],
             vec![Step::BrokenDeploy(broken)],
-            vec![Step::Canary(self.pick::<&[Role]>(&[&[Role::Office], &[Role::Import, Role::Shard]]))],
+            vec![Step::Canary],
             vec![Step::Operate(ScaleUp), Step::Operate(Drain), Step::Operate(ScaleDown)],
             vec![Step::Operate(PauseSet), Step::Resize(count()), Step::Purge],
             vec![Step::Resize(0), Step::Resize(count())],

@@ -45,8 +45,15 @@ impl Absences {
 }
 
 impl Life {
-    /// Gives one node a release in which these children can't start, and takes it back.
-    pub(super) async fn try_canary(&self, broken: &'static [Role]) {
+    /// Gives one node a release in which children can't start, and takes it back.
+    pub(super) async fn try_canary(&self) {
+        // Each node tries a set or a kind with several children. An only child is tried before the last old node stops.
+        let mut broken: &[Role] =
+            &[Role::Office, Role::Import, Role::Step, Role::Job, Role::Shard, Role::Helper];
+        if self.orders().shards > 1 {
+            broken = self.pick(&[broken, &[Role::Shard]]);
+        }
+
         let release = self.orders().release;
         self.cluster.deploy(Release { broken, ..release }.setup(self.platform));
         let mut canary = self.pick(&self.cluster.numbers());

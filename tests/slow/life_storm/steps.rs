@@ -34,7 +34,7 @@ impl Life {
         match step {
             Step::Deploy(how) => self.deploy(how).await,
             Step::BrokenDeploy(broken) => self.deploy_and_roll_back(broken).await,
-            Step::Canary(broken) => self.try_canary(broken).await,
+            Step::Canary => self.try_canary().await,
             Step::Operate(operation) => self.cluster.operate(operation).await,
             Step::Resize(count) => self.resize(count).await,
             Step::Purge => self.purge().await,
