@@ -17,6 +17,7 @@ use tumen_core::supervision::Activity;
 use tumen_core::{Moment, UnixMillis};
 
 pub(crate) use self::attempts_file::AttemptsFile;
+pub use self::attempts_file::program_id;
 pub(crate) use self::findings::Findings;
 use crate::clock::Clock;
 

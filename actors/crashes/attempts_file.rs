@@ -145,7 +145,7 @@ fn text_in(mut slot: &[u8], program: u64) -> Option<&str> {
 }
 
 /// A number that changes with each build of this program.
-fn program_id() -> u64 {
+pub fn program_id() -> u64 {
     let file = std::env::current_exe().and_then(fs::metadata);
     file.map_or(0, |file| file.len().rotate_left(32) ^ file.mtime().unsigned_abs())
 }

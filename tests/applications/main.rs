@@ -18,7 +18,6 @@ mod clients;
 mod collections;
 mod cycles;
 mod deadlines;
-mod declarations;
 mod effects;
 mod entities;
 mod entity_supervision;

@@ -19,6 +19,7 @@ mod cast_storm;
 mod cluster_size;
 mod collections;
 mod cut_links;
+mod declarations;
 mod deploys;
 mod disks;
 mod doubts;

@@ -192,3 +192,13 @@ async fn health_names_a_canary_that_is_not_probed() {
     let (_, health) = http(&cluster, 0, "GET /health/cluster", &[], "").await;
     assert!(health.contains("none like it has started on node-2"), "{health}");
 }
+
+#[tokio::test]
+async fn a_canary_tries_a_singleton_that_the_eldest_node_does_not_run() {
+    let release = |node: Builder| node.partitions(3).register::<Tenant>().singleton::<Tenant>("acme", ());
+    let cluster = TestCluster::new(3).seed(1).start(release).await;
+    probe(&cluster, 1, MANIFEST, 9).await.unwrap();
+
+    cluster.deploy(move |node| release(node).register::<Job>().singleton::<Job>("mail", ()));
+    assert_canary_is_named(&cluster, &["acme".to_owned()]).await;
+}

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Each node tries one child of each set and kind. An only child, such as a singleton, would then restart with each node. So it
-//! passes on any node but the eldest, and the node that starts after that one has stopped checks it again.
+//! passes on any node that may have this release, and the node that starts after that one has stopped checks it again.
 
 use std::time::Duration;
 
@@ -99,6 +99,13 @@ impl Trials {
 impl Trial {
     async fn check(&mut self, node: &Node, snapshot: &Snapshot) -> Option<Obstacle> {
         let _former_report = self.reported.take();
+        // A small set soon takes its shard back.
+        if let Subject::Family(set @ Family::Set(_)) = &self.subject
+            && matches!(node.runtime().lease_guard().overseer().own_starts().of(set), Some(Starts::Succeeded))
+        {
+            return None;
+        }
+
         let first = self.subject.find(node, |child| can_be_tried(snapshot, &child.spec))?;
         let hosts = hosts_of(node, snapshot, &first.spec);
         let eldest_host = eldest(hosts.iter().copied())?;
@@ -106,14 +113,17 @@ impl Trial {
             return None;
         }
 
+        let is_costly = hosts.iter().any(|host| host.info.unbalanced_kinds().contains(&first.spec.kind));
+        let old_host = if is_costly { None } else { Subject::old_host_of(node, snapshot, &first).await };
+
         // Children with other needs have other hosts.
         let needs = first.spec.needs();
         let fits = |child: &Child| can_be_tried(snapshot, &child.spec) && child.spec.needs() == needs;
-        let is_new = |host: &NodeBoot| host != eldest_host || host == node.id();
+        let is_new =
+            |host: &NodeBoot| (host != eldest_host && Some(host) != old_host.as_ref()) || host == node.id();
         let runs_on_new =
             |child: &Child| fits(child) && child.status.holder().is_some_and(|it| is_new(&it.node));
 
-        let is_costly = hosts.iter().any(|host| host.info.unbalanced_kinds().contains(&first.spec.kind));
         let own =
             if is_costly || eldest_host == node.id() { None } else { self.pick_own(node, snapshot, fits) };
         if own.is_none() && self.subject.find(node, runs_on_new).is_some() {
@@ -196,6 +206,13 @@ impl Trial {
 }
 
 impl Subject {
+    /// Returns the node of a child, if that is known to have an earlier release and the child can be moved here.
+    async fn old_host_of(node: &Node, snapshot: &Snapshot, child: &ChildInfo) -> Option<NodeBoot> {
+        let host = &child.stage.holder()?.node;
+        let may_be_old = host.boot < node.id().boot && snapshot.all_have(Feature::Mover);
+        (may_be_old && node.inquiries().declarations.has_other_release(host).await).then(|| host.clone())
+    }
+
     fn find(&self, node: &Node, is_wanted: impl Fn(&Child) -> bool) -> Option<ChildInfo> {
         let (name, claim) = match self {
             Self::Singleton(name) => {

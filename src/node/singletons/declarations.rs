@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tumen_actors::crashes::program_id;
 use tumen_actors::names::child::actor_name;
 use tumen_actors::supervision::Reported;
 use tumen_actors::upkeep;
@@ -43,6 +44,9 @@ pub(crate) struct Declarations {
 struct Declared {
     by: NodeBoot,
     singletons: Vec<(Name, u64)>,
+    /// Tells the builds of the program apart. Empty for an older node.
+    #[serde(default)]
+    build: String,
     /// It changes, so it counts only in a new answer.
     #[serde(default)]
     held_back: Vec<Name>,
@@ -66,7 +70,8 @@ impl Declarations {
         // A set goes by the key of its record, so that it is no singleton for any version.
         let sets = sets.iter().map(|it| (shards::key_of(&it.name), hash_of_set(it)));
         let singletons = singletons.chain(sets).collect();
-        let own = Arc::new(Declared { by, singletons, held_back: Vec::new() });
+        let build = format!("{:016x}", program_id());
+        let own = Arc::new(Declared { by, singletons, build, held_back: Vec::new() });
         Self { cluster, own, others: Mutex::default(), held_back: Mutex::default(), unrequested }
     }
 
@@ -114,6 +119,12 @@ impl Declarations {
         let answer: Option<Declared> =
             self.cluster.ask_json(&eldest.node, ASK_SINGLETONS, ANSWER_WITHIN).await;
         answer.is_none_or(|answer| !answer.held_back.contains(name))
+    }
+
+    /// Returns whether it is certain that a boot runs another build than this node, or has other declarations.
+    pub(in crate::node) async fn has_other_release(&self, boot: &NodeBoot) -> bool {
+        let Some(other) = self.of_boot(boot).await else { return false };
+        other.build != self.own.build || self.own.singletons.iter().any(|it| !other.singletons.contains(it))
     }
 
     /// Returns whether it is certain that a member declares this name.
