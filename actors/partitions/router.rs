@@ -151,6 +151,11 @@ impl Router {
         self.shared.version.subscribe()
     }
 
+    /// The node on which it runs.
+    pub(crate) fn own_node(&self) -> &NodeBoot {
+        &self.shared.me
+    }
+
     /// Replaces the routing table by that of `snapshot`, unless the current one is as new.
     fn update_table(&self, snapshot: &Snapshot) {
         if snapshot.version <= self.shared.routing_table.load().version() {

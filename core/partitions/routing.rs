@@ -57,6 +57,8 @@ pub struct RoutingTable {
     without_call_details: Vec<NodeBoot>,
     entity_obstacle: Option<String>,
     all_know_detached_attempts: bool,
+    /// The members that are neither away nor lost.
+    serving: Vec<NodeBoot>,
 }
 
 #[derive(Clone, Debug)]
@@ -91,6 +93,7 @@ impl Default for RoutingTable {
             without_call_details: Vec::new(),
             entity_obstacle: None,
             all_know_detached_attempts: false,
+            serving: Vec::new(),
         }
     }
 }
@@ -130,12 +133,21 @@ impl RoutingTable {
                 .collect(),
             entity_obstacle: entity_obstacle(snapshot),
             all_know_detached_attempts: snapshot.all_have(Feature::DetachedAttempts),
+            serving: (snapshot.members.iter())
+                .filter(|member| member.status.may_serve())
+                .map(|member| member.id().clone())
+                .collect(),
         }
     }
 
     /// The reason why a partition must not store its first entity, with the way out.
     pub fn entity_obstacle(&self) -> Option<&str> {
         self.entity_obstacle.as_deref()
+    }
+
+    /// The members that are neither away nor lost. Only they can have a lease.
+    pub fn serving_nodes(&self) -> &[NodeBoot] {
+        &self.serving
     }
 
     /// True if every member has [`Feature::DetachedAttempts`].

@@ -37,7 +37,7 @@ async fn one_attempt_outlives_several_moves_and_the_crash_of_a_later_primary() {
 
 #[tokio::test]
 async fn a_crash_repeats_the_attempt_before_and_after_a_move() {
-    for (moves, seconds) in [(false, 8), (true, 18)] {
+    for moves in [false, true] {
         let cluster = TestCluster::new(4).start(stories).await;
         begin(&cluster, 5).await;
         let runner = if moves { move_away(&cluster).await } else { cluster.primary_of(KEY) };
@@ -45,7 +45,7 @@ async fn a_crash_repeats_the_attempt_before_and_after_a_move() {
         let begun = Instant::now();
         cluster.kill(runner).await;
         assert_repeated(&cluster, 5).await;
-        assert!(begun.elapsed() < seconds * SECOND, "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < 10 * SECOND, "{:?}", begun.elapsed());
     }
 }
 
@@ -57,7 +57,7 @@ async fn a_replaced_attempt_neither_emits_nor_acts_when_its_node_returns() {
     story(&cluster).begin_silent(8).await.unwrap();
     begin(&cluster, 6).await;
     cluster.freeze(move_away(&cluster).await);
-    sleep(13 * SECOND).await;
+    sleep(5 * SECOND).await;
     cluster.heal();
 
     assert_repeated(&cluster, 6).await;

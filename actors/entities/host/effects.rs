@@ -187,7 +187,7 @@ impl Effects {
         while let Poll::Ready(Some(ended)) = self.running.poll_next_unpin(&mut alarm.context()) {
             self.handle_ended(partition, mail, ended);
         }
-        alarm.set(self.detached.handle_time(partition.now.instant, mail, &mut self.unlogged));
+        alarm.set(self.detached.handle_time(partition, mail, &mut self.unlogged));
 
         while let Some(step) = self.unlogged.front() {
             if !step.log(partition, mail) {
@@ -233,7 +233,8 @@ impl Effects {
             !partition.watched.is_replaced() && partition.router.routing_table().all_know_detached_attempts();
         for attempt in std::mem::take(&mut self.detachable) {
             let number = attempt.id.number;
-            let mark = mail.shared.effects().get(number).map(outcome::of_detachment);
+            let mark =
+                mail.shared.effects().get(number).map(|effect| outcome::of_detachment(partition, effect));
             if may_detach && mark.is_some_and(|mark| mail.log_moves(partition, mark, PREFIX).is_ok()) {
                 self.cancel_signals.remove(&number);
                 self.detached.add(number);

@@ -95,7 +95,7 @@ impl Life {
             Ok(0) => Ok(()),
             open => Err(format!("the speaker has open effects: {open:?}")),
         };
-        within(20 * SECOND, has_ended).await?;
+        within(40 * SECOND, has_ended).await?;
         if matches!(terms.loss, Loss::Memory | Loss::LastChanges) {
             return Ok(());
         }

@@ -29,9 +29,9 @@ use crate::partitions::router::CallOptions;
 use crate::supervision::{Part, StopSignal, Watched};
 
 /// Time for which an answered report lets the attempt run, from when it was sent. The margin covers the drift of clocks (O21).
-const CONFIRMED_FOR: Duration = SILENT_MAX.saturating_sub(Duration::from_millis(500));
+const CONFIRMED_FOR: Duration = SILENT_MAX.saturating_sub(Duration::from_secs(1));
 /// Deadline of one report. It is longer than a primary lets one wait.
-const REPORT_WITHIN: Duration = Duration::from_secs(2);
+const REPORT_WITHIN: Duration = Duration::from_secs(5);
 /// Pause after a report that failed.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -133,6 +133,7 @@ impl Primary {
             let (instruction, sent_at) = tokio::select! {
                 biased;
                 () = sleep_until(confirmed_at + CONFIRMED_FOR) => return "an effect did not reach its partition",
+                () = self.wait_until_lost() => return "the node of an effect was lost",
                 answered = self.report(News::Running { is_cancelled: cancelled.is_stopping() }) => answered,
             };
 
@@ -143,6 +144,13 @@ impl Primary {
                 Instruction::End => return "the attempt of an effect was replaced",
             }
         }
+    }
+
+    /// A lost node applies the snapshot that says so before it gets another lease, so its attempt is still paused then.
+    async fn wait_until_lost(&self) {
+        let mut versions = self.router.versions();
+        let is_serving = || self.router.routing_table().serving_nodes().contains(self.router.own_node());
+        while is_serving() && versions.changed().await.is_ok() {}
     }
 
     /// Repeats a report until it is answered. Also returns the time at which the answered one was sent.
@@ -160,7 +168,7 @@ impl Primary {
                     return (Instruction::End, sent_at);
                 }
                 Err(error) => {
-                    tracing::debug!(partition = %self.partition, %error, "report of an attempt failed, retrying")
+                    tracing::debug!(partition = %self.partition, %error, "report of an attempt failed, retrying");
                 }
             }
             sleep(PAUSE).await;

@@ -1,5 +1,5 @@
 //! A primary's view of the attempts that run [outside its host](super::detachable). Each keeps one report waiting here, so a
-//! cancellation reaches it at once. Its effect counts as running until it reports its end, or falls silent (O21).
+//! cancellation reaches it at once. Its effect counts as running until it reports its end, falls silent, or its node is gone (O21).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tumen_core::entities::mail::Number;
-use tumen_core::entities::mail::effect::AttemptId;
+use tumen_core::entities::mail::effect::{AttemptId, Effect};
 use tumen_core::partitions::request::CallError;
 
 use super::attempt::End;
@@ -19,8 +19,8 @@ use crate::entities::host::mail::Mail;
 use crate::entities::host::partition::Partition;
 use crate::entities::store::{encode_reply, malformed};
 
-/// Time without a report after which an attempt counts as interrupted.
-pub(super) const SILENT_MAX: Duration = Duration::from_secs(10);
+/// Time without a report after which an attempt counts as interrupted. A busy cluster must not reach it.
+pub(super) const SILENT_MAX: Duration = Duration::from_secs(30);
 /// Interval at which the waiting reports are answered.
 const ANSWER_EVERY: Duration = Duration::from_secs(1);
 
@@ -114,33 +114,49 @@ impl Detached {
         }
     }
 
-    /// Answers the waiting reports, and gives up the silent attempts. Returns the time at which to call this again.
+    /// Answers the waiting reports, and gives up the lost attempts. Returns the time at which to call this again.
     pub(super) fn handle_time(
         &mut self,
-        now: Instant,
+        partition: &Partition,
         mail: &mut Mail,
         steps: &mut VecDeque<Step>,
     ) -> Option<Instant> {
+        let now = partition.now.instant;
         if self.answer_at.take_if(|at| *at <= now).is_some() {
             self.attempts.retain(|number, contact| {
                 if let Some(report) = contact.waiting.take() {
                     answer(mail, report, Instruction::Continue);
                 }
-                let is_silent = now >= contact.reported_at + SILENT_MAX;
-                if is_silent && let Some(effect) = mail.shared.effects().get(*number) {
-                    let letter = effect.letter();
-                    tracing::warn!(entity = ?letter.from, effect = letter.name, "attempt of an effect given up, its node is silent");
-                    steps.push_back(outcome::of_interruption(effect));
+
+                let ledger = mail.shared.effects();
+                let Some(effect) = ledger.get(*number) else { return false };
+                if now < contact.reported_at + SILENT_MAX && !has_lost_its_node(partition, effect) {
+                    return true;
                 }
-                !is_silent
+
+                let letter = effect.letter();
+                tracing::warn!(entity = ?letter.from, effect = letter.name, "attempt given up, its node is gone or silent");
+                steps.push_back(outcome::of_interruption(effect));
+                false
             });
         }
         (!self.attempts.is_empty()).then(|| *self.answer_at.get_or_insert(now + ANSWER_EVERY))
     }
 }
 
-/// Answers once a write quorum has the log, so that every later primary agrees.
+fn has_lost_its_node(partition: &Partition, effect: &Effect) -> bool {
+    let routes = partition.router.routing_table();
+    let fence = partition.slot.fence();
+    // A table from before this epoch may lack a node that has joined since.
+    routes.fence_of(fence.partition).is_ok_and(|known| known == fence)
+        && routes.serving_nodes().iter().all(|node| Some(node.to_string()) != effect.progress.detached_on)
+}
+
+/// An instruction that follows from the log waits for a write quorum, so that every later primary agrees.
 fn answer(mail: &mut Mail, report: Delivery, instruction: Instruction) {
+    if matches!(instruction, Instruction::Continue) {
+        return report.reply(encode_reply(&instruction));
+    }
     mail.activate();
     mail.quorum.hold(report, encode_reply(&instruction));
 }

@@ -38,7 +38,7 @@ impl Step {
     }
 
     fn pausing(effect: &Effect, progress: &Progress, until: UnixMillis) -> Self {
-        let progress = Progress { is_detached: false, ..progress.clone() };
+        let progress = Progress { detached_on: None, ..progress.clone() };
         Self { number: effect.number, moves: rewriting(effect, &progress), resume_at: Some(until) }
     }
 
@@ -73,8 +73,9 @@ pub(super) fn of_false_start(partition: &Partition, before: &Effect) -> Step {
 }
 
 /// Tells later primaries that the attempt continues.
-pub(super) fn of_detachment(effect: &Effect) -> Moves {
-    rewriting(effect, &Progress { is_detached: true, ..effect.progress.clone() })
+pub(super) fn of_detachment(partition: &Partition, effect: &Effect) -> Moves {
+    let detached_on = Some(partition.router.own_node().to_string());
+    rewriting(effect, &Progress { detached_on, ..effect.progress.clone() })
 }
 
 pub(super) fn of_interruption(effect: &Effect) -> Step {
@@ -136,7 +137,7 @@ fn of_failure(
     let not_before = after(now, pause);
     Step::pausing(
         effect,
-        &Progress { failing_since: Some(since), not_before, error, ..effect.progress },
+        &Progress { failing_since: Some(since), not_before, error, ..effect.progress.clone() },
         not_before,
     )
 }
@@ -186,7 +187,7 @@ fn of_refusal(partition: &Partition, mail: &Mail, effect: &Effect, error: String
     tracing::warn!(?entity, effect = name, error, "effect cannot run, it waits for a deploy");
     // This pause is not stored, because the next primary may have the deploy.
     let pause = waited.clamp(EffectPolicy::DEFAULT.first_pause, EffectPolicy::DEFAULT.longest_pause);
-    Step::pausing(effect, &Progress { error, ..effect.progress }, after(now, pause))
+    Step::pausing(effect, &Progress { error, ..effect.progress.clone() }, after(now, pause))
 }
 
 fn giving_up(
@@ -236,7 +237,7 @@ fn burying(partition: &Partition, effect: &Effect, error: String) -> Step {
     let now = partition.unix();
     let failing_since = effect.progress.failing_since.or(Some(now));
     let until = after(now, EffectPolicy::DEFAULT.longest_pause);
-    Step::pausing(effect, &Progress { failing_since, error, ..effect.progress }, until)
+    Step::pausing(effect, &Progress { failing_since, error, ..effect.progress.clone() }, until)
 }
 
 const fn between(earlier: UnixMillis, later: UnixMillis) -> Duration {

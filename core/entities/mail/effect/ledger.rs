@@ -125,7 +125,8 @@ impl Ledger {
             self.kinds[kind].turns.set_failing(&entity, true);
         }
 
-        let state = if progress.is_detached { State::Running } else { State::Paused(progress.not_before) };
+        let state =
+            if progress.detached_on.is_some() { State::Running } else { State::Paused(progress.not_before) };
         let effect = Effect {
             number,
             kind,

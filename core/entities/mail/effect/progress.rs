@@ -8,8 +8,8 @@ use crate::UnixMillis;
 
 /// Length at which an error is cut, in bytes.
 const ERROR_LEN_MAX: usize = 2048;
-/// Follows the history of a detached attempt. Older releases read that as an unknown history, and repeat the effect.
-const DETACHED: &str = "+detached";
+/// Joins the history and the node of a detached attempt. Older releases read that as an unknown history, and repeat the effect.
+const DETACHED: char = '+';
 
 /// The attempts of an effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,8 +24,8 @@ pub struct Progress {
     pub not_before: UnixMillis,
     /// Reason of the last failure.
     pub error: String,
-    /// True while the last attempt continues on the node of an earlier primary.
-    pub is_detached: bool,
+    /// The earlier primary on which the last attempt continues, as a [`NodeBoot`](crate::NodeBoot) is displayed.
+    pub detached_on: Option<String>,
 }
 
 /// Whether all attempts of an effect are counted.
@@ -50,7 +50,7 @@ impl Progress {
         };
         let failing_since = self.failing_since.map_or(0, |since| since.0);
         let error = &self.error[..self.error.floor_char_boundary(ERROR_LEN_MAX)];
-        let mark = if self.is_detached { DETACHED } else { "" };
+        let mark = self.detached_on.as_ref().map(|node| format!("{DETACHED}{node}")).unwrap_or_default();
         format!("{history}{mark} {} {failing_since} {} {error}", self.attempts, self.not_before.0)
     }
 
@@ -58,10 +58,11 @@ impl Progress {
     pub fn decode(text: &str) -> Self {
         let mut parts = text.splitn(5, ' ');
         let mut next = || parts.next().unwrap_or_default();
-        let history = next();
+        let mut first = next().splitn(2, DETACHED);
+        let history = first.next().unwrap_or_default();
         Self {
-            is_detached: history.ends_with(DETACHED),
-            history: match history.trim_end_matches(DETACHED) {
+            detached_on: first.next().map(str::to_owned),
+            history: match history {
                 "complete" => History::Complete,
                 "local" => History::Local,
                 _ => History::Unknown,
