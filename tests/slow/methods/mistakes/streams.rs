@@ -17,5 +17,5 @@ struct Room;
 
 #[tumen::entity("room")]
 impl Room {
-    fn query(&self, _out: StreamTo<u32>) {} //~ take `&mut self`
+    fn follow(&self, _out: StreamTo<u32>) {} //~ take `&mut self`
 }
