@@ -46,6 +46,8 @@ const WINDOW_MAX: usize = 64 << 10;
 const TICK: Duration = Duration::from_secs(1);
 /// Number of ticks without the other end, or without a lease, that cut a stream.
 const SILENT_TICKS_MAX: u32 = 5;
+/// The same while the other node has a session. Sessions have threads of their own, so that node is only busy.
+const BUSY_TICKS_MAX: u32 = 30;
 
 /// The reply to the call that opened a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -229,8 +231,9 @@ impl Streams {
         loop {
             upkeep::pause(TICK).await;
             without_lease = if self.lease_guard.is_open() { 0 } else { without_lease + 1 };
+            let sessions = self.transport.sessions();
             for pipe in self.pipes() {
-                pipe.handle_tick(without_lease >= SILENT_TICKS_MAX);
+                pipe.handle_tick(without_lease >= SILENT_TICKS_MAX, &sessions);
             }
 
             let mut state = self.state.lock();

@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use tumen_core::NodeBoot;
 
 use super::pipe::Pipe;
-use super::{Cut, End, SILENT_TICKS_MAX, Streams, TICK};
+use super::{BUSY_TICKS_MAX, Cut, End, Streams, TICK};
 use crate::transport::{DATA_LEN_MAX, IncomingRequest, Service};
 use crate::{codec, task, upkeep};
 
 /// Bytes of chunks after which a request takes no further frame.
 const BATCH_LEN: usize = 256 << 10;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-const DELIVER_WITHIN: Duration = TICK.saturating_mul(SILENT_TICKS_MAX);
+const DELIVER_WITHIN: Duration = TICK.saturating_mul(BUSY_TICKS_MAX);
 
 /// A request. Its answer has a `bool` for each frame: whether the node knows the stream.
 #[derive(Serialize, Deserialize)]

@@ -10,8 +10,9 @@ use tokio::sync::Notify;
 use tumen_core::NodeBoot;
 
 use super::link::{self, Chunk, Credit, Frame, Message};
-use super::{Cut, End, SILENT_TICKS_MAX, Streams, Ticket, WINDOW_MIN};
+use super::{BUSY_TICKS_MAX, Cut, End, SILENT_TICKS_MAX, Streams, Ticket, WINDOW_MIN};
 use crate::tasks::LinkedStream;
+use crate::transport::Session;
 
 /// Bytes that may be unread if the sender can't wait.
 const BACKLOG_MAX: usize = 4 << 20;
@@ -204,14 +205,14 @@ impl Pipe {
         self.state.lock().silent_ticks = 0;
     }
 
-    pub(super) fn handle_tick(self: &Arc<Self>, is_lease_lost: bool) {
+    pub(super) fn handle_tick(self: &Arc<Self>, is_lease_lost: bool, sessions: &[Session]) {
         let is_silent = self.update(|state| {
             state.stalled_ticks += u32::from(state.has_items());
             state.silent_ticks += u32::from(!matches!(state.peer, Peer::Opening(_) | Peer::LocalReader));
             if is_lease_lost && !matches!(state.peer, Peer::Sender(_)) {
                 self.record_cut(state, Cut::NoLease);
             }
-            state.silent_ticks >= SILENT_TICKS_MAX
+            state.is_silent(sessions)
         });
 
         if is_silent {
@@ -345,6 +346,14 @@ impl State {
         self.older = Bytes::new();
         self.older_capacity = 0;
         self.newer = Vec::new();
+    }
+
+    fn is_silent(&self, sessions: &[Session]) -> bool {
+        if self.silent_ticks < SILENT_TICKS_MAX {
+            return false;
+        }
+        let (Peer::Reader(peer) | Peer::Sender(peer)) = &self.peer else { return true };
+        self.silent_ticks >= BUSY_TICKS_MAX || sessions.iter().all(|session| session.peer != peer.node)
     }
 
     fn has_chunk(&self) -> bool {

@@ -3,12 +3,15 @@
 #[allow(dead_code, reason = "other programs use the rest")]
 mod application;
 
+use std::sync::Arc;
+
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tumen::prelude::*;
 use tumen::streams::ReplyStream;
 use tumen::supervision::ActorId;
 use tumen::testing::TestCluster;
+use tumen_actors::transport::{IncomingRequest, Service};
 
 use self::application::{Build, Feed, Ledger, Room, Then, read, setup};
 use crate::http_client::http;
@@ -171,6 +174,22 @@ async fn a_stream_outlasts_a_lost_session() {
         }
     }
     assert!(numbers.next().await.is_none());
+}
+
+#[tokio::test]
+async fn a_connected_node_has_half_a_minute_to_answer() {
+    let cluster = start(2).await;
+    let (key, owner, other) = places(&cluster);
+    let room = cluster.node(other).entity::<Room>(&key);
+    let mut member = room.join().await.unwrap();
+    sleep(SECOND).await;
+
+    let ignore = Arc::new(|_: &mut Vec<IncomingRequest>| {});
+    cluster.node(owner).runtime().transport().serve(Service::Streams, ignore);
+    sleep(20 * SECOND).await;
+    assert_eq!(room.say("late".into()).await.unwrap(), 1);
+    assert_eq!(member.next().await.unwrap().unwrap(), "late");
+    assert_fails(timeout(12 * SECOND, member.next()).await.unwrap().unwrap(), "does not answer");
 }
 
 #[tokio::test]
