@@ -20,7 +20,7 @@ use crate::time::Moment;
 const WINDOW_MIN: usize = 4;
 const WINDOW_MAX: usize = 4096;
 /// A move is late if it takes this much longer than the fastest of its lane.
-const DELAY_MAX: Duration = Duration::from_millis(200);
+const DELAY_MAX: Duration = Duration::from_millis(450);
 /// An order is repeated until its child has a next node, because a new primary doesn't know it.
 const REPEAT_EVERY: Duration = Duration::from_millis(100);
 /// Time for a directory to accept an order.
@@ -147,7 +147,7 @@ impl Pace {
 struct Lane {
     queue: VecDeque<MoveOrder>,
     flights: Vec<Flight>,
-    /// Twice the growth of the window. So one round of moves doubles the window, or halves it.
+    /// Growth of the window, in quarters. One round of moves doubles the window, adds a quarter to it, or halves it.
     credit: usize,
     fastest: Option<Duration>,
     failures: u32,
@@ -211,11 +211,14 @@ impl Lane {
 
     fn handle_arrived(&mut self, age: Duration, may_grow: bool) {
         self.failures = 0;
-        self.fastest = Some(self.fastest.map_or(age, |fastest| fastest.min(age)));
+        let fastest = self.fastest.map_or(age, |fastest| fastest.min(age));
+        self.fastest = Some(fastest);
+
         if self.is_late(age) {
-            self.credit = self.credit.saturating_sub(1);
+            self.credit = self.credit.saturating_sub(2);
         } else if may_grow && self.window() < WINDOW_MAX {
-            self.credit += 2;
+            // A small delay may only be that of a busy machine.
+            self.credit += if age - fastest < DELAY_MAX / 3 { 4 } else { 1 };
         }
     }
 
@@ -226,7 +229,7 @@ impl Lane {
     }
 
     const fn window(&self) -> usize {
-        WINDOW_MIN + self.credit / 2
+        WINDOW_MIN + self.credit / 4
     }
 
     fn is_late(&self, age: Duration) -> bool {
