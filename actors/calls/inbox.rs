@@ -10,10 +10,12 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use ractor::{ActorRef, MessagingErr};
 use tokio::runtime::Handle;
+use tumen_core::Moment;
 
 use crate::task;
 
@@ -22,6 +24,10 @@ const BATCH_LEN_MAX: usize = 64;
 
 /// Number of waiting casts at which their sender calls [`release_receiver`].
 pub(crate) const RELEASE_AT: usize = 32;
+
+/// Limits of the casts that count as one message against a task's budget.
+const STEP_LEN_MAX: u32 = 8;
+const STEP_WITHIN: Duration = Duration::from_micros(5);
 
 type Batches<T> = Mutex<VecDeque<Vec<T>>>;
 
@@ -39,6 +45,26 @@ pub struct Ticket<T>(Option<Arc<Batches<T>>>);
 #[must_use = "drop it where no lock is held"]
 pub(crate) struct Refused<M> {
     _error: Option<MessagingErr<M>>,
+}
+
+/// Counts quick casts together against the budget of their actor's task. Each end of that budget costs system calls.
+#[derive(Default)]
+pub(crate) struct CastSteps {
+    len: u32,
+    begun_at: Moment,
+}
+
+impl CastSteps {
+    /// Counts a cast that has ended now. Returns whether it completes a step.
+    #[inline]
+    pub(crate) fn count(&mut self, now: Moment) -> bool {
+        self.len += 1;
+        if self.len < STEP_LEN_MAX && now.since(self.begun_at) < STEP_WITHIN {
+            return false;
+        }
+        *self = Self { len: 0, begun_at: now };
+        true
+    }
 }
 
 /// Lets another thread run the actor that this task has woken. tokio keeps the task that was woken last for the present thread,

@@ -352,7 +352,9 @@ impl NameClient {
         let mut options = self.partitions.call_options();
         options.idempotent |= message_type.is_idempotent;
 
-        let (id, body) = self.runtime().router().with_chain(&call_chain::cause(), id, body);
+        let cause = call_chain::cause();
+        let (id, body) =
+            if cause.is_empty() { (id, body) } else { self.runtime().router().with_chain(&cause, id, body) };
         let Err(body) = self.names().cast_directly(to, id, body, &options) else { return Ok(()) };
 
         if let Some(target) = to.shard {

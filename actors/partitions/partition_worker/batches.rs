@@ -28,6 +28,7 @@ use crate::call_chain;
 use crate::caller;
 use crate::calls::cast_order::{BATCH_WITHIN, CastOrder};
 use crate::calls::delivery::Delivery;
+use crate::calls::inbox::CastSteps;
 use crate::calls::request_counters::BatchCounters;
 use crate::calls::{ChangeBuffer, RunningWorker};
 use crate::cluster::LeaseGuard;
@@ -223,6 +224,7 @@ impl PartitionWorker {
         context: &mut BatchContext,
     ) {
         let begun_at = context.now;
+        let mut steps = CastSteps::default();
         loop {
             if let Err(refusal) = self.admit(slot, run, context) {
                 return context.reply(run, Err(refusal));
@@ -261,7 +263,9 @@ impl PartitionWorker {
             }
             context.counters.record_ended(Ending::Answered);
             context.counters.accept_one();
-            context.share_thread(&self.lease_guard).await;
+            if steps.count(context.now) {
+                context.share_thread(&self.lease_guard).await;
+            }
         }
     }
 

@@ -14,6 +14,7 @@ use super::{Arrival, ChildActor, ChildMsg, ChildState, Next};
 use crate::call_chain;
 use crate::caller;
 use crate::calls::delivery::Delivery;
+use crate::calls::inbox::CastSteps;
 use crate::names::child::ChildHost;
 use crate::names::mailbox;
 use crate::names::messenger::CastBatch;
@@ -83,6 +84,7 @@ impl ChildActor {
         casts: &mut CastBatch,
     ) -> Result<Next, ActorProcessingErr> {
         let mut lease = Lease::default();
+        let mut steps = CastSteps::default();
         while casts.has_next() {
             if state.deferred.is_some() || !self.may_run(&mut lease) {
                 lease = Lease::default();
@@ -125,14 +127,17 @@ impl ChildActor {
                 Box::pin(self.run_hooks(&mut *state.host, false)).await;
             }
 
-            lease.is_confirmed = self.lease_guard.is_open();
+            self.read_lease(&mut lease);
+            let ends_step = steps.count(lease.read_at);
             casts.end(if lease.is_confirmed { reply.map(drop) } else { Err(without_lease(&reply)) });
 
             let next = self.end_turn(state, Ok(()), &mut lease).await;
             if !matches!(next, Next::Continue) {
                 return Ok(next);
             }
-            lease.share_thread().await;
+            if ends_step {
+                lease.share_thread().await;
+            }
         }
         casts.free_places();
         Ok(Next::Continue)
