@@ -130,7 +130,8 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     }
     if let Some(restore) = super::restore::unfinished(client)? {
         let what = format!("The restore of {} is unfinished: {}.", restore.source, restore.stage.effect());
-        let advice = "If `tumen restore` has ended, continue with the same command, or end it with `tumen restore --abandon`.";
+        let advice =
+            "If its command has ended, run the same one again, or end it with `tumen restore --abandon`.";
         found.insert(0, Finding::new("restore_unfinished", what, advice));
     }
     if let Some(what) = two_clusters(client)? {
