@@ -89,3 +89,28 @@ async fn nodes_that_stop_together_end_before_their_deadline() {
     cluster.restart_all().await;
     assert_eq!(read(&story(&cluster), 1).await.last(), Some(&Told::End(Ok(8))));
 }
+
+#[tokio::test]
+async fn an_attempt_that_reaches_no_primary_is_dropped_before_it_is_repeated() {
+    let outside = Outside::default();
+    let provided = outside.clone();
+    let setup = move |node| stories(node).replication(1).provide(provided.clone());
+    let cluster = TestCluster::new(3).disks().start(setup).await;
+    story(&cluster).begin_silent(50).await.unwrap();
+    sleep(SECOND / 2).await;
+    move_away(&cluster).await;
+    sleep(SECOND).await;
+    cluster.kill(cluster.primary_of(KEY)).await;
+    sleep(4 * SECOND).await;
+
+    // By then its node has also stopped reporting the interruption.
+    cluster.advance(60 * SECOND).await;
+    let acts = outside.0.lock().unwrap().len();
+    assert!((28..=32).contains(&acts), "{acts}");
+
+    cluster.restart_all().await;
+    cluster.advance(20 * SECOND).await;
+    assert_eq!(outside.0.lock().unwrap().len(), acts);
+    cluster.advance(15 * SECOND).await;
+    assert_eq!(outside.0.lock().unwrap().last(), Some(&2));
+}
