@@ -8,6 +8,7 @@ use tumen::testing::TestCluster;
 
 use self::application::*;
 use crate::SECOND;
+use crate::http_client::http;
 
 #[tokio::test]
 async fn an_attempt_finishes_on_its_stopping_node_and_the_next_waits_for_it() {
@@ -77,4 +78,15 @@ async fn the_last_node_finishes_its_attempt_and_begins_no_other() {
     assert!(begun.elapsed() < 8 * SECOND, "{:?}", begun.elapsed());
     cluster.restart_all().await;
     assert_eq!(read(&story(&cluster), 2).await, [attempts(&[7]), attempts(&[3])].concat());
+}
+
+#[tokio::test]
+async fn an_effect_behind_a_long_attempt_is_not_stuck() {
+    let cluster = TestCluster::new(1).start(stories).await;
+    story(&cluster).begin(55).await.unwrap();
+    story(&cluster).begin(1).await.unwrap();
+    sleep(45 * SECOND).await;
+
+    let (_, health) = http(&cluster, 0, "GET /health/cluster", &[], "").await;
+    assert!(!health.contains("stuck"), "{health}");
 }

@@ -107,7 +107,9 @@ impl Effects {
             ledger.handle_time(partition.unix());
         }
         while let Some((entity_kind, name)) = ledger.kind(self.queues.len()) {
-            self.queues.push(Queue::new(partition.records.kinds(), entity_kind, name));
+            let queue = Queue::new(partition.records.kinds(), entity_kind, name);
+            ledger.set_policy(self.queues.len(), &queue.policy());
+            self.queues.push(queue);
         }
         ledger.has_work()
     }

@@ -40,6 +40,8 @@ struct Kind {
     entity_kind: String,
     name: String,
     turns: Turns,
+    /// True if an effect is meant to wait long behind the attempt of an earlier one.
+    has_long_turns: bool,
 }
 
 /// An effect that has not ended.
@@ -116,7 +118,12 @@ impl Ledger {
 
         let kind = self.find_kind(letter.from, letter.name).unwrap_or_else(|| {
             let entity_kind = split_id(letter.from).unwrap_or_default().0.to_owned();
-            self.kinds.push(Kind { entity_kind, name: letter.name.to_owned(), turns: Turns::default() });
+            self.kinds.push(Kind {
+                entity_kind,
+                name: letter.name.to_owned(),
+                turns: Turns::default(),
+                has_long_turns: false,
+            });
             self.kinds.len() - 1
         });
         let entity: Arc<str> = letter.from.into();
@@ -221,6 +228,11 @@ impl Ledger {
     /// Returns each effect once that was cancelled during an attempt.
     pub fn take_cancelled_attempts(&mut self) -> Vec<Number> {
         std::mem::take(&mut self.cancelled_attempts)
+    }
+
+    /// Records the limits that this program has for the kind with this index.
+    pub fn set_policy(&mut self, kind: usize, policy: &EffectPolicy) {
+        self.kinds[kind].has_long_turns = policy.ordered && policy.within > EffectPolicy::DEFAULT.within;
     }
 
     /// An effect has got its turn.
@@ -349,9 +361,16 @@ impl Ledger {
         self.find_kind(entity, name).is_none_or(|kind| self.kinds[kind].turns.has_room(entity, count, len))
     }
 
-    /// Its figures. An attempt that follows no failure is no wait.
+    /// Without a failure, neither an attempt nor a place behind a long one is a wait.
+    fn is_waiting(&self, effect: &Effect) -> bool {
+        let kind = &self.kinds[effect.kind];
+        let is_in_line = kind.has_long_turns && kind.turns.has_running(&effect.entity);
+        effect.is_failing() || !(effect.is_running() || is_in_line)
+    }
+
+    /// Its figures.
     pub fn backlog(&self) -> Backlog {
-        let waiting = self.effects.values().filter(|effect| !effect.is_running() || effect.is_failing());
+        let waiting = self.effects.values().filter(|effect| self.is_waiting(effect));
         Backlog {
             waiting: self.effects.len() as u64,
             waiting_len: self.kinds.iter().map(|kind| kind.turns.byte_len() as u64).sum(),

@@ -144,6 +144,10 @@ impl Turns {
         self.lines.iter().any(|line| !line.is_empty())
     }
 
+    pub(super) fn has_running(&self, entity: &str) -> bool {
+        self.shares.get(entity).is_some_and(|share| !share.running.is_empty())
+    }
+
     pub(super) fn numbers_of(&self, entity: &str) -> Vec<Number> {
         self.shares.get(entity).map(|share| share.all.keys().copied().collect()).unwrap_or_default()
     }
