@@ -224,7 +224,7 @@ impl NodeOrders {
         }
         match claim.child().map(|child| &child.status) {
             Some(ChildStatus::Running { .. }) => {
-                format!("{name}: its placement has selected no other node yet")
+                format!("{name}: it serves until another node can start it")
             }
             Some(ChildStatus::Stopping { .. }) => format!("{name}: its handler or its hooks still run"),
             Some(ChildStatus::Waiting | ChildStatus::Starting { .. }) | None => {

@@ -171,10 +171,7 @@ fn progress_text(progress: &DrainProgress) -> String {
 /// Describes the children for which the drain waits.
 fn children_text(progress: &DrainProgress) -> String {
     let DrainProgress { node, children, waits_for, .. } = progress;
-    format!(
-        "waiting for {children} children of {node} to run on other nodes (`tumen children stop NAME` ends one for good):\n  {}",
-        waits_for.join("\n  ")
-    )
+    format!("waiting for {children} children of {node} to run on other nodes:\n  {}", waits_for.join("\n  "))
 }
 
 /// Describes the remaining work and how to continue.
