@@ -179,7 +179,7 @@ impl<M: Message> Group<M> {
         members.into_iter().map(RemoteRef::of).collect()
     }
 
-    /// Sends a message to all members concurrently and waits for their replies, within
+    /// Sends a message to all members concurrently and waits for their replies. It has the deadline of a call, by default
     /// [`Config::call_deadline`](crate::config::Config).
     ///
     /// ```no_run
@@ -196,8 +196,9 @@ impl<M: Message> Group<M> {
     /// The message cannot be encoded, or the node has stopped. A member without a reply is not an error: see
     /// [`GroupReplies::silent`].
     pub async fn ask(&self, message: M) -> Result<GroupReplies<M>> {
-        let within = self.node.config().call_deadline;
-        self.ask_within(message, within).await
+        let mut options = self.node.partition_client().declared(M::CALL_DEADLINE, self.node.call_options());
+        self.node.partition_client().inherit(&mut options)?;
+        self.ask_within(message, options.within).await
     }
 
     /// Does the same with a different deadline.
