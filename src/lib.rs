@@ -148,6 +148,7 @@ pub use self::names::{
 };
 pub use self::node::{Builder, Node};
 pub use self::replies::ReplyTo;
+pub use self::streams::StreamTo;
 pub use self::tasks::Myself;
 pub use self::topics::{Group, Topic, TopicEvent};
 pub use self::worker::{Context, Message, Worker, WorkerRef};

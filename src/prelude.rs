@@ -7,7 +7,6 @@ pub use crate::entity::{Entity, EntityAsyncQuery, EntityContext, EntityHandler, 
 pub use crate::error::{Error, Result};
 pub use crate::names::{Child, ChildContext, ChildRef, Receive};
 pub use crate::node::Node;
-pub use crate::streams::StreamTo;
 pub use crate::worker::{Context, Handle, Merge, Message, Query, Replicated, Worker};
 pub use tumen_core::cluster::snapshot::Mode;
 pub use tumen_core::partitions::request::CallError;

@@ -2,6 +2,7 @@
 //! [`ReplyStream`] on any node.
 //!
 //! ```no_run
+//! use tumen::StreamTo;
 //! use tumen::prelude::*;
 //!
 //! #[derive(Default)]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 use tumen::prelude::*;
-use tumen::streams::ReplyStream;
+use tumen::streams::{ReplyStream, StreamTo};
 use tumen_actors::task;
 
 use super::load::{self, Caller};

@@ -45,6 +45,7 @@ impl<T> StreamTo<T> {
     /// Sends an item without waiting, so that a slow reader doesn't block a handler. It cuts a stream with 4 MiB unread.
     ///
     /// ```no_run
+    /// # use tumen::StreamTo;
     /// # use tumen::prelude::*;
     /// # fn f(mut members: Vec<StreamTo<String>>, text: String) {
     /// members.retain(|member| member.send_now(text.clone()).is_ok());

@@ -77,7 +77,7 @@ impl Tenant {
         Ok(Self(number))
     }
 
-    pub fn number(&self) -> usize {
+    fn number(&self) -> usize {
         self.0
     }
 
@@ -106,7 +106,7 @@ impl Costly {
         query(cx.node().to_string()).await.map(|()| Self)
     }
 
-    pub fn ping(&self) {}
+    fn ping(&self) {}
 }
 
 fn setup(node: Builder) -> Builder {

@@ -1,7 +1,6 @@
 //! A new set can choose its mapping of keys, and keeps it.
 
 use tokio::time::sleep;
-use tumen::prelude::*;
 use tumen::shards::Mapping;
 use tumen::testing::TestCluster;
 use tumen::{Builder, ChildSpec};

@@ -16,7 +16,7 @@ use tumen::names::ChildSpec;
 use tumen::prelude::*;
 use tumen::shards::Shard;
 use tumen::supervision::Supervision;
-use tumen::{Builder, EffectContext, Myself};
+use tumen::{Builder, EffectContext, Myself, StreamTo};
 
 use super::Platform;
 use super::clients::{Target, expect_cast};

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tumen::StreamTo;
 use tumen::prelude::*;
 
 use super::Life;

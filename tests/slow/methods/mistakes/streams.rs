@@ -1,3 +1,4 @@
+use tumen::StreamTo;
 use tumen::prelude::*;
 
 #[derive(Default)]
