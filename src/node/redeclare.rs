@@ -36,6 +36,8 @@ struct Change<'a> {
     node: &'a Node,
     subject: &'a Subject,
     former: Option<Version>,
+    /// True from when the declared version is in force until its failure is counted.
+    is_tried: bool,
     failures: u32,
     last_error: String,
     /// An operator's restart ends the pause.
@@ -49,8 +51,9 @@ pub(super) async fn follow(node: Node, subject: Subject) {
         node: &node,
         subject: &subject,
         former: None,
+        is_tried: false,
         failures: 0,
-        last_error: String::new(),
+        last_error: "see the nodes' logs".to_owned(),
         retry_at: Arc::new(Mutex::new(Instant::now())),
         reported: None,
     };
@@ -67,6 +70,10 @@ impl Change<'_> {
         let Self { node, subject, .. } = *self;
         if let Some(former) = subject.outdated(node) {
             self.former = Some(former);
+            if self.is_tried {
+                // The eldest has taken it back. Its pause holds if a rollback stops that node.
+                self.count_failure();
+            }
             if !self.may_apply().await {
                 return Ok(());
             }
@@ -75,6 +82,7 @@ impl Change<'_> {
         }
 
         let Some(former) = self.former.clone() else { return Ok(()) };
+        self.is_tried = subject.is_declared_in_force(node);
         let Some(failed) = subject.failed_starts(node, &subject.declared).await else {
             self.end_report();
             return Ok(());
@@ -117,8 +125,7 @@ impl Change<'_> {
     /// Returns to the former version, if fewer than `failed` of its children fail.
     async fn take_back(&mut self, former: &Version, failed: usize) -> Result<()> {
         let Self { node, subject, .. } = *self;
-        self.failures += 1;
-        *self.retry_at.lock() = Instant::now() + RETRIES.after(self.failures);
+        self.count_failure();
         self.report(&self.last_error.clone());
         subject.apply(node, former).await?;
 
@@ -131,6 +138,12 @@ impl Change<'_> {
             self.finish();
         }
         Ok(())
+    }
+
+    fn count_failure(&mut self) {
+        self.is_tried = false;
+        self.failures += 1;
+        *self.retry_at.lock() = Instant::now() + RETRIES.after(self.failures);
     }
 
     async fn is_eldest(&self) -> bool {
@@ -158,6 +171,7 @@ impl Change<'_> {
 
     fn finish(&mut self) {
         self.former = None;
+        self.is_tried = false;
         self.failures = 0;
         self.end_report();
     }

@@ -135,6 +135,20 @@ async fn a_wrong_argument_is_taken_back_and_no_call_fails() {
 }
 
 #[tokio::test]
+async fn the_pause_after_a_wrong_argument_outlasts_the_eldest_node() {
+    let cluster = start().await;
+    Release { url: "wrong", ..Release::FIRST }.deploy(&cluster).await;
+    sleep(10 * SECOND).await;
+
+    // A further attempt would succeed, and so show.
+    AWAY.set("none");
+    cluster.restart(0).await;
+    sleep(8 * SECOND).await;
+    assert_all_run_with(&cluster, "first").await;
+    assert_eq!(held_back(&cluster, ""), "billing limited orders");
+}
+
+#[tokio::test]
 async fn a_wrong_count_gives_way_to_that_of_the_operator() {
     let cluster = start().await;
     cluster.node(0).admin().resize("orders", 5).await.unwrap();

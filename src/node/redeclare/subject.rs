@@ -79,6 +79,10 @@ impl Subject {
         Some(Version::new(node.name_client().child_info(&self.name)?.spec, 1))
     }
 
+    pub(super) fn is_declared_in_force(&self, node: &Node) -> bool {
+        self.in_force(node).is_some_and(|version| version.matches(&self.declared))
+    }
+
     /// Returns the version in force, if this node declares another.
     pub(super) fn outdated(&self, node: &Node) -> Option<Version> {
         // A program may have started a child of its own under the name of a terminated singleton.
