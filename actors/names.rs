@@ -254,6 +254,7 @@ impl Names {
             peers: peers.clone(),
             clock,
             rebalance_after,
+            restore_pause: lease_guard.restore_pause().clone(),
             stop_time: Arc::default(),
         };
         let trees = Trees {

@@ -33,10 +33,13 @@ use super::peer_requests::PeerRequests;
 use super::supervision_link::{SupervisionLink, SupervisionMessage};
 use super::table::NameTable;
 use crate::clock::Clock;
+use crate::restore_pause::RestorePause;
 use crate::task;
 
 /// Interval at which moves are followed.
 const TICK_EVERY: Duration = Duration::from_millis(10);
+/// Interval at which moves look for the end of a restore.
+const RESTORE_CHECK_EVERY: Duration = Duration::from_millis(500);
 /// Maximum number of orders in one message.
 const ORDERS_MAX: usize = 1024;
 /// Time in which one step of an operator's rebalance begins moves.
@@ -52,6 +55,7 @@ pub struct Mover {
     pub(super) children: Children,
     pub(super) peers: PeerRequests,
     pub(super) clock: Clock,
+    pub(super) restore_pause: RestorePause,
     /// The setting `rebalance_children_after`.
     pub(super) rebalance_after: Option<Duration>,
     pub(super) stop_time: Arc<Mutex<Option<StopTime>>>,
@@ -163,6 +167,9 @@ impl Mover {
         if !takes_orders(&snapshot, name) {
             return Err("its name directory has no primary with tumen 0.1.9 or later; retry when it has one");
         }
+        if self.restore_pause.blocks_timers() {
+            return Err("a restore is under way; retry after it");
+        }
         let before = self.table.child_status(name);
         if before.as_ref().is_none_or(|(_, status)| status.holder().is_none()) {
             return Err("it does not run at present; retry when it does");
@@ -221,6 +228,10 @@ impl Mover {
     async fn carry_out(&self, moves: Vec<Move>) -> Outcome {
         let mut pace = Pace::new(self.clock.now(), moves);
         while !pace.is_done() {
+            // The hooks of a child could neither save nor send.
+            while self.restore_pause.blocks_timers() {
+                sleep(RESTORE_CHECK_EVERY).await;
+            }
             self.tick(&mut pace, None).await;
         }
         pace.outcome().clone()

@@ -13,6 +13,7 @@ use tumen::prelude::*;
 use tumen::supervision::Supervision;
 use tumen::testing::TestCluster;
 
+use crate::http_client::http;
 use crate::{SECOND, assert_fails};
 
 const CONNECTIONS: usize = 2;
@@ -301,6 +302,24 @@ async fn later_nodes_get_their_share_but_no_costly_child() {
     assert_eq!(counts(&cluster), [20, 20, 20]);
     assert_eq!(world(|it| it.starts), 40);
     assert_eq!(costly.map(|name| host(&node, name)), ["node-0"; 6]);
+}
+
+#[tokio::test]
+async fn children_are_evened_only_after_a_restore() {
+    let cluster = TestCluster::new(1).seed(1).start(|node| setup(node).rebalance_children_after(CALM)).await;
+    spawn_tenants(&cluster.node(0), 10).await;
+    cluster.add_node().await;
+    cluster.settle().await;
+
+    let (status, body) =
+        http(&cluster, 0, "POST /restore", &[], r#"{"backup": "b", "overwrite": true}"#).await;
+    assert_eq!(status, 200, "{body}");
+    sleep(2 * CALM).await;
+    assert_eq!(world(|it| it.stopped_at.len()), 0);
+
+    assert_eq!(http(&cluster, 0, "DELETE /restore", &[], "").await.0, 204);
+    sleep(CALM).await;
+    assert_eq!(counts(&cluster), [5, 5]);
 }
 
 #[tokio::test]
