@@ -30,11 +30,11 @@ macro_rules! caller_methods {
         /// # async fn render() -> String { String::new() }
         /// # #[derive(Default)] struct Reports;
         /// # #[tumen::child("reports")] impl Reports {
-        /// async fn report(&mut self, cx: &mut ChildContext<Self>) -> Option<String> {
+        /// async fn report(&mut self, cx: &mut ChildContext<Self>) -> Result<String> {
         ///     tokio::select! {
         ///         biased;
-        ///         () = cx.caller_gone() => None,
-        ///         report = render() => Some(report),
+        ///         () = cx.caller_gone() => Err(Error::rejected("given up")),
+        ///         report = render() => Ok(report),
         ///     }
         /// }
         /// # }
