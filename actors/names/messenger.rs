@@ -521,13 +521,13 @@ impl Messenger {
                 match &queue.set {
                     Some((set, _)) if out_of_order || !has_returned => {
                         let to = Recipient { name: set, shard: item.shard.map(|shard| shard.target) };
-                        self.dispatch(set, self.route(to), item);
+                        self.dispatch(set, self.route(to), *item);
                     }
                     _ => item.refuse(name, EnqueueError::Overtaken, None),
                 }
             }
             EnqueueResult::Refused(item, EnqueueError::Closed, close_reason) => {
-                self.end_messages(name, vec![item], close_reason);
+                self.end_messages(name, vec![*item], close_reason);
             }
             EnqueueResult::Refused(item, why, close_reason) => item.refuse(name, why, close_reason),
         }

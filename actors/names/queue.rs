@@ -215,7 +215,7 @@ impl NameQueue {
             }
             Err((waiting, why)) => {
                 self.wake();
-                EnqueueResult::Refused(waiting.item, why, close_reason)
+                EnqueueResult::Refused(Box::new(waiting.item), why, close_reason)
             }
         }
     }
@@ -288,7 +288,7 @@ pub(super) enum EnqueueResult {
     /// The message waits, and the caller has to start the task of the queue.
     NeedsTask,
     /// The message doesn't wait. The last part says why the queue is closed, if it is.
-    Refused(NameMessage, EnqueueError, Option<CloseReason>),
+    Refused(Box<NameMessage>, EnqueueError, Option<CloseReason>),
 }
 
 /// A message that was sent. If this is dropped, the message may have been handled.

@@ -194,7 +194,7 @@ impl SupervisionLink {
                 }
             }
             SupervisionMessage::Awaited { name, urgency } => {
-                self.start_gate.urge(&child_label(&name), urgency)
+                self.start_gate.urge(&child_label(&name), urgency);
             }
             SupervisionMessage::Moves { directory, orders, .. } => {
                 if let Some(agent) = self.agents.get(&directory) {

@@ -25,7 +25,7 @@ thread_local! {
 fn note(work: &str) {
     let is_traced = call_chain::current().trace().is_some_and(|trace| trace.trace_id == PARENT.trace_id);
     NOTES.with_borrow_mut(|notes| {
-        notes.push(if is_traced { work.into() } else { format!("untraced {work}") })
+        notes.push(if is_traced { work.into() } else { format!("untraced {work}") });
     });
 }
 

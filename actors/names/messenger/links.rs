@@ -79,7 +79,7 @@ impl Pending {
         match self {
             Self::Parcel(_, on_end) => on_end(ending),
             Self::Direct(origin, permit, _) if ending.reply.is_ok() => {
-                origin.queue.complete_casts(std::iter::once(permit))
+                origin.queue.complete_casts(std::iter::once(permit));
             }
             Self::Direct(origin, permit, cast) => origin.fail(permit, cast, ending),
         }

@@ -52,7 +52,7 @@ impl Life {
         let sent_at = self.begun.elapsed();
         let sent = self.send(node, target).await;
         model(|model| {
-            model.events.absences.handle_wait(&format!("{target:?}"), self.begun.elapsed() - sent_at)
+            model.events.absences.handle_wait(&format!("{target:?}"), self.begun.elapsed() - sent_at);
         });
 
         let Err(why) = sent else { return };
