@@ -303,7 +303,6 @@ impl StartCommands {
             }
             Change::Assigned { name, node, .. } => {
                 self.targets.remove(name);
-                self.redistribution_due |= self.leaves_without_mover(node);
                 self.schedule_audit(now, node);
                 self.update_task(now, directory, name);
             }
@@ -375,6 +374,7 @@ impl StartCommands {
             if std::mem::take(&mut self.redistribution_due) {
                 effects.extend(self.redistribute(directory));
             }
+            effects.extend(self.evacuate_older_nodes(directory));
             effects.extend(self.given_up.take_removals(directory).into_iter().map(Effect::Commit));
         }
         let due = self.due.iter().take_while(|(due, _)| *due <= now).map(|(_, name)| name.clone());
@@ -444,25 +444,31 @@ impl StartCommands {
         effects
     }
 
-    fn leaves_without_mover(&self, node: &NodeBoot) -> bool {
-        self.members
-            .iter()
-            .any(|it| it.serves && !it.accepts_children && !it.moves_children && it.node == *node)
+    /// Moves the children of leaving nodes that have no mover, at once, because their deadline is unknown. Each tick repeats
+    /// that, since a child can't move while another change of it is on its way to the log.
+    fn evacuate_older_nodes(&mut self, directory: &Directory) -> Vec<Effect> {
+        let leaving =
+            self.members.iter().filter(|it| it.serves && !it.accepts_children && !it.moves_children);
+        let leaving: Vec<NodeBoot> = leaving.map(|member| member.node.clone()).collect();
+        let mut effects = Vec::new();
+        for node in leaving {
+            for name in directory.on_node(&node) {
+                effects.extend(self.move_away(directory, name, |_| true));
+            }
+        }
+        effects
     }
 
-    /// Moves the children of leaving nodes of older versions, at once, because their deadline is unknown. Also takes children
-    /// from nodes without their required labels, where a primary of an older version put them.
+    /// Takes children from nodes without their required labels, where a primary of an older version put them.
     fn redistribute(&mut self, directory: &Directory) -> Vec<Effect> {
         let mut effects = Vec::new();
         for (name, claim) in directory.iter() {
             let Some(child) = claim.child() else { continue };
             let Some(node) = child.status.node() else { continue };
-            if self.lacks_labels(node, &child.spec) {
-                if let Some(change) = directory.validate_move(name) {
-                    effects.extend(self.commit_change(name.clone(), claim.number, change));
-                }
-            } else if self.leaves_without_mover(node) {
-                effects.extend(self.move_away(directory, name, |_| true));
+            if self.lacks_labels(node, &child.spec)
+                && let Some(change) = directory.validate_move(name)
+            {
+                effects.extend(self.commit_change(name.clone(), claim.number, change));
             }
         }
         effects
