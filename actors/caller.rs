@@ -43,7 +43,7 @@ pub struct Caller {
     pub(crate) id: Option<CallId>,
 }
 
-/// What one node knows about callers.
+/// The calls to this node that their callers have dropped, and the handlers that wait for such news.
 #[derive(Debug, Default)]
 pub struct Callers {
     last_number: Counter,

@@ -146,7 +146,8 @@ impl Mover {
     /// Begins to move a child to this node. Returns false if it has no node, or its directory takes no orders.
     pub fn move_to(&self, name: &Name, to: NodeBoot) -> bool {
         let Some(claim) = self.table.claim(name) else { return false };
-        let (Some(kind), Some(from)) = (claim.kind(), claim.node()) else { return false };
+        let Some(kind) = claim.kind() else { return false };
+        let Some(from) = claim.node() else { return false };
         if !self.link.snapshots.newest().is_some_and(|snapshot| takes_orders(&snapshot, name)) {
             return false;
         }

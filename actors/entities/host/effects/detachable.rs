@@ -146,7 +146,7 @@ impl Primary {
         }
     }
 
-    /// A lost node applies the snapshot that says so before it gets another lease, so its attempt is still paused then.
+    /// A node learns that it was lost before it gets another lease. Without a lease its attempt is paused, so it never resumes.
     async fn wait_until_lost(&self) {
         let mut versions = self.router.versions();
         let is_serving = || self.router.routing_table().serving_nodes().contains(self.router.own_node());
