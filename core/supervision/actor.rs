@@ -105,6 +105,9 @@ impl ActorName {
 impl fmt::Display for ActorName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { role, kind, name } = self;
+        // Each permanent child has the role of a singleton, so only the word "child" fits all of them.
+        let role = if *role == Role::Singleton { Role::Child } else { *role };
+
         match role {
             Role::Hosted if name.is_empty() => write!(f, "hosted actor {kind}"),
             Role::Hosted => write!(f, "hosted actor {name} (kind {kind})"),

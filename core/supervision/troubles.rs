@@ -171,4 +171,14 @@ mod tests {
         assert!(text.contains("child 999 (kind common) is stuck (for 999 s, and 998 more"), "{text}");
         assert!(text.contains("kind rare") && text.len() < 1500 && !text.contains('\n'), "{text}");
     }
+
+    #[test]
+    fn health_calls_a_permanent_child_a_child() {
+        let actor = ActorName::new(Role::Singleton, "import", "import/7");
+        let finding = Finding { actor: &actor, trouble: Trouble::Stuck, detail: "load", age: Duration::ZERO };
+        let report = TroubleReport::new(std::iter::once(finding));
+
+        let text = report.reasons(&NodeName::new("a").unwrap())[0].to_string();
+        assert_eq!(text, "a reports: child import/7 (kind import) is stuck (for 0 s): load");
+    }
 }

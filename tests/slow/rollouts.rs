@@ -110,7 +110,7 @@ async fn a_script_waits_for_a_rebalance_if_no_new_node_has_started_a_worker() {
 #[tokio::test]
 async fn one_singleton_that_does_not_start_stops_the_rollout() {
     let cluster = start(RebalancePolicy::default()).await;
-    assert_stops(&cluster, SCRIPT, || Injection::error().name("mail"), "singleton mail").await;
+    assert_stops(&cluster, SCRIPT, || Injection::error().name("mail"), "child mail").await;
 }
 
 #[tokio::test]
