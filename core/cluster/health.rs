@@ -8,8 +8,8 @@
 //!
 //! The numbers are those of one check. A *reason* that can come and go by itself counts only after it has lasted for a
 //! while. If it would flap, it also stops counting only after it has been absent for a while. Committed facts count
-//! immediately, and so does everything that a node without a lease misses. The health monitor only reports, and takes no
-//! action.
+//! immediately, and so does everything that a node without a lease misses. A cluster doesn't become healthy while a problem
+//! blocks requests, however new that is. The health monitor only reports, and takes no action.
 
 mod balance;
 mod change;
@@ -312,7 +312,25 @@ impl Monitor {
             one.last_found == now
                 || (one.is_raised && one.flaps && gone_for < one.reason.cleared_after(&config))
         });
-        self.recheck_soon = self.findings.values().any(|one| !one.is_raised || one.last_found != now);
+        self.delay_recovery();
+
+        // The end of a blockage requests no check.
+        let may_change =
+            |one: &HealthFinding| !one.is_raised || one.last_found != now || one.reason.blocks_requests();
+        self.recheck_soon = self.findings.values().any(may_change);
+    }
+
+    /// Lets the problems that block requests count at once, if the cluster would otherwise become healthy. After a restart
+    /// the nodes are back before their partitions serve.
+    fn delay_recovery(&mut self) {
+        let was_healthy = self.last.as_ref().is_some_and(|last| last.status == Status::Healthy);
+        if was_healthy || self.findings.values().any(|one| one.is_raised) {
+            return;
+        }
+
+        for finding in self.findings.values_mut() {
+            finding.is_raised = finding.reason.blocks_requests();
+        }
     }
 }
 

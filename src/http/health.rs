@@ -106,6 +106,8 @@ fn cluster_shape(
 }
 
 fn tally(status: Status, [healthy, degraded, critical]: [u64; 3]) -> shapes::HealthTally {
+    // The numbers show a problem before its reason counts, and the status must not contradict them.
+    let status = if degraded + critical > 0 { status.max(Status::Degraded) } else { status };
     shapes::HealthTally { status, total: healthy + degraded + critical, healthy, degraded, critical }
 }
 
@@ -131,5 +133,18 @@ fn partition_shape(snapshot: Option<&Snapshot>, partition: &PartitionHealth) -> 
         total_replicas: partition.total,
         healthy_replicas: partition.healthy,
         lag_entries: partition.behind,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tally_is_healthy_only_if_all_that_it_counts_are() {
+        assert_eq!(tally(Status::Healthy, [8, 0, 0]).status, Status::Healthy);
+        assert_eq!(tally(Status::Healthy, [0, 8, 0]).status, Status::Degraded);
+        assert_eq!(tally(Status::Healthy, [7, 0, 1]).status, Status::Degraded);
+        assert_eq!(tally(Status::Critical, [7, 0, 1]).status, Status::Critical);
     }
 }

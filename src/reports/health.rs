@@ -54,7 +54,7 @@ pub struct HealthReason {
 /// Number of nodes or partitions by status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthTally {
-    /// Worst status of the reasons that concern them.
+    /// Worst status of the reasons that concern them, and at least `degraded` if one of them is not healthy.
     pub status: Status,
     /// Total number.
     pub total: u64,

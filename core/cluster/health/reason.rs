@@ -15,6 +15,9 @@ use crate::ids::{NodeName, PartitionId};
 
 /// Maximum number of cut links in one text.
 const LINKS_NAMED_MAX: usize = 8;
+/// Longest time for which a problem that blocks requests doesn't count. It outlasts an ordinary move and the primary's next
+/// report, and is shorter than the default deadline of a call.
+const BLOCKED_FOR_MAX: Duration = Duration::from_secs(2);
 
 /// Health status. The worse of two is the greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -575,16 +578,14 @@ impl Reason {
     pub(super) fn raised_after(&self, config: &Config, cut_off: bool) -> Duration {
         match self {
             Self::NoLeader | Self::NodeUnreachable { .. } if cut_off => Duration::ZERO,
+            _ if self.blocks_requests() => config.settled_after().min(BLOCKED_FOR_MAX),
             Self::NoLeader
             | Self::NodeUnreachable { .. }
             | Self::DiskSlow { .. }
             | Self::VotersSlow { .. }
-            | Self::PartitionsStalled(_)
-            | Self::PartitionsOpening(_)
             | Self::SingleReplica(_)
             | Self::CopiesJoining { .. }
-            | Self::CopiesBehind(_)
-            | Self::WritesRefused(_) => config.settled_after(),
+            | Self::CopiesBehind(_) => config.settled_after(),
             Self::PrimariesUneven { .. } | Self::CopiesUneven { .. } | Self::ZonesShared { .. } => {
                 config.uneven_after.max(config.settled_after())
             }
@@ -601,6 +602,11 @@ impl Reason {
             | Self::WritesRefused(_) => config.settled_after(),
             _ => Duration::ZERO,
         }
+    }
+
+    /// Returns whether it can come and go by itself, and lets requests wait or fail meanwhile.
+    pub(super) const fn blocks_requests(&self) -> bool {
+        matches!(self, Self::PartitionsStalled(_) | Self::PartitionsOpening(_) | Self::WritesRefused(_))
     }
 
     /// Returns whether the arbiter has paused the reporting node.

@@ -266,6 +266,54 @@ fn a_primarys_report_counts_under_its_epoch_only() {
     assert_eq!(scene.codes(at(10)), (Status::Healthy, vec![]));
 }
 
+/// Reports of partitions that don't take all requests, with their codes.
+fn blockages() -> [(Told, &'static str); 3] {
+    [
+        (told(State::Opening, 1, 0), "partitions_opening"),
+        (told(State::Stalled, 1, 0), "partitions_stalled"),
+        (Told { waiting: LIMIT, ..told(State::Serving, 3, 0) }, "writes_refused"),
+    ]
+}
+
+#[test]
+fn a_cluster_does_not_become_healthy_while_requests_are_blocked() {
+    for (report, code) in blockages() {
+        let mut scene = Scene::of(&[UP, UP, Membership::Lost]);
+        scene.look(at(0));
+
+        scene.snapshot = Some(snapshot(&[UP; 3], 3));
+        scene.told.insert(PartitionId::user(1), report);
+        assert_eq!(scene.codes(at(1)).1, [code]);
+
+        scene.told.clear();
+        assert_eq!(scene.codes(at(9)), (Status::Healthy, vec![]));
+    }
+}
+
+#[test]
+fn the_first_check_counts_blocked_requests() {
+    for (report, code) in blockages() {
+        let mut scene = Scene::of(&[UP; 3]);
+        scene.told.insert(PartitionId::user(1), report);
+        assert_eq!(scene.codes(at(0)).1, [code]);
+    }
+}
+
+#[test]
+fn blocked_requests_count_before_their_deadline() {
+    for (report, code) in blockages() {
+        let mut scene = Scene::of(&[UP; 3]);
+        scene.look(at(0));
+
+        scene.told.insert(PartitionId::user(1), report);
+        assert_eq!(scene.codes(at(10)), (Status::Healthy, vec![]), "a move raises no alarm");
+        assert_eq!(scene.codes(at(12)).1, [code]);
+
+        scene.look(at(20));
+        assert_eq!(scene.monitor.next_look(), RECHECK_AFTER, "the end shows soon");
+    }
+}
+
 #[test]
 fn lag_is_raised_at_half_of_the_limit_and_cleared_at_a_quarter() {
     let mut scene = Scene::of(&[UP; 3]);
