@@ -6,7 +6,7 @@ use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::Announcement;
 use tumen_core::cluster::snapshot::Mode;
 
-use super::arbitration::Arbitration;
+use super::arbiter_state::Arbitration;
 use super::settings::Settings;
 use crate::calls::{Kinds, WorkerKind};
 

@@ -13,7 +13,7 @@ use tumen_core::ids::NodeBoot;
 use tumen_core::wire::PROTOCOL;
 
 use self::wiring::{CommonParts, Network};
-use super::arbitration::Arbitration;
+use super::arbiter_state::Arbitration;
 use super::cluster_identity::{ClusterIdentity, Greeter};
 use super::lifecycle::StartError;
 use super::members_store::MembersStore;

@@ -15,8 +15,8 @@ use tumen_core::ids::{ClusterId, ClusterName, Generation, GroupId, Kind, NodeBoo
 use tumen_core::wire::PROTOCOL;
 use tumen_core::{SortedMap, UnixMillis};
 
-use super::lease_setting::KnownLease;
-use super::legacy::KnownStage;
+use super::known_lease::KnownLease;
+use super::known_stage::KnownStage;
 use crate::calls::ClusterKinds;
 use crate::cluster::LeaseGuard;
 use crate::cluster::config_store::ConfigStore;

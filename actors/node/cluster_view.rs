@@ -11,7 +11,6 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Epoch, NodeBoot, NodeName, PartitionId, Term, Version};
 
 use super::events::{Event, Events};
-use super::outage::Outage;
 use crate::actor_port::ActorPort;
 use crate::cluster::consensus::{self, Metrics};
 use crate::cluster::health_monitor::Health;
@@ -179,6 +178,16 @@ impl ClusterView {
         self.applied_snapshot.allow_rejoin(cluster, version);
         self.snapshots.allow_rejoin(cluster, version);
     }
+}
+
+/// What the periodic checks have found out about an [outage](super::outage).
+#[derive(Default)]
+pub(super) struct Outage {
+    /// True if the leader has granted no lease for longer than an election takes.
+    pub(super) lacks_majority: AtomicBool,
+    /// True if all other members have vanished, until this node serves or reaches one again. It outlasts their removal, which
+    /// a lone voter decides by itself.
+    pub(super) is_deserted: AtomicBool,
 }
 
 /// Component that applies snapshots, independently of the other one.

@@ -16,7 +16,6 @@ use tumen_core::ids::NodeBoot;
 use tumen_core::supervision::{Activity, ActorName, Trouble};
 
 use self::presence::LostVotes;
-use super::Runtime;
 use super::parts::NodeParts;
 use super::settings::Settings;
 use crate::crashes::{AttemptsFile, Crashes, Process};
@@ -30,19 +29,11 @@ const TICK: Duration = Duration::from_millis(100);
 /// Deadline for one change of the configuration.
 const WRITE_WITHIN: Duration = Duration::from_secs(2);
 
-impl Runtime {
-    /// Returns whether the node has a file in which its next run finds the code that has crashed it.
-    pub fn records_crashes(&self) -> bool {
-        crashes_of(&self.parts).process().is_some()
-    }
-
-    /// Logs the application's code in which this node's last process ended. Call it once the overseer can name messages.
-    pub fn log_last_crash(&self) {
-        let overseer = self.parts.runtime.lease_guard.overseer();
-        for Finding { work, .. } in overseer.crashes().process().iter().flat_map(|process| &process.found) {
-            let running = describe(overseer, work);
-            tracing::warn!(actor = %work.actor, running, "last process of this node ended in the application's code");
-        }
+/// Logs the application's code in which this node's last process ended.
+pub(super) fn log_last_crash(overseer: &Overseer) {
+    for Finding { work, .. } in overseer.crashes().process().iter().flat_map(|process| &process.found) {
+        let running = describe(overseer, work);
+        tracing::warn!(actor = %work.actor, running, "last process of this node ended in the application's code");
     }
 }
 

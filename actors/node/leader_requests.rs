@@ -1,5 +1,7 @@
 //! Requests to the leader. The leader answers its own; other nodes send theirs to it.
 
+mod survivors;
+
 use std::sync::Arc;
 use std::time::Duration;
 

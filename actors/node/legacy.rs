@@ -4,13 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::format::SwitchStage;
 use tumen_core::cluster::greeting::Greeting;
 use tumen_core::cluster::requests::ClusterRequest;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::{ClusterId, Version};
 
 use super::parts::NodeParts;
 use crate::opaque::Opaque;
@@ -22,54 +19,6 @@ const LOG_TARGET: &str = "tumen_actors::node::format_switch";
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// Deadline for repeating the switch.
 const REPEAT_WITHIN: Duration = Duration::from_secs(10);
-
-/// The stage of the switch, as far as this node knows it.
-#[derive(Debug, Default)]
-pub(super) struct KnownStage(Mutex<Inner>);
-
-#[derive(Debug, Default)]
-struct Inner {
-    /// The stage in the newest snapshot, which may be the one on this node's disk.
-    newest: Option<SeenStage>,
-    /// True if this boot saw an operator's switch. A cluster that began with the new format doesn't count: a node may
-    /// found one for a moment during a rolling upgrade.
-    has_seen_switch: bool,
-}
-
-/// The stage that one snapshot had.
-#[derive(Clone, Copy, Debug)]
-struct SeenStage {
-    cluster: ClusterId,
-    version: Version,
-    stage: SwitchStage,
-}
-
-impl KnownStage {
-    /// This snapshot was applied, or found on the disk.
-    pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
-        let mut inner = self.lock();
-        let stage = snapshot.switch_stage();
-        match inner.newest.filter(|seen| seen.cluster == snapshot.cluster) {
-            Some(seen) if seen.version > snapshot.version => return,
-            Some(before) => inner.has_seen_switch |= stage > before.stage,
-            None => {}
-        }
-        inner.newest = Some(SeenStage { cluster: snapshot.cluster, version: snapshot.version, stage });
-    }
-
-    /// This node left its cluster.
-    pub(super) fn handle_left(&self) {
-        self.lock().newest = None;
-    }
-
-    pub(super) fn refuses_older_nodes(&self) -> bool {
-        self.lock().newest.is_some_and(|seen| seen.stage.refuses_older_nodes())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock()
-    }
-}
 
 /// Handles a snapshot before any other component does, so that no older node is connected once it counts as applied.
 pub(super) fn handle_snapshot(parts: &NodeParts, previous: Option<&Snapshot>, snapshot: &Snapshot) {
@@ -105,7 +54,7 @@ pub(super) async fn repeat_on_other_sides(parts: Arc<Opaque<NodeParts>>) {
         let has_missed = |snapshot: &Snapshot| {
             snapshot.names(&parts.id) && !snapshot.has_tables() && snapshot.all_have(Feature::Tables)
         };
-        let has_seen_switch = parts.identity.switch_stage.lock().has_seen_switch;
+        let has_seen_switch = parts.identity.switch_stage.has_seen_switch();
         if has_seen_switch
             && parts.view.snapshots.newest().is_some_and(|snapshot| has_missed(&snapshot))
             && let Err(error) =

@@ -6,7 +6,7 @@
 //!                                                        └─ deserted ───────────────▶ another member may have taken over
 //! ```
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use tumen_core::cluster::arbiter::ArbiterConcern;
 use tumen_core::cluster::health::Reason;
@@ -15,20 +15,10 @@ use tumen_core::cluster::member::Status;
 use tumen_core::cluster::recovery::Lineage;
 use tumen_core::cluster::snapshot::Snapshot;
 
-use super::Runtime;
 use super::parts::NodeParts;
 
-const PAUSED: &str = "no member has renewed the arbiter's record in time, so this node runs no actors";
-
-/// What the periodic checks have found.
-#[derive(Default)]
-pub(super) struct Outage {
-    /// True if the leader has granted no lease for longer than an election takes.
-    lacks_majority: AtomicBool,
-    /// True if all other members have vanished, until this node serves or reaches one again. It outlasts their removal, which
-    /// a lone voter decides by itself.
-    is_deserted: AtomicBool,
-}
+pub(super) const PAUSED: &str =
+    "no member has renewed the arbiter's record in time, so this node runs no actors";
 
 /// Runs one periodic check. `majority` is the caller's state between the checks.
 pub(super) fn check(
@@ -76,48 +66,4 @@ pub(super) fn is_paused(parts: &NodeParts) -> bool {
     let now = parts.clock.now();
     let permit_end = parts.runtime.lease.permit().end(Lineage::from(&*snapshot));
     permit_end <= now || parts.runtime.lease.is_granted(now)
-}
-
-impl Runtime {
-    /// Returns whether this node reaches its majority, and runs no actors because the arbiter's record was not renewed.
-    pub fn is_paused_by_arbiter(&self) -> bool {
-        is_paused(&self.parts)
-    }
-
-    /// Returns a text for people if the arbiter is the reason why this node serves nothing. It begins with the cause.
-    pub fn arbiter_outage(&self) -> Option<String> {
-        let parts = &self.parts;
-        let Some(failure) = parts.arbitration.as_ref()?.failure() else {
-            let is_lasting = is_paused(parts) && parts.view.connectivity.borrow().cut_off;
-            return is_lasting.then(|| PAUSED.to_owned());
-        };
-
-        let effect = if !parts.view.snapshots.newest().is_some_and(|it| it.names(&parts.id)) {
-            "this node has not joined its cluster"
-        } else if is_paused(parts) {
-            "this node runs no actors until the arbiter works again"
-        } else if parts.view.outage.lacks_majority.load(Ordering::Relaxed) {
-            "this node reaches no majority of the voters either"
-        } else if parts.identity.info.is_caller() {
-            "members run no actors without the arbiter"
-        } else {
-            return None;
-        };
-        Some(format!("{failure}; {effect}"))
-    }
-
-    /// Returns whether this node would be ready if its arbiter worked, and sees no sign that others serve without it.
-    pub fn waits_only_for_arbiter(&self) -> bool {
-        let parts = &self.parts;
-        let Some(arbitration) = &parts.arbitration else { return false };
-        let Some(snapshot) = parts.view.snapshots.newest() else { return false };
-
-        let replication = &parts.runtime.replication;
-        is_paused(parts)
-            && !parts.view.outage.is_deserted.load(Ordering::Relaxed)
-            && arbitration.has_written()
-            && arbitration.was_held_by(Lineage::from(&*snapshot))
-            && replication.replicas().unreadable().is_empty()
-            && replication.completeness().check_caught_up(&snapshot).is_none()
-    }
 }

@@ -8,7 +8,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 
 use super::admission::Admission;
-use super::arbitration::Arbitration;
+use super::arbiter_state::Arbitration;
 use super::cluster_config::ClusterConfig;
 use super::cluster_identity::ClusterIdentity;
 use super::cluster_view::ClusterView;

@@ -1,38 +1,15 @@
-//! Writes and removes the [records of power cuts](tumen_core::cluster::power_cuts).
+//! Writes the [records of power cuts](tumen_core::cluster::power_cuts).
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tumen_core::cluster::configuration::{ExpectedVersion, Refused};
 use tumen_core::cluster::control::InSyncUpdate;
 use tumen_core::cluster::power_cuts;
 use tumen_core::ids::PartitionId;
 
+use super::cluster_config::ConfigFailure;
 use super::parts::NodeParts;
-use super::{ConfigFailure, Runtime};
-
-impl Runtime {
-    /// Removes the records of power cuts that this node knows, and returns their partitions.
-    ///
-    /// # Errors
-    /// As [`Runtime::configure`]. Some records may be removed already.
-    pub fn acknowledge_power_cut(
-        &self,
-        within: Duration,
-    ) -> BoxFuture<'_, Result<BTreeSet<PartitionId>, ConfigFailure>> {
-        let known = Arc::clone(self.configuration().view().configuration());
-        let records: Vec<_> =
-            power_cuts::records(&known).map(|(key, entry)| (key.clone(), entry.version)).collect();
-        Box::pin(async move {
-            for (key, version) in records {
-                self.parts.configuration.write(key, ExpectedVersion::Version(version), None, within).await?;
-            }
-            Ok(power_cuts::affected(&known))
-        })
-    }
-}
 
 /// Records the partitions that these updates open after a power cut. Returns the updates that may be sent. The record comes
 /// first, because nothing shows the power cut once an update is committed.

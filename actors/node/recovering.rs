@@ -41,7 +41,7 @@ const WITHOUT_LEASE: Duration = Duration::from_secs(3);
 /// Time after the end of the lease at which the node's readiness error starts to mention the recovery.
 const HINT_AFTER: Duration = Duration::from_secs(10);
 /// Deadline for another node to return its holdings.
-const LIST_REPLICAS_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const LIST_REPLICAS_WITHIN: Duration = Duration::from_secs(5);
 /// Deadline for this node to serve in the next generation.
 const SERVES_WITHIN: Duration = Duration::from_secs(15);
 /// Interval between checks that it serves.
@@ -114,7 +114,7 @@ pub enum NotRecovered {
     Failed(String),
 }
 
-fn listed(nodes: &BTreeSet<NodeName>) -> String {
+pub(super) fn listed(nodes: &BTreeSet<NodeName>) -> String {
     nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
 }
 
@@ -224,40 +224,6 @@ pub(super) async fn survey_remains(
         stored.state.founding.is_some() || parts.configuration.of(snapshot.cluster).is_some();
     let survey = Survey { lineage, plan: snapshot, missing, reachable, remains, better, knows_configuration };
     Ok((survey, held, stored))
-}
-
-/// Begins the cluster's next generation with this node alone. The operator confirms with `stopped` that all unreachable
-/// members are stopped. With `gives_up` the recovery proceeds even if another reachable node has newer data.
-pub(super) async fn recover(
-    parts: &Arc<Opaque<NodeParts>>,
-    stopped: &BTreeSet<NodeName>,
-    gives_up: bool,
-) -> Result<Recovered, NotRecovered> {
-    let _guard = parts.raft.recovery_lock.lock().await;
-    let (survey, held, stored) = survey_remains(parts, LIST_REPLICAS_WITHIN).await?;
-
-    let unconfirmed: BTreeSet<NodeName> = survey.missing.difference(stopped).cloned().collect();
-    if !unconfirmed.is_empty() {
-        return Err(NotRecovered::Unconfirmed(unconfirmed));
-    }
-    let not_stopped: BTreeSet<NodeName> = stopped.difference(&survey.missing).cloned().collect();
-    if !not_stopped.is_empty() {
-        return Err(NotRecovered::NotStopped(not_stopped));
-    }
-    if !gives_up && let Some(node) = survey.better.clone() {
-        let partitions = survey.remains.iter().filter(|one| one.better.is_some()).count();
-        return Err(NotRecovered::Better { node, partitions });
-    }
-
-    let mut claim = None;
-    if let Some(arbitration) = &parts.arbitration {
-        claim = Some(arbitration.claim_for_operator(parts, survey.lineage).await?);
-    }
-
-    tracing::warn!(stopped = %listed(stopped), gives_up, "operator ordered a recovery from this node");
-    let recovered = begin_generation(parts, &survey, &held, stored, claim.as_ref()).await?;
-    wait_until_serving(parts, recovered.lineage).await?;
-    Ok(recovered)
 }
 
 /// Makes this node the only voter of the next generation. With an arbiter, `claim` is the record that names that generation.

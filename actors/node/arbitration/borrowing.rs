@@ -10,8 +10,9 @@ use tumen_core::cluster::recovery::Lineage;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::snapshot::Snapshot;
 
-use super::{Arbitration, peers};
+use super::peers;
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
+use crate::node::arbiter_state::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::{task, upkeep};

@@ -9,20 +9,11 @@
 //! The node that renews the record also stores the copy. It has a task and a store of its own for that, so it delays no renewal.
 
 mod ending;
-mod patch;
-mod places;
 mod restoring;
-mod status;
-mod store;
-#[cfg(test)]
-mod tests;
-mod text;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tumen_core::Moment;
 use tumen_core::cluster::arbiter::{ArbiterConcern, CopyTrouble, Keeping, has_outsiders};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::mark::Mark;
@@ -34,11 +25,11 @@ use tumen_core::names::era::Era;
 
 pub(in crate::node) use self::ending::store_last_copy;
 pub(super) use self::ending::store_late_changes;
-use self::places::{CopyFailure, Overwrite};
-pub(super) use self::restoring::{amend_claim, holds_back};
-use self::store::{Form, Store, Stored};
-use super::Arbitration;
+pub(super) use self::restoring::{adopt_copy, amend_claim, holds_back, read_copy};
+use super::{collect_own, swap};
 use crate::cluster::arbiter::CopyStore;
+use crate::node::arbiter_copy::{CopyFailure, Form, Keeper, Overwrite, Progress, Store, Stored};
+use crate::node::arbiter_state::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::{task, upkeep};
@@ -57,27 +48,6 @@ const OUTRUN_MAX: u32 = 3;
 
 /// Number of windows after a takeover for which the copy stays whole, so that a release that crashes at once can be rolled back.
 const WHOLE_FOR_WINDOWS: u32 = 2;
-
-/// A node's use of the arbiter's copy.
-pub(super) struct Keeper {
-    store: Store,
-    /// Why the copy kept this node from its last takeover.
-    obstacle: Mutex<Option<CopyFailure>>,
-    /// What this node had when its cluster ended.
-    last: Mutex<Option<ClusterCopy>>,
-    /// Why that is not stored, if the node has no disk.
-    last_failure: Mutex<Option<CopyFailure>>,
-    /// `None` while another node writes the copy.
-    progress: Mutex<Option<Progress>>,
-}
-
-#[derive(Clone, Copy)]
-struct Progress {
-    /// Length of the stored copy as one text.
-    len: usize,
-    /// The last time at which it had all changes.
-    current_at: Moment,
-}
 
 /// How a node that stores the copy expects its cluster to go on.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -134,25 +104,25 @@ async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
         let current = own.insert(current);
 
         let keeping = arbitration.keeping();
-        let form = keeper.form(&parts, &arbitration);
+        let form = pick_form(&parts, &arbitration, keeper);
         let is_current = !has_changed && keeping.has_copy && !keeping.is_behind();
         stored = stored.filter(|it| is_current && it.has_form(form));
         if let Some(stored) = &stored {
-            stored_at = keeper.note_current(&parts, stored);
+            stored_at = keeper.note_current(&parts.clock, stored);
             continue;
         }
 
         keeper.progress.lock().get_or_insert(Progress { len: 0, current_at: stored_at });
         let outlook = if parts.lifecycle.is_stopping() { Outlook::Unknown } else { Outlook::Continues };
-        let mut outcome = keeper.store(&parts, &arbitration, current, outlook).await;
+        let mut outcome = store_copy(&parts, &arbitration, keeper, current, outlook).await;
         if outcome.is_err() && form == Form::Parts && !keeper.store.takes_parts() {
-            outcome = keeper.store(&parts, &arbitration, current, outlook).await;
+            outcome = store_copy(&parts, &arbitration, keeper, current, outlook).await;
         }
 
         outrun = if matches!(outcome, Err(CopyFailure::Outrun)) { outrun + 1 } else { 0 };
         match &outcome {
             Ok(stored) => {
-                stored_at = keeper.note_current(&parts, stored);
+                stored_at = keeper.note_current(&parts.clock, stored);
                 let size = u32::try_from(stored.header.len).unwrap_or(u32::MAX);
                 pause = (Duration::from_secs(1) * size / BYTES_PER_SECOND).clamp(PAUSE_MIN, PAUSE_MAX);
             }
@@ -164,7 +134,7 @@ async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
             }
             Err(_) => {}
         }
-        if arbitration.record_outcome(&parts, keeper, ours, &outcome).await {
+        if record_outcome(&parts, &arbitration, keeper, ours, &outcome).await {
             stored = outcome.ok();
         }
     }
@@ -234,168 +204,128 @@ async fn refresh(parts: &NodeParts, mut copy: ClusterCopy) -> (ClusterCopy, bool
     (copy, has_changed)
 }
 
-impl Keeper {
-    pub(super) fn new(user: CopyStore, window: Duration) -> Self {
-        Self {
-            store: Store::new(user, window),
-            obstacle: Mutex::new(None),
-            last: Mutex::new(None),
-            last_failure: Mutex::new(None),
-            progress: Mutex::new(None),
-        }
+/// The copy is whole whenever an earlier release may be the next to read it.
+fn pick_form(parts: &NodeParts, arbitration: &Arbitration, keeper: &Keeper) -> Form {
+    let is_older = |node: &NodeInfo| node.shows(Mark::KeepsCopy) && !node.has(Feature::CopyParts);
+    let snapshot = parts.view.snapshots.newest();
+    let has_older_peer = parts.members.sessions().up().iter().any(|it| is_older(&it.info))
+        || snapshot.is_some_and(|it| it.servers().any(|it| it.status != Status::Away && is_older(&it.info)));
+
+    let since_adoption =
+        arbitration.state.lock().watch.known().and_then(|it| it.keeping.since_adoption(it.time));
+    let is_new = since_adoption.is_some_and(|time| time < arbitration.window * WHOLE_FOR_WINDOWS);
+    if has_older_peer || is_new || parts.lifecycle.is_stopping() || !keeper.store.takes_parts() {
+        return Form::Whole;
     }
-
-    /// Notes that the stored copy has all changes, and returns the time.
-    fn note_current(&self, parts: &NodeParts, stored: &Stored) -> Moment {
-        let current_at = parts.clock.now();
-        *self.progress.lock() = Some(Progress { len: stored.header.len, current_at });
-        current_at
-    }
-
-    /// The copy is whole whenever an earlier release may be the next to read it.
-    fn form(&self, parts: &NodeParts, arbitration: &Arbitration) -> Form {
-        let is_older = |node: &NodeInfo| node.shows(Mark::KeepsCopy) && !node.has(Feature::CopyParts);
-        let snapshot = parts.view.snapshots.newest();
-        let has_older_peer = parts.members.sessions().up().iter().any(|it| is_older(&it.info))
-            || snapshot
-                .is_some_and(|it| it.servers().any(|it| it.status != Status::Away && is_older(&it.info)));
-
-        let since_adoption =
-            arbitration.state.lock().watch.known().and_then(|it| it.keeping.since_adoption(it.time));
-        let is_new = since_adoption.is_some_and(|time| time < arbitration.window * WHOLE_FOR_WINDOWS);
-        if has_older_peer || is_new || parts.lifecycle.is_stopping() || !self.store.takes_parts() {
-            return Form::Whole;
-        }
-        Form::Parts
-    }
-
-    /// Brings the stored copy up to `own`.
-    async fn store(
-        &self,
-        parts: &NodeParts,
-        arbitration: &Arbitration,
-        own: &ClusterCopy,
-        outlook: Outlook,
-    ) -> Result<Stored, CopyFailure> {
-        if !own.is_complete() {
-            return Err(CopyFailure::Incomplete);
-        }
-
-        let mut found = self.store.read().await?;
-        let (mut next, is_news, reason) = match found.copy.take() {
-            Some(mut stored) if stored.holder == own.holder => {
-                let is_news = stored.merge(own);
-                (stored, is_news, Overwrite::Update)
-            }
-            // The permit is checked after the read. So that copy is no successor's, and a later one makes the swap fail.
-            _ if serves_in(parts, own.holder) => (own.clone(), true, Overwrite::Replacement),
-            _ => return Err(CopyFailure::Incomplete),
-        };
-
-        let was_final = next.is_final;
-        next.is_final = outlook == Outlook::Ends || (outlook == Outlook::Unknown && was_final);
-        let form = self.form(parts, arbitration);
-        if !is_news && next.is_final == was_final && found.stored.has_form(form) {
-            return Ok(found.stored);
-        }
-
-        // The record's time rises from one cluster to the next, whatever the clocks say.
-        let record_time =
-            arbitration.state.lock().watch.known().filter(|it| it.holder == own.holder).map(|it| it.time);
-        let time = record_time.or(found.time()).unwrap_or_default();
-        self.store.replace(found, next, time, form, reason).await
-    }
-
-    /// Returns why the copy keeps this node from taking over.
-    pub(super) fn obstacle(&self) -> Option<String> {
-        let why = self.obstacle.lock().clone()?;
-        Some(format!("this node does not take over until it has the arbiter's copy of the children: {why}"))
-    }
-
-    /// Returns whether an operator has to let this node begin without the copy.
-    pub(super) fn is_unreadable(&self) -> bool {
-        *self.obstacle.lock() == Some(CopyFailure::Unreadable)
-    }
-
-    /// Returns what health says about the copy. A cluster with disks doesn't depend on it.
-    pub(super) fn concern(&self, parts: &NodeParts, keeping: Keeping) -> Option<(ArbiterConcern, String)> {
-        if parts.runtime.lease_guard.is_open() {
-            *self.obstacle.lock() = None;
-        }
-        if let Some(obstacle) = self.obstacle() {
-            return Some((ArbiterConcern::Waiting, obstacle));
-        }
-        if !parts.identity.info.shows(Mark::InMemory) {
-            return None;
-        }
-
-        let len_max = self.store.len_max;
-        let advice = "keep fewer children or less in them, or use an arbiter with more room";
-        Some(match keeping.trouble? {
-            CopyTrouble::Large => (
-                ArbiterConcern::CopyLarge,
-                format!("the copy of the children takes over 75 % of the arbiter's {len_max} bytes; {advice}"),
-            ),
-            CopyTrouble::Outgrown => (
-                ArbiterConcern::CopyBehind,
-                format!(
-                    "the copy of the children exceeds the arbiter's {len_max} bytes, so changes are lost if all nodes end; {advice}"
-                ),
-            ),
-            CopyTrouble::Failing => (
-                ArbiterConcern::CopyBehind,
-                "the copy of the children is not stored, so changes are lost if all nodes end; the leader's log has the reason"
-                    .to_owned(),
-            ),
-        })
-    }
+    Form::Parts
 }
 
-impl Arbitration {
-    /// Returns whether this node's arbiter keeps a copy.
-    pub(in crate::node) const fn keeps_copy(&self) -> bool {
-        self.keeper.is_some()
+/// Brings the stored copy up to `own`.
+async fn store_copy(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    keeper: &Keeper,
+    own: &ClusterCopy,
+    outlook: Outlook,
+) -> Result<Stored, CopyFailure> {
+    if !own.is_complete() {
+        return Err(CopyFailure::Incomplete);
     }
 
-    /// Returns what the record says about the copy.
-    fn keeping(&self) -> Keeping {
-        self.state.lock().watch.keeping()
+    let mut found = keeper.store.read().await?;
+    let (mut next, is_news, reason) = match found.copy.take() {
+        Some(mut stored) if stored.holder == own.holder => {
+            let is_news = stored.merge(own);
+            (stored, is_news, Overwrite::Update)
+        }
+        // The permit is checked after the read. So that copy is no successor's, and a later one makes the swap fail.
+        _ if serves_in(parts, own.holder) => (own.clone(), true, Overwrite::Replacement),
+        _ => return Err(CopyFailure::Incomplete),
+    };
+
+    let was_final = next.is_final;
+    next.is_final = outlook == Outlook::Ends || (outlook == Outlook::Unknown && was_final);
+    let form = pick_form(parts, arbitration, keeper);
+    if !is_news && next.is_final == was_final && found.stored.has_form(form) {
+        return Ok(found.stored);
     }
 
-    /// Lets the record say how an attempt to store the copy has ended. Returns false if it doesn't yet.
-    async fn record_outcome(
-        &self,
-        parts: &NodeParts,
-        keeper: &Keeper,
-        ours: Lineage,
-        outcome: &Result<Stored, CopyFailure>,
-    ) -> bool {
-        let trouble = match outcome {
-            Ok(stored) if stored.header.len > keeper.store.len_max / 4 * 3 => Some(CopyTrouble::Large),
-            Ok(_) => None,
-            Err(CopyFailure::TooLarge { .. }) => Some(CopyTrouble::Outgrown),
-            Err(_) => Some(CopyTrouble::Failing),
-        };
-        let after =
-            |before: Keeping| Keeping { has_copy: before.has_copy || outcome.is_ok(), trouble, ..before };
-        let before = self.keeping();
-        if after(before) == before {
-            return true;
-        }
-        if let Err(why) = outcome {
-            tracing::warn!(%why, "copy of the children not stored, changes are lost if all nodes end");
-        }
+    // The record's time rises from one cluster to the next, whatever the clocks say.
+    let record_time =
+        arbitration.state.lock().watch.known().filter(|it| it.holder == own.holder).map(|it| it.time);
+    let time = record_time.or(found.time()).unwrap_or_default();
+    keeper.store.replace(found, next, time, form, reason).await
+}
 
-        let mut store = self.store.lock().await;
-        if self.read(parts, &mut store).await.is_err() {
-            return false;
-        }
-        let own = self.own(parts);
-        let renewal = self.state.lock().watch.early_renewal(&own);
-        let Some(mut record) = renewal.filter(|it| it.holder == ours && !own.has_outsiders) else {
-            return false;
-        };
-        record.keeping = after(record.keeping);
-        self.swap(parts, &mut store, &record).await == Ok(true)
+/// Returns what health says about the copy. A cluster with disks doesn't depend on it.
+pub(super) fn concern(
+    parts: &NodeParts,
+    keeper: &Keeper,
+    keeping: Keeping,
+) -> Option<(ArbiterConcern, String)> {
+    if parts.runtime.lease_guard.is_open() {
+        *keeper.obstacle.lock() = None;
     }
+    if let Some(obstacle) = keeper.obstacle() {
+        return Some((ArbiterConcern::Waiting, obstacle));
+    }
+    if !parts.identity.info.shows(Mark::InMemory) {
+        return None;
+    }
+
+    let len_max = keeper.store.len_max;
+    let advice = "keep fewer children or less in them, or use an arbiter with more room";
+    Some(match keeping.trouble? {
+        CopyTrouble::Large => (
+            ArbiterConcern::CopyLarge,
+            format!("the copy of the children takes over 75 % of the arbiter's {len_max} bytes; {advice}"),
+        ),
+        CopyTrouble::Outgrown => (
+            ArbiterConcern::CopyBehind,
+            format!(
+                "the copy of the children exceeds the arbiter's {len_max} bytes, so changes are lost if all nodes end; {advice}"
+            ),
+        ),
+        CopyTrouble::Failing => (
+            ArbiterConcern::CopyBehind,
+            "the copy of the children is not stored, so changes are lost if all nodes end; the leader's log has the reason"
+                .to_owned(),
+        ),
+    })
+}
+
+/// Lets the record say how an attempt to store the copy has ended. Returns false if it doesn't yet.
+async fn record_outcome(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    keeper: &Keeper,
+    ours: Lineage,
+    outcome: &Result<Stored, CopyFailure>,
+) -> bool {
+    let trouble = match outcome {
+        Ok(stored) if stored.header.len > keeper.store.len_max / 4 * 3 => Some(CopyTrouble::Large),
+        Ok(_) => None,
+        Err(CopyFailure::TooLarge { .. }) => Some(CopyTrouble::Outgrown),
+        Err(_) => Some(CopyTrouble::Failing),
+    };
+    let after = |before: Keeping| Keeping { has_copy: before.has_copy || outcome.is_ok(), trouble, ..before };
+    let before = arbitration.keeping();
+    if after(before) == before {
+        return true;
+    }
+    if let Err(why) = outcome {
+        tracing::warn!(%why, "copy of the children not stored, changes are lost if all nodes end");
+    }
+
+    let mut store = arbitration.store.lock().await;
+    if arbitration.read(&parts.clock, &mut store).await.is_err() {
+        return false;
+    }
+    let own = collect_own(parts, arbitration);
+    let renewal = arbitration.state.lock().watch.early_renewal(&own);
+    let Some(mut record) = renewal.filter(|it| it.holder == ours && !own.has_outsiders) else {
+        return false;
+    };
+    record.keeping = after(record.keeping);
+    swap(parts, arbitration, &mut store, &record).await == Ok(true)
 }

@@ -9,7 +9,7 @@ use tumen_core::cluster::requests::ClusterRequest;
 use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::{Moment, SortedMap};
 
-use super::Arbitration;
+use crate::node::arbiter_state::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::node::power_cuts;
 use crate::opaque::Opaque;

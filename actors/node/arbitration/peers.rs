@@ -4,41 +4,28 @@ use tumen_core::cluster::arbiter::{Obstacle, has_outsiders, is_outsider};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 
-use super::{Arbitration, keeping};
+use super::keeping;
+use crate::node::arbiter_state::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::node::recovering;
 
-impl Arbitration {
-    /// Dials the addresses in the record, while this node doesn't serve.
-    pub(super) fn dial_holder(&self, parts: &NodeParts, dialled: &mut Vec<String>) {
-        let mut wanted = Vec::new();
-        let is_foreign = self.state.lock().obstacle == Some(Obstacle::Cookie);
-        if !parts.runtime.lease_guard.is_open() && !is_foreign {
-            wanted = self.recorded_addresses();
-            let fixed = parts.members.seeds().fixed;
-            wanted.retain(|address| *address != parts.identity.info.address && !fixed.contains(address));
-        }
-
-        for address in dialled.iter().filter(|address| !wanted.contains(address)) {
-            parts.transport.remove_seed(address);
-        }
-        for address in &wanted {
-            parts.transport.add_seed(address);
-        }
-        *dialled = wanted;
+/// Dials the addresses in the record, while this node doesn't serve.
+pub(super) fn dial_holder(parts: &NodeParts, arbitration: &Arbitration, dialled: &mut Vec<String>) {
+    let mut wanted = Vec::new();
+    let is_foreign = arbitration.state.lock().obstacle == Some(Obstacle::Cookie);
+    if !parts.runtime.lease_guard.is_open() && !is_foreign {
+        wanted = arbitration.recorded_addresses();
+        let fixed = parts.members.seeds().fixed;
+        wanted.retain(|address| *address != parts.identity.info.address && !fixed.contains(address));
     }
 
-    /// Includes those of a record that has gone back, to which a survivor adds its own.
-    fn recorded_addresses(&self) -> Vec<String> {
-        let watch = &self.state.lock().watch;
-        let mut addresses = watch.known().map(|it| it.addresses.clone()).unwrap_or_default();
-        for address in watch.stored().into_iter().flat_map(|it| &it.addresses) {
-            if !addresses.contains(address) {
-                addresses.push(address.clone());
-            }
-        }
-        addresses
+    for address in dialled.iter().filter(|address| !wanted.contains(address)) {
+        parts.transport.remove_seed(address);
     }
+    for address in &wanted {
+        parts.transport.add_seed(address);
+    }
+    *dialled = wanted;
 }
 
 /// Returns whether a node without the arbiter is connected, and is no member.

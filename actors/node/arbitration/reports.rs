@@ -2,104 +2,74 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{Action, ArbiterConcern, Keeping, Loss, Obstacle, is_data_at_risk};
+use tumen_core::cluster::arbiter::{Action, ArbiterConcern, Keeping, Loss, is_data_at_risk};
 use tumen_core::cluster::health::Reason;
-use tumen_core::cluster::recovery::Lineage;
 
-use super::Arbitration;
-use super::store::Failure;
+use super::keeping;
+use crate::node::arbiter_state::{Arbitration, Failure};
 use crate::node::parts::NodeParts;
 use crate::transport::tls::format_minute;
 
 /// Time for which health names a past event. No operator has to acknowledge it.
 const REPORTED_FOR: Duration = Duration::from_secs(600);
 
-impl Arbitration {
-    /// Passes the outcome of a round to health, which logs each change.
-    pub(super) fn report(&self, parts: &NodeParts, outcome: Result<Action, Failure>) {
-        let is_paused = parts.runtime.lease_guard.closed_for().is_some_and(|time| time >= self.window / 5);
-        let mut state = self.state.lock();
-        state.obstacle = if let Ok(Action::Wait(obstacle)) = outcome { Some(obstacle) } else { None };
-        let failure = outcome.err();
-        if failure != state.failure
-            && let Some(why) = &failure
-        {
-            tracing::warn!(%why, "arbiter's record not read or written, retrying");
-        }
-        state.failure = failure;
+/// Passes the outcome of a round to health, which logs each change.
+pub(super) fn report(parts: &NodeParts, arbitration: &Arbitration, outcome: Result<Action, Failure>) {
+    let is_paused = parts.runtime.lease_guard.closed_for().is_some_and(|time| time >= arbitration.window / 5);
+    let mut state = arbitration.state.lock();
+    state.obstacle = if let Ok(Action::Wait(obstacle)) = outcome { Some(obstacle) } else { None };
+    let failure = outcome.err();
+    if failure != state.failure
+        && let Some(why) = &failure
+    {
+        tracing::warn!(%why, "arbiter's record not read or written, retrying");
+    }
+    state.failure = failure;
 
-        let mut reasons = Vec::new();
-        let mut add = |concern, details: String| reasons.push(Reason::Arbiter { concern, details });
-        if let Some(why) = &state.failure {
+    let mut reasons = Vec::new();
+    let mut add = |concern, details: String| reasons.push(Reason::Arbiter { concern, details });
+    if let Some(why) = &state.failure {
+        add(
+            ArbiterConcern::Failing,
+            format!("{why}; the cluster pauses {:?} after the last renewal by any node", arbitration.window),
+        );
+    }
+    if is_paused && let Some(obstacle) = state.obstacle {
+        add(ArbiterConcern::Waiting, obstacle.to_string());
+    }
+    if state.went_back_at.is_some_and(|at| parts.clock.now().since(at) < REPORTED_FOR) {
+        add(
+            ArbiterConcern::WentBack,
+            "the arbiter's record was deleted, or its store has lost writes".to_owned(),
+        );
+    }
+
+    if let Some(record) = state.watch.known() {
+        if !record.is_binding {
             add(
-                ArbiterConcern::Failing,
-                format!("{why}; the cluster pauses {:?} after the last renewal by any node", self.window),
+                ArbiterConcern::Off,
+                "no node takes over until all members have had the arbiter for a window".to_owned(),
             );
         }
-        if is_paused && let Some(obstacle) = state.obstacle {
-            add(ArbiterConcern::Waiting, obstacle.to_string());
-        }
-        if state.went_back_at.is_some_and(|at| parts.clock.now().since(at) < REPORTED_FOR) {
-            add(
-                ArbiterConcern::WentBack,
-                "the arbiter's record was deleted, or its store has lost writes".to_owned(),
-            );
-        }
-
-        if let Some(record) = state.watch.known() {
-            if !record.is_binding {
-                add(
-                    ArbiterConcern::Off,
-                    "no node takes over until all members have had the arbiter for a window".to_owned(),
-                );
-            }
-            if let Some((loss, at)) = record.loss
-                && Duration::from_millis(record.time.0.saturating_sub(at.0)) < REPORTED_FOR
-            {
-                add(ArbiterConcern::TakenOver, describe_loss(loss, record.keeping));
-            }
-        }
-        if let Some((concern, details)) =
-            self.keeper.as_ref().and_then(|it| it.concern(parts, state.watch.keeping()))
+        if let Some((loss, at)) = record.loss
+            && Duration::from_millis(record.time.0.saturating_sub(at.0)) < REPORTED_FOR
         {
-            add(concern, details);
+            add(ArbiterConcern::TakenOver, describe_loss(loss, record.keeping));
         }
-        drop(state);
-
-        if !self.may_lose_data && parts.view.snapshots.newest().is_some_and(|it| is_data_at_risk(&it)) {
-            let details = "entities, replicated state and the key-value store are only in the memory of one node, and are lost \
-                           when it stops or restarts; the arbiter keeps no copy of them";
-            add(ArbiterConcern::DataAtRisk, details.to_owned());
-        }
-        parts.view.health.report_arbiter(reasons);
     }
-
-    /// Returns what keeps this node from serving, as far as the arbiter is concerned.
-    pub(in crate::node) fn obstacle(&self) -> Option<String> {
-        let state = self.state.lock();
-        state
-            .failure
-            .as_ref()
-            .map(Failure::to_string)
-            .or_else(|| state.obstacle.as_ref().map(Obstacle::to_string))
-            .or_else(|| self.keeper.as_ref()?.obstacle())
+    if let Some((concern, details)) =
+        arbitration.keeper.as_ref().and_then(|it| keeping::concern(parts, it, state.watch.keeping()))
+    {
+        add(concern, details);
     }
+    drop(state);
 
-    /// Returns why the last round failed.
-    pub(in crate::node) fn failure(&self) -> Option<String> {
-        self.state.lock().failure.as_ref().map(Failure::to_string)
+    if !arbitration.may_lose_data && parts.view.snapshots.newest().is_some_and(|it| is_data_at_risk(&it)) {
+        let details = "entities, replicated state and the key-value store are only in the memory of one node, and are lost \
+                       when it stops or restarts; the arbiter keeps no copy of them";
+        add(ArbiterConcern::DataAtRisk, details.to_owned());
     }
-
-    /// Returns whether the newest record that this node has seen names this generation.
-    pub(in crate::node) fn was_held_by(&self, ours: Lineage) -> bool {
-        self.state.lock().watch.known().is_some_and(|record| record.holder == ours)
-    }
-
-    /// Returns whether this node has ever written the record. It is not ready before, so that a deploy with wrong credentials
-    /// stops at its first node.
-    pub(in crate::node) fn has_written(&self) -> bool {
-        self.state.lock().watch.has_written()
-    }
+    parts.view.health.report_arbiter(reasons);
 }
 
 /// Names a loss with the time of the copy, which is old if the store was restored from a backup.

@@ -106,7 +106,11 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
     lifecycle.spawn_until_stopping(uncounted_replicas::set_given_up_aside(runtime.replication.clone()));
     lifecycle.spawn_until_stopping(placement_reports::follow(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(runtime.hosting.in_place.keep_alive());
-    lifecycle.spawn_until_stopping(restores::follow(Arc::clone(parts)));
+    lifecycle.spawn_until_stopping(restores::follow(
+        runtime.lease_guard.restore_pause().clone(),
+        runtime.worker_table.clone(),
+        parts.view.health.clone(),
+    ));
     lifecycle.spawn_until_stopping(periodic_checks::follow_connectivity(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_unreadable(runtime.ports.coordinator.clone()));
     lifecycle.spawn_until_stopping(runtime.names.clone().reconcile_trees());

@@ -23,7 +23,7 @@ use crate::cluster::{LeaseGuard, ServingLog};
 use crate::exchange::Exchange;
 use crate::names::{AppliedCallback, Dependencies, NameTable, Names, directory_worker};
 use crate::node::admission::{Admission, Founder};
-use crate::node::arbitration::Arbitration;
+use crate::node::arbiter_state::Arbitration;
 use crate::node::cluster_config::ClusterConfig;
 use crate::node::cluster_identity::ClusterIdentity;
 use crate::node::cluster_view::{AppliedSnapshot, ClusterView, SnapshotConsumer};

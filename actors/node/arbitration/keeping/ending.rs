@@ -16,10 +16,10 @@ use tumen_core::cluster::recovery::Lineage;
 use tumen_core::names::cluster_copy::ClusterCopy;
 use tumen_core::names::directories;
 
-use super::places::CopyFailure;
-use super::store::Stored;
-use super::{Arbitration, Keeper, Outlook, refresh};
+use super::{Outlook, record_outcome, refresh, store_copy};
 use crate::names::StopStage;
+use crate::node::arbiter_copy::{CopyFailure, Keeper, Stored};
+use crate::node::arbiter_state::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::task;
 
@@ -66,7 +66,7 @@ pub(in crate::node) async fn store_last_copy(parts: &NodeParts, deadline: Instan
             tracing::error!(%why, "last copy of the children not stored, their latest changes may be lost");
         }
     }
-    let _ = timeout_at(deadline, arbitration.record_outcome(parts, keeper, ours, &outcome)).await;
+    let _ = timeout_at(deadline, record_outcome(parts, arbitration, keeper, ours, &outcome)).await;
 }
 
 /// Adds the changes that were acknowledged after the last copy. Call it once this node answers nothing more.
@@ -142,7 +142,7 @@ async fn store_until(
     let begun = Instant::now();
     let deadline = deadline.min(begun + arbitration.window);
     loop {
-        let outcome = timeout_at(deadline, keeper.store(parts, arbitration, own, outlook)).await;
+        let outcome = timeout_at(deadline, store_copy(parts, arbitration, keeper, own, outlook)).await;
         let outcome = outcome.map_err(|_| CopyFailure::Timeout(begun.elapsed()))?;
         let pause = match outcome {
             Err(CopyFailure::Outrun | CopyFailure::Timeout(_)) => ASK_EVERY,

@@ -17,9 +17,9 @@ use tumen_core::names::directories;
 use tumen_core::names::kept::Contents;
 use tumen_core::names::request::Request;
 
-use super::places::{CopyFailure, Overwrite};
-use super::store::{Form, Found};
-use super::{Arbitration, Keeper, refresh};
+use super::refresh;
+use crate::node::arbiter_copy::{CopyFailure, Form, Found, Keeper, Overwrite};
+use crate::node::arbiter_state::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::node::recovering::NotRecovered;
 use crate::opaque::Opaque;
@@ -34,69 +34,67 @@ const PART_WITHIN: Duration = Duration::from_secs(2);
 /// Number of swaps with which a node tries to adopt the copy.
 const ADOPTIONS_MAX: usize = 3;
 
-impl Arbitration {
-    /// Reads the copy before a claim. `None`: the node needs none. `ours` is the generation of a survivor.
-    pub(in crate::node::arbitration) async fn read_copy(
-        &self,
-        ours: Option<Lineage>,
-    ) -> Result<Option<Found>, NotRecovered> {
-        let Some(keeper) = &self.keeper else { return Ok(None) };
-        let has_copy = self.keeping().has_copy;
-        if ours.is_some() && !has_copy {
-            return Ok(None);
-        }
-
-        let mut found = keeper.store.read().await.map_err(|why| keeper.hold_up(why))?;
-        let is_needed = has_copy && ours.is_none() && !self.state.lock().is_ordered_to_found;
-        if is_needed && found.exists() && found.copy.is_none() {
-            return Err(keeper.hold_up(CopyFailure::Unreadable));
-        }
-
-        // Earlier releases wrote no time. Their copy is as old as the record beside it, if they kept it up.
-        if let Some(record) = self.state.lock().watch.stored()
-            && found.copy.as_ref().is_some_and(|it| it.holder == record.holder)
-            && record.keeping.has_copy
-            && !record.keeping.is_behind()
-        {
-            found.stored.header.time.get_or_insert(record.time);
-        }
-        Ok(Some(found))
+/// Reads the copy before a claim. `None`: the node needs none. `ours` is the generation of a survivor.
+pub(in crate::node::arbitration) async fn read_copy(
+    arbitration: &Arbitration,
+    ours: Option<Lineage>,
+) -> Result<Option<Found>, NotRecovered> {
+    let Some(keeper) = &arbitration.keeper else { return Ok(None) };
+    let has_copy = arbitration.keeping().has_copy;
+    if ours.is_some() && !has_copy {
+        return Ok(None);
     }
 
-    /// Passes the copy to the generation of this node's claim. Returns the configuration with which that begins, unless the node's
-    /// own is as new.
-    pub(in crate::node::arbitration) async fn adopt_copy(
-        &self,
-        parts: &NodeParts,
-        ours: Option<Lineage>,
-        claim: &Record,
-        found: Option<Found>,
-    ) -> Result<Option<Configuration>, NotRecovered> {
-        let Some(keeper) = &self.keeper else { return Ok(None) };
-        let Some(found) = found else { return Ok(None) };
-        *keeper.obstacle.lock() = None;
-        if !claim.keeping.has_copy {
-            return Ok(None);
-        }
-
-        let former = keeper.adopt(parts, ours, claim, found).await.map_err(|why| keeper.hold_up(why))?;
-        let Some(ours) = ours else {
-            tracing::info!(children = former.child_count(), "restoring the arbiter's copy of the children");
-            return Ok(former.configuration_after(None, &Configuration::default()));
-        };
-
-        let table = parts.runtime.names.table();
-        let held = parts.runtime.replication.replicas().replica_contents();
-        for directory in directories() {
-            let logged = held.iter().find(|it| it.partition == directory).map(|it| it.last);
-            let position = table.position(directory).max(logged.unwrap_or_default());
-            table.set_outdated(directory, former.is_ahead_of(ours, directory, position));
-        }
-
-        let committed = parts.raft.stored_state().map(|it| it.state.configuration).unwrap_or_default();
-        let followed = parts.configuration.of(ours.cluster).filter(|it| it.version() > committed.version());
-        Ok(former.configuration_after(Some(ours), &followed.unwrap_or(committed)))
+    let mut found = keeper.store.read().await.map_err(|why| hold_up(keeper, why))?;
+    let is_needed = has_copy && ours.is_none() && !arbitration.state.lock().is_ordered_to_found;
+    if is_needed && found.exists() && found.copy.is_none() {
+        return Err(hold_up(keeper, CopyFailure::Unreadable));
     }
+
+    // Earlier releases wrote no time. Their copy is as old as the record beside it, if they kept it up.
+    if let Some(record) = arbitration.state.lock().watch.stored()
+        && found.copy.as_ref().is_some_and(|it| it.holder == record.holder)
+        && record.keeping.has_copy
+        && !record.keeping.is_behind()
+    {
+        found.stored.header.time.get_or_insert(record.time);
+    }
+    Ok(Some(found))
+}
+
+/// Passes the copy to the generation of this node's claim. Returns the configuration with which that begins, unless the node's
+/// own is as new.
+pub(in crate::node::arbitration) async fn adopt_copy(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    ours: Option<Lineage>,
+    claim: &Record,
+    found: Option<Found>,
+) -> Result<Option<Configuration>, NotRecovered> {
+    let Some(keeper) = &arbitration.keeper else { return Ok(None) };
+    let Some(found) = found else { return Ok(None) };
+    *keeper.obstacle.lock() = None;
+    if !claim.keeping.has_copy {
+        return Ok(None);
+    }
+
+    let former = adopt(parts, keeper, ours, claim, found).await.map_err(|why| hold_up(keeper, why))?;
+    let Some(ours) = ours else {
+        tracing::info!(children = former.child_count(), "restoring the arbiter's copy of the children");
+        return Ok(former.configuration_after(None, &Configuration::default()));
+    };
+
+    let table = parts.runtime.names.table();
+    let held = parts.runtime.replication.replicas().replica_contents();
+    for directory in directories() {
+        let logged = held.iter().find(|it| it.partition == directory).map(|it| it.last);
+        let position = table.position(directory).max(logged.unwrap_or_default());
+        table.set_outdated(directory, former.is_ahead_of(ours, directory, position));
+    }
+
+    let committed = parts.raft.stored_state().map(|it| it.state.configuration).unwrap_or_default();
+    let followed = parts.configuration.of(ours.cluster).filter(|it| it.version() > committed.version());
+    Ok(former.configuration_after(Some(ours), &followed.unwrap_or(committed)))
 }
 
 /// Lets a claim vouch only for a copy that the node will adopt. A founder's claim also names what the `former` cluster has lost.
@@ -136,74 +134,72 @@ pub(in crate::node::arbitration) fn amend_claim(
     Some(claim)
 }
 
-impl Keeper {
-    fn hold_up(&self, why: CopyFailure) -> NotRecovered {
-        let text = format!("it does not have the arbiter's copy of the children: {why}");
-        *self.obstacle.lock() = Some(why);
-        NotRecovered::Unable(text)
+fn hold_up(keeper: &Keeper, why: CopyFailure) -> NotRecovered {
+    let text = format!("it does not have the arbiter's copy of the children: {why}");
+    *keeper.obstacle.lock() = Some(why);
+    NotRecovered::Unable(text)
+}
+
+/// Returns the copy as it was before, or an empty one if it precedes the survivor's generation.
+async fn adopt(
+    parts: &NodeParts,
+    keeper: &Keeper,
+    ours: Option<Lineage>,
+    claim: &Record,
+    mut found: Found,
+) -> Result<ClusterCopy, CopyFailure> {
+    // A survivor's table may have more of a directory without a replica here than the copy, which will fill it.
+    let mut own = None;
+    if let Some(ours) = ours {
+        own = Some(refresh(parts, ClusterCopy::new(ours)).await.0);
     }
 
-    /// Returns the copy as it was before, or an empty one if it precedes the survivor's generation.
-    async fn adopt(
-        &self,
-        parts: &NodeParts,
-        ours: Option<Lineage>,
-        claim: &Record,
-        mut found: Found,
-    ) -> Result<ClusterCopy, CopyFailure> {
-        // A survivor's table may have more of a directory without a replica here than the copy, which will fill it.
-        let mut own = None;
-        if let Some(ours) = ours {
-            own = Some(refresh(parts, ClusterCopy::new(ours)).await.0);
+    let own_time = match parts.view.snapshots.newest() {
+        Some(snapshot) => Some(snapshot.computed_at),
+        None => parts.runtime.replication.storage().stored_snapshot().map(|it| it.computed_at),
+    };
+
+    let next = claim.holder;
+    let mut failure = CopyFailure::Outrun;
+    for _ in 0..ADOPTIONS_MAX {
+        let mut former = found.copy.take().ok_or(CopyFailure::Unreadable)?;
+        let mut adopted = former.clone();
+        if let Some(ours) = ours
+            && former.precedes(claim.keeping.found_time, ours, own_time)
+        {
+            // It keeps only the directories that the survivor lacks.
+            adopted = adopted.adopted_by(ours);
+            former = ClusterCopy::new(ours);
         }
 
-        let own_time = match parts.view.snapshots.newest() {
-            Some(snapshot) => Some(snapshot.computed_at),
-            None => parts.runtime.replication.storage().stored_snapshot().map(|it| it.computed_at),
-        };
-
-        let next = claim.holder;
-        let mut failure = CopyFailure::Outrun;
-        for _ in 0..ADOPTIONS_MAX {
-            let mut former = found.copy.take().ok_or(CopyFailure::Unreadable)?;
-            let mut adopted = former.clone();
-            if let Some(ours) = ours
-                && former.precedes(claim.keeping.found_time, ours, own_time)
-            {
-                // It keeps only the directories that the survivor lacks.
-                adopted = adopted.adopted_by(ours);
-                former = ClusterCopy::new(ours);
-            }
-
-            // Checked after the read: once the permit has ended, that copy may be a successor's.
-            if parts.runtime.lease.permit().own_end(next) <= parts.clock.now() {
-                break;
-            }
-
-            if let Some(own) = &own {
-                adopted.merge(own);
-            }
-            match self
-                .store
-                .replace(found, adopted.adopted_by(next), claim.time, Form::Whole, Overwrite::Adoption)
-                .await
-            {
-                Ok(_) => return Ok(former),
-                Err(why @ CopyFailure::TooLarge { .. }) => {
-                    own = None;
-                    failure = why;
-                }
-                Err(why) => failure = why,
-            }
-
-            // A swap whose answer was lost may have happened.
-            found = self.store.read().await?;
-            if found.copy.as_ref().is_some_and(|it| it.holder == next) {
-                return Ok(former);
-            }
+        // Checked after the read: once the permit has ended, that copy may be a successor's.
+        if parts.runtime.lease.permit().own_end(next) <= parts.clock.now() {
+            break;
         }
-        Err(failure)
+
+        if let Some(own) = &own {
+            adopted.merge(own);
+        }
+        match keeper
+            .store
+            .replace(found, adopted.adopted_by(next), claim.time, Form::Whole, Overwrite::Adoption)
+            .await
+        {
+            Ok(_) => return Ok(former),
+            Err(why @ CopyFailure::TooLarge { .. }) => {
+                own = None;
+                failure = why;
+            }
+            Err(why) => failure = why,
+        }
+
+        // A swap whose answer was lost may have happened.
+        found = keeper.store.read().await?;
+        if found.copy.as_ref().is_some_and(|it| it.holder == next) {
+            return Ok(former);
+        }
     }
+    Err(failure)
 }
 
 /// Restores the directories that this node leads, whenever one awaits the copy.

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_core::cluster::member::Member;
 use tumen_core::cluster::release::Release;
@@ -14,33 +13,13 @@ use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::ids::{ClusterId, NodeName, PartitionId};
 use tumen_core::partitions::replication::{LossNotAccepted, SealProgress, State};
 
-use super::Runtime;
-use super::leader_requests::{LocalAnswers, send_request};
+use super::{LocalAnswers, send_request};
 use crate::task;
 
 /// Maximum waits for the lists and for the seals. Together they are shorter than the leader's wait for the primary.
 const LIST_WITHIN: Duration = Duration::from_secs(1);
 const SEAL_WITHIN: Duration = Duration::from_secs(2);
-/// Maximum wait for the primary's preview.
-const PREVIEW_WITHIN: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_millis(20);
-
-impl Runtime {
-    /// Asks a partition's primary what would remain if its loss were accepted. `None`: it did not answer in time.
-    pub fn preview_loss<'a>(
-        &'a self,
-        primary: &'a NodeName,
-        partition: PartitionId,
-    ) -> BoxFuture<'a, Option<Result<SealProgress, LossNotAccepted>>> {
-        Box::pin(async move {
-            let request = ClusterRequest::PreviewLoss { partition };
-            match self.parts.leader_requests.send_to_node(primary, request, PREVIEW_WITHIN).await? {
-                Ok(ClusterReply::LostReleased(remains)) => Some(remains),
-                _ => None,
-            }
-        })
-    }
-}
 
 impl LocalAnswers {
     /// Returns what remains of a partition that this node leads. It changes no data.

@@ -13,7 +13,7 @@ use crate::upkeep;
 
 /// Why the record was not read, or may not have been written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Failure {
+pub(in crate::node) enum Failure {
     #[error("the arbiter has failed: {0}")]
     Store(String),
     #[error("the arbiter did not answer within {0:?}")]
@@ -29,7 +29,7 @@ pub(super) enum Failure {
 }
 
 /// The user's arbiter.
-pub(super) struct Store {
+pub(in crate::node) struct Store {
     arbiter: Arc<dyn Arbiter>,
     cluster: ClusterName,
     within: Duration,
@@ -47,7 +47,7 @@ impl Store {
     }
 
     /// Returns whether the next swap needs no read before it.
-    pub(super) const fn has_written_last(&self) -> bool {
+    pub(in crate::node) const fn has_written_last(&self) -> bool {
         self.has_written_last
     }
 
@@ -67,7 +67,7 @@ impl Store {
     }
 
     /// Replaces the record that was read or written last. Returns false if it has changed since.
-    pub(super) async fn swap(&mut self, record: &Record) -> Result<bool, Failure> {
+    pub(in crate::node) async fn swap(&mut self, record: &Record) -> Result<bool, Failure> {
         let text = record.to_string();
         let expected = self.version.take();
         self.has_written_last = false;

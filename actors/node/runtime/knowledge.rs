@@ -6,7 +6,8 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
 
-use super::{Runtime, outage};
+use super::Runtime;
+use crate::node::outage;
 
 /// Why a node can't know whether the cluster has something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,6 +11,8 @@ use super::text::{Link, id_of};
 use crate::cluster::arbiter::{Answer, Arbiter, PART_PLACES, Record};
 use crate::upkeep;
 
+const LOG_TARGET: &str = "tumen_actors::node::arbitration::keeping::places";
+
 pub(super) const HEAD: usize = 0;
 
 /// Why the copy was not read, or may not have been stored.
@@ -34,7 +36,7 @@ pub(in crate::node) enum CopyFailure {
 
 /// All reasons for which a node overwrites the stored copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Overwrite {
+pub(in crate::node) enum Overwrite {
     /// The next copy has all that the stored one has, or what the same generation has changed since.
     Update,
     /// A takeover passes the copy to its generation, together with the survivor's newer data.
@@ -108,7 +110,7 @@ impl Places {
 
         self.cache.lock()[place] = Some(text.into());
         if reason != Overwrite::Update && version.is_some() {
-            tracing::info!(?reason, place, "arbiter's copy of the children overwritten");
+            tracing::info!(target: LOG_TARGET, ?reason, place, "arbiter's copy of the children overwritten");
         }
         Ok(())
     }

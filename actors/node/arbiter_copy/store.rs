@@ -20,6 +20,8 @@ use super::text::{self, Draft, Header, Link, PLAIN_LEN_MAX, Writes, id_of};
 use crate::cluster::arbiter::CopyStore;
 use crate::{clock, codec, task};
 
+const LOG_TARGET: &str = "tumen_actors::node::arbitration::keeping::store";
+
 /// A copy up to this many bytes is always written whole.
 const SMALL_LEN_MAX: usize = 2 << 10;
 /// Number of windows for which the copy is written whole after the store has refused a part.
@@ -27,7 +29,7 @@ const REFUSED_FOR_WINDOWS: u32 = 3;
 
 /// How a copy is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(in crate::node) enum Form {
     /// As one text, which earlier releases read too.
     Whole,
     /// In parts, unless it is small.
@@ -36,10 +38,10 @@ pub(super) enum Form {
 
 /// A copy as it was read or written.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Stored {
+pub(in crate::node) struct Stored {
     id: Option<u64>,
     /// A length of zero: there is none.
-    pub(super) header: Header,
+    pub(in crate::node) header: Header,
 }
 
 impl Stored {
@@ -50,7 +52,7 @@ impl Stored {
         }
     }
 
-    pub(super) fn has_form(&self, form: Form) -> bool {
+    pub(in crate::node) fn has_form(&self, form: Form) -> bool {
         self.header.parts.is_empty() == (form == Form::Whole || self.header.len <= SMALL_LEN_MAX)
     }
 }
@@ -62,32 +64,32 @@ pub(in crate::node) struct Found {
     head: Arc<str>,
     /// The copy's bytes as each part leaves them.
     stages: Vec<Vec<u8>>,
-    pub(super) stored: Stored,
+    pub(in crate::node) stored: Stored,
     /// `None` although one [exists](Self::exists): it is unreadable.
-    pub(super) copy: Option<ClusterCopy>,
+    pub(in crate::node) copy: Option<ClusterCopy>,
 }
 
 impl Found {
-    pub(super) fn exists(&self) -> bool {
+    pub(in crate::node) fn exists(&self) -> bool {
         !self.head.is_empty()
     }
 
-    pub(super) const fn time(&self) -> Option<UnixMillis> {
+    pub(in crate::node) const fn time(&self) -> Option<UnixMillis> {
         self.stored.header.time
     }
 }
 
 /// The user's store of the copy.
-pub(super) struct Store {
+pub(in crate::node) struct Store {
     places: Places,
-    pub(super) len_max: usize,
+    pub(in crate::node) len_max: usize,
     window: Duration,
     /// The last error for a part, with its time.
     refusal: Mutex<Option<(Instant, String)>>,
 }
 
 impl Store {
-    pub(super) fn new(user: CopyStore, window: Duration) -> Self {
+    pub(in crate::node) fn new(user: CopyStore, window: Duration) -> Self {
         Self {
             places: Places::new(user.records, window),
             len_max: user.len_max,
@@ -96,7 +98,7 @@ impl Store {
         }
     }
 
-    pub(super) async fn read(&self) -> Result<Found, CopyFailure> {
+    pub(in crate::node) async fn read(&self) -> Result<Found, CopyFailure> {
         let Some((version, head)) = self.places.read_head().await? else { return Ok(Found::default()) };
         let found = Found { version: Some(version), stored: Stored::of(&head), head, ..Found::default() };
         if found.stored.id.is_none() {
@@ -125,7 +127,7 @@ impl Store {
     }
 
     /// Returns whether the store still has all texts of a copy.
-    pub(super) async fn holds(&self, stored: &Stored) -> Result<bool, CopyFailure> {
+    pub(in crate::node) async fn holds(&self, stored: &Stored) -> Result<bool, CopyFailure> {
         let mut has_all = self.id_at(HEAD).await? == stored.id;
         for Link { place, id } in &stored.header.parts {
             has_all &= self.id_at(*place).await.inspect_err(|why| self.note_refusal(why))? == Some(*id);
@@ -134,7 +136,7 @@ impl Store {
     }
 
     /// Replaces the copy that was `found`. Only an update builds on that copy's parts.
-    pub(super) async fn replace(
+    pub(in crate::node) async fn replace(
         &self,
         found: Found,
         copy: ClusterCopy,
@@ -165,7 +167,7 @@ impl Store {
     }
 
     /// Empties all texts, if the copy `is_unwanted` after they were read.
-    pub(super) async fn erase(&self, is_unwanted: impl Fn() -> bool) -> Result<(), CopyFailure> {
+    pub(in crate::node) async fn erase(&self, is_unwanted: impl Fn() -> bool) -> Result<(), CopyFailure> {
         let mut found = vec![self.places.peek(HEAD).await?];
         for place in self.places.for_parts() {
             // A role without the rights for parts has written none.
@@ -184,12 +186,12 @@ impl Store {
     }
 
     /// Returns whether the store has places for parts, and has not refused one lately.
-    pub(super) fn takes_parts(&self) -> bool {
+    pub(in crate::node) fn takes_parts(&self) -> bool {
         !self.places.for_parts().is_empty() && self.recent_refusal().is_none()
     }
 
     /// Returns the error for a part from a store that answers for the head.
-    pub(super) async fn find_refusal(&self) -> Option<String> {
+    pub(in crate::node) async fn find_refusal(&self) -> Option<String> {
         self.places.peek(HEAD).await.ok()?;
         for place in self.places.for_parts() {
             if let Err(CopyFailure::Store(why)) = self.places.peek(place).await {
@@ -207,7 +209,7 @@ impl Store {
     fn note_refusal(&self, failure: &CopyFailure) {
         let CopyFailure::Store(why) = failure else { return };
         if self.refusal.lock().replace((Instant::now(), why.clone())).is_none() {
-            tracing::warn!(%why, "part of the copy refused, each change writes the whole copy meanwhile");
+            tracing::warn!(target: LOG_TARGET, %why, "part of the copy refused, each change writes the whole copy meanwhile");
         }
     }
 

@@ -47,11 +47,11 @@ pub(super) struct Link {
 
 /// What a head says about its copy.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Header {
+pub(in crate::node) struct Header {
     /// The time of the arbiter's record when the copy was written. Earlier releases wrote none.
-    pub(super) time: Option<UnixMillis>,
+    pub(in crate::node) time: Option<UnixMillis>,
     /// Length of the copy as one text.
-    pub(super) len: usize,
+    pub(in crate::node) len: usize,
     /// Its parts, from the oldest.
     pub(super) parts: Vec<Link>,
 }

@@ -1,0 +1,54 @@
+//! The stage of the [switch of formats](tumen_core::cluster::format) as this node knows it.
+
+use parking_lot::Mutex;
+use tumen_core::cluster::format::SwitchStage;
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::ids::{ClusterId, Version};
+
+/// The stage of the switch, as far as this node knows it.
+#[derive(Debug, Default)]
+pub(super) struct KnownStage(Mutex<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    /// The stage in the newest snapshot, which may be the one on this node's disk.
+    newest: Option<SeenStage>,
+    /// True if this boot saw an operator's switch. A cluster that began with the new format doesn't count: a node may
+    /// found one for a moment during a rolling upgrade.
+    has_seen_switch: bool,
+}
+
+/// The stage that one snapshot had.
+#[derive(Clone, Copy, Debug)]
+struct SeenStage {
+    cluster: ClusterId,
+    version: Version,
+    stage: SwitchStage,
+}
+
+impl KnownStage {
+    /// This snapshot was applied, or found on the disk.
+    pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
+        let mut inner = self.0.lock();
+        let stage = snapshot.switch_stage();
+        match inner.newest.filter(|seen| seen.cluster == snapshot.cluster) {
+            Some(seen) if seen.version > snapshot.version => return,
+            Some(before) => inner.has_seen_switch |= stage > before.stage,
+            None => {}
+        }
+        inner.newest = Some(SeenStage { cluster: snapshot.cluster, version: snapshot.version, stage });
+    }
+
+    /// This node left its cluster.
+    pub(super) fn handle_left(&self) {
+        self.0.lock().newest = None;
+    }
+
+    pub(super) fn refuses_older_nodes(&self) -> bool {
+        self.0.lock().newest.is_some_and(|seen| seen.stage.refuses_older_nodes())
+    }
+
+    pub(super) fn has_seen_switch(&self) -> bool {
+        self.0.lock().has_seen_switch
+    }
+}

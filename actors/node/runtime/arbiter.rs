@@ -1,0 +1,81 @@
+//! What readiness, metrics, the doctor and the caller of a stop learn about the arbiter and its copy.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tumen_core::cluster::recovery::Lineage;
+
+use super::Runtime;
+use crate::node::arbiter_copy::Keeper;
+use crate::node::outage::{PAUSED, is_paused};
+
+/// Time for the store to show whether it takes parts. The doctor must not wait for an arbiter that is away.
+const PROBE_WITHIN: Duration = Duration::from_secs(2);
+
+impl Runtime {
+    /// Returns whether this node reaches its majority, and runs no actors because the arbiter's record was not renewed.
+    pub fn is_paused_by_arbiter(&self) -> bool {
+        is_paused(&self.parts)
+    }
+
+    /// Returns a text for people if the arbiter is the reason why this node serves nothing. It begins with the cause.
+    pub fn arbiter_outage(&self) -> Option<String> {
+        let parts = &self.parts;
+        let Some(failure) = parts.arbitration.as_ref()?.failure() else {
+            let is_lasting = is_paused(parts) && parts.view.connectivity.borrow().cut_off;
+            return is_lasting.then(|| PAUSED.to_owned());
+        };
+
+        let effect = if !parts.view.snapshots.newest().is_some_and(|it| it.names(&parts.id)) {
+            "this node has not joined its cluster"
+        } else if is_paused(parts) {
+            "this node runs no actors until the arbiter works again"
+        } else if parts.view.outage.lacks_majority.load(Ordering::Relaxed) {
+            "this node reaches no majority of the voters either"
+        } else if parts.identity.info.is_caller() {
+            "members run no actors without the arbiter"
+        } else {
+            return None;
+        };
+        Some(format!("{failure}; {effect}"))
+    }
+
+    /// Returns whether this node would be ready if its arbiter worked, and sees no sign that others serve without it.
+    pub fn waits_only_for_arbiter(&self) -> bool {
+        let parts = &self.parts;
+        let Some(arbitration) = &parts.arbitration else { return false };
+        let Some(snapshot) = parts.view.snapshots.newest() else { return false };
+
+        let replication = &parts.runtime.replication;
+        is_paused(parts)
+            && !parts.view.outage.is_deserted.load(Ordering::Relaxed)
+            && arbitration.has_written()
+            && arbitration.was_held_by(Lineage::from(&*snapshot))
+            && replication.replicas().unreadable().is_empty()
+            && replication.completeness().check_caught_up(&snapshot).is_none()
+    }
+
+    /// Returns the length of the arbiter's copy in bytes, and the time since it was last current. `None`: this node doesn't
+    /// write the copy.
+    pub fn arbiter_copy(&self) -> Option<(usize, Duration)> {
+        let progress = (*self.keeper()?.progress.lock())?;
+        Some((progress.len, self.parts.clock.now().since(progress.current_at)))
+    }
+
+    /// Asks the arbiter for the places of the copy's parts, and returns its error if it refuses them.
+    pub fn arbiter_parts_refusal(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async {
+            tokio::time::timeout(PROBE_WITHIN, self.keeper()?.store.find_refusal()).await.ok()?
+        })
+    }
+
+    /// Returns why the stop of this node has not stored the last copy, on which its cluster depends.
+    pub fn last_copy_failure(&self) -> Option<String> {
+        self.keeper()?.last_failure.lock().as_ref().map(ToString::to_string)
+    }
+
+    fn keeper(&self) -> Option<&Keeper> {
+        self.parts.arbitration.as_ref()?.keeper.as_ref()
+    }
+}

@@ -1,0 +1,67 @@
+//! Writes the records of power cuts, restores and held effects, which the cluster configuration keeps under reserved keys.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tumen_core::cluster::configuration::{ExpectedVersion, Json, Key};
+use tumen_core::cluster::power_cuts;
+use tumen_core::cluster::restore::Restore;
+use tumen_core::entities::mail::effect::HOLD_KEY;
+use tumen_core::ids::{ConfigVersion, PartitionId};
+
+use super::Runtime;
+use crate::node::cluster_config::ConfigFailure;
+
+impl Runtime {
+    /// Removes the records of power cuts that this node knows, and returns their partitions.
+    ///
+    /// # Errors
+    /// As [`Runtime::configure`]. Some records may be removed already.
+    pub fn acknowledge_power_cut(
+        &self,
+        within: Duration,
+    ) -> BoxFuture<'_, Result<BTreeSet<PartitionId>, ConfigFailure>> {
+        let known = Arc::clone(self.configuration().view().configuration());
+        let records: Vec<_> =
+            power_cuts::records(&known).map(|(key, entry)| (key.clone(), entry.version)).collect();
+        Box::pin(async move {
+            for (key, version) in records {
+                self.parts.configuration.write(key, ExpectedVersion::Version(version), None, within).await?;
+            }
+            Ok(power_cuts::affected(&known))
+        })
+    }
+
+    /// Replaces the record with the id `former`, or its absence, by `next`. Returns the version of the change.
+    ///
+    /// # Errors
+    /// As [`Runtime::configure`].
+    pub fn write_restore(
+        &self,
+        former: Option<ConfigVersion>,
+        next: Option<&Restore>,
+        within: Duration,
+    ) -> BoxFuture<'_, Result<ConfigVersion, ConfigFailure>> {
+        let expected = former.map_or(ExpectedVersion::Nothing, ExpectedVersion::Version);
+        let write =
+            self.parts.configuration.write(Restore::key(), expected, next.map(Restore::value), within);
+        Box::pin(async move { Ok(write.await?.version) })
+    }
+
+    /// Holds or releases all effects. Returns the version of the change.
+    ///
+    /// # Errors
+    /// As [`Runtime::configure`].
+    pub fn write_effects_hold(
+        &self,
+        is_held: bool,
+        within: Duration,
+    ) -> BoxFuture<'_, Result<ConfigVersion, ConfigFailure>> {
+        let key = Key::new(HOLD_KEY).expect("a short name");
+        let value = is_held.then(|| Json::new("true").expect("it is JSON"));
+        let write = self.parts.configuration.write(key, ExpectedVersion::Anything, value, within);
+        Box::pin(async move { Ok(write.await?.version) })
+    }
+}
