@@ -61,6 +61,7 @@ mod raft_events;
 mod raft_node;
 mod recovering;
 mod restores;
+mod retained_report;
 mod runtime;
 mod sessions;
 mod settings;

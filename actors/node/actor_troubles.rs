@@ -10,67 +10,69 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::topics::{MESSAGE_LEN_MAX, Topic};
-use tumen_core::ids::NodeName;
+use tumen_core::cluster::topics::MESSAGE_LEN_MAX;
+use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::supervision::TroubleReport;
 
-use super::parts::NodeParts;
-use crate::codec;
-use crate::opaque::Opaque;
-use crate::supervision::{PauseWatch, Watchdog};
+use super::cluster_view::ClusterView;
+use super::retained_report::RetainedReport;
+use crate::clock::Clock;
+use crate::cluster::pubsub::Hub;
+use crate::supervision::{Overseer, PauseWatch, Watchdog};
 use crate::upkeep;
 
 /// A report whose kinds and numbers stay the same is published again after this time, for its ages and details.
 const REFRESH_EVERY: Duration = Duration::from_secs(3);
 
-/// Runs until the node stops. It belongs on the control threads, because handlers can block all others.
-pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, silence_grace: Duration) {
-    let topic = Topic::new("actors").expect("a short name");
-    let overseer = parts.runtime.lease_guard.overseer();
-    let mut watchdog = Watchdog::new(overseer.clone());
-    let mut pause_watch = PauseWatch::new(overseer.clone(), silence_grace);
-    let mut published = Arc::<TroubleReport>::default();
-    let mut published_at = parts.clock.now();
-    loop {
-        upkeep::pause(Watchdog::CHECK_EVERY).await;
-        pause_watch.check();
-        let own = watchdog.check();
-        let now = parts.clock.now();
-        let is_outdated = own != published && now.since(published_at) >= REFRESH_EVERY;
-        if (is_outdated || !own.resembles(&published)) && publish(&parts, &topic, &own) {
-            published = Arc::clone(&own);
-            published_at = now;
-        }
-        let mut reports = reports_of_others(&parts, &topic);
-        if !own.kinds.is_empty() {
-            reports.insert(parts.id.node.clone(), own);
-        }
-        parts.view.health.report_actors(reports);
-    }
+/// The handles that the reports about actors need.
+pub(super) struct ActorTroubles {
+    pub(super) id: NodeBoot,
+    pub(super) clock: Clock,
+    pub(super) hub: Hub,
+    pub(super) view: Arc<ClusterView>,
+    pub(super) overseer: Overseer,
 }
 
-/// Returns whether the report was published.
-fn publish(parts: &NodeParts, topic: &Topic, report: &TroubleReport) -> bool {
-    if report.kinds.is_empty() {
-        parts.hub.release(topic);
-        return true;
-    }
-    let published = parts.hub.retain(topic, codec::pack(report));
-    published
-        .inspect_err(|error| tracing::debug!(%error, "report about actors not published, retrying"))
-        .is_ok()
-}
+impl ActorTroubles {
+    /// Runs until the node stops. It belongs on the control threads, because handlers can block all others.
+    pub(super) async fn follow(self, silence_grace: Duration) {
+        let retained = RetainedReport::with_len_max(&self.hub, "actors", MESSAGE_LEN_MAX);
+        let mut watchdog = Watchdog::new(self.overseer.clone());
+        let mut pause_watch = PauseWatch::new(self.overseer.clone(), silence_grace);
+        let mut published_at = self.clock.now();
 
-fn reports_of_others(parts: &NodeParts, topic: &Topic) -> BTreeMap<NodeName, Arc<TroubleReport>> {
-    let mut reports = BTreeMap::new();
-    let Some(snapshot) = parts.view.snapshots.newest() else { return reports };
-    for message in parts.hub.current(topic) {
-        if message.publisher.node != parts.id.node
-            && snapshot.names(&message.publisher)
-            && let Ok(report) = codec::decode::<TroubleReport>(&message.body, MESSAGE_LEN_MAX)
-        {
-            reports.insert(message.publisher.node.clone(), Arc::new(report));
+        loop {
+            upkeep::pause(Watchdog::CHECK_EVERY).await;
+            pause_watch.check();
+            let own = watchdog.check();
+
+            let now = self.clock.now();
+            let published = retained.published();
+            let is_outdated = *own != published && now.since(published_at) >= REFRESH_EVERY;
+            if is_outdated || !own.resembles(&published) {
+                match retained.publish(TroubleReport::clone(&own)) {
+                    Ok(()) => published_at = now,
+                    Err(error) => tracing::debug!(%error, "report about actors not published, retrying"),
+                }
+            }
+
+            let mut reports = self.reports_of_others(&retained);
+            if !own.kinds.is_empty() {
+                reports.insert(self.id.node.clone(), own);
+            }
+            self.view.health.report_actors(reports);
         }
     }
-    reports
+
+    fn reports_of_others(
+        &self,
+        retained: &RetainedReport<TroubleReport>,
+    ) -> BTreeMap<NodeName, Arc<TroubleReport>> {
+        let mut reports = BTreeMap::new();
+        let Some(snapshot) = self.view.snapshots.newest() else { return reports };
+        for (publisher, report) in retained.collect(|it| it.node != self.id.node && snapshot.names(it)) {
+            reports.insert(publisher.node, Arc::new(report));
+        }
+        reports
+    }
 }

@@ -1,6 +1,7 @@
 //! Starts a node: it reads its disk, connects, wires its parts together, and launches their actors and tasks.
 
 mod launch;
+mod reports;
 mod wiring;
 
 use std::sync::Arc;

@@ -9,12 +9,11 @@ use tokio::time::Instant;
 use tumen_core::NodeName;
 use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::cluster::topics::Topic;
 use tumen_core::sorting::CollectOrdered;
 
+use super::retained_report::RetainedReport;
 use crate::cluster::pubsub::Hub;
 use crate::entities::{EntityKind, EntityKinds};
-use crate::{codec, transport};
 
 /// A figure for each kind, unless it is zero.
 type Counts = BTreeMap<String, u64>;
@@ -31,20 +30,15 @@ pub(super) struct EntityReports {
 struct FigureReports {
     figure: fn(&EntityKind) -> u64,
     kinds: EntityKinds,
-    hub: Hub,
-    topic: Topic,
-    /// This node's last report.
-    published: Mutex<Counts>,
+    retained: RetainedReport<Counts>,
 }
 
 impl EntityReports {
-    pub(super) fn new(kinds: EntityKinds, hub: Hub) -> Self {
+    pub(super) fn new(kinds: EntityKinds, hub: &Hub) -> Self {
         let reports = move |topic: &str, figure: fn(&EntityKind) -> u64| FigureReports {
             figure,
             kinds: kinds.clone(),
-            hub: hub.clone(),
-            topic: Topic::new(topic).expect("a short name"),
-            published: Mutex::default(),
+            retained: RetainedReport::new(hub, topic),
         };
 
         Self {
@@ -123,30 +117,17 @@ impl FigureReports {
     /// Publishes this node's report, and returns those of all members.
     fn exchange(&self, snapshot: &Snapshot) -> BTreeMap<NodeName, Counts> {
         self.publish();
-
-        let mut reports = BTreeMap::new();
-        for message in self.hub.current(&self.topic).iter().filter(|it| snapshot.names(&it.publisher)) {
-            let counts =
-                codec::decode::<Counts>(&message.body, transport::CONTROL_LEN_MAX).unwrap_or_default();
-            reports.insert(message.publisher.node.clone(), counts);
-        }
-        reports
+        let reports = self.retained.collect(|it| snapshot.names(it));
+        reports.map(|(publisher, counts)| (publisher.node, counts)).collect_map()
     }
 
     fn publish(&self) {
         let counts = self.kinds.all.iter().map(|kind| (kind.name, (self.figure)(kind)));
         let own: Counts =
             counts.filter(|(_, count)| *count > 0).map(|(kind, count)| (kind.into(), count)).collect_map();
-        let mut published = self.published.lock();
-        if *published == own {
-            return;
+        if let Err(error) = self.retained.publish(own) {
+            tracing::debug!(%error, "report about entities not published, retrying");
         }
-        if own.is_empty() {
-            self.hub.release(&self.topic);
-        } else if let Err(error) = self.hub.retain(&self.topic, codec::pack(&own)) {
-            return tracing::debug!(%error, "report about entities not published, retrying");
-        }
-        *published = own;
     }
 }
 

@@ -19,14 +19,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tumen_core::Moment;
 use tumen_core::cluster::coordinator::UnreadableReplicas;
 use tumen_core::cluster::health::{Reason, Told};
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::cluster::topics::{Message, Topic};
 use tumen_core::ids::{Epoch, NodeBoot, PartitionId};
 use tumen_core::partitions::replication::State;
 use tumen_core::sorting::SharedSort;
@@ -35,16 +33,15 @@ use super::cluster_view::{ClusterView, LostPartitions};
 use super::entity_reports::EntityReports;
 use super::events::Event;
 use super::letter_reports::LetterReports;
+use super::retained_report::RetainedReport;
 use crate::actor_port::ActorPort;
 use crate::clock::Clock;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::health_monitor::HealthInputs;
 use crate::cluster::pubsub::Hub;
-use crate::codec;
 use crate::entities::EntityKinds;
 use crate::replication::Replication;
 use crate::restore_pause::RestorePause;
-use crate::transport;
 use crate::upkeep;
 
 /// Interval between checks for lost partitions, and for unreadable replicas.
@@ -72,52 +69,55 @@ struct LossReport {
 }
 
 /// Report on the topic `unreadable`.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct UnreadableReport {
     /// At most [`REPORTED_MAX`].
     partitions: Vec<PartitionId>,
-}
-
-fn topic(name: &str) -> Topic {
-    Topic::new(name).expect("a short name")
 }
 
 /// Publishes this node's reports, and collects those of all nodes.
 pub(super) struct PartitionReports {
     id: NodeBoot,
     clock: Clock,
-    hub: Hub,
     view: Arc<ClusterView>,
     replication: Replication,
     restore_pause: RestorePause,
     entities: EntityReports,
     letters: LetterReports,
-    /// This node's last report on the topic `health`.
-    last_health_report: Mutex<HealthReport>,
+    health: RetainedReport<HealthReport>,
+    lost: RetainedReport<LossReport>,
+    unreadable: RetainedReport<UnreadableReport>,
+    lagging: RetainedReport<lagging::Report>,
+    damage: RetainedReport<damage::Reports>,
+    conditions: Vec<conditions::Condition>,
 }
 
 impl PartitionReports {
     pub(super) fn new(
         id: NodeBoot,
         clock: Clock,
-        hub: Hub,
+        hub: &Hub,
         view: Arc<ClusterView>,
         replication: Replication,
         restore_pause: RestorePause,
         entity_kinds: EntityKinds,
     ) -> Self {
-        let letters = LetterReports::new(entity_kinds.clone(), hub.clone());
-        let entities = EntityReports::new(entity_kinds, hub.clone());
+        let letters = LetterReports::new(entity_kinds.clone(), hub);
+        let entities = EntityReports::new(entity_kinds, hub);
         Self {
             id,
             clock,
-            hub,
             view,
             replication,
             restore_pause,
             entities,
             letters,
-            last_health_report: Mutex::default(),
+            health: RetainedReport::new(hub, "health"),
+            lost: RetainedReport::new(hub, "lost"),
+            unreadable: RetainedReport::new(hub, "unreadable"),
+            lagging: RetainedReport::new(hub, "lagging"),
+            damage: RetainedReport::new(hub, "damage"),
+            conditions: conditions::all(hub),
         }
     }
 
@@ -170,18 +170,9 @@ impl PartitionReports {
             partitions.shared_sort_by_key(|(id, report)| (rank(report.state), *id));
             partitions.truncate(HEALTH_REPORTED_MAX);
         }
-        let report = HealthReport { partitions };
-        let mut last = self.last_health_report.lock();
-        if *last == report {
-            return;
+        if let Err(error) = self.health.publish(HealthReport { partitions }) {
+            tracing::warn!(%error, "partition health report not published, retrying at the next check");
         }
-        if report.partitions.is_empty() {
-            self.hub.release(&topic("health"));
-        } else if let Err(error) = self.hub.retain(&topic("health"), codec::pack(&report)) {
-            // The next check repeats the report.
-            return tracing::warn!(%error, "partition health report not published, retrying at the next check");
-        }
-        *last = report;
     }
 
     /// Returns the reports of all primaries, including this node's own.
@@ -191,14 +182,9 @@ impl PartitionReports {
         own: BTreeMap<PartitionId, Told>,
     ) -> BTreeMap<PartitionId, Told> {
         let mut reports = BTreeMap::new();
-        for message in
-            self.hub.current(&topic("health")).iter().filter(|message| message.publisher != self.id)
-        {
-            let report = decode_report(message, |report: &HealthReport| {
-                report.partitions.len() <= HEALTH_REPORTED_MAX
-            });
-            if let Some(report) = report {
-                add_health_reports(snapshot, &message.publisher, report.partitions, &mut reports);
+        for (publisher, report) in collect_or_warn(&self.health, |it| *it != self.id) {
+            if report.partitions.len() <= HEALTH_REPORTED_MAX {
+                add_health_reports(snapshot, &publisher, report.partitions, &mut reports);
             }
         }
         add_health_reports(snapshot, &self.id, own, &mut reports);
@@ -225,13 +211,11 @@ impl PartitionReports {
                 own = current;
             }
 
-            let others = self.hub.current(&topic("lost"));
             let mut lost = LostPartitions::new();
             add_losses(&snapshot, &self.id, &own, &mut lost);
-            for message in others.iter().filter(|message| message.publisher != self.id) {
-                let report = decode_report(message, |report: &LossReport| report.lost.len() <= REPORTED_MAX);
-                if let Some(report) = report {
-                    add_losses(&snapshot, &message.publisher, &report.lost, &mut lost);
+            for (publisher, report) in collect_or_warn(&self.lost, |it| *it != self.id) {
+                if report.lost.len() <= REPORTED_MAX {
+                    add_losses(&snapshot, &publisher, &report.lost, &mut lost);
                 }
             }
 
@@ -263,10 +247,7 @@ impl PartitionReports {
         for (partition, epoch) in before.iter().filter(|one| !now.contains(one)) {
             tracing::info!(%partition, %epoch, "partition is no longer lost");
         }
-        if now.is_empty() {
-            return self.hub.release(&topic("lost"));
-        }
-        if let Err(error) = self.hub.retain(&topic("lost"), codec::pack(&LossReport { lost: now.to_vec() })) {
+        if let Err(error) = self.lost.publish(LossReport { lost: now.to_vec() }) {
             tracing::warn!(%error, "report about lost partitions not published");
         }
     }
@@ -293,18 +274,10 @@ impl PartitionReports {
                 self.view.health.request_check();
             }
 
-            for message in self.hub.current(&topic("unreadable")) {
-                let report = decode_report(&message, |_: &UnreadableReport| true);
-                let Some(report) = report else { continue };
-                if snapshot.names(&message.publisher) {
-                    let node = &message.publisher.node;
-                    all.extend(
-                        report
-                            .partitions
-                            .into_iter()
-                            .take(REPORTED_MAX)
-                            .map(|partition| (partition, node.clone())),
-                    );
+            for (publisher, report) in collect_or_warn(&self.unreadable, |_| true) {
+                if snapshot.names(&publisher) {
+                    let partitions = report.partitions.into_iter().take(REPORTED_MAX);
+                    all.extend(partitions.map(|partition| (partition, publisher.node.clone())));
                 }
             }
 
@@ -332,10 +305,9 @@ impl PartitionReports {
         }
         if now.is_empty() {
             tracing::info!("all replicas on this node are readable again");
-            return self.hub.release(&topic("unreadable"));
         }
         let report = UnreadableReport { partitions: now.keys().copied().take(REPORTED_MAX).collect() };
-        if let Err(error) = self.hub.retain(&topic("unreadable"), codec::pack(&report)) {
+        if let Err(error) = self.unreadable.publish(report) {
             tracing::warn!(%error, "report about unreadable replicas not published");
         }
     }
@@ -351,13 +323,18 @@ const fn rank(state: State) -> u8 {
     }
 }
 
-/// Decodes a report. Returns nothing if it is malformed, or too long.
-fn decode_report<R: DeserializeOwned>(message: &Message, is_valid: impl FnOnce(&R) -> bool) -> Option<R> {
-    let report = codec::decode::<R>(&message.body, transport::CONTROL_LEN_MAX);
-    let report = report.inspect_err(|error| {
-        tracing::warn!(from = %message.publisher, kind = std::any::type_name::<R>(), %error, "malformed partition report dropped");
-    });
-    report.ok().filter(is_valid)
+/// Returns the well-formed reports of the boots that count, and logs the malformed ones.
+fn collect_or_warn<R: PartialEq + Serialize + DeserializeOwned>(
+    retained: &RetainedReport<R>,
+    counts: impl Fn(&NodeBoot) -> bool,
+) -> impl Iterator<Item = (NodeBoot, R)> {
+    retained.decode(counts).filter_map(|(publisher, report)| match report {
+        Ok(report) => Some((publisher, report)),
+        Err(error) => {
+            tracing::warn!(from = %publisher, kind = std::any::type_name::<R>(), %error, "malformed partition report dropped");
+            None
+        }
+    })
 }
 
 /// Adds a node's reports about the partitions that it is primary of, and ignores the others.

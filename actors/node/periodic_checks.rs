@@ -32,10 +32,9 @@ const CHECK_INVARIANTS_EVERY: Duration = Duration::from_secs(5);
 const AT_REST_AFTER: Duration = Duration::from_secs(30);
 
 /// Checks this node's contact until it stops. A stopping node ends its own lease and sessions, which is no outage.
-pub(super) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>) {
+pub(super) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>, link_reports: LinkReports) {
     let mut lease_watch = LeaseWatch::default();
     let mut majority_watch = LeaseWatch::default();
-    let mut link_reports = LinkReports::new();
     let mut reported_at = Moment::ZERO;
     let mut ticks = upkeep::Ticks::every(CHECK_CONNECTIVITY_EVERY);
 
@@ -46,7 +45,7 @@ pub(super) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>) {
             && parts.clock.now().since(reported_at) >= REPORT_LINKS_EVERY
         {
             reported_at = parts.clock.now();
-            link_reports.refresh(&parts, snapshot);
+            link_reports.refresh(snapshot);
         }
 
         let leased = parts.runtime.lease_guard.is_open()

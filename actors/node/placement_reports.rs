@@ -16,75 +16,82 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::{Member, Status};
 use tumen_core::cluster::programs::{PartitionKind, Programs};
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::cluster::topics::Topic;
 use tumen_core::entities::WORKER_KIND;
-use tumen_core::ids::{GroupId, Kind, PartitionId};
+use tumen_core::ids::{GroupId, Kind, NodeBoot, PartitionId};
 use tumen_core::supervision::{ActorName, Role, Trouble};
 
-use super::parts::NodeParts;
+use super::cluster_view::ClusterView;
+use super::retained_report::RetainedReport;
+use crate::actor_port::ActorPort;
+use crate::clock::Clock;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
-use crate::names::has_children_for_others;
-use crate::opaque::Opaque;
-use crate::supervision::Reported;
-use crate::{codec, transport, upkeep};
+use crate::cluster::pubsub::Hub;
+use crate::names::{NameTable, has_children_for_others};
+use crate::partitions::WorkerTable;
+use crate::partitions::partition_manager::Progress;
+use crate::supervision::{Overseer, Reported};
+use crate::{upkeep, watch};
 
+const TOPIC: &str = "failed-starts";
 /// Interval between checks.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// Runs the checks until the node stops.
-pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>) {
-    let mut starts = StartReports::default();
-    let mut lacks = LackReports::default();
-    let mut checked = None;
-    let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
-    loop {
-        ticks.tick().await;
-        let Some(snapshot) = parts.view.snapshots.newest() else { continue };
-        starts.refresh(&parts, &snapshot);
-        let is_new = checked.replace(snapshot.hash) != Some(snapshot.hash);
-        if is_new {
-            lacks.refresh(&parts, &snapshot);
-        }
-        report_moved_children(&parts, &snapshot, is_new);
-    }
+/// The handles that these reports need.
+pub(super) struct PlacementReports {
+    pub(super) id: NodeBoot,
+    pub(super) clock: Clock,
+    pub(super) hub: Hub,
+    pub(super) view: Arc<ClusterView>,
+    pub(super) name_table: NameTable,
+    pub(super) worker_table: WorkerTable,
+    pub(super) progress: watch::Sender<Progress>,
+    pub(super) overseer: Overseer,
+    pub(super) coordinator: ActorPort<AssignmentCoordinatorMsg>,
 }
 
-/// Lets the leader remove the leaving members whose children have moved. An earlier removal would end their handlers.
-fn report_moved_children(parts: &NodeParts, snapshot: &Snapshot, is_new: bool) {
-    // The check scans all names, so only the leader makes it.
-    let is_leader = parts.view.leader().as_ref() == Some(&parts.id.node);
-    let leaving = || snapshot.members.iter().filter(|member| is_leader && member.status == Status::Leaving);
-    if is_new || leaving().next().is_some() {
-        let table = parts.runtime.names.table();
-        let moved = leaving().map(Member::id).filter(|id| !has_children_for_others(table, snapshot, id));
-        parts
-            .runtime
-            .ports
-            .coordinator
-            .cast(AssignmentCoordinatorMsg::ChildrenMoved(moved.cloned().collect()));
+impl PlacementReports {
+    /// Runs the checks until the node stops.
+    pub(super) async fn follow(self) {
+        let mut starts = StartReports::new(&self.hub);
+        let mut lacks = LackReports::default();
+        let mut checked = None;
+        let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
+        loop {
+            ticks.tick().await;
+            let Some(snapshot) = self.view.snapshots.newest() else { continue };
+            starts.refresh(&self, &snapshot);
+            let is_new = checked.replace(snapshot.hash) != Some(snapshot.hash);
+            if is_new {
+                lacks.refresh(&self, &snapshot);
+            }
+            self.report_moved_children(&snapshot, is_new);
+        }
+    }
+
+    /// Lets the leader remove the leaving members whose children have moved. An earlier removal would end their handlers.
+    fn report_moved_children(&self, snapshot: &Snapshot, is_new: bool) {
+        // The check scans all names, so only the leader makes it.
+        let is_leader = self.view.leader().as_ref() == Some(&self.id.node);
+        let leaving =
+            || snapshot.members.iter().filter(|member| is_leader && member.status == Status::Leaving);
+        if is_new || leaving().next().is_some() {
+            let table = &self.name_table;
+            let moved = leaving().map(Member::id).filter(|id| !has_children_for_others(table, snapshot, id));
+            self.coordinator.cast(AssignmentCoordinatorMsg::ChildrenMoved(moved.cloned().collect()));
+        }
     }
 }
 
 /// The members' reports about workers that don't start, this node's included.
-pub(super) fn failed_starts(parts: &NodeParts, snapshot: &Snapshot) -> Reports {
+pub(super) fn failed_starts(hub: &Hub, snapshot: &Snapshot) -> Reports {
     let mut reports = Reports::new();
-    for message in parts.hub.current(&topic()) {
-        if snapshot.names(&message.publisher)
-            && let Ok(report) = codec::decode(&message.body, transport::CONTROL_LEN_MAX)
-        {
-            reports.insert(message.publisher.clone(), report);
-        }
-    }
+    reports.extend(RetainedReport::new(hub, TOPIC).collect(|it| snapshot.names(it)));
     reports
 }
 
-fn topic() -> Topic {
-    Topic::new("failed-starts").expect("a short name")
-}
-
 /// The exchange of reports about workers that don't start.
-#[derive(Default)]
 struct StartReports {
+    retained: RetainedReport<Report>,
     own: FailedStarts,
     /// The last error of each kind.
     errors: SortedMap<Kind, String>,
@@ -96,24 +103,36 @@ struct StartReports {
 }
 
 impl StartReports {
-    fn refresh(&mut self, parts: &NodeParts, snapshot: &Snapshot) {
-        let mut reports = failed_starts(parts, snapshot);
-        reports.remove(&parts.id);
-        self.check_own(parts, snapshot, &reports);
-        self.publish(parts, &topic());
-        self.report_troubles(parts);
-        if !self.published.workers.is_empty() {
-            reports.insert(parts.id.clone(), self.published.clone());
-        }
-        // A restarted coordinator has no reports, so they are repeated.
-        if std::mem::replace(&mut self.had_reports, !reports.is_empty()) || self.had_reports {
-            parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::FailedStarts(reports));
+    fn new(hub: &Hub) -> Self {
+        Self {
+            retained: RetainedReport::new(hub, TOPIC),
+            own: FailedStarts::default(),
+            errors: SortedMap::new(),
+            published: Report::default(),
+            had_reports: false,
+            troubles: SortedMap::new(),
+            is_trial_requested: Arc::default(),
         }
     }
 
-    fn check_own(&mut self, parts: &NodeParts, snapshot: &Snapshot, others: &Reports) {
+    fn refresh(&mut self, node: &PlacementReports, snapshot: &Snapshot) {
+        let mut reports = failed_starts(&node.hub, snapshot);
+        reports.remove(&node.id);
+        self.check_own(node, snapshot, &reports);
+        self.publish();
+        self.report_troubles(node);
+        if !self.published.workers.is_empty() {
+            reports.insert(node.id.clone(), self.published.clone());
+        }
+        // A restarted coordinator has no reports, so they are repeated.
+        if std::mem::replace(&mut self.had_reports, !reports.is_empty()) || self.had_reports {
+            node.coordinator.cast(AssignmentCoordinatorMsg::FailedStarts(reports));
+        }
+    }
+
+    fn check_own(&mut self, node: &PlacementReports, snapshot: &Snapshot, others: &Reports) {
         let mut failing = BTreeSet::new();
-        for (kind, errors) in &parts.runtime.progress.borrow().failed_starts {
+        for (kind, errors) in &node.progress.borrow().failed_starts {
             let users = errors.keys().filter(|partition| partition.group == GroupId::Users);
             failing
                 .extend(users.map(|partition| WorkerId { kind: kind.clone(), partition: partition.index }));
@@ -121,9 +140,9 @@ impl StartReports {
         }
         let whereabouts = |worker: &WorkerId| {
             let partition = PartitionId::user(worker.partition);
-            if snapshot.primary_of(partition).is_none_or(|(primary, _)| *primary != parts.id) {
+            if snapshot.primary_of(partition).is_none_or(|(primary, _)| *primary != node.id) {
                 Whereabouts::Elsewhere
-            } else if parts.runtime.worker_table.slot(partition).is_some_and(|slot| slot.runs(&worker.kind)) {
+            } else if node.worker_table.slot(partition).is_some_and(|slot| slot.runs(&worker.kind)) {
                 Whereabouts::Running
             } else {
                 Whereabouts::Undecided
@@ -132,17 +151,15 @@ impl StartReports {
         if self.is_trial_requested.swap(false, Ordering::Relaxed) {
             self.own.handle_trial_request();
         }
-        self.own.handle_check(parts.clock.now(), &failing, whereabouts, others);
+        self.own.handle_check(node.clock.now(), &failing, whereabouts, others);
     }
 
-    fn publish(&mut self, parts: &NodeParts, topic: &Topic) {
+    fn publish(&mut self) {
         let report = self.own.report();
         if report == self.published {
             return;
         }
-        if report.workers.is_empty() {
-            parts.hub.release(topic);
-        } else if let Err(error) = parts.hub.retain(topic, codec::pack(&report)) {
+        if let Err(error) = self.retained.replace((!report.workers.is_empty()).then(|| report.clone())) {
             return tracing::debug!(%error, "report about failed starts not published, retrying");
         }
         if let Some(partition) = report.trial
@@ -153,7 +170,7 @@ impl StartReports {
         self.published = report;
     }
 
-    fn report_troubles(&mut self, parts: &NodeParts) {
+    fn report_troubles(&mut self, node: &PlacementReports) {
         let moved = self.own.moved_kinds();
         // A trial that fails is no cure, although its partition is back for a moment.
         self.troubles.retain(|kind, _| {
@@ -165,7 +182,7 @@ impl StartReports {
                 let detail = format!("{error}; its partitions have moved to other nodes, and this node tries one again after growing pauses");
                 let is_requested = Arc::clone(&self.is_trial_requested);
                 let actor = ActorName::new(Role::Worker, kind.as_str(), "");
-                let reported = parts.runtime.lease_guard.overseer().report(actor, Trouble::FailsToStart, detail);
+                let reported = node.overseer.report(actor, Trouble::FailsToStart, detail);
                 reported.on_restart(move || is_requested.store(true, Ordering::Relaxed))
             });
         }
@@ -181,7 +198,7 @@ struct LackReports {
 }
 
 impl LackReports {
-    fn refresh(&mut self, parts: &NodeParts, snapshot: &Snapshot) {
+    fn refresh(&mut self, node: &PlacementReports, snapshot: &Snapshot) {
         if !Programs::differ(&snapshot.members) {
             self.troubles.clear();
             self.logged.clear();
@@ -194,7 +211,7 @@ impl LackReports {
         let mut details: SortedMap<ActorName, Vec<String>> = SortedMap::new();
         for member in serving().filter(|member| member.info.weight > 0) {
             let reporter = if member.info.has(Feature::Supervision) { Some(member) } else { deputy };
-            if reporter.is_none_or(|reporter| *reporter.id() != parts.id) {
+            if reporter.is_none_or(|reporter| *reporter.id() != node.id) {
                 continue;
             }
 
@@ -208,12 +225,12 @@ impl LackReports {
                     details.entry(actor_name(*kind)).or_default().push(detail);
                 }
             }
-            if *member.id() == parts.id {
+            if *member.id() == node.id {
                 self.log(lacking.into_iter().map(actor_name).collect());
             }
         }
 
-        let overseer = parts.runtime.lease_guard.overseer();
+        let overseer = &node.overseer;
         let report = |(actor, details): (ActorName, Vec<String>)| {
             overseer.report(actor, Trouble::LacksKind, details.join("; "))
         };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tumen_core::cluster::founding::members_file::KnownMember;
 
+use super::reports;
 use crate::calls::KindsByGroup;
 use crate::capacity::Meter;
 use crate::node::lifecycle::StartError;
@@ -14,9 +15,8 @@ use crate::node::parts::NodeParts;
 use crate::node::settings::Settings;
 use crate::node::supervision::{self, ActorSettings};
 use crate::node::{
-    actor_troubles, arbitration, capacity, cluster_config, crashes, disk_stalls, environment, founding,
-    legacy, members_store, periodic_checks, placement_reports, raft_events, restores, sessions, side_changes,
-    snapshot_distribution, uncounted_replicas, votes_scrub,
+    arbitration, cluster_config, crashes, environment, founding, legacy, members_store, periodic_checks,
+    raft_events, restores, sessions, side_changes, snapshot_distribution, uncounted_replicas, votes_scrub,
 };
 use crate::opaque::Opaque;
 
@@ -27,7 +27,7 @@ pub(super) async fn launch(
     kinds: KindsByGroup,
     former: Vec<KnownMember>,
 ) -> Result<(), StartError> {
-    let reports = Arc::new(partition_reports(parts, &kinds));
+    let reports = Arc::new(reports::partitions(parts, &kinds));
     let actors = ActorSettings {
         coordinator: settings.coordinator.clone(),
         membership: settings.membership.clone(),
@@ -49,18 +49,6 @@ pub(super) async fn launch(
     parts.transport.start();
     look_for_cluster(parts, former);
     Ok(())
-}
-
-fn partition_reports(parts: &Arc<Opaque<NodeParts>>, kinds: &KindsByGroup) -> PartitionReports {
-    PartitionReports::new(
-        parts.id.clone(),
-        parts.clock,
-        parts.hub.clone(),
-        Arc::clone(&parts.view),
-        parts.runtime.replication.clone(),
-        parts.runtime.lease_guard.restore_pause().clone(),
-        crate::entities::kinds_in(&kinds.users),
-    )
 }
 
 /// Starts the supervision tree. After an error it stops the Raft node, which runs outside the tree.
@@ -99,19 +87,20 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_conditions());
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_damage());
 
-    let watching = Box::pin(disk_stalls::follow(Arc::clone(parts)));
+    let watching = Box::pin(Arc::new(reports::disks(parts)).follow());
     lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watching);
 
     lifecycle.spawn_until_stopping(uncounted_replicas::delete_replaced(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(uncounted_replicas::set_given_up_aside(runtime.replication.clone()));
-    lifecycle.spawn_until_stopping(placement_reports::follow(Arc::clone(parts)));
+    lifecycle.spawn_until_stopping(reports::placement(parts).follow());
     lifecycle.spawn_until_stopping(runtime.hosting.in_place.keep_alive());
     lifecycle.spawn_until_stopping(restores::follow(
         runtime.lease_guard.restore_pause().clone(),
         runtime.worker_table.clone(),
         parts.view.health.clone(),
     ));
-    lifecycle.spawn_until_stopping(periodic_checks::follow_connectivity(Arc::clone(parts)));
+    lifecycle
+        .spawn_until_stopping(periodic_checks::follow_connectivity(Arc::clone(parts), reports::links(parts)));
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_unreadable(runtime.ports.coordinator.clone()));
     lifecycle.spawn_until_stopping(runtime.names.clone().reconcile_trees());
     lifecycle.spawn_until_stopping(runtime.names.mover().clone().run());
@@ -150,18 +139,19 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
     raft_events::spawn_raft_tasks(parts);
 }
 
-/// Starts the tasks that watch the node's capacity, its invariants and the application's actors.
+/// Starts the tasks that watch the node's its invariants and the application's actors.
 fn spawn_checks(parts: &Arc<Opaque<NodeParts>>, settings: &Settings, has_disk: bool) {
     let lifecycle = &parts.lifecycle;
 
+    let capacity = Arc::new(reports::capacity(parts));
     let meter = Meter::new(settings.capacity, settings.data_dir.clone(), has_disk);
-    lifecycle.spawn_until_stopping(capacity::measure(Arc::clone(parts), meter));
-    lifecycle.spawn_until_stopping(capacity::follow(Arc::clone(parts)));
+    lifecycle.spawn_until_stopping(Arc::clone(&capacity).measure(meter));
+    lifecycle.spawn_until_stopping(capacity.follow());
 
     let rebalance = settings.coordinator.rebalance;
     lifecycle.spawn_until_stopping(periodic_checks::check_invariants(Arc::clone(parts), rebalance));
 
-    let watchdog = Box::pin(actor_troubles::follow(Arc::clone(parts), settings.coordinator.silence_grace));
+    let watchdog = Box::pin(reports::actors(parts).follow(settings.coordinator.silence_grace));
     lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watchdog);
 }
 

@@ -7,26 +7,23 @@ use tumen_core::cluster::health::{Reason, Troubled};
 use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::damage::Stage;
 
-use super::{CHECK_EVERY, PartitionReports, REPORTED_MAX, decode_report, topic};
+use super::{CHECK_EVERY, PartitionReports, REPORTED_MAX, collect_or_warn};
 use crate::replication::{ClusterDamage, DamageReport};
-use crate::{codec, upkeep};
+use crate::upkeep;
 
-const TOPIC: &str = "damage";
 /// Number of a node's replicas at one stage whose details it publishes.
 const DETAILED_MAX: usize = 8;
 
-type Reports = Vec<(PartitionId, DamageReport)>;
+pub(super) type Reports = Vec<(PartitionId, DamageReport)>;
 
 impl PartitionReports {
     /// Reports this node's replicas, and requests a health check when the reports of all nodes change.
     pub(in crate::node) async fn follow_damage(self: Arc<Self>) {
-        let mut published = Reports::new();
         let mut known = Vec::new();
         loop {
             upkeep::pause(CHECK_EVERY).await;
-            let own = self.own_damage();
-            if own != published && self.publish_damage(&own) {
-                published = own;
+            if let Err(error) = self.damage.publish(self.own_damage()) {
+                tracing::warn!(%error, "report about damaged replicas not published");
             }
             let reasons = self.collect_damage();
             if reasons != known {
@@ -41,17 +38,15 @@ impl PartitionReports {
         let Some(snapshot) = self.view.snapshots.newest() else { return Vec::new() };
         let mut groups = BTreeMap::<(NodeName, Stage), Reports>::new();
         let mut damage = ClusterDamage::default();
-        for message in self.hub.current(&topic(TOPIC)).iter().filter(|it| snapshot.names(&it.publisher)) {
-            let reports = decode_report(message, |reports: &Reports| reports.len() <= REPORTED_MAX);
-            for (partition, report) in reports.into_iter().flatten() {
-                let counts =
-                    snapshot.assignment(partition).is_some_and(|it| it.is_in_sync(&message.publisher.node));
+        for (publisher, reports) in collect_or_warn(&self.damage, |it| snapshot.names(it)) {
+            if reports.len() > REPORTED_MAX {
+                continue;
+            }
+            for (partition, report) in reports {
+                let counts = snapshot.assignment(partition).is_some_and(|it| it.is_in_sync(&publisher.node));
                 damage.counted.extend(counts.then_some(partition));
                 damage.lost.extend((report.stage == Stage::Lost).then_some(partition));
-                groups
-                    .entry((message.publisher.node.clone(), report.stage))
-                    .or_default()
-                    .push((partition, report));
+                groups.entry((publisher.node.clone(), report.stage)).or_default().push((partition, report));
             }
         }
         self.replication.repairs().handle_cluster_damage(damage);
@@ -83,17 +78,5 @@ impl PartitionReports {
             }
         }
         reports
-    }
-
-    /// Returns whether the report was published.
-    fn publish_damage(&self, own: &Reports) -> bool {
-        if own.is_empty() {
-            self.hub.release(&topic(TOPIC));
-            return true;
-        }
-        let published = self.hub.retain(&topic(TOPIC), codec::pack(own));
-        published
-            .inspect_err(|error| tracing::warn!(%error, "report about damaged replicas not published"))
-            .is_ok()
     }
 }

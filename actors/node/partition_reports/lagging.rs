@@ -9,19 +9,20 @@ use tokio::time::Instant;
 use tumen_core::cluster::coordinator::LaggingReplicas;
 use tumen_core::ids::PartitionId;
 
-use super::{CHECK_EVERY, PartitionReports, REPORTED_MAX, decode_report, topic};
+use super::{CHECK_EVERY, PartitionReports, REPORTED_MAX, collect_or_warn};
 use crate::actor_port::ActorPort;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
-use crate::codec;
 use crate::upkeep;
 
-const TOPIC: &str = "lagging";
 /// Interval between checks while replicas lag.
 const CHECK_LAGGING_EVERY: Duration = Duration::from_millis(50);
 /// Minimum interval between reports that only show progress, so that one snapshot moves many primaries.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// Interval at which the coordinator receives the reports again, because it may have restarted.
 const REPEAT_EVERY: Duration = Duration::from_secs(2);
+
+/// A list that would be too long is `None`, which counts like a missing report.
+pub(super) type Report = Option<Vec<PartitionId>>;
 
 impl PartitionReports {
     /// Reports this node's replicas that lag.
@@ -49,12 +50,12 @@ impl PartitionReports {
         self: Arc<Self>,
         coordinator: ActorPort<AssignmentCoordinatorMsg>,
     ) {
-        let mut changes = self.hub.subscribe(&topic(TOPIC), 1);
+        let mut changes = self.lagging.changes();
         loop {
             let mut reports = LaggingReplicas::new();
-            for message in self.hub.current(&topic(TOPIC)) {
-                if let Some(Some(lagging)) = decode_report(&message, |_: &Option<Vec<PartitionId>>| true) {
-                    reports.insert(message.publisher, lagging.into_iter().collect());
+            for (publisher, report) in collect_or_warn(&self.lagging, |_| true) {
+                if let Some(lagging) = report {
+                    reports.insert(publisher, lagging.into_iter().collect());
                 }
             }
             coordinator.cast(AssignmentCoordinatorMsg::Lagging(reports));
@@ -64,10 +65,10 @@ impl PartitionReports {
         }
     }
 
-    /// Returns whether the report was published. One that would be too long is `None`, which counts like a missing one.
+    /// Returns whether the report was published.
     fn publish_lagging(&self, lagging: &[PartitionId]) -> bool {
-        let report = (lagging.len() <= REPORTED_MAX).then_some(lagging);
-        let published = self.hub.retain(&topic(TOPIC), codec::pack(&report));
+        let report = (lagging.len() <= REPORTED_MAX).then(|| lagging.to_vec());
+        let published = self.lagging.replace(Some(report));
         published
             .inspect_err(|error| tracing::debug!(%error, "report about lagging replicas not published"))
             .is_ok()

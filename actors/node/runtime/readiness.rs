@@ -165,7 +165,7 @@ impl Runtime {
     /// The members' reports about workers that don't start.
     pub fn failed_starts(&self) -> tumen_core::cluster::failed_starts::Reports {
         let snapshot = self.parts.view.snapshots.newest();
-        snapshot.map(|it| placement_reports::failed_starts(&self.parts, &it)).unwrap_or_default()
+        snapshot.map(|it| placement_reports::failed_starts(&self.parts.hub, &it)).unwrap_or_default()
     }
 
     /// Returns whether a node that is [`NotReady::Starting`] waits only for kinds of workers that fail on other members too.

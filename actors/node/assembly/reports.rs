@@ -1,0 +1,83 @@
+//! Gives each kind of report the handles that it reads.
+
+use std::sync::Arc;
+
+use crate::calls::KindsByGroup;
+use crate::node::actor_troubles::ActorTroubles;
+use crate::node::capacity::CapacityReports;
+use crate::node::disk_stalls::DiskStalls;
+use crate::node::link_reports::LinkReports;
+use crate::node::partition_reports::PartitionReports;
+use crate::node::parts::NodeParts;
+use crate::node::placement_reports::PlacementReports;
+
+pub(super) fn partitions(parts: &NodeParts, kinds: &KindsByGroup) -> PartitionReports {
+    PartitionReports::new(
+        parts.id.clone(),
+        parts.clock,
+        &parts.hub,
+        Arc::clone(&parts.view),
+        parts.runtime.replication.clone(),
+        parts.runtime.lease_guard.restore_pause().clone(),
+        crate::entities::kinds_in(&kinds.users),
+    )
+}
+
+pub(super) fn actors(parts: &NodeParts) -> ActorTroubles {
+    ActorTroubles {
+        id: parts.id.clone(),
+        clock: parts.clock,
+        hub: parts.hub.clone(),
+        view: Arc::clone(&parts.view),
+        overseer: parts.runtime.lease_guard.overseer().clone(),
+    }
+}
+
+pub(super) fn capacity(parts: &NodeParts) -> CapacityReports {
+    CapacityReports::new(
+        &parts.hub,
+        Arc::clone(&parts.view),
+        parts.runtime.replication.clone(),
+        parts.runtime.ports.coordinator.clone(),
+    )
+}
+
+pub(super) fn disks(parts: &NodeParts) -> DiskStalls {
+    DiskStalls {
+        id: parts.id.clone(),
+        clock: parts.clock,
+        hub: parts.hub.clone(),
+        transport: parts.transport.clone(),
+        lifecycle: Arc::clone(&parts.lifecycle),
+        view: Arc::clone(&parts.view),
+        raft: Arc::clone(&parts.raft),
+        replication: parts.runtime.replication.clone(),
+        coordinator: parts.runtime.ports.coordinator.clone(),
+    }
+}
+
+pub(super) fn links(parts: &NodeParts) -> LinkReports {
+    LinkReports::new(
+        parts.id.clone(),
+        &parts.hub,
+        parts.transport.clone(),
+        Arc::clone(&parts.view),
+        Arc::clone(&parts.raft),
+        parts.runtime.lease.clone(),
+        parts.runtime.ports.coordinator.clone(),
+    )
+}
+
+pub(super) fn placement(parts: &NodeParts) -> PlacementReports {
+    PlacementReports {
+        id: parts.id.clone(),
+        clock: parts.clock,
+        hub: parts.hub.clone(),
+        view: Arc::clone(&parts.view),
+        name_table: parts.runtime.names.table().clone(),
+        worker_table: parts.runtime.worker_table.clone(),
+        progress: parts.runtime.progress.clone(),
+        overseer: parts.runtime.lease_guard.overseer().clone(),
+        coordinator: parts.runtime.ports.coordinator.clone(),
+    }
+}
