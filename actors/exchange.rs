@@ -20,7 +20,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, broadcast, mpsc};
 use tokio::task::AbortHandle;
@@ -195,7 +195,7 @@ impl Exchange {
 
     fn update_presence(&self, members: &membership::Members) {
         let view = members.view();
-        self.lock().logic.handle_view(|id| match view.node(&id.node) {
+        self.shared.inner.lock().logic.handle_view(|id| match view.node(&id.node) {
             Some(member) if member.id() != id => Presence::Unknown,
             Some(member) if member.state.is_alive() => Presence::Alive,
             Some(_) => Presence::Gone,
@@ -305,12 +305,12 @@ impl Exchange {
 
     /// Returns the topics with a known subscriber or retained value, sorted.
     pub fn topics(&self) -> Vec<TopicInfo> {
-        self.lock().logic.topics().collect()
+        self.shared.inner.lock().logic.topics().collect()
     }
 
     /// Returns the counters.
     pub fn figures(&self) -> Figures {
-        let inner = self.lock();
+        let inner = self.shared.inner.lock();
         Figures {
             topics: inner.logic.topics().count(),
             subscribers: inner.queues.len(),
@@ -324,12 +324,12 @@ impl Exchange {
 
     /// Returns whether published messages are still on their way to other nodes.
     pub(crate) fn is_sending(&self) -> bool {
-        self.lock().logic.is_sending(self.shared.clock.now())
+        self.shared.inner.lock().logic.is_sending(self.shared.clock.now())
     }
 
     /// Closes the exchange, because the node stops. Each subscription still yields its queued messages, and then ends.
     pub(crate) fn close(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.shared.inner.lock();
         inner.closed = true;
         std::mem::take(&mut inner.queues).into_values().for_each(|queue| queue.close());
         std::mem::take(&mut inner.member_watches).into_values().for_each(|watching| watching.abort());
@@ -345,7 +345,7 @@ impl Exchange {
             let room = self.shared.room_available.notified();
             tokio::pin!(room);
             room.as_mut().enable();
-            let Some(until) = self.lock().logic.congested_until(topic) else { return };
+            let Some(until) = self.shared.inner.lock().logic.congested_until(topic) else { return };
             let wait = self.shared.clock.until(until);
             if wait.is_zero() {
                 return;
@@ -385,7 +385,7 @@ impl Exchange {
     /// Runs `what` under the lock, and its effects after it. Sending may report its result immediately, on this thread.
     fn with_inner<T>(&self, action: impl FnOnce(&mut Inner, &mut DeferredSends) -> T) -> T {
         let mut deferred = DeferredSends::default();
-        let mut inner = self.lock();
+        let mut inner = self.shared.inner.lock();
         let done = action(&mut inner, &mut deferred);
         for change in inner.logic.take_member_changes() {
             if let Some(subscribers) = inner.group_watches.get(&change.group) {
@@ -414,7 +414,7 @@ impl Exchange {
 
     fn retry(&self, to: &NodeName) {
         let now = self.shared.clock.now();
-        let batch = self.lock().logic.handle_retry(now, to);
+        let batch = self.shared.inner.lock().logic.handle_retry(now, to);
         if let Some(batch) = batch {
             self.send_batch(to, &batch);
         }
@@ -479,11 +479,6 @@ impl Exchange {
         }
         self.shared.room_available.notify_waiters();
     }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // A panic in a handler leaves no state that the next handler cannot work with.
-        self.shared.inner.lock()
-    }
 }
 
 /// A publisher that waits for confirmations. Dropping it removes the entry, also when the wait was cancelled.
@@ -494,7 +489,7 @@ struct CountRequestGuard<'a> {
 
 impl Drop for CountRequestGuard<'_> {
     fn drop(&mut self) {
-        self.exchange.lock().count_requests.remove(&self.count_request);
+        self.exchange.shared.inner.lock().count_requests.remove(&self.count_request);
     }
 }
 
@@ -510,6 +505,8 @@ impl Unsubscribe for Exchange {
 
 impl fmt::Debug for Exchange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Exchange").field("subscriptions", &self.lock().queues.len()).finish_non_exhaustive()
+        f.debug_struct("Exchange")
+            .field("subscriptions", &self.shared.inner.lock().queues.len())
+            .finish_non_exhaustive()
     }
 }

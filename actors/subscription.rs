@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::stream::{self, Stream};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tumen_core::cluster::topics::{Event, Overflow, PushOutcome, Queue, SubscriberId, Topic};
 use tumen_core::ids::NodeBoot;
@@ -74,7 +74,7 @@ impl<M> Subscription<M> {
     /// # Errors
     /// [`SubscriptionEnded`]: the subscription has ended.
     pub fn try_recv(&mut self) -> Result<Option<SubscriptionEvent<M>>, SubscriptionEnded> {
-        let mut queue = self.queue.lock();
+        let mut queue = self.queue.events.lock();
         let count = queue.take_missed();
         if count > 0 {
             return Ok(Some(SubscriptionEvent::Overflowed { count }));
@@ -96,7 +96,7 @@ impl<M> Subscription<M> {
 
     /// Returns the number of queued events.
     pub fn len(&self) -> usize {
-        self.queue.lock().len()
+        self.queue.events.lock().len()
     }
 
     /// Returns true if no event is queued.
@@ -130,28 +130,23 @@ impl<M> fmt::Debug for Subscription<M> {
 
 /// Queue of one subscriber.
 pub(crate) struct SubscriberQueue<M> {
-    queue: Mutex<Queue<Event<M>>>,
+    events: Mutex<Queue<Event<M>>>,
     pushed: Notify,
 }
 
 impl<M> SubscriberQueue<M> {
     pub(crate) fn new(queue_len_max: usize, overflow: Overflow) -> Self {
-        Self { queue: Mutex::new(Queue::new(queue_len_max, overflow)), pushed: Notify::new() }
+        Self { events: Mutex::new(Queue::new(queue_len_max, overflow)), pushed: Notify::new() }
     }
 
     pub(crate) fn push(&self, event: Event<M>) -> PushOutcome {
-        let pushed = self.lock().push(event);
+        let pushed = self.events.lock().push(event);
         self.pushed.notify_one();
         pushed
     }
 
     pub(crate) fn close(&self) {
-        self.lock().close();
+        self.events.lock().close();
         self.pushed.notify_one();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue<Event<M>>> {
-        // Nothing panics while a queue is locked.
-        self.queue.lock()
     }
 }

@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -55,12 +55,12 @@ impl Standstills {
 
     /// Begins a standstill, unless there is one.
     pub fn begin(&self) {
-        self.lock().since.get_or_insert_with(Instant::now);
+        self.times.lock().since.get_or_insert_with(Instant::now);
     }
 
     /// Ends the standstill, if there is one.
     pub fn end(&self) {
-        let mut times = self.lock();
+        let mut times = self.times.lock();
         let Some(since) = times.since.take() else { return };
         times.ended += since.elapsed();
         drop(times);
@@ -69,7 +69,7 @@ impl Standstills {
 
     /// Length of all standstills so far.
     pub(crate) fn total(&self) -> Duration {
-        let times = self.lock();
+        let times = self.times.lock();
         times.ended + times.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
@@ -77,7 +77,7 @@ impl Standstills {
         let mut total = self.total();
         loop {
             tokio::time::sleep_until(at + total).await;
-            while self.lock().since.is_some() {
+            while self.times.lock().since.is_some() {
                 self.ended.notified().await;
             }
             let before = std::mem::replace(&mut total, self.total());
@@ -85,10 +85,6 @@ impl Standstills {
                 return;
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Times> {
-        self.times.lock()
     }
 }
 

@@ -109,7 +109,7 @@ impl SimulatedNetwork {
 
     /// Returns the number of bytes that were sent to all boots of a node, without headers.
     pub fn received_bytes(&self, node: &NodeName) -> u64 {
-        let state = self.inner.lock();
+        let state = self.inner.state.lock();
         state.nodes.iter().filter(|it| it.local.node == *node).map(|it| it.interface.received_bytes).sum()
     }
 
@@ -169,18 +169,25 @@ impl SimulatedNetwork {
 
     /// Returns what one boot of a node has sent, without bulk transfers.
     pub fn sent_by(&self, node: &NodeBoot) -> Sent {
-        self.inner.lock().nodes.iter().find(|it| it.local == *node).map(|it| it.sent).unwrap_or_default()
+        self.inner
+            .state
+            .lock()
+            .nodes
+            .iter()
+            .find(|it| it.local == *node)
+            .map(|it| it.sent)
+            .unwrap_or_default()
     }
 
     /// Returns a hash of all messages that have arrived, with their times and their order.
     pub fn trace_hash(&self) -> u64 {
-        self.inner.lock().trace_hash
+        self.inner.state.lock().trace_hash
     }
 
     /// Stops the network's own timers, while the [upkeep](tumen_actors::upkeep) of its nodes stands still. Messages still
     /// travel.
     pub fn begin_standstill(&self) {
-        self.inner.lock().standstill.get_or_insert_with(|| (Instant::now(), Vec::new()));
+        self.inner.state.lock().standstill.get_or_insert_with(|| (Instant::now(), Vec::new()));
     }
 
     /// Continues the timers that [`Self::begin_standstill`] stopped.
@@ -240,11 +247,11 @@ impl Backend for SimulatedBackend {
     }
 
     fn sessions(&self) -> Vec<Session> {
-        self.network.lock().sessions(self.index)
+        self.network.state.lock().sessions(self.index)
     }
 
     fn on_control(&self, channel: Channel, handler: Handler) {
-        self.network.lock().nodes[self.index].handlers.control[channel as usize] = Some(handler);
+        self.network.state.lock().nodes[self.index].handlers.control[channel as usize] = Some(handler);
     }
 
     fn cast(&self, to: &NodeName, channel: Channel, body: &[u8]) -> Result<(), SendError> {
@@ -252,7 +259,7 @@ impl Backend for SimulatedBackend {
     }
 
     fn serve(&self, service: Service, server: Arc<dyn Serve>) {
-        self.network.lock().nodes[self.index].handlers.requests[service as usize] = Some(server);
+        self.network.state.lock().nodes[self.index].handlers.requests[service as usize] = Some(server);
     }
 
     fn request(
@@ -274,7 +281,7 @@ impl Backend for SimulatedBackend {
     }
 
     fn serve_bulk(&self, service: Service, server: Arc<dyn ServeBulk>) {
-        self.network.lock().nodes[self.index].handlers.bulk[service as usize] = Some(server);
+        self.network.state.lock().nodes[self.index].handlers.bulk[service as usize] = Some(server);
     }
 
     fn open_bulk(
@@ -288,14 +295,14 @@ impl Backend for SimulatedBackend {
     }
 
     fn resolve(&self, address: String) -> BoxFuture<'_, Vec<SocketAddr>> {
-        let state = self.network.lock();
+        let state = self.network.state.lock();
         let listed = state.nodes.iter().filter(|node| node.alive && address == ALL_NODES);
         let found: Vec<SocketAddr> = listed.filter_map(|node| node.address.parse().ok()).collect();
         std::future::ready(found).boxed()
     }
 
     fn node_at_seed(&self, address: &str) -> Option<NodeName> {
-        self.network.lock().nodes[self.index].dial_schedule.node_at_seed(address)
+        self.network.state.lock().nodes[self.index].dial_schedule.node_at_seed(address)
     }
 
     fn add_seed(&self, address: &str) {
@@ -315,11 +322,11 @@ impl Backend for SimulatedBackend {
     }
 
     fn remove_seed(&self, address: &str) {
-        self.network.lock().nodes[self.index].dial_schedule.handle_seed_removed(address);
+        self.network.state.lock().nodes[self.index].dial_schedule.handle_seed_removed(address);
     }
 
     fn forget(&self, node: &NodeName) {
-        self.network.lock().nodes[self.index].dial_schedule.handle_node_forgotten(node);
+        self.network.state.lock().nodes[self.index].dial_schedule.handle_node_forgotten(node);
     }
 
     fn disconnect(&self, peer: &NodeBoot) {
@@ -331,12 +338,12 @@ impl Backend for SimulatedBackend {
     }
 
     fn unreached(&self) -> Vec<UnreachableAddress> {
-        let state = self.network.lock();
+        let state = self.network.state.lock();
         state.nodes[self.index].dial_schedule.unreached(state.moment())
     }
 
     fn probe(&self, address: String, within: Duration) -> BoxFuture<'_, Probe> {
-        let (found, after) = self.network.lock().probe(self.index, &address, within);
+        let (found, after) = self.network.state.lock().probe(self.index, &address, within);
         async move {
             tokio::time::sleep(after).await;
             found
@@ -345,6 +352,6 @@ impl Backend for SimulatedBackend {
     }
 
     fn counts(&self) -> Counts {
-        self.network.lock().nodes[self.index].counts
+        self.network.state.lock().nodes[self.index].counts
     }
 }

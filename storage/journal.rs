@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::BytesMut;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use tumen_base::task;
 use tumen_core::ids::{Boot, PartitionId};
@@ -109,7 +109,7 @@ impl<R: Journaled> Journal<R> {
     /// acknowledge only after an fsync are left to the next batch.
     pub fn write_changes<'a>(&self, replicas: impl IntoIterator<Item = &'a Arc<R>>) -> io::Result<()> {
         // Taking and appending changes under one lock keeps the records of each replica in order.
-        let mut writer = self.lock();
+        let mut writer = self.writer.lock();
         writer.add_changes(replicas, false);
         writer.write()?;
         // The mark follows the records. Otherwise a kill in between would look like a lost tail (K5).
@@ -120,7 +120,7 @@ impl<R: Journaled> Journal<R> {
 
     /// Records that a replica was deleted. The record is written before those of the partition's next replica.
     pub fn add_deletion(&self, partition: PartitionId) {
-        let mut writer = self.lock();
+        let mut writer = self.writer.lock();
         if writer.segments.is_some() {
             writer.buffer.add(|bytes| records::encode_deletion(bytes, partition));
         }
@@ -155,10 +155,6 @@ impl<R: Journaled> Journal<R> {
     pub fn error(&self, error: &io::Error) -> StoreError {
         let path = self.dir.path_of("");
         StoreError::Failed { path, reason: format!("the journal in it cannot be written: {error}") }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, JournalWriter<R>> {
-        self.writer.lock()
     }
 }
 

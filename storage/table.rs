@@ -61,7 +61,7 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::{Arc, Weak};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tumen_base::codec::STATE_LEN_MAX;
 use tumen_core::entities::EntityRecord;
@@ -155,7 +155,7 @@ impl Table {
     /// Locks the table for a few lookups.
     #[inline]
     pub fn read(&self) -> Reader<'_> {
-        Reader::new(self.lock(), self.overlay)
+        Reader::new(self.shared.lock(), self.overlay)
     }
 
     /// True if it reads at the end of a primary's log.
@@ -165,12 +165,12 @@ impl Table {
 
     /// The committed rows as they are now. Applying a change while they are kept copies the write buffer.
     pub fn committed(&self) -> Rows {
-        self.lock().rows.clone()
+        self.shared.lock().rows.clone()
     }
 
     /// Its sizes now.
     pub fn sizes(&self) -> Sizes {
-        let rows = &self.lock().rows;
+        let rows = &self.shared.lock().rows;
         let buffered = rows.buffers().map(|buffer| buffer.memory_len() as u64).sum();
         let in_memory =
             rows.buffers().map(|buffer| buffer.entities_len() + buffer.values_len()).sum::<usize>()
@@ -183,41 +183,41 @@ impl Table {
 
     /// Returns whether these are its files.
     pub fn has_only(&self, stored: &Arc<Stored>) -> bool {
-        self.lock().rows.stored.as_ref().is_some_and(|own| Arc::ptr_eq(own, stored))
+        self.shared.lock().rows.stored.as_ref().is_some_and(|own| Arc::ptr_eq(own, stored))
     }
 
     /// The first entry of an epoch was applied.
     pub fn handle_epoch(&self, first: LogPosition) {
-        self.lock().rows.history.handle_epoch(first);
+        self.shared.lock().rows.history.handle_epoch(first);
     }
 
     /// The table may lack changes up to this position, so no other replica may rely on those before it.
     pub fn restart_history(&self, position: LogPosition) {
-        self.lock().rows.history = History::starting_at(position);
+        self.shared.lock().rows.history = History::starting_at(position);
     }
 
     /// The sizes of the committed rows.
     pub fn lens(&self) -> Lens {
-        self.lock().rows.lens()
+        self.shared.lock().rows.lens()
     }
 
     /// Applies one write to the committed rows.
     pub fn write(&self, write: Write) {
-        self.lock().rows.apply(write);
+        self.shared.lock().rows.apply(write);
     }
 
     /// Takes over the key-value store of a table without files. Its own files must have no values.
     pub fn replace_values(&self, other: &Self) {
         // The other lock ends with this statement, so no thread holds those of two tables.
-        let Rows { mut buffer, version, .. } = std::mem::take(&mut other.lock().rows);
-        let rows = &mut self.lock().rows;
+        let Rows { mut buffer, version, .. } = std::mem::take(&mut other.shared.lock().rows);
+        let rows = &mut self.shared.lock().rows;
         Arc::make_mut(&mut rows.buffer).values = std::mem::take(&mut Arc::make_mut(&mut buffer).values);
         rows.version = version;
     }
 
     /// Raises the newest version of the key-value store, which may belong to a deleted key.
     pub fn raise_version(&self, version: u64) {
-        let rows = &mut self.lock().rows;
+        let rows = &mut self.shared.lock().rows;
         rows.version = rows.version.max(version);
     }
 
@@ -227,7 +227,7 @@ impl Table {
         position: Option<LogPosition>,
         changes: impl Iterator<Item = (Part, &'a C)>,
     ) -> Result<(), TableError> {
-        let Contents { rows, overlay, .. } = &mut *self.lock();
+        let Contents { rows, overlay, .. } = &mut *self.shared.lock();
         // The rows leave the overlay and reach the buffer under one lock, or a reader could see their former values.
         if position.is_some() && overlay.first_position() == position {
             while overlay.first_position() == position {
@@ -249,19 +249,14 @@ impl Table {
 
     /// Adds the rows of a state snapshot. After an error some of them may be there.
     pub fn load(&self, part: Part, snapshot: &[u8]) -> Result<(), TableError> {
-        self.lock().rows.load(part, snapshot).ok_or_else(TableError::unreadable)
+        self.shared.lock().rows.load(part, snapshot).ok_or_else(TableError::unreadable)
     }
 
     /// Begins the overlay of a new epoch.
     pub fn begin_overlay(&self) -> OverlayWriter {
-        let Contents { rows, overlay, .. } = &mut *self.lock();
+        let Contents { rows, overlay, .. } = &mut *self.shared.lock();
         *overlay = overlay.next(rows);
         OverlayWriter(Self { shared: Arc::clone(&self.shared), overlay: Some(overlay.number) })
-    }
-
-    #[inline]
-    fn lock(&self) -> MutexGuard<'_, Contents> {
-        self.shared.lock()
     }
 }
 
@@ -281,7 +276,7 @@ impl OverlayWriter {
         if changes.peek().is_none() {
             return;
         }
-        let overlay = &mut self.0.lock().overlay;
+        let overlay = &mut self.0.shared.lock().overlay;
         let mut writes = SmallVec::<[Write; 2]>::new();
         let mut version = overlay.version;
         for (part, change) in changes {
@@ -297,7 +292,7 @@ impl OverlayWriter {
 
 impl Drop for OverlayWriter {
     fn drop(&mut self) {
-        let Contents { rows, overlay, .. } = &mut *self.0.lock();
+        let Contents { rows, overlay, .. } = &mut *self.0.shared.lock();
         // The overlay of the next epoch may have begun already.
         if Some(overlay.number) == self.0.overlay {
             *overlay = overlay.next(rows);

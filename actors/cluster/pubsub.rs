@@ -15,7 +15,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::task::AbortHandle;
 use tumen_core::SortedMap;
@@ -82,7 +82,7 @@ impl Hub {
 
     /// Removes this node's retained value from `topic`.
     pub fn release(&self, topic: &Topic) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let effects = inner.topics.handle_release(topic);
         self.run_effects(&mut inner, effects);
     }
@@ -90,7 +90,7 @@ impl Hub {
     /// Subscribes to a topic. The subscriber first receives the current values, and then all messages in order. The queue
     /// holds at most `queue_len_max` messages, and at least one. A further message replaces the oldest one.
     pub fn subscribe(&self, topic: &Topic, queue_len_max: usize) -> Subscription {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.last_subscriber += 1;
         let id = SubscriberId(inner.last_subscriber);
         let queue = Arc::new(SubscriberQueue::new(queue_len_max, Overflow::DropOldest));
@@ -106,22 +106,22 @@ impl Hub {
 
     /// Returns the current values on `topic`, without subscribing.
     pub fn current(&self, topic: &Topic) -> Vec<Message> {
-        self.lock().topics.current(topic).cloned().collect()
+        self.inner.lock().topics.current(topic).cloned().collect()
     }
 
     /// Returns the number of nodes that messages reach now.
     pub fn peer_count(&self) -> usize {
-        self.lock().topics.peers().count()
+        self.inner.lock().topics.peers().count()
     }
 
     /// Returns the number of subscriptions on this node.
     pub fn subscription_count(&self) -> usize {
-        self.lock().queues.len()
+        self.inner.lock().queues.len()
     }
 
     /// Closes the hub, because the node stops. Each subscription still yields its queued messages, and then ends.
     pub fn close(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.closed = true;
         let queues = std::mem::take(&mut inner.queues);
         for (id, queue) in queues {
@@ -131,7 +131,7 @@ impl Hub {
     }
 
     fn publish_with(&self, topic: &Topic, retain: bool, body: Bytes) -> Result<(), PublishError> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let effects = inner.topics.handle_publish(topic, retain, body)?;
         self.run_effects(&mut inner, effects);
         Ok(())
@@ -144,11 +144,11 @@ impl Hub {
             Some(_) => Presence::Gone,
             None => Presence::Unknown,
         };
-        self.lock().topics.handle_view(presence);
+        self.inner.lock().topics.handle_view(presence);
     }
 
     fn update_topics(&self, change: impl FnOnce(&mut Topics) -> Vec<Effect>) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let effects = change(&mut inner.topics);
         self.run_effects(&mut inner, effects);
     }
@@ -183,16 +183,11 @@ impl Hub {
             self.run_effects(inner, effects);
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // A panic in a handler leaves no state that the next handler cannot work with.
-        self.inner.lock()
-    }
 }
 
 impl Unsubscribe for Hub {
     fn unsubscribe(&self, id: SubscriberId) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.queues.remove(&id);
         inner.topics.handle_unsubscribe(id);
     }
@@ -200,7 +195,7 @@ impl Unsubscribe for Hub {
 
 impl fmt::Debug for Hub {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Hub").field("subscriptions", &self.lock().queues.len()).finish_non_exhaustive()
+        f.debug_struct("Hub").field("subscriptions", &self.inner.lock().queues.len()).finish_non_exhaustive()
     }
 }
 
@@ -249,12 +244,12 @@ impl PubSub {
                 hub.update_topics(|topics| topics.handle_session_up(&peer.info.id));
             }
             Event::SessionDown { peer, .. } => {
-                hub.lock().topics.handle_session_down(&peer);
+                hub.inner.lock().topics.handle_session_down(&peer);
                 hub.update_presence(&members);
             }
             Event::Refused { .. } | Event::DialFailed { .. } => {}
         };
-        self.hub.lock().topics.handle_sessions_lost();
+        self.hub.inner.lock().topics.handle_sessions_lost();
         self.members.sessions().subscribe("pubsub", Arc::new(listener));
     }
 }

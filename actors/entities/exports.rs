@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
 use tumen_core::entities::export::{Cursor, Export, ExportPage, PartlyRead, encode_gap};
@@ -87,7 +87,7 @@ impl Exports {
 
         if let Some(PartlyRead { mark, read }) = after.within {
             // The map's lock ends with this statement, because reading a page may wait for the disk.
-            let kept = self.lock().get(&mark).map(|kept| Arc::clone(&kept.pages));
+            let kept = self.0.lock().get(&mark).map(|kept| Arc::clone(&kept.pages));
             let parts = kept.as_ref().map(|it| it.lock().read(read, PAGE_LEN_MAX));
             let ((parts, has_more), pages) = parts.transpose()?.flatten().zip(kept).ok_or_else(|| {
                 CallError::Rejected(format!(
@@ -142,7 +142,7 @@ impl Exports {
     }
 
     fn keep(&self, mark: u64, until: Instant, pages: Arc<Mutex<Pages>>) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let first = all.iter().min_by_key(|(_, kept)| kept.until).map(|(mark, _)| *mark);
         if let Some(first) = first
             && all.len() >= COPIES_MAX
@@ -155,12 +155,8 @@ impl Exports {
 
     /// Drops the copies that nobody reads. Returns the time at which the next one expires.
     pub(super) fn expire(&self, now: Instant) -> Option<Instant> {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.retain(|_, kept| now < kept.until);
         all.values().map(|kept| kept.until).min()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SortedMap<u64, Kept>> {
-        self.0.lock()
     }
 }

@@ -27,7 +27,8 @@ impl Exchange {
     /// Subscribes to the members of a group. The present ones are reported first.
     pub fn watch_group(&self, group: &Name) -> GroupWatch {
         let channel = || broadcast::Sender::new(CHANGES_MAX);
-        let changes = self.lock().group_watches.entry(group.clone()).or_insert_with(channel).subscribe();
+        let changes =
+            self.shared.inner.lock().group_watches.entry(group.clone()).or_insert_with(channel).subscribe();
         let mut watch = GroupWatch {
             exchange: self.clone(),
             group: group.clone(),
@@ -62,7 +63,7 @@ impl GroupWatch {
 
     fn compare(&mut self) {
         // Changes are sent under this lock, so the new receiver begins exactly after these members.
-        let mut inner = self.exchange.lock();
+        let mut inner = self.exchange.shared.inner.lock();
         self.changes = self.changes.resubscribe();
         let present: BTreeSet<ActorAddress> = inner.logic.members(&self.group).cloned().collect();
         if inner.closed {
@@ -80,7 +81,7 @@ impl GroupWatch {
 
 impl Drop for GroupWatch {
     fn drop(&mut self) {
-        let watches = &mut self.exchange.lock().group_watches;
+        let watches = &mut self.exchange.shared.inner.lock().group_watches;
         if watches.get(&self.group).is_some_and(|sender| sender.receiver_count() == 1) {
             watches.remove(&self.group);
         }

@@ -66,19 +66,19 @@ impl Exchange {
 
     /// Returns the members of a group on all nodes that have a session with this one, sorted by node and number.
     pub fn members(&self, group: &Name) -> Vec<ActorAddress> {
-        self.lock().logic.members(group).cloned().collect()
+        self.shared.inner.lock().logic.members(group).cloned().collect()
     }
 
     /// Returns the members of a group on this node, sorted by number.
     pub fn local_members(&self, group: &Name) -> Vec<ActorAddress> {
         let this = self.shared.transport.local();
-        self.lock().logic.members(group).filter(|member| member.node == *this).cloned().collect()
+        self.shared.inner.lock().logic.members(group).filter(|member| member.node == *this).cloned().collect()
     }
 
     /// Returns the groups with members, sorted.
     pub fn groups(&self) -> Vec<GroupInfo> {
         let this = self.shared.transport.local();
-        let inner = self.lock();
+        let inner = self.shared.inner.lock();
         let groups = inner.logic.groups().map(|(group, members)| {
             let local = members.iter().filter(|member| member.node == *this).count();
             GroupInfo { group: group.clone(), all: members.len(), local }

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tumen_core::Moment;
@@ -98,10 +98,6 @@ impl NameQueue {
         Self { set: Some((set.clone(), layout)), ..Self::new(shards::name_of(set, index)) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
-        self.inner.lock()
-    }
-
     /// Returns the holder as metrics name it. The first result of `find` stays.
     #[inline]
     pub(super) fn receiver(&self, find: impl FnOnce() -> ActorName) -> &Arc<ActorName> {
@@ -114,7 +110,7 @@ impl NameQueue {
 
     /// Returns whether an instance before this one may still return casts.
     pub(super) fn expects_casts_before(&self, instance: FencingToken) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner.casts_in_flight > 0
             && inner.messages.last_instance() != instance
             && inner.close_reason.is_none()
@@ -127,7 +123,7 @@ impl NameQueue {
 
     /// Closes the queue, because the name will have no further holder here.
     pub(super) fn close(&self, why: CloseReason) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.messages.close();
         inner.close_reason.get_or_insert(why);
         drop(inner);
@@ -136,12 +132,12 @@ impl NameQueue {
 
     /// Ends all sending for good. Messages still join the queue, and return to it.
     pub(super) fn hold(&self) {
-        self.lock().is_held = true;
+        self.inner.lock().is_held = true;
     }
 
     /// Closes a held queue, and returns its messages.
     pub(super) fn dissolve(&self) -> Vec<NameMessage> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.close_reason.get_or_insert(CloseReason::Regrouped);
         let items = inner.messages.close_and_drain();
         drop(inner);
@@ -151,29 +147,29 @@ impl NameQueue {
 
     /// Removes the chosen calls.
     pub(super) fn take_calls(&self, is_chosen: impl Fn(&NameMessage) -> bool) -> Vec<NameMessage> {
-        self.lock().messages.take_with_deadline(is_chosen)
+        self.inner.lock().messages.take_with_deadline(is_chosen)
     }
 
     /// The instance that received the latest message.
     pub(super) fn last_instance(&self) -> FencingToken {
-        self.lock().messages.last_instance()
+        self.inner.lock().messages.last_instance()
     }
 
     /// Number of accepted casts that have not ended.
     pub(super) fn casts(&self) -> usize {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner.casts_in_flight + inner.messages.len_without_deadline()
     }
 
     /// Lets a message pass immediately if none waits. The permit belongs into an [`InFlight`].
     pub(super) fn enter(&self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
-        self.lock().try_send(number, holder)
+        self.inner.lock().try_send(number, holder)
     }
 
     /// The same for a cast. Return the permit with [`Self::complete_casts`] or through [`InFlight::of_cast`].
     #[inline]
     pub(super) fn enter_cast(&self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let permit = inner.try_send(number, holder)?;
         inner.casts_in_flight += 1;
         Some(permit)
@@ -181,7 +177,7 @@ impl NameQueue {
 
     /// These casts have been handled.
     pub(super) fn complete_casts(&self, permits: impl Iterator<Item = SendPermit>) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let mut has_task = false;
         for permit in permits {
             inner.casts_in_flight -= 1;
@@ -199,7 +195,7 @@ impl NameQueue {
         in_flight: Option<InFlight>,
         message: QueuedMessage<NameMessage>,
     ) -> EnqueueResult {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.casts_in_flight -= usize::from(in_flight.as_ref().is_some_and(|sent| sent.is_cast));
         let outcome = match in_flight.and_then(|mut in_flight| in_flight.permit.take()) {
             Some(permit) => inner.messages.requeue(permit, message),
@@ -222,12 +218,12 @@ impl NameQueue {
 
     /// Removes one message whose deadline has passed.
     pub(super) fn take_expired(&self, now: Moment) -> Option<NameMessage> {
-        self.lock().messages.take_expired(now)
+        self.inner.lock().messages.take_expired(now)
     }
 
     /// The next action while the name has no holder.
     pub(super) fn next_without_holder(&self) -> NextAction<NameMessage> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.close_reason.is_some() {
             return NextAction::Closed;
         }
@@ -242,7 +238,7 @@ impl NameQueue {
         policy: WaitPolicy,
         is_member: impl Fn(&NodeBoot) -> bool,
     ) -> NextAction<NameMessage> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.is_held && inner.close_reason.is_none() {
             return NextAction::Wait;
         }
@@ -260,18 +256,18 @@ impl NameQueue {
 
     /// Returns whether the instance returned a message and has not answered any since.
     pub(super) fn is_rejected_by(&self, instance: FencingToken) -> bool {
-        self.lock().messages.is_rejected_by(instance)
+        self.inner.lock().messages.is_rejected_by(instance)
     }
 
     /// The earliest deadline of the waiting messages, and the number of sent messages without a result.
     pub(super) fn progress(&self) -> (Option<Moment>, usize) {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         (inner.messages.next_deadline(), inner.messages.in_flight())
     }
 
     /// Returns all waiting messages in order, and the reason why the queue is closed.
     pub(super) fn close_and_drain(&self) -> (Vec<NameMessage>, Option<CloseReason>) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         (inner.messages.close_and_drain(), inner.close_reason)
     }
 
@@ -310,7 +306,7 @@ impl InFlight {
 
     pub(super) fn mark_cast(&mut self) {
         self.is_cast = true;
-        self.queue.lock().casts_in_flight += 1;
+        self.queue.inner.lock().casts_in_flight += 1;
     }
 
     pub(super) const fn queue(&self) -> &Arc<NameQueue> {
@@ -333,7 +329,7 @@ impl InFlight {
 
     fn release(&mut self, maybe_done: bool) {
         let Some(permit) = self.permit.take() else { return };
-        let mut inner = self.queue.lock();
+        let mut inner = self.queue.inner.lock();
         inner.casts_in_flight -= usize::from(self.is_cast);
         let has_task = inner.messages.complete(permit, maybe_done);
         drop(inner);

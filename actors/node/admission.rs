@@ -91,12 +91,7 @@ impl Founder {
 
     /// Records that this node found a cluster, and founds none.
     pub(super) fn handle_cluster_found(&self) {
-        self.lock().last_action = None;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // No code panics while it holds this lock.
-        self.inner.lock()
+        self.inner.lock().last_action = None;
     }
 }
 
@@ -120,7 +115,7 @@ impl Admission {
     /// there is gone.
     pub(super) fn handle_vacant_address(&self, address: &str) {
         let Some(founder) = &self.founder else { return };
-        let mut inner = founder.lock();
+        let mut inner = founder.inner.lock();
         let proves_crash = |member: &KnownMember| {
             member.address == address && member.is_gone_if_refused(self.crash_detection)
         };
@@ -132,7 +127,7 @@ impl Admission {
     /// Records the end of a dial that led to no peer. `is_vacant` is false if a member of a cluster may still be there.
     pub(super) fn handle_failed_dial(&self, address: &str, is_vacant: bool) {
         let Some(founder) = &self.founder else { return };
-        let mut inner = founder.lock();
+        let mut inner = founder.inner.lock();
         if !is_vacant {
             inner.vacant_seeds.remove(address);
             return;
@@ -148,7 +143,7 @@ impl Admission {
     /// Returns the reason why this node founds no cluster yet, if it may found one.
     pub(super) fn founding_obstacle(&self) -> Option<String> {
         let founder = self.founder.as_ref()?;
-        let action = founder.lock().last_action.clone()?;
+        let action = founder.inner.lock().last_action.clone()?;
         let http = self
             .identity
             .info
@@ -186,7 +181,7 @@ impl Admission {
     /// new cluster, unless it meets a living one. Returns true if it was waiting.
     pub(super) fn ignore_missing_members(&self) -> bool {
         let Some(founder) = &self.founder else { return false };
-        let mut inner = founder.lock();
+        let mut inner = founder.inner.lock();
         let waited = matches!(
             inner.last_action,
             Some(FoundingAction::WaitForMembers(_) | FoundingAction::WaitForSeeds(_))
@@ -210,10 +205,10 @@ impl Admission {
     ) -> FoundingAction {
         let peers = members.sessions().up();
         // The transport reports to the founder, so it is not called under the founder's lock.
-        let vacant = founder.lock().vacant_seeds.clone();
+        let vacant = founder.inner.lock().vacant_seeds.clone();
         let search = members.search(transport, &peers, &vacant);
 
-        let mut inner = founder.lock();
+        let mut inner = founder.inner.lock();
         inner.logic.set_search(search);
         for address in std::mem::take(&mut inner.vacant_addresses) {
             let is_data_gone = |member: &KnownMember| {

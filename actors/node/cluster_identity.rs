@@ -298,7 +298,7 @@ enum WriteState {
 impl ClientWrites {
     /// Returns true if a client may rely on this node staying in its cluster.
     pub(super) fn is_relied_on(&self) -> bool {
-        *self.lock() == WriteState::Written || self.store.view().configuration().has_users_writes()
+        *self.state.lock() == WriteState::Written || self.store.view().configuration().has_users_writes()
     }
 
     /// Begins a write. Returns false if the node is leaving its cluster.
@@ -313,11 +313,11 @@ impl ClientWrites {
 
     /// Begins to leave the cluster, even if a client wrote in it.
     pub(super) fn force_leaving(&self) {
-        *self.lock() = WriteState::Leaving;
+        *self.state.lock() = WriteState::Leaving;
     }
 
     fn enter_state(&self, next: WriteState) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let is_allowed = [WriteState::Unwritten, next].contains(&*state);
         if is_allowed {
             *state = next;
@@ -328,12 +328,7 @@ impl ClientWrites {
     /// Forgets the configuration, because this node has left its cluster.
     pub(super) fn forget(&self) {
         self.store.clear();
-        *self.lock() = WriteState::Unwritten;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WriteState> {
-        // No code panics while it holds this lock.
-        self.state.lock()
+        *self.state.lock() = WriteState::Unwritten;
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tumen_core::SortedMap;
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::format::SwitchStage;
@@ -62,7 +62,7 @@ impl Sides {
         snapshot: Option<&Snapshot>,
         configuration: Option<Arc<Configuration>>,
     ) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(snapshot) = snapshot {
             inner.former.stage = snapshot.switch_stage();
             inner.former.groups =
@@ -76,13 +76,13 @@ impl Sides {
 
     /// Returns the cluster that this node was in last.
     pub(super) fn former(&self) -> FormerSide {
-        self.lock().former.clone()
+        self.inner.lock().former.clone()
     }
 
     /// Logs which entries of the former side's configuration no longer apply. Does so once for each former side.
     pub(super) fn compare_configuration(&self, now: &Configuration) {
         let former = {
-            let mut inner = self.lock();
+            let mut inner = self.inner.lock();
             if !std::mem::take(&mut inner.must_compare) {
                 return;
             }
@@ -145,7 +145,7 @@ impl Sides {
         if !self.identity.each_side_serves() {
             return;
         }
-        for (id, (info, is_candidate)) in &mut self.lock().peers {
+        for (id, (info, is_candidate)) in &mut self.inner.lock().peers {
             let is_eligible = !self.identity.is_of_other_cluster(id);
             if std::mem::replace(is_candidate, is_eligible) == is_eligible {
                 continue;
@@ -160,16 +160,11 @@ impl Sides {
 
     /// Adds a peer with a new session. [`Self::update_candidates`] then decides whether it is a candidate.
     pub(super) fn add_peer(&self, info: &NodeInfo) {
-        self.lock().peers.insert(info.id.clone(), (info.clone(), false));
+        self.inner.lock().peers.insert(info.id.clone(), (info.clone(), false));
     }
 
     /// Removes a peer whose session has ended.
     pub(super) fn remove_peer(&self, peer: &NodeBoot) {
-        self.lock().peers.remove(peer);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Nothing panics while it is locked.
-        self.inner.lock()
+        self.inner.lock().peers.remove(peer);
     }
 }

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tumen_core::cluster::greeting::Greeting;
@@ -81,11 +81,7 @@ impl StoreMemory {
 
     /// Adds the remembered marks to a greeting.
     pub(super) fn add_store_marks(&self, greeting: Greeting) -> Greeting {
-        greeting.with_store_marks(&self.lock())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, KnownStores> {
-        self.0.lock()
+        greeting.with_store_marks(&self.0.lock())
     }
 }
 
@@ -202,7 +198,7 @@ impl RollbackDetector {
         }
         match codec::decode::<MarksAnnouncement>(&message.body, transport::CONTROL_LEN_MAX) {
             Ok(announcement) => {
-                let mut memory = self.memory.lock();
+                let mut memory = self.memory.0.lock();
                 announcement
                     .marks
                     .into_iter()
@@ -219,7 +215,7 @@ impl RollbackDetector {
     /// Stores the remembered marks on disk, because all nodes may restart at the same time.
     async fn save_marks(&self) {
         let store = self.raft.store();
-        let marks: Vec<StoreMark> = self.memory.lock().marks().collect();
+        let marks: Vec<StoreMark> = self.memory.0.lock().marks().collect();
         if let Err(error) =
             store.write(Batch::new().put(Space::Node, MEMORY_KEY, codec::encode(&marks))).await
         {

@@ -22,7 +22,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -68,6 +68,7 @@ pub(super) struct DataLane {
     origin: Instant,
     requests_max: usize,
     window: usize,
+    /// An encoder that panics under this lock leaves no partial frame: see [`Frame`].
     state: Mutex<LaneState>,
     /// Notified when a request expires earlier than the deadlines' task would wake up.
     earlier_due: Notify,
@@ -140,7 +141,7 @@ impl DataLane {
         let due = Moment::ZERO + deadline.instant().saturating_duration_since(self.origin);
         let within = deadline.within();
 
-        let mut guard = self.lock();
+        let mut guard = self.state.lock();
         let state = &mut *guard;
         if state.closed {
             return Err((SendError::NoSession, done));
@@ -183,7 +184,7 @@ impl DataLane {
     /// Ends the lane. Every waiting request fails, because its session was lost.
     pub(super) fn close(&self) {
         let waiting = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.closed = true;
             state.buffer = BytesMut::new();
             state.waiting_bytes = 0;
@@ -198,7 +199,7 @@ impl DataLane {
     /// Fails the waiting requests to these services. The lane continues, and ignores their late replies.
     pub(super) fn abandon_requests(&self, services: &[Service]) {
         let abandoned = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             let abandoned = state.waiting.take_if(|waiter| services.contains(&waiter.service));
             let bytes: usize = abandoned.iter().map(|waiter| waiter.len).sum();
             state.waiting_bytes = state.waiting_bytes.saturating_sub(bytes);
@@ -222,7 +223,7 @@ impl DataLane {
 
             loop {
                 {
-                    let mut state = self.lock();
+                    let mut state = self.state.lock();
                     state.unsent = 0;
                     std::mem::swap(&mut state.buffer, &mut full);
                 }
@@ -242,10 +243,10 @@ impl DataLane {
 
     /// Lets other tasks run while they add frames. The larger a write, the more calls share a system call here and a mailbox there.
     async fn gather(&self) {
-        let mut unsent = self.lock().unsent;
+        let mut unsent = self.state.lock().unsent;
         for _ in 0..YIELDS_MAX {
             tokio::task::yield_now().await;
-            let state = self.lock();
+            let state = self.state.lock();
             let is_enough = state.buffer.len() >= READ_LEN / 2
                 || state.unsent * WRITES_IN_FLIGHT >= state.waiting.len() + state.serving;
             if is_enough || state.unsent == unsent {
@@ -257,7 +258,7 @@ impl DataLane {
 
     /// Waits until there is data to write. Returns true if more is likely to follow immediately.
     fn poll_buffer(&self, cx: &Context<'_>) -> Poll<bool> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.writes_soon = false;
         if state.buffer.is_empty() {
             state.writer = Some(cx.waker().clone());
@@ -345,7 +346,7 @@ impl DataLane {
 
     fn dispatch(&self, servers: &impl Servers, received: &mut ReceivedFrames) {
         if !received.replies.is_empty() {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             for (id, reply) in received.replies.drain(..) {
                 // The caller of a late reply no longer waits.
                 let Some(waiter) = state.waiting.take(id) else { continue };
@@ -365,7 +366,7 @@ impl DataLane {
         }
 
         let serving = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.writes_soon = true;
             state.serving += std::mem::take(&mut received.request_count);
             state.serving
@@ -400,7 +401,7 @@ impl DataLane {
         let mut expired = Vec::new();
         loop {
             let next = {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 let next = state.waiting.next_due();
                 state.wakes_at = next.unwrap_or(Moment::MAX);
                 next
@@ -412,7 +413,7 @@ impl DataLane {
             }
 
             {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 let now = self.now();
                 state.waiting.expire(now, &mut expired);
                 let bytes: usize = expired.iter().map(|waiter: &Waiter| waiter.len).sum();
@@ -425,7 +426,7 @@ impl DataLane {
     }
 
     fn send_reply(&self, id: u64, kind: u8, encode: &mut dyn FnMut(&mut BytesMut)) {
-        let mut guard = self.lock();
+        let mut guard = self.state.lock();
         let state = &mut *guard;
         state.serving = state.serving.saturating_sub(1);
         if state.closed {
@@ -456,11 +457,6 @@ impl DataLane {
     fn now(&self) -> Moment {
         Moment::ZERO + self.origin.elapsed()
     }
-
-    fn lock(&self) -> MutexGuard<'_, LaneState> {
-        // An encoder that panics leaves no partial frame: see `Frame`.
-        self.state.lock()
-    }
 }
 
 impl ReplyTo for DataLane {
@@ -469,7 +465,7 @@ impl ReplyTo for DataLane {
     }
 
     fn is_closed(&self) -> bool {
-        self.lock().closed
+        self.state.lock().closed
     }
 
     fn reply(&self, id: u64, encode: &mut dyn FnMut(&mut BytesMut)) {

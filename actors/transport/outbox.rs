@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tumen_core::cluster::transport::{ReceiveWindow, SendWindow};
 
@@ -54,7 +54,7 @@ impl OutgoingBatches {
 
     /// Queues a message.
     pub(super) fn push(&self, channel: u8, body: &[u8]) -> Result<(), SendError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let cost = (MESSAGE_HEADER_LEN + body.len()) as u64;
         if channel != SYSTEM && !state.send_window.reserve(cost) {
             return Err(SendError::Overloaded);
@@ -80,13 +80,13 @@ impl OutgoingBatches {
 
     /// Sends a heartbeat: a batch, even without messages.
     pub(super) fn heartbeat(&self) {
-        self.lock().must_send = true;
+        self.state.lock().must_send = true;
         self.wake.notify_one();
     }
 
     /// Returns the next batch, if one must be sent.
     pub(super) fn next(&self) -> Option<Vec<u8>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let mut batch = match state.sealed.pop_front() {
             Some(sealed) => sealed,
             None if !state.open.is_empty() => std::mem::take(&mut state.open),
@@ -102,20 +102,20 @@ impl OutgoingBatches {
 
     /// Returns a batch with only this message of the transport. It must be sent before the next one is taken.
     pub(super) fn system_batch(&self, body: &[u8]) -> Vec<u8> {
-        let received = self.lock().receive_window.confirm();
+        let received = self.state.lock().receive_window.confirm();
         let len = (body.len() as u32).to_le_bytes();
         [&self.connection.to_le_bytes()[..], &received.to_le_bytes(), &[SYSTEM], &len, body].concat()
     }
 
     /// Applies the number of bytes that the peer has received. Returns false if it is impossible.
     pub(super) fn handle_confirmed(&self, total: u64) -> bool {
-        self.lock().send_window.handle_confirmed(total)
+        self.state.lock().send_window.handle_confirmed(total)
     }
 
     /// Records that this node has handled `len` bytes of the peer's messages.
     pub(super) fn record_received(&self, len: u64) {
         let must_send = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             let due = state.receive_window.receive(len);
             state.must_send |= due;
             due
@@ -123,10 +123,6 @@ impl OutgoingBatches {
         if must_send {
             self.wake.notify_one();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 

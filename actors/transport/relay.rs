@@ -111,17 +111,17 @@ impl Relay {
     }
 
     pub(super) fn remember(&self, node: &NodeName) {
-        if lock(&self.state).logic.handle_known(self.now(), node) {
+        if self.state.lock().logic.handle_known(self.now(), node) {
             self.wake.notify_one();
         }
     }
 
     pub(super) fn forget(&self, node: &NodeName) {
-        lock(&self.state).logic.handle_forgotten(node);
+        self.state.lock().logic.handle_forgotten(node);
     }
 
     pub(super) fn disconnect(&self, peer: &NodeBoot) {
-        lock(&self.state).logic.handle_disconnect(peer);
+        self.state.lock().logic.handle_disconnect(peer);
         self.wake.notify_one();
     }
 
@@ -133,19 +133,19 @@ impl Relay {
     pub(super) fn cast(&self, to: &NodeName, channel: Channel, body: &[u8]) -> Option<Result<(), SendError>> {
         self.link(to)?;
         let body = Bytes::copy_from_slice(body);
-        let sent = lock(&self.state).logic.cast(to, channel as u8, body, |via, frame| self.send(via, frame));
+        let sent = self.state.lock().logic.cast(to, channel as u8, body, |via, frame| self.send(via, frame));
         sent.or(Some(Err(SendError::NoSession)))
     }
 
     /// Returns the relayed session with `to`.
     #[inline]
     pub(super) fn link(&self, to: &NodeName) -> Option<Arc<RelayedLink>> {
-        if self.has_links.load(Ordering::Acquire) { lock(&self.state).links.get(to).cloned() } else { None }
+        if self.has_links.load(Ordering::Acquire) { self.state.lock().links.get(to).cloned() } else { None }
     }
 
     /// Returns the relayed sessions, each with its relay, sorted by peer.
     pub(super) fn sessions(&self) -> Vec<(Session, NodeName)> {
-        lock(&self.state).links.values().map(|link| (link.session.clone(), link.route.via.clone())).collect()
+        self.state.lock().links.values().map(|link| (link.session.clone(), link.route.via.clone())).collect()
     }
 
     fn handle_frame(&self, from: &NodeBoot, body: &[u8]) {
@@ -160,8 +160,8 @@ impl Relay {
 
     /// Passes an event to the decision logic, and carries out the effects. Nothing is delivered until the result is dropped.
     fn update(&self, event: impl FnOnce(&mut Relays, Moment) -> Vec<Effect>) -> MutexGuard<'_, ()> {
-        let delivering = lock(&self.delivery);
-        let mut state = lock(&self.state);
+        let delivering = self.delivery.lock();
+        let mut state = self.state.lock();
         let planned = state.logic.wake_at();
         let effects = event(&mut state.logic, self.now());
         if state.logic.wake_at() != planned {
@@ -224,7 +224,7 @@ impl Relay {
     }
 
     fn change_links<T>(&self, change: impl FnOnce(&mut SortedMap<NodeName, Arc<RelayedLink>>) -> T) -> T {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let result = change(&mut state.links);
         self.has_links.store(!state.links.is_empty(), Ordering::Release);
         result
@@ -232,7 +232,7 @@ impl Relay {
 
     /// `None`: the adapter has ended.
     fn with_receivers<T>(&self, act: impl FnOnce(&mut Receivers) -> T) -> Option<T> {
-        self.receivers.upgrade().map(|receivers| act(&mut lock(&receivers)))
+        self.receivers.upgrade().map(|receivers| act(&mut receivers.lock()))
     }
 
     fn now(&self) -> Moment {
@@ -253,16 +253,11 @@ async fn tick(relay: Weak<Relay>, wake: Arc<Notify>) {
             return relay.stop();
         }
         drop(relay.update(Relays::handle_tick));
-        let due = lock(&relay.state).logic.wake_at().map(|at| relay.origin + at.since(Moment::ZERO));
+        let due = relay.state.lock().logic.wake_at().map(|at| relay.origin + at.since(Moment::ZERO));
         drop(relay);
         match due {
             Some(due) => drop(upkeep::timeout_at(due, wake.notified()).await),
             None => wake.notified().await,
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A receiver that panics loses only its message.
-    mutex.lock()
 }

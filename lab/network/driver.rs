@@ -22,7 +22,7 @@ pub(super) async fn drive(network: Weak<Inner>, wake: Arc<Notify>) {
     loop {
         let Some(network) = network.upgrade() else { return };
         let next = {
-            let mut state = network.lock();
+            let mut state = network.state.lock();
             let now = Instant::now();
             while let Some(entry) = state.schedule.first_entry().filter(|entry| entry.key().at <= now) {
                 let (Slot { at, .. }, action) = entry.remove_entry();
@@ -208,7 +208,7 @@ pub(super) fn open_bulk(
     service: Service,
     header: Bytes,
 ) -> Result<BulkSink, LaneError> {
-    let state = network.lock();
+    let state = network.state.lock();
     let (link, end) = state.session(node, to).ok_or(SendError::NoSession)?;
     let ends = &state.links[&link].ends;
     let closed = ends[end].closed.subscribe();
@@ -254,7 +254,7 @@ impl BulkTransfer {
                 Chunk::End => (0, true),
             };
             self.transmit(len).await?;
-            self.network.lock().trace_chunk(self.from, self.to, len);
+            self.network.state.lock().trace_chunk(self.from, self.to, len);
             tokio::select! {
                 biased;
                 sent = chunks.send(chunk) => sent.map_err(|_| LaneError::Unanswered)?,
@@ -278,7 +278,7 @@ impl BulkTransfer {
     async fn transmit(&mut self, len: usize) -> Result<(), LaneError> {
         loop {
             let (open, until) = {
-                let mut state = self.network.lock();
+                let mut state = self.network.state.lock();
                 let frozen = state.nodes[self.from].frozen || state.nodes[self.to].frozen;
                 let latency = state.latency();
                 match state.can_reach(self.from, self.to) && !frozen {

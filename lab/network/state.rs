@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -45,14 +45,9 @@ pub(super) struct Inner {
 }
 
 impl Inner {
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        // Panics in handlers are caught. A poisoned lock thus means a panic in this module, which a test shows anyway.
-        self.state.lock()
-    }
-
     /// Changes the state, and wakes the driver if it would otherwise be late.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let result = change(&mut state);
 
         let next = state.schedule.first_key_value().map(|(slot, _)| slot.at);

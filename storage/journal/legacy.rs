@@ -65,7 +65,7 @@ impl<R: Journaled> Journal<R> {
         &self,
         replicas: impl IntoIterator<Item = &'a Arc<R>>,
     ) -> io::Result<(Vec<Arc<R>>, JournalRotation)> {
-        let mut writer = self.lock();
+        let mut writer = self.writer.lock();
         writer.add_changes(replicas, true);
         writer.write()?;
         let ahead_of_store = std::mem::take(&mut writer.ahead_of_store);
@@ -89,7 +89,7 @@ impl<R: Journaled> Journal<R> {
     /// Waits until the journal has all changes that replicas have handed over. The store must never have a change that
     /// the journal lacks.
     pub fn wait_for_writer(&self) {
-        drop(self.lock());
+        drop(self.writer.lock());
     }
 
     /// Removes the files before this rotation, because the store has their contents.

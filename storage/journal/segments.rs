@@ -124,7 +124,7 @@ impl<R: Journaled> Journal<R> {
     /// Continues in an empty segment, the last one of the manifest. An fsync must have covered the segment before the
     /// present one.
     pub fn continue_in(&self, manifest: &Manifest, file: DataFile) -> io::Result<()> {
-        let mut writer = self.lock();
+        let mut writer = self.writer.lock();
         // Replicas have noted the present segment as the place of the buffered records.
         writer.write()?;
         let former = std::mem::replace(&mut writer.file, Arc::new(file));
@@ -140,7 +140,7 @@ impl<R: Journaled> Journal<R> {
 
     /// Writes the changes of these replicas with one append, and waits for one fsync.
     pub fn save(&self, replicas: Vec<Arc<R>>) -> io::Result<SyncedWrites<R>> {
-        let mut writer = self.lock();
+        let mut writer = self.writer.lock();
         let mut writes = Vec::with_capacity(replicas.len());
         for replica in replicas {
             writes.extend(replica.write_for_sync(&mut writer.buffer).map(|ticket| (replica, ticket)));
@@ -156,7 +156,7 @@ impl<R: Journaled> Journal<R> {
 
     /// Writes the records that `add` adds. It runs under the journal's lock.
     pub fn write_with(&self, add: impl FnOnce(&mut RecordBuffer)) -> io::Result<()> {
-        let mut writer = self.lock();
+        let mut writer = self.writer.lock();
         add(&mut writer.buffer);
         writer.write()
     }
@@ -164,7 +164,7 @@ impl<R: Journaled> Journal<R> {
     /// Waits until the disk has all records.
     pub fn sync(&self) -> io::Result<()> {
         let _only_one = self.sync_lock.lock();
-        let mut writer = self.lock();
+        let mut writer = self.writer.lock();
         writer.write()?;
         let JournalWriter { file, len, count, segments: Some(segments), .. } = &mut *writer else {
             return Ok(());
@@ -188,7 +188,7 @@ impl<R: Journaled> Journal<R> {
         let begun = Instant::now();
         let result = files.iter().flatten().try_for_each(|file| file.sync());
         COMMIT_DURATIONS.record(begun.elapsed());
-        let mut writer = self.lock();
+        let mut writer = self.writer.lock();
         // The effect of a failed fsync is unknown, and a second one would hide that.
         writer.is_broken |= result.is_err();
         result.inspect_err(|_| failed_sync(&self.dir).set())?;
@@ -208,7 +208,7 @@ impl<R: Journaled> Journal<R> {
 
     /// Returns whether [`Self::sync`] has anything to do.
     pub fn needs_sync(&self) -> bool {
-        let writer = self.lock();
+        let writer = self.writer.lock();
         let has_changed_segment =
             writer.segments.as_ref().is_some_and(|segments| segments.unsynced.is_some());
         writer.count + writer.buffer.count > self.synced() || has_changed_segment
@@ -216,12 +216,12 @@ impl<R: Journaled> Journal<R> {
 
     /// Number of bytes in the present segment.
     pub fn present_len(&self) -> u64 {
-        self.lock().len
+        self.writer.lock().len
     }
 
     /// Lengths of all segments, by number.
     pub fn segment_lens(&self) -> BTreeMap<u64, u64> {
-        let writer = self.lock();
+        let writer = self.writer.lock();
         let Some(segments) = &writer.segments else { return BTreeMap::new() };
         segments
             .earlier
@@ -234,7 +234,7 @@ impl<R: Journaled> Journal<R> {
     /// Removes the segments before this one.
     pub fn free_before(&self, first: u64) {
         // The lock ends with this statement, so that appends don't wait for the removal of files.
-        let freed = self.lock().segments.as_mut().map(|segments| {
+        let freed = self.writer.lock().segments.as_mut().map(|segments| {
             let kept = segments.earlier.split_off(&first);
             std::mem::replace(&mut segments.earlier, kept)
         });

@@ -69,7 +69,7 @@ impl Memory {
     }
 
     pub(super) fn set_stalled(&self, is_stalled: bool) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if is_stalled {
             state.stalled.get_or_insert_default();
             return;
@@ -82,7 +82,7 @@ impl Memory {
     }
 
     pub(super) fn writes(&self) -> Writes {
-        let state = self.lock();
+        let state = self.state.lock();
         Writes { ended: state.written, is_waiting: state.stalled.as_ref().is_some_and(|all| !all.is_empty()) }
     }
 
@@ -90,7 +90,10 @@ impl Memory {
     pub(super) fn reopen(&self) -> Self {
         self.close();
         Self {
-            state: Mutex::new(State { spaces: std::mem::take(&mut self.lock().spaces), ..State::default() }),
+            state: Mutex::new(State {
+                spaces: std::mem::take(&mut self.state.lock().spaces),
+                ..State::default()
+            }),
         }
     }
 
@@ -130,17 +133,13 @@ impl Memory {
     }
 
     pub(super) fn close(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.closed = true;
         state.stalled = None;
     }
 
     fn open(&self) -> Result<MutexGuard<'_, State>, StoreError> {
-        let state = self.lock();
+        let state = self.state.lock();
         if state.closed { Err(StoreError::Closed) } else { Ok(state) }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }

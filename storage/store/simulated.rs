@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tumen_base::clock;
 use tumen_base::watch;
 use tumen_core::storage::WriteTimes;
@@ -73,18 +73,18 @@ impl SimulatedDisk {
     /// Returns a handle for the process that starts now. Its operations fail once that process has ended.
     #[must_use]
     pub fn for_process(&self) -> Self {
-        Self { process: Some(self.lock().process), ..self.clone() }
+        Self { process: Some(self.state.lock().process), ..self.clone() }
     }
 
     /// Starts or ends a stall, during which no write reaches the disk.
     pub fn set_stalled(&self, is_stalled: bool) {
-        self.lock().stores.values().for_each(|store| store.set_stalled(is_stalled));
+        self.state.lock().stores.values().for_each(|store| store.set_stalled(is_stalled));
         self.is_stalled.send_replace(is_stalled);
     }
 
     /// Sets the time that each further durable write takes.
     pub fn set_delay(&self, delay: Duration) {
-        self.lock().delay = delay;
+        self.state.lock().delay = delay;
     }
 
     /// Returns whether the disk is stalled.
@@ -95,7 +95,7 @@ impl SimulatedDisk {
     /// Ends the process that uses the disk, and a stall. Of the writes without an fsync, a random part remains, and
     /// nothing after a stall.
     pub fn cut_power(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.end_process();
         state.machine_boot += 1;
         let was_stalled = self.is_stalled.send_replace(false);
@@ -105,24 +105,24 @@ impl SimulatedDisk {
 
     /// Ends the process that uses the disk. Files keep what was written.
     pub fn kill(&self) {
-        self.lock().end_process();
+        self.state.lock().end_process();
     }
 
     /// Ends the process in the middle of a later operation on a file.
     pub fn kill_after(&self, operations: u64) {
-        self.lock().operations_left = Some(operations);
+        self.state.lock().operations_left = Some(operations);
     }
 
     /// Ends the process in the middle of an operation on a file, this many after the next start of `work`. Returns once it has.
     pub async fn interrupt(&self, work: TableWork, operations: u64) {
         let mut interruptions = self.interruptions.subscribe();
         let before = *interruptions.borrow();
-        self.lock().interrupted_work = Some(Interruption { work, operations });
+        self.state.lock().interrupted_work = Some(Interruption { work, operations });
         drop(interruptions.wait_for(|count| *count > before).await);
     }
 
     pub(crate) fn handle_work(&self, work: TableWork) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if self.process.is_none_or(|process| process == state.process)
             && let Some(Interruption { operations, .. }) =
                 state.interrupted_work.take_if(|awaited| awaited.work == work)
@@ -133,7 +133,7 @@ impl SimulatedDisk {
 
     /// Waits for the time that a durable write takes.
     pub(super) async fn delay(&self) {
-        let delay = self.lock().delay;
+        let delay = self.state.lock().delay;
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
@@ -141,12 +141,12 @@ impl SimulatedDisk {
 
     /// Records a durable write of a store.
     pub(super) fn record_write(&self) {
-        let state = &mut *self.lock();
+        let state = &mut *self.state.lock();
         state.write_times.record(state.delay);
     }
 
     pub(super) fn write_time(&self) -> Duration {
-        self.lock().write_times.usual()
+        self.state.lock().write_times.usual()
     }
 
     /// Waits for the time of a write, and for the end of a stall.
@@ -156,19 +156,20 @@ impl SimulatedDisk {
     }
 
     pub(super) fn machine_boot(&self) -> u64 {
-        self.lock().machine_boot
+        self.state.lock().machine_boot
     }
 
     /// Opens a store with the records that an earlier boot left under this name.
     pub(super) fn open_store(&self, name: &'static str) -> Arc<Memory> {
-        let store = Arc::new(self.lock().stores.get(name).map(|former| former.reopen()).unwrap_or_default());
+        let store =
+            Arc::new(self.state.lock().stores.get(name).map(|former| former.reopen()).unwrap_or_default());
         self.replace_store(name, &store);
         store
     }
 
     pub(super) fn replace_store(&self, name: &'static str, store: &Arc<Memory>) {
         store.set_stalled(*self.is_stalled.borrow());
-        self.lock().stores.insert(name, Arc::clone(store));
+        self.state.lock().stores.insert(name, Arc::clone(store));
     }
 
     pub(super) fn create(&self, name: &str) -> io::Result<SimulatedFile> {
@@ -181,7 +182,7 @@ impl SimulatedDisk {
 
     /// Runs an operation. Its flag is true if the process is killed in the middle of it.
     fn operate<T>(&self, act: impl FnOnce(&mut Files, bool) -> io::Result<T>) -> io::Result<T> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if self.process.is_some_and(|process| process != state.process) {
             return Err(ended());
         }
@@ -193,10 +194,6 @@ impl SimulatedDisk {
             self.interruptions.send_replace(count + 1);
         }
         act(&mut state.files, is_interrupted)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 

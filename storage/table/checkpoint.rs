@@ -36,7 +36,7 @@ impl Table {
     /// Begins a checkpoint with the rows up to this position. The table has files from now on. It fails without a change if
     /// the last checkpoint is not written yet.
     pub fn freeze(&self, files: &Arc<TableFiles>, position: LogPosition) -> Result<()> {
-        let rows = &mut self.lock().rows;
+        let rows = &mut self.shared.lock().rows;
         if rows.frozen.is_some() {
             return Err(TableError::Postponed("the last checkpoint is not written yet".into()));
         }
@@ -54,7 +54,7 @@ impl Table {
     /// Writes the frozen buffer, if there is one, and returns the table's files. Only one thread may do this at a time.
     /// After an error the buffer stays frozen.
     pub fn write_frozen(&self) -> Result<Option<Arc<Stored>>> {
-        let contents = self.lock();
+        let contents = self.shared.lock();
         let frozen = contents.rows.frozen.clone();
         let stored = contents.rows.stored.clone();
         let cache_number = contents.cache_number;
@@ -73,7 +73,7 @@ impl Table {
             frozen.buffer.entities.writes().for_each(|record| below.files.cache.replace(table, record));
             frozen.buffer.values.writes().for_each(|row| below.files.cache.replace(table, row));
         }
-        let Contents { rows, is_arriving, .. } = &mut *self.lock();
+        let Contents { rows, is_arriving, .. } = &mut *self.shared.lock();
         // A merge may have ended meanwhile.
         let mut next = Stored::clone(rows.stored.as_ref().unwrap_or(below));
         next.totals = Totals { complete_after: next.totals.complete_after, ..totals };

@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tumen_core::table::KeyRange;
 use tumen_core::table::ranges::successor;
 
@@ -137,7 +137,7 @@ impl File {
                 None => drop(self.sorted.set(engine.open(self.id, self.len)?)),
             }
         }
-        let mut fault = self.lock();
+        let mut fault = self.fault.lock();
         let outlook = fault.as_ref().map_or(Outlook::Unknown, |fault| fault.outlook);
         *fault =
             remains.map(|remains| Fault { error: remains.error.clone(), remains: Some(remains), outlook });
@@ -153,7 +153,7 @@ impl File {
 
     #[inline]
     pub(super) fn fault(&self) -> Option<Fault> {
-        self.has_fault.load(Ordering::Relaxed).then(|| self.lock().clone())?
+        self.has_fault.load(Ordering::Relaxed).then(|| self.fault.lock().clone())?
     }
 
     #[inline]
@@ -162,7 +162,7 @@ impl File {
     }
 
     pub(super) fn set_outlook(&self, outlook: Outlook) {
-        self.lock().iter_mut().for_each(|fault| fault.outlook = outlook);
+        self.fault.lock().iter_mut().for_each(|fault| fault.outlook = outlook);
     }
 
     /// See [`SortedFile::reopen`].
@@ -184,7 +184,7 @@ impl File {
         if !error.is_fault() {
             return error;
         }
-        let mut fault = self.lock();
+        let mut fault = self.fault.lock();
         let new = || Fault { error: error.clone(), remains: None, outlook: Outlook::Unknown };
         let outlook = fault.get_or_insert_with(new).outlook;
         self.publish(true);
@@ -197,9 +197,5 @@ impl File {
     fn publish(&self, has_fault: bool) {
         self.has_fault.store(has_fault, Ordering::Relaxed);
         self.any_fault.fetch_or(has_fault, Ordering::Relaxed);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Fault>> {
-        self.fault.lock()
     }
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tumen_base::{clock, private_files, task};
 use tumen_core::storage::MemoryBudget;
@@ -175,7 +175,7 @@ impl TableFiles {
 
     /// The ids of the open files, in order.
     pub fn ids(&self) -> Vec<u64> {
-        self.lock().keys().copied().collect()
+        self.open.lock().keys().copied().collect()
     }
 
     /// The ids of the files in the directory, whether they are open or not. It blocks while the disk works.
@@ -186,7 +186,7 @@ impl TableFiles {
     /// Checks a file, unless it was removed. Returns the number of bytes that it has read.
     pub fn scrub(&self, id: u64) -> Result<u64> {
         // The lock ends with this statement. The clone keeps the file from being removed during the check.
-        let file = self.lock().get(&id).cloned();
+        let file = self.open.lock().get(&id).cloned();
         // Cached pages would hide the damage until the machine restarts. The check reports a file that doesn't open.
         if let DataDir::Real(dir) = &self.dir
             && let Ok(opened) = std::fs::File::open(dir.join(DIR_NAME).join(file_name(id)))
@@ -204,7 +204,7 @@ impl TableFiles {
     fn add(&self, id: u64, len: u64, keys: KeyBounds, opened: Result<Box<dyn SortedFile>>) -> Arc<File> {
         let file = Arc::new(File::new(id, len, keys, opened, Arc::clone(&self.has_damage)));
         self.len.fetch_add(len, Ordering::Relaxed);
-        self.lock().insert(id, Arc::clone(&file));
+        self.open.lock().insert(id, Arc::clone(&file));
         file
     }
 
@@ -251,12 +251,12 @@ impl TableFiles {
 
     /// Returns whether [`Self::remove_unused`] has anything to do.
     pub fn has_unused(&self) -> bool {
-        self.lock().values().any(|file| Arc::strong_count(file) == 1)
+        self.open.lock().values().any(|file| Arc::strong_count(file) == 1)
     }
 
     /// Removes the files that nothing holds.
     pub fn remove_unused(&self) {
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         // Files that the next run needs lose their holders only after the node has closed.
         let is_unused =
             |_: &u64, file: &mut Arc<File>| Arc::get_mut(file).is_some() && self.check_open().is_ok();
@@ -270,21 +270,21 @@ impl TableFiles {
         // The cache keeps the blocks of removed files until others need the room.
         if self.engine.cached_len() > 2 * self.len.load(Ordering::Relaxed) + STALE_LEN_MIN {
             self.engine.renew_cache();
-            let open: Vec<_> = self.lock().values().cloned().collect();
+            let open: Vec<_> = self.open.lock().values().cloned().collect();
             open.iter().for_each(|file| file.reopen());
         }
     }
 
     /// Removes the files that a crash has left. All states must be open, and nothing may be written yet.
     pub fn remove_unopened(&self) -> io::Result<()> {
-        let open = self.lock();
+        let open = self.open.lock();
         self.engine.ids()?.into_iter().filter(|id| !open.contains_key(id)).for_each(|id| self.remove(id));
         Ok(())
     }
 
     /// Returns whether [`Self::remove_unopened`] has anything to do.
     pub fn has_unopened(&self) -> io::Result<bool> {
-        let open = self.lock();
+        let open = self.open.lock();
         Ok(self.engine.ids()?.iter().any(|id| !open.contains_key(id)))
     }
 
@@ -313,9 +313,5 @@ impl TableFiles {
             // The next run tries again.
             tracing::debug!(target: LOG_TARGET, file = file_name(id), %error, "old table file not removed");
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<File>>> {
-        self.open.lock()
     }
 }

@@ -83,7 +83,7 @@ impl Table {
 
     /// Makes scans read the files again, because rows that they have left out may be readable now.
     pub fn restart_scans(&self) {
-        if let Some(stored) = &mut self.lock().rows.stored {
+        if let Some(stored) = &mut self.shared.lock().rows.stored {
             Arc::make_mut(stored).checkpoints += 1;
         }
     }
@@ -99,7 +99,7 @@ impl Table {
     /// outdated or belong to another log, and nothing changed.
     pub fn mend(&self, page: &RowsPage, position: LogPosition, applied: LogPosition) -> Result<bool> {
         // A table at any other position may have rows that this log never wrote, or has not written yet (T6).
-        if position != applied && !self.lock().rows.history.contains(position, applied) {
+        if position != applied && !self.shared.lock().rows.history.contains(position, applied) {
             return Ok(false);
         }
         self.supersede(page, position.sequence)
@@ -136,7 +136,7 @@ impl Table {
             }
             // This reads files, so it runs without the lock. Its result counts only if the runs are still the same.
             let writes = absent_from(&stored.runs[..damaged], page)?;
-            let rows = &mut self.lock().rows;
+            let rows = &mut self.shared.lock().rows;
             if !rows.stored.as_ref().is_some_and(|present| Arc::ptr_eq(present, &stored)) {
                 continue;
             }
@@ -157,7 +157,7 @@ impl Table {
     }
 
     pub(super) fn stored(&self) -> Option<Arc<Stored>> {
-        self.lock().rows.stored.clone()
+        self.shared.lock().rows.stored.clone()
     }
 }
 

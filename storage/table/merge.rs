@@ -34,13 +34,13 @@ impl Table {
     /// See [`Hold`].
     pub fn hold(&self, sequence: u64) -> Hold {
         let hold = Arc::new(sequence);
-        self.lock().holds.push(Arc::downgrade(&hold));
+        self.shared.lock().holds.push(Arc::downgrade(&hold));
         Hold(hold)
     }
 
     /// Takes the runs that should be merged next, unless the result would have more than `len_max` bytes.
     pub fn begin_merge(&self, is_eager: bool, len_max: u64) -> Option<Merge> {
-        let mut contents = self.lock();
+        let mut contents = self.shared.lock();
         contents.holds.retain(|hold| hold.strong_count() > 0);
         let held = contents.holds.iter().filter_map(Weak::upgrade).map(|hold| *hold).max();
         let stored = contents.rows.stored.as_ref()?;
@@ -76,7 +76,7 @@ impl Table {
     /// Takes all runs, so that the result has no replaced or deleted row. `None`: there is no run. It fails without a change
     /// while any run is held or damaged.
     pub fn begin_full_merge(&self) -> Result<Option<Merge>> {
-        let mut contents = self.lock();
+        let mut contents = self.shared.lock();
         let Some(stored) = contents.rows.stored.clone() else { return Ok(None) };
         let Some(newest) = stored.runs.first() else { return Ok(None) };
         if stored.newest_damaged().is_some() || contents.holds.iter().any(|hold| hold.strong_count() > 0) {
@@ -97,7 +97,14 @@ impl Table {
 
     /// The ids of its present files.
     pub fn file_ids(&self) -> Vec<u64> {
-        self.lock().rows.stored.iter().flat_map(|stored| stored.all_files()).map(|file| file.id).collect()
+        self.shared
+            .lock()
+            .rows
+            .stored
+            .iter()
+            .flat_map(|stored| stored.all_files())
+            .map(|file| file.id)
+            .collect()
     }
 }
 
@@ -118,7 +125,7 @@ impl Merge {
             let garbage: u64 = self.runs.iter().map(|run| run.size.garbage).sum();
             merged.size.garbage = garbage.saturating_sub(self.input_len() - merged.size.len);
         }
-        let rows = &mut self.table.lock().rows;
+        let rows = &mut self.table.shared.lock().rows;
         let Some(stored) = &mut rows.stored else { return Ok(()) };
         // Checkpoints may have added runs in front meanwhile, and a rewrite may have replaced all of them.
         let Some(first) = stored.runs.iter().position(|run| Arc::ptr_eq(run, &self.runs[0])) else {

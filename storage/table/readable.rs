@@ -69,7 +69,7 @@ impl Table {
         };
         let readable = Readable::with(&stored, older_rows)?;
         let missing = readable.missing();
-        table.lock().rows.stored =
+        table.shared.lock().rows.stored =
             Some(Arc::new(Stored { readable: Some(readable), ..Stored::clone(&stored) }));
         Ok(ReadableTable { table, missing })
     }

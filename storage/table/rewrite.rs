@@ -63,7 +63,7 @@ impl Rewrite {
             )))?;
         }
         let table = self.table.clone();
-        let mut contents = table.lock();
+        let mut contents = table.shared.lock();
         let is_unchanged =
             contents.rows.stored.as_ref().is_some_and(|it| it.checkpoints == present.checkpoints);
         // A running checkpoint has computed its totals from the old files.

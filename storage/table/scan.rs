@@ -155,7 +155,7 @@ impl<K: Keyspace> Scan<K> {
         let read = in_files.read_cells(self.step, &mut cells);
         // Also after an error, so that reads from the caches get further each time.
         if let Some(stretch) = &mut in_files.stretch {
-            stretch.handle_read(&cells, in_files.checkpoints, &mut self.table.lock().rows);
+            stretch.handle_read(&cells, in_files.checkpoints, &mut self.table.shared.lock().rows);
         }
         read?;
         let prefix_len = self.space.prefix().len();
@@ -179,7 +179,7 @@ impl<K: Keyspace> Scan<K> {
             Some(id) if stored.readable.is_none() => Some(Stretch::new(id, bounds, is_descending)),
             _ => None,
         };
-        let dead_ranges = self.table.lock().rows.dead_ranges.clone();
+        let dead_ranges = self.table.shared.lock().rows.dead_ranges.clone();
         let unread: Cells = match dead_ranges.zip(stretch.as_ref()) {
             None => stored.range_with_deletions(runs, &prefix, bounds, is_descending),
             Some((dead_ranges, stretch)) => {

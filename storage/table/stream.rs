@@ -111,7 +111,7 @@ impl Arriving {
     /// Begins the table at `position`. `rows` are those that the stream changes. Without `files` it stays in memory.
     pub fn new(rows: Rows, position: LogPosition, files: Option<Destination>) -> Self {
         let table = Table::of(rows.without_resident());
-        table.lock().is_arriving = true;
+        table.shared.lock().is_arriving = true;
         Self { table, position, files, last_key: None }
     }
 
@@ -133,7 +133,7 @@ impl Arriving {
             }
             self.last_key = Some(Key::from_slice(&cell.key));
         }
-        let buffered = self.table.lock().rows.buffer.memory_len();
+        let buffered = self.table.shared.lock().rows.buffer.memory_len();
         if self.files.as_ref().is_some_and(|to| buffered >= to.buffer_len) {
             self.save()?;
             while let Some(merge) = self.table.begin_merge(false, u64::MAX) {
@@ -147,7 +147,7 @@ impl Arriving {
     pub fn finish(self, version: u64) -> Result<Rows> {
         // Version and history come before the last checkpoint, which records them with the files.
         self.table.raise_version(version);
-        self.table.lock().rows.history = History::starting_at(self.position);
+        self.table.shared.lock().rows.history = History::starting_at(self.position);
         self.save()?;
         Ok(self.table.committed())
     }

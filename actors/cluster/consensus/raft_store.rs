@@ -127,18 +127,14 @@ pub(crate) struct Proposals {
 impl Proposals {
     /// Watches for a proposal until the guard is dropped.
     pub(crate) fn watch(self: &Arc<Self>, id: u64) -> WatchedProposal {
-        self.lock().insert(id, false);
+        self.watched.lock().insert(id, false);
         WatchedProposal { proposals: Arc::clone(self), id }
     }
 
     fn record_appended(&self, proposal: &Proposal) {
-        if let Some(seen) = self.lock().get_mut(&proposal.id) {
+        if let Some(seen) = self.watched.lock().get_mut(&proposal.id) {
             *seen = true;
         }
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<u64, bool>> {
-        self.watched.lock()
     }
 }
 
@@ -152,13 +148,13 @@ pub(crate) struct WatchedProposal {
 impl WatchedProposal {
     /// Returns true if the proposal reached this node's log.
     pub(crate) fn was_appended(&self) -> bool {
-        self.proposals.lock().get(&self.id).copied().unwrap_or(false)
+        self.proposals.watched.lock().get(&self.id).copied().unwrap_or(false)
     }
 }
 
 impl Drop for WatchedProposal {
     fn drop(&mut self) {
-        self.proposals.lock().remove(&self.id);
+        self.proposals.watched.lock().remove(&self.id);
     }
 }
 

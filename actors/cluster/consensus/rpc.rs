@@ -205,7 +205,7 @@ impl RpcChannel {
         let (reply_to, reply) = oneshot::channel();
         let sent_at = Instant::now();
         {
-            let mut open = self.lock();
+            let mut open = self.open_requests.lock();
             if open.len() >= OPEN_REQUESTS_MAX {
                 return Err(RequestError::TooManyRequests);
             }
@@ -234,7 +234,7 @@ impl RpcChannel {
 
     /// Passes a reply to the caller that waits for it.
     pub(super) fn handle_reply(&self, from: &NodeName, id: u64, reply: Reply) {
-        let mut open = self.lock();
+        let mut open = self.open_requests.lock();
         if open.get(&id).is_some_and(|open| open.node == *from)
             && let Some(open) = open.remove(&id)
         {
@@ -249,10 +249,6 @@ impl RpcChannel {
     pub(super) fn round_trips(&self) -> parking_lot::MutexGuard<'_, RoundTrips> {
         self.round_trips.lock()
     }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, SortedMap<u64, OpenRequest>> {
-        self.open_requests.lock()
-    }
 }
 
 /// Removes a pending request when its caller stops waiting.
@@ -263,7 +259,7 @@ struct OpenRequestGuard<'a> {
 
 impl Drop for OpenRequestGuard<'_> {
     fn drop(&mut self) {
-        self.channel.lock().remove(&self.id);
+        self.channel.open_requests.lock().remove(&self.id);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tumen_core::SortedMap;
 use tumen_core::cluster::greeting::Greeting;
 use tumen_core::ids::NodeName;
@@ -32,7 +32,7 @@ impl PeerSessions {
 
     /// Passes a session event to all subscribers, in the order of their names.
     pub fn handle(&self, event: &Event) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         match event {
             Event::SessionUp { peer, session } => {
                 inner.up.insert(peer.info.id.node.clone(), (peer.clone(), *session));
@@ -52,7 +52,7 @@ impl PeerSessions {
     /// same name. The listener must be quick, must not block, and must not call these sessions; it should pass the event on
     /// to an actor.
     pub fn subscribe(&self, name: &'static str, listener: Subscriber) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         for (peer, session) in inner.up.values() {
             listener(Event::SessionUp { peer: peer.clone(), session: *session });
         }
@@ -61,22 +61,17 @@ impl PeerSessions {
 
     /// Removes the subscriber with this name.
     pub fn unsubscribe(&self, name: &'static str) {
-        self.lock().listeners.remove(name);
+        self.inner.lock().listeners.remove(name);
     }
 
     /// Returns the greetings of all nodes with a session, sorted by name.
     pub fn up(&self) -> Vec<Greeting> {
-        self.lock().up.values().map(|(peer, _)| peer.as_ref().clone()).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // A panic in a listener leaves the table in a valid state.
-        self.inner.lock()
+        self.inner.lock().up.values().map(|(peer, _)| peer.as_ref().clone()).collect()
     }
 }
 
 impl fmt::Debug for PeerSessions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.lock().up.keys()).finish()
+        f.debug_set().entries(self.inner.lock().up.keys()).finish()
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tumen_core::ids::PartitionId;
 
 use super::Disk;
@@ -45,33 +45,30 @@ pub(super) struct NamedFiles(Mutex<BTreeMap<(PartitionId, u64), Arc<Stored>>>);
 
 impl NamedFiles {
     pub(super) fn insert(&self, partition: PartitionId, state: u64, stored: Arc<Stored>) {
-        self.lock().insert((partition, state), stored);
+        self.0.lock().insert((partition, state), stored);
     }
 
     /// The store has deleted these states.
     pub(super) fn release(&self, partition: PartitionId, states: RangeInclusive<u64>) {
         let keys = (partition, *states.start())..=(partition, *states.end());
-        self.lock().extract_if(keys, |_, _| true).for_each(drop);
+        self.0.lock().extract_if(keys, |_, _| true).for_each(drop);
     }
 
     pub(super) fn get(&self, partition: PartitionId, state: u64) -> Option<Arc<Stored>> {
-        self.lock().get(&(partition, state)).cloned()
+        self.0.lock().get(&(partition, state)).cloned()
     }
 
     /// The files of a partition's newest state.
     pub(super) fn newest(&self, partition: PartitionId) -> Option<Arc<Stored>> {
-        self.lock()
+        self.0
+            .lock()
             .range((partition, 0)..=(partition, u64::MAX))
             .next_back()
             .map(|(_, stored)| Arc::clone(stored))
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Stored>> {
-        self.lock().values().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(PartitionId, u64), Arc<Stored>>> {
-        self.0.lock()
+        self.0.lock().values().cloned().collect()
     }
 }
 

@@ -101,8 +101,8 @@ async fn thousands_of_requests_are_each_answered_with_their_own_reply() {
     for caller in callers {
         caller.await.unwrap();
     }
-    assert!(lane.lock().waiting.is_empty());
-    assert_eq!(lane.lock().waiting_bytes, 0);
+    assert!(lane.state.lock().waiting.is_empty());
+    assert_eq!(lane.state.lock().waiting_bytes, 0);
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn every_outcome_of_a_server_reaches_the_caller() {
     assert_eq!(late, Err(LaneError::Timeout));
     let nobody = request(&lane, Service::Handover, LONG, b"").await;
     assert_eq!(nobody, Err(LaneError::NotServed));
-    assert!(lane.lock().waiting.is_empty());
+    assert!(lane.state.lock().waiting.is_empty());
 }
 
 #[tokio::test]
@@ -185,7 +185,7 @@ async fn an_abandoned_request_fails_and_its_late_reply_reaches_no_other_caller()
     let kept = begin(Service::Raft, b"kept").await;
     lane.abandon_requests(&[Service::Partition]);
     assert_eq!(abandoned.0.await.unwrap(), Err(LaneError::Lost { maybe_delivered: true }));
-    assert_eq!(lane.lock().waiting_bytes, b"kept".len());
+    assert_eq!(lane.state.lock().waiting_bytes, b"kept".len());
     let later = begin(Service::Partition, b"later").await;
     echo(&mut vec![abandoned.1, kept.1, later.1]);
     assert_eq!(kept.0.await.unwrap().unwrap(), "kept");
@@ -217,7 +217,7 @@ async fn a_peer_that_reads_nothing_costs_bounded_memory() {
     for id in 0..40 {
         ReplyTo::reply(&*lane, id, &mut |buffer| buffer.put_bytes(0, 1 << 20));
     }
-    assert!(lane.lock().buffer.len() < DATA_LEN_MAX + (2 << 20));
+    assert!(lane.state.lock().buffer.len() < DATA_LEN_MAX + (2 << 20));
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use tumen_core::SortedMap;
 use tumen_core::cluster::transport::relays::Route;
 use tumen_core::ids::NodeName;
 
-use super::{ENVELOPE_LEN_MAX, Relay, lock};
+use super::{ENVELOPE_LEN_MAX, Relay};
 use crate::transport::{
     Backend, BulkSink, BulkStream, CHUNK_LEN_MAX, DATA_LEN_MAX, Deadline, IncomingRequest, LaneError,
     ReplyHandler, ReplyTo, Responder, SendError, ServeError, Service, Session,
@@ -109,7 +109,7 @@ impl RelayedLink {
         encode: &mut dyn FnMut(&mut BytesMut),
         done: ReplyHandler,
     ) {
-        let mut pending = lock(&self.pending);
+        let mut pending = self.pending.lock();
         if pending.is_closed {
             drop(pending);
             return done.complete(Err(SendError::NoSession.into()));
@@ -127,7 +127,7 @@ impl RelayedLink {
         };
 
         let complete = move |outcome: Result<Bytes, LaneError>| {
-            let waiting = lock(&self.pending).requests.remove(&id);
+            let waiting = self.pending.lock().requests.remove(&id);
             if let Some((_, done)) = waiting {
                 done.complete(outcome.and_then(|reply| read_reply(&reply)));
             }
@@ -150,7 +150,7 @@ impl RelayedLink {
 
     /// Fails the waiting requests to the selected services.
     pub(in crate::transport) fn abandon_requests(&self, is_selected: impl Fn(&Session, Service) -> bool) {
-        let mut pending = lock(&self.pending);
+        let mut pending = self.pending.lock();
         let (abandoned, kept): (SortedMap<_, _>, _) = std::mem::take(&mut pending.requests)
             .into_iter()
             .partition(|(_, (service, _))| is_selected(&self.session, *service));
@@ -162,8 +162,8 @@ impl RelayedLink {
     }
 
     pub(super) fn close(&self) {
-        *lock(&self.is_served) = false;
-        lock(&self.pending).is_closed = true;
+        *self.is_served.lock() = false;
+        self.pending.lock().is_closed = true;
         self.abandon_requests(|_, _| true);
     }
 
@@ -249,7 +249,7 @@ impl Relay {
         let Some((server, link)) = server.flatten().zip(self.link_of(envelope, &request.from().node)) else {
             return request.reply.fail(ServeError::NotServed);
         };
-        let is_served = lock(&link.is_served);
+        let is_served = link.is_served.lock();
         if !*is_served {
             return request.reply.fail(ServeError::NotServed);
         }
@@ -299,12 +299,12 @@ impl ReplyTo for RelayedReply {
     }
 
     fn reply(&self, _: u64, encode: &mut dyn FnMut(&mut BytesMut)) {
-        let Some(reply) = lock(&self.reply).take() else { return };
+        let Some(reply) = self.reply.lock().take() else { return };
         reply.send_with(encode);
     }
 
     fn fail(&self, _: u64, failure: ServeError) {
-        let Some(reply) = lock(&self.reply).take() else { return };
+        let Some(reply) = self.reply.lock().take() else { return };
         reply.fail(failure);
     }
 }
