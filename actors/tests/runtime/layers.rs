@@ -1,9 +1,10 @@
-//! In `core`, `actors` and `src`, each top-level module uses only those below it.
+//! In `core`, `actors` and `src`, each top-level module uses only those below it. The modules directly under `node` form no
+//! circle, and the items of `node.rs` count as one of them. A call of a method names no module, so it doesn't count.
 //!
 //! A path counts for the module that it names, and for the one that defines its item, so a re-export hides nothing. Comments
 //! and `#[cfg(test)]` modules don't count. Nor does a `pub use` in a top-level module's own file, which keeps a public path.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -32,6 +33,11 @@ fn no_module_of_actors_uses_a_higher_one() {
 #[test]
 fn no_module_of_src_uses_a_higher_one() {
     assert_layers("src", SRC_ORDER);
+}
+
+#[test]
+fn the_modules_of_actors_node_form_no_circle() {
+    assert_no_circle("actors", &[]);
 }
 
 #[test]
@@ -67,13 +73,80 @@ fn each_way_to_name_a_higher_module_is_found() {
     }
 }
 
-fn assert_layers(folder: &str, order: &str) {
-    let mut source =
-        Source { folder: Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(folder), ..Source::default() };
-    source.read(&[], Path::new("lib.rs"));
+#[test]
+fn each_way_to_close_a_circle_is_found() {
+    let circle_with = |low: &str| {
+        let code = format!(
+            "pub use self::node::Item;
+             mod node {{
+                 pub use self::high::Item;
+                 pub use crate::other::Foreign;
+                 pub struct Own(low::Low);
+                 mod low {{ {low} }}
+                 mod middle {{ use super::low::Low; }}
+                 mod high {{ use super::middle::Middle; pub struct Item; }}
+             }}
+             mod other {{}}"
+        );
+        let mut source = Source::default();
+        source.scan(&tokens(&code), &[], Path::new("lib.rs"));
+        circles(&source.uses_within_node()).first().map_or(0, Vec::len)
+    };
 
-    let upward = source.upward_uses(order);
+    assert_eq!(circle_with("use super::middle::Middle;"), 2);
+    assert_eq!(circle_with("use super::Own;"), 2);
+    assert_eq!(circle_with("use super::Item;"), 3);
+    assert_eq!(circle_with("mod inner { fn f(_: crate::Item) {} }"), 3);
+    assert_eq!(circle_with("use super::Foreign; fn f(_: super::low::Low) {}"), 0);
+}
+
+fn assert_layers(folder: &str, order: &str) {
+    let upward = Source::of_crate(folder).upward_uses(order);
     assert!(upward.is_empty(), "move the shared item down, or let a higher module pass it in: {upward:#?}");
+}
+
+/// Each exception is a module and one that it may use although that closes a circle. A comment beside it gives the reason.
+fn assert_no_circle(folder: &str, exceptions: &[(&str, &str)]) {
+    let mut uses = Source::of_crate(folder).uses_within_node();
+    for (user, used) in exceptions {
+        let removed = uses.get_mut(*user).and_then(|of_user| of_user.remove(*used));
+        assert!(removed.is_some(), "{user} doesn't use {used}: remove the exception");
+    }
+
+    let circles = circles(&uses);
+    assert!(
+        circles.is_empty(),
+        "{} modules lie on a circle; move a shared item down, or pass it in. The shortest circle: {:#?}",
+        circles.len(),
+        circles[0]
+    );
+}
+
+/// For each module: the modules that it uses, each with the import that shows it.
+type Uses = BTreeMap<String, BTreeMap<String, String>>;
+
+/// For each module that lies on a circle: the imports of its shortest one. The shortest of all comes first.
+fn circles(uses: &Uses) -> Vec<Vec<&str>> {
+    let mut circles: Vec<_> = uses.keys().filter_map(|module| shortest_circle(uses, module)).collect();
+    circles.sort_by_key(Vec::len);
+    circles
+}
+
+fn shortest_circle<'a>(uses: &'a Uses, start: &'a str) -> Option<Vec<&'a str>> {
+    let mut seen = BTreeSet::new();
+    let mut ways = VecDeque::from([(start, Vec::new())]);
+    while let Some((module, way)) = ways.pop_front() {
+        for (used, import) in uses.get(module).into_iter().flatten() {
+            let longer = [way.as_slice(), &[import.as_str()]].concat();
+            if used == start {
+                return Some(longer);
+            }
+            if seen.insert(used) {
+                ways.push_back((used, longer));
+            }
+        }
+    }
+    None
 }
 
 /// A path such as `a::b::C`.
@@ -96,6 +169,13 @@ struct Mention {
 }
 
 impl Source {
+    fn of_crate(folder: &str) -> Self {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(folder);
+        let mut source = Self { folder, ..Self::default() };
+        source.read(&[], Path::new("lib.rs"));
+        source
+    }
+
     fn read(&mut self, module: &[String], file: &Path) {
         let code = fs::read_to_string(self.folder.join(file)).unwrap();
         self.scan(&tokens(&code), module, file);
@@ -196,6 +276,34 @@ impl Source {
             }
         }
         upward
+    }
+
+    fn uses_within_node(&self) -> Uses {
+        let mut uses = Uses::new();
+        for Mention { file, module, path } in &self.mentions {
+            if module[0] != "node" {
+                continue;
+            }
+            let user = module.get(1).map_or("node.rs", String::as_str);
+
+            // An item that `node.rs` only re-exports doesn't count for that file.
+            let named =
+                self.resolve(module, path, &BTreeMap::new()).filter(|item| self.is_in_submodule(item));
+            let defined = self.resolve(module, path, &self.imports);
+            for item in named.iter().chain(&defined).filter(|item| item.len() > 1 && item[0] == "node") {
+                let used = if self.is_in_submodule(item) { item[1].as_str() } else { "node.rs" };
+                if used != user {
+                    let import = format!("{} uses {}", file.display(), item.join("::"));
+                    uses.entry(user.to_owned()).or_default().insert(used.to_owned(), import);
+                }
+            }
+        }
+        uses
+    }
+
+    /// Whether `item` is, or lies in, a module below a top-level one.
+    fn is_in_submodule(&self, item: &[String]) -> bool {
+        item.get(..2).is_some_and(|module| self.modules.contains(module))
     }
 
     /// The full path of the item or module that `path` means in `module`. `None` for local names and other crates.
