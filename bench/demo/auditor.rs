@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::bank::{self, ACCOUNTS, OPENING_TOTAL, Share};
@@ -62,21 +62,17 @@ impl Auditor {
 
     /// Sets the nodes to ask.
     pub(super) fn use_nodes(&self, nodes: Vec<String>) {
-        lock(&self.0).nodes = nodes;
+        self.0.lock().nodes = nodes;
     }
 
     pub(super) fn results(&self) -> Audits {
-        lock(&self.0).results.clone()
+        self.0.lock().results.clone()
     }
 
     /// Time since the last audit has ended.
     pub(super) fn age(&self) -> Duration {
-        lock(&self.0).finished_at.elapsed()
+        self.0.lock().finished_at.elapsed()
     }
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock()
 }
 
 fn run(shared: &Weak<Mutex<State>>) {
@@ -84,14 +80,14 @@ fn run(shared: &Weak<Mutex<State>>) {
     let mut number = 1;
     let mut failures = 0;
     while let Some(state) = shared.upgrade() {
-        let nodes = lock(&state).nodes.clone();
+        let nodes = state.lock().nodes.clone();
         let node = nodes.get(failures % nodes.len().max(1));
         let mut pause = POLL_EVERY;
         match node.and_then(|node| read_shares(&client, node, &mut number)) {
             None => failures += 1,
             Some(shares) if shares.len() < ACCOUNTS => {}
             Some(shares) => {
-                let mut state = lock(&state);
+                let mut state = state.lock();
                 state.results.add(&shares);
                 state.finished_at = Instant::now();
                 number += 1;

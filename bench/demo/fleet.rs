@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rand::Rng;
 use tumen::config::SETTINGS;
 use tumen::http::shapes::{Cluster, Ready};
@@ -124,7 +124,7 @@ impl Fleet {
     /// # Errors
     /// The node does not run.
     pub(crate) fn cut_off(&self, node: usize, is_cut_off: bool) -> Result<(), DemoError> {
-        let mut running = self.lock();
+        let mut running = self.running.lock();
         let input = running.get_mut(node).and_then(|child| child.as_mut()?.input());
         let sent =
             input.and_then(|input| input.write_all(&[if is_cut_off { CUT_OFF } else { RECONNECT }]).ok());
@@ -145,7 +145,7 @@ impl Fleet {
             match self.wait_until_ready() {
                 Ok(()) => return Ok(begun.elapsed()),
                 Err(DemoError::Ended { tail, .. }) if tries < TRIES_MAX && is_port_taken(&tail) => {
-                    self.lock().clear();
+                    self.running.lock().clear();
                     let count = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
                     self.nodes = choose_addresses(count)?;
                 }
@@ -162,7 +162,7 @@ impl Fleet {
         let spawn = |why| DemoError::Spawn { node: self.nodes[node].name.clone(), why };
         let mut command = self.command(node).map_err(spawn)?;
         let child = ChildProcess::spawn(&mut command).map_err(spawn)?;
-        let mut running = self.lock();
+        let mut running = self.running.lock();
         if running.len() <= node {
             running.resize_with(node + 1, || None);
         }
@@ -208,7 +208,7 @@ impl Fleet {
 
     /// Kills one node as `kill -9` does and waits for its end. Returns the time at which the signal was sent.
     pub(crate) fn kill(&self, node: usize) -> Option<Instant> {
-        let child = self.lock().get_mut(node).and_then(Option::take);
+        let child = self.running.lock().get_mut(node).and_then(Option::take);
         child.map(ChildProcess::kill)
     }
 
@@ -217,7 +217,7 @@ impl Fleet {
     /// # Errors
     /// The system does not support it, or the node does not run.
     pub(crate) fn freeze(&self, node: usize, frozen: bool) -> Result<(), DemoError> {
-        let running = self.lock();
+        let running = self.running.lock();
         let child = running.get(node).and_then(Option::as_ref);
         let done =
             child.map_or_else(|| Err(std::io::ErrorKind::NotFound.into()), |child| child.freeze(frozen));
@@ -226,7 +226,7 @@ impl Fleet {
 
     /// The process id of a running node.
     pub(crate) fn id(&self, node: usize) -> Option<u32> {
-        self.lock().get(node).and_then(Option::as_ref).map(ChildProcess::id)
+        self.running.lock().get(node).and_then(Option::as_ref).map(ChildProcess::id)
     }
 
     /// The directory with the nodes' logs and data.
@@ -236,7 +236,7 @@ impl Fleet {
 
     /// Ends all nodes and deletes their files.
     pub(crate) fn destroy(self) {
-        self.lock().clear();
+        self.running.lock().clear();
         // A failed removal does no harm, because the system cleans its directory for temporary files.
         drop(fs::remove_dir_all(&self.dir));
     }
@@ -254,7 +254,7 @@ impl Fleet {
 
     /// Returns whether this node was started and not killed since.
     pub(crate) fn is_running(&self, node: usize) -> bool {
-        self.lock().get(node).is_some_and(Option::is_some)
+        self.running.lock().get(node).is_some_and(Option::is_some)
     }
 
     /// Waits until every running node serves all its partitions, and all agree on one snapshot. In this snapshot exactly the
@@ -340,7 +340,7 @@ impl Fleet {
         if self.interrupted.load(Ordering::Relaxed) {
             return Err(DemoError::Interrupted);
         }
-        for (child, NodeAddresses { name, .. }) in self.lock().iter_mut().zip(&self.nodes) {
+        for (child, NodeAddresses { name, .. }) in self.running.lock().iter_mut().zip(&self.nodes) {
             if let Some(status) = child.as_mut().and_then(ChildProcess::exit_status) {
                 return Err(DemoError::Ended { node: name.clone(), status, tail: self.tail(name) });
             }
@@ -352,11 +352,6 @@ impl Fleet {
         let log = fs::read_to_string(self.log(name)).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Option<ChildProcess>>> {
-        // The list is consistent even after a panic of another thread.
-        self.running.lock()
     }
 }
 

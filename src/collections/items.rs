@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound::{self, Included, Unbounded};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::clock::random_u128;
@@ -93,7 +93,7 @@ impl Items {
     }
 
     pub(super) fn encode(&self, shape: Shape, rewrite: Rewrite) -> Result<Encoded, &'static str> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         binding::current(|binding| match binding {
             Binding::Saving(saving) => {
                 inner.save(shape, rewrite, saving);
@@ -111,7 +111,7 @@ impl Items {
     /// Decodes an item for the application.
     pub(super) fn decode<T: Serialize + DeserializeOwned>(&self, shape: Shape, row: &Row) -> Result<T> {
         let (item, reading) = read_item(row)?;
-        let inner = self.lock();
+        let inner = self.inner.lock();
         if let Some((id, seen)) = inner.id.zip(inner.seen.as_ref())
             && !inner.changes.contains(row)
         {
@@ -168,7 +168,7 @@ impl Items {
 
     /// Checks that the handler may write this many further bytes.
     pub(super) fn check_room(&self, len: usize) -> Result<()> {
-        if self.lock().changes_len.saturating_add(len) > CHANGES_LEN_MAX {
+        if self.inner.lock().changes_len.saturating_add(len) > CHANGES_LEN_MAX {
             return Err(Error::invalid(
                 "a handler may write at most 8 MiB of items; write them in several calls",
             ));
@@ -178,7 +178,7 @@ impl Items {
 
     /// An item of a collection that is not stored yet.
     pub(super) fn get_unstored(&self, key: &[u8]) -> Option<Row> {
-        self.lock().changes.get(key).cloned()
+        self.inner.lock().changes.get(key).cloned()
     }
 
     pub(super) async fn get(&self, key: &[u8]) -> Result<Option<Row>> {
@@ -207,7 +207,7 @@ impl Items {
         limit: usize,
     ) -> Result<Vec<Row>> {
         let start = if is_descending { bounds.1 } else { bounds.0 };
-        let shortcut = self.lock().shortcuts[usize::from(is_descending)].take();
+        let shortcut = self.inner.lock().shortcuts[usize::from(is_descending)].take();
         let bounds = match shortcut.as_ref().filter(|it| it.start.as_ref().map(Vec::as_slice) == start) {
             Some(shortcut) if is_descending => (bounds.0, Included(shortcut.first.key())),
             Some(shortcut) => (Included(shortcut.first.key()), bounds.1),
@@ -218,7 +218,7 @@ impl Items {
         }
         let changes = self.changes_in(bounds, is_descending, limit);
         let rows = self.read_with(changes, bounds, is_descending, limit).await?;
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(first) = rows.first()
             && !inner.changes.is_empty()
         {
@@ -231,13 +231,13 @@ impl Items {
     /// Returns whether the first or the last stored key fits. Keys of one type lie together, so a map to which an earlier
     /// version of tumen has added a second type stays open to both.
     pub(super) async fn check_keys(&self, fits: impl Fn(&[u8]) -> bool) -> Result<bool> {
-        if self.lock().has_checked_keys {
+        if self.inner.lock().has_checked_keys {
             return Ok(true);
         }
         for is_descending in [false, true] {
             let end = self.read_with(Vec::new(), (Unbounded, Unbounded), is_descending, 1).await?;
             if end.iter().all(|row| fits(row.key())) {
-                self.lock().has_checked_keys = true;
+                self.inner.lock().has_checked_keys = true;
                 return Ok(true);
             }
         }
@@ -284,7 +284,7 @@ impl Items {
 
     /// The handler's changes in a range, as far as the first `limit` items can depend on them.
     fn changes_in(&self, bounds: Bounds<'_>, is_descending: bool, mut limit: usize) -> Vec<Row> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let mut changes = inner.changes.range::<[u8], _>(bounds);
         let changes = std::iter::from_fn(|| if is_descending { changes.next_back() } else { changes.next() });
         let counts = |row: &&Row| {
@@ -295,7 +295,7 @@ impl Items {
 
     /// The place of its stored items, if it has any.
     fn stored(&self) -> Result<Option<(CollectionId, Table)>> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner
             .id
             .map(|id| Ok((id, inner.table.clone().ok_or_else(|| Error::refused(NOT_MOVABLE))?)))
@@ -304,10 +304,6 @@ impl Items {
 
     pub(super) fn describe(&self, name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{name}({} items)", self.len)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
     }
 }
 

@@ -10,7 +10,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tracing::callsite::Identifier;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -98,7 +98,7 @@ impl<S: Subscriber> Layer<S> for RepeatFilter {
 impl TrackedFailures {
     /// Returns whether this line is the first of a failure. Repeats are counted.
     fn is_new(&self, mut key: Key, failure: RepeatedFailure) -> bool {
-        let mut failures = self.lock();
+        let mut failures = self.failures.lock();
         let any_message = (key.0.clone(), None);
         if !failures.contains_key(&key)
             && (failures.contains_key(&any_message)
@@ -120,7 +120,7 @@ impl TrackedFailures {
     /// Returns the counts to log: those of ended failures, and those of failures that have persisted for [`REPORT_EVERY`].
     fn take_due(&self, now: Instant) -> Vec<RepeatedFailure> {
         let mut due = Vec::new();
-        self.lock().retain(|_, failure| {
+        self.failures.lock().retain(|_, failure| {
             let ended = now.duration_since(failure.last) >= ENDED_AFTER;
             if failure.count > 0 && (ended || now.duration_since(failure.since) >= REPORT_EVERY) {
                 due.push(failure.clone());
@@ -135,13 +135,10 @@ impl TrackedFailures {
 
     /// Logs all counts.
     pub(super) fn finish(&self) {
-        let mut counted: Vec<RepeatedFailure> = self.lock().drain().map(|(_, failure)| failure).collect();
+        let mut counted: Vec<RepeatedFailure> =
+            self.failures.lock().drain().map(|(_, failure)| failure).collect();
         counted.shared_sort_by_key(|failure| failure.since);
         counted.iter().filter(|failure| failure.count > 0).for_each(RepeatedFailure::log);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Key, RepeatedFailure>> {
-        self.failures.lock()
     }
 }
 
@@ -225,7 +222,7 @@ mod tests {
             due.iter().for_each(RepeatedFailure::log);
             let text = written.lock().join("\n");
             assert!(text.contains("9 more times in 1 s") && text.contains("unreachable"), "{text}");
-            assert!(tracked.lock().is_empty());
+            assert!(tracked.failures.lock().is_empty());
         });
     }
 

@@ -93,7 +93,7 @@ impl EventLog {
                 self.handle_partition(partition, |partition| EventKind::PartitionFound { partition });
             }
             NodeEvent::HealthChanged { change } => {
-                self.append(self.lock(), vec![health_event(change)], STORED_MIN);
+                self.append(self.shared.buffer.lock(), vec![health_event(change)], STORED_MIN);
             }
             // Sessions may break for a moment. Snapshots show the members, and the contact shows them if no snapshot
             // arrives.
@@ -102,7 +102,7 @@ impl EventLog {
     }
 
     fn handle_snapshot(&self, snapshot: Arc<Snapshot>) {
-        let mut buffer = self.lock();
+        let mut buffer = self.shared.buffer.lock();
         let before = buffer.snapshot.clone().filter(|known| known.cluster == snapshot.cluster);
         if before.as_ref().is_some_and(|known| known.version >= snapshot.version) {
             return;
@@ -128,7 +128,7 @@ impl EventLog {
     }
 
     fn handle_connectivity(&self, connectivity: &Connectivity) {
-        let mut buffer = self.lock();
+        let mut buffer = self.shared.buffer.lock();
         let Some(snapshot) = buffer.snapshot.clone() else { return };
         let events = buffer.absent.handle_connectivity(Instant::now(), &snapshot, connectivity);
         if !events.is_empty() {
@@ -137,7 +137,7 @@ impl EventLog {
     }
 
     fn handle_leader(&self, leader: Option<NodeName>, term: Term) {
-        let mut buffer = self.lock();
+        let mut buffer = self.shared.buffer.lock();
         if buffer.leader.as_ref().is_some_and(|known| known.name == leader && known.term == term) {
             return;
         }
@@ -146,7 +146,7 @@ impl EventLog {
     }
 
     fn handle_assessment(&self, assessment: &Assessment) {
-        let mut buffer = self.lock();
+        let mut buffer = self.shared.buffer.lock();
         if let Some(completed) = buffer.rebalancing.handle_health(Instant::now(), assessment) {
             self.append(buffer, vec![completed], STORED_MIN);
         }
@@ -154,7 +154,7 @@ impl EventLog {
 
     /// Adds an event about one of the users' partitions.
     fn handle_partition(&self, id: PartitionId, event: impl FnOnce(PartitionRef) -> EventKind) {
-        let buffer = self.lock();
+        let buffer = self.shared.buffer.lock();
         let Some(snapshot) = buffer.snapshot.as_deref() else { return };
         if id.group != GroupId::Users || snapshot.assignment(id).is_none() {
             return;
@@ -172,26 +172,22 @@ impl EventLog {
         self.shared.newest.send_replace(buffer.count);
     }
 
-    fn lock(&self) -> MutexGuard<'_, EventBuffer> {
-        self.shared.buffer.lock()
-    }
-
     /// Returns the newest number, and the last `count_max` events after the number `after`, each with its time.
     pub(crate) fn since(&self, after: u64, count_max: usize) -> (u64, Vec<(UnixMillis, EventKind)>) {
-        let buffer = self.lock();
+        let buffer = self.shared.buffer.lock();
         let count = buffer.count.saturating_sub(after).min(count_max as u64) as usize;
         (buffer.count, buffer.events.range(buffer.events.len().saturating_sub(count)..).cloned().collect())
     }
 
     /// Returns the number of the newest event. 0 if there was none.
     pub(crate) fn newest(&self) -> u64 {
-        self.lock().count
+        self.shared.buffer.lock().count
     }
 
     /// Creates a listener that continues after the event with this number. Without a number it first receives the present
     /// snapshot and then all future events.
     pub(crate) fn listen(&self, after: Option<u64>) -> Listener {
-        let buffer = self.lock();
+        let buffer = self.shared.buffer.lock();
         let present = if after.is_none() { buffer.snapshot.as_deref().map(snapshot_event) } else { None };
         // A number that does not exist yet comes from another boot. Such a listener receives only future events.
         let at = after.filter(|after| *after <= buffer.count).unwrap_or(buffer.count);
@@ -209,7 +205,7 @@ impl EventLog {
     /// # Errors
     /// The event is not kept, or its number is higher than the next one.
     pub(crate) fn listen_from(&self, from: u64) -> Result<Listener, NotStored> {
-        let buffer = self.lock();
+        let buffer = self.shared.buffer.lock();
         let newest = buffer.count;
         let oldest = buffer.count - buffer.events.len() as u64 + 1;
         if from < oldest || from > newest + 1 {
@@ -240,7 +236,7 @@ impl Listener {
         let at = self.at;
         self.newest.wait_for(|newest| *newest > at).await.ok()?;
 
-        let buffer = self.log.lock();
+        let buffer = self.log.shared.buffer.lock();
         let dropped = buffer.count - buffer.events.len() as u64;
         if self.at < dropped {
             let count = dropped - self.at;

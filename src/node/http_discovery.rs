@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tumen_actors::clock::Clock;
@@ -111,7 +111,7 @@ impl HttpDiscovery {
     /// Returns the interfaces whose last request failed, sorted. The next search begins within `next_try`.
     pub(super) fn unreached(&self, next_try: Duration) -> Vec<UnreachableAddress> {
         let failing = self.interfaces.iter().filter_map(|interface| {
-            let cause = interface.lock().tries.cause()?.to_owned();
+            let cause = interface.state.lock().tries.cause()?.to_owned();
             Some(UnreachableAddress {
                 address: format!("{}://{}", self.requests.scheme, interface.address),
                 cause,
@@ -137,20 +137,15 @@ impl HttpDiscovery {
             }
         }
         let addresses: BTreeSet<String> =
-            self.interfaces.iter().flat_map(|interface| interface.lock().nodes.clone()).collect();
+            self.interfaces.iter().flat_map(|interface| interface.state.lock().nodes.clone()).collect();
         addresses.into_iter().collect()
     }
 }
 
 impl HttpInterface {
-    fn lock(&self) -> MutexGuard<'_, InterfaceState> {
-        // No code panics while it holds the lock.
-        self.state.lock()
-    }
-
     /// Marks a request as begun. Returns `false` if an earlier request is still under way.
     fn begin(&self, clock: &Clock) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.tries.handle_started(clock.now());
         !std::mem::replace(&mut state.is_request_open, true)
     }
@@ -164,7 +159,7 @@ impl HttpInterface {
         drop(slot);
         let result = result.unwrap_or_else(|_| Err("the request failed".to_owned()));
 
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_request_open = false;
         match result {
             Ok(nodes) => {

@@ -15,7 +15,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -306,7 +306,7 @@ impl TestCluster {
     /// With the same program and seed it is the same, unless the application has chance of its own: `tokio::select!` without
     /// `biased;`, `tokio::sync::watch`, the order of a `HashMap`, threads, real clocks or random numbers.
     pub fn trace_hash(&self) -> u64 {
-        let faults = self.lock().faults.join("\n");
+        let faults = self.state.lock().faults.join("\n");
         stable_hash(format!("{faults} {}", self.network.trace_hash()).as_bytes())
     }
 
@@ -322,7 +322,7 @@ impl TestCluster {
     /// # Panics
     /// `bound` is zero.
     pub fn random(&self, bound: usize) -> usize {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.draws += 1;
         self.draw("test", state.draws, bound)
     }
@@ -336,7 +336,7 @@ impl TestCluster {
     /// # Ok(()) }
     /// ```
     pub fn node(&self, number: usize) -> Node {
-        self.lock().members[number].node.clone()
+        self.state.lock().members[number].node.clone()
     }
 
     /// Returns the first node that runs and is neither frozen nor cut off.
@@ -376,7 +376,8 @@ impl TestCluster {
     /// # Panics
     /// There is no such node.
     pub fn number_of(&self, name: &NodeName) -> usize {
-        self.lock()
+        self.state
+            .lock()
             .members
             .iter()
             .position(|member| member.node.name() == name)
@@ -401,7 +402,7 @@ impl TestCluster {
     pub async fn add_node(&self) -> usize {
         let number = self.count();
         let member = self.boot(number).await;
-        self.lock().members.push(member);
+        self.state.lock().members.push(member);
         number
     }
 
@@ -415,13 +416,13 @@ impl TestCluster {
     /// # Ok(()) }
     /// ```
     pub fn deploy(&self, setup: impl Fn(Builder) -> Builder + Send + Sync + 'static) {
-        self.lock().setup = Arc::new(setup);
+        self.state.lock().setup = Arc::new(setup);
     }
 
     /// Replaces the [labels](TestClusterBuilder::labels) of a node, from its next start on. The node may be one that
     /// [`Self::add_node`] has yet to start.
     pub fn set_labels(&self, number: usize, labels: &[&str]) {
-        self.lock().own_settings.insert((number, "labels"), labels.join(","));
+        self.state.lock().own_settings.insert((number, "labels"), labels.join(","));
     }
 
     /// Switches the cluster to the newest data format, and waits until all serving nodes use it.
@@ -472,7 +473,7 @@ impl TestCluster {
     /// One has. That is a bug in tumen.
     #[track_caller]
     pub fn assert_invariants(&self) {
-        let state = self.lock();
+        let state = self.state.lock();
         for node in state.members.iter().map(|member| &member.node).chain(&state.former) {
             let report = node.admin().invariants();
             assert_eq!(report.violations, 0, "{} has seen violations: {:#?}", node.id(), report.seen);
@@ -501,7 +502,7 @@ impl TestCluster {
     async fn boot(&self, number: usize) -> Member {
         self.note(format_args!("start {number}"));
         let (setup, count) = {
-            let state = self.lock();
+            let state = self.state.lock();
             (Arc::clone(&state.setup), state.members.len().max(self.founders))
         };
 
@@ -511,7 +512,8 @@ impl TestCluster {
         let network = self.network.clone();
         let clock = self.clock.settable();
         let founders = self.founders;
-        let disk = self.lock().members.get(number).map(|member| member.disk.clone()).unwrap_or_default();
+        let disk =
+            self.state.lock().members.get(number).map(|member| member.disk.clone()).unwrap_or_default();
         let simulation = Simulation {
             network,
             clock,
@@ -537,7 +539,7 @@ impl TestCluster {
             Some(arbiter) => setup(builder.min_nodes(1)).own_arbiter(arbiter.for_node(number)),
             None => setup(builder),
         };
-        for ((node, setting), value) in &self.lock().own_settings {
+        for ((node, setting), value) in &self.state.lock().own_settings {
             if *node == number {
                 builder = builder.set(setting, value);
             }
@@ -550,11 +552,11 @@ impl TestCluster {
     }
 
     fn count(&self) -> usize {
-        self.lock().members.len()
+        self.state.lock().members.len()
     }
 
     fn reachable(&self) -> Vec<Node> {
-        let state = self.lock();
+        let state = self.state.lock();
         let present = state.members.iter().filter(|member| !member.is_removed);
         let reachable = present.filter(|member| member.is_running && !member.is_isolated);
         reachable.map(|member| member.node.clone()).collect()
@@ -568,16 +570,12 @@ impl TestCluster {
     /// Records a fault or a repair, and lets the nodes react to it.
     fn note(&self, fault: fmt::Arguments<'_>) {
         self.record(fault);
-        self.lock().last_fault_at = Instant::now();
+        self.state.lock().last_fault_at = Instant::now();
         self.end_standstill();
     }
 
     fn record(&self, step: fmt::Arguments<'_>) {
-        self.lock().faults.push(format!("{:9.3} s  {step}", self.started_at.elapsed().as_secs_f64()));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+        self.state.lock().faults.push(format!("{:9.3} s  {step}", self.started_at.elapsed().as_secs_f64()));
     }
 }
 
@@ -612,7 +610,7 @@ impl Drop for TestCluster {
             clock::seed_thread(None);
         }
         let trace_hash = self.trace_hash();
-        let state = self.lock();
+        let state = self.state.lock();
         // A test harness shows this only for a test that failed, whether by a panic or by an error.
         eprintln!(
             "TestCluster:\n{}\ntrace hash {trace_hash:016x}\nrepeat this run with {SEED_VARIABLE}={}",

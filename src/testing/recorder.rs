@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::Moment;
 use tumen_lab::history::{Call, History, HistorySummary, Reply, Violation};
@@ -116,7 +116,7 @@ impl<V: Ord + Clone + Debug> Recorder<V> {
     /// # Errors
     /// The first key whose replies no order explains, or whose search took too long.
     pub fn check(&self) -> Result<HistorySummary, Violation<String, V>> {
-        self.lock().0.check(EFFORT_MAX)
+        self.state.lock().0.check(EFFORT_MAX)
     }
 
     /// As [`Self::check`].
@@ -141,12 +141,8 @@ impl<V: Ord + Clone + Debug> Recorder<V> {
 
     /// Virtual time stands still between events, so each gets a nanosecond of its own.
     fn add_event<T>(&self, add: impl FnOnce(&mut History<String, V>, Moment) -> T) -> T {
-        let (history, last) = &mut *self.lock();
+        let (history, last) = &mut *self.state.lock();
         *last = (Moment::ZERO + self.origin.elapsed()).max(*last + Duration::from_nanos(1));
         add(history, *last)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (History<String, V>, Moment)> {
-        self.state.lock()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tumen::http::shapes::{MissingData, PartitionDetail};
 use tumen_core::PartitionId;
 
@@ -34,7 +34,7 @@ impl<'a> Missing<'a> {
     }
 
     pub(super) fn add(&self, data: Vec<MissingData>) {
-        self.lock().data.extend(data);
+        self.found.lock().data.extend(data);
     }
 
     /// Reads one kind in a partition, unless that is not served. Only an error that concerns all partitions is returned.
@@ -44,13 +44,13 @@ impl<'a> Missing<'a> {
         kind: &str,
         read: impl FnOnce() -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        if self.lock().unserved.contains(&partition) {
+        if self.found.lock().unserved.contains(&partition) {
             return Ok(());
         }
         match read() {
             Err(why) if is_unavailable(&why) => {
                 self.find_unserved(&why)?;
-                let mut found = self.lock();
+                let mut found = self.found.lock();
                 if !found.unserved.contains(&partition) {
                     found.data.insert(MissingData::new(partition, format!("the rest of {kind}: {why}")));
                 }
@@ -67,7 +67,7 @@ impl<'a> Missing<'a> {
             matches!(failure, CliError::Rejected(why) if ["lost", "worker_failed"].contains(&&*why.code));
         let hopeless: &[&str] =
             if is_immediate { &["lost"] } else { &["lost", "unserved", "stalled", "opening", "unknown"] };
-        let mut found = self.lock();
+        let mut found = self.found.lock();
         for partition in (0..self.partitions).map(PartitionId::user) {
             if found.unserved.contains(&partition) {
                 continue;
@@ -85,15 +85,11 @@ impl<'a> Missing<'a> {
 
     /// The partitions that were given up, with commas.
     pub(super) fn unserved(&self) -> String {
-        self.lock().unserved.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+        self.found.lock().unserved.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     }
 
     pub(super) fn list(&self) -> Vec<MissingData> {
-        self.lock().data.iter().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Found> {
-        self.found.lock()
+        self.found.lock().data.iter().cloned().collect()
     }
 }
 

@@ -73,7 +73,7 @@ impl EventLog {
             }
             ConfigEvent::Missed { count } => EventKind::ConfigMissed { count },
         };
-        self.append(self.lock(), vec![event], STORED_MIN);
+        self.append(self.shared.buffer.lock(), vec![event], STORED_MIN);
     }
 
     fn handle_transfer(&self, node: &Node, transfer: TransferEvent) {
@@ -93,6 +93,6 @@ impl EventLog {
                 failed,
             } => EventKind::HandoverFinished { partition: partition(id), from, to, bytes, took, failed },
         };
-        self.append(self.lock(), vec![event], STORED_MIN);
+        self.append(self.shared.buffer.lock(), vec![event], STORED_MIN);
     }
 }

@@ -215,7 +215,7 @@ async fn a_slow_listener_is_told_how_many_it_missed() {
     }
     assert_eq!(slow.next().await.unwrap(), (10, EventKind::Missed { count: 10 }));
     assert_eq!(slow.next().await.unwrap(), (11, EventKind::Leader { leader: None, term: Term(10) }));
-    assert_eq!(news.lock().events.len(), STORED_MIN);
+    assert_eq!(news.shared.buffer.lock().events.len(), STORED_MIN);
 }
 
 #[tokio::test]

@@ -53,7 +53,7 @@ impl TestCluster {
     /// ```
     pub fn inject(&self, failure: Injection) -> Injected {
         self.note(format_args!("inject {failure}"));
-        let nth = self.lock().faults.len() as u64;
+        let nth = self.state.lock().faults.len() as u64;
         let injected = Injected(Arc::new(Rule {
             failure,
             seed: self.draw("failure", nth, usize::MAX),

@@ -11,7 +11,7 @@ impl TestCluster {
     /// continue.
     pub fn freeze(&self, number: usize) {
         self.note(format_args!("freeze {number}"));
-        self.lock().members[number].is_isolated = true;
+        self.state.lock().members[number].is_isolated = true;
         self.network.freeze(self.node(number).name());
     }
 
@@ -25,7 +25,7 @@ impl TestCluster {
     /// ```
     pub fn split(&self, numbers: &[usize]) {
         self.note(format_args!("split {numbers:?}"));
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         numbers.iter().for_each(|number| state.members[*number].is_isolated = true);
         let mut sides = [Vec::new(), Vec::new()];
         for (number, member) in state.members.iter().enumerate() {
@@ -43,7 +43,7 @@ impl TestCluster {
     /// As [`Self::cut`], for the messages from one node to the other.
     pub fn cut_one_way(&self, from: usize, to: usize) {
         self.note(format_args!("cut from {from} to {to}"));
-        self.lock().has_cut_links = true;
+        self.state.lock().has_cut_links = true;
         self.network.cut_one_way(&[self.node(from).name().clone()], &[self.node(to).name().clone()]);
     }
 
@@ -70,7 +70,7 @@ impl TestCluster {
     pub fn heal(&self) {
         self.note(format_args!("heal"));
         self.network.heal_all();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.has_cut_links = false;
         for member in &mut state.members {
             member.is_isolated = false;

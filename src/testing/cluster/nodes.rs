@@ -66,7 +66,7 @@ impl TestCluster {
         // A later boot needs a later time.
         sleep(CHECK_EVERY).await;
         let member = self.boot(number).await;
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let former = std::mem::replace(&mut state.members[number], member);
         state.former.push(former.node);
     }
@@ -98,7 +98,7 @@ impl TestCluster {
     /// ```
     pub async fn restart_all(&self) {
         for number in self.numbers() {
-            if !self.lock().members[number].is_running {
+            if !self.state.lock().members[number].is_running {
                 self.restart(number).await;
             }
         }
@@ -109,7 +109,7 @@ impl TestCluster {
     pub async fn lose_disk(&self, number: usize) {
         self.crash(number).await;
         self.note(format_args!("lose the disk of {number}"));
-        self.lock().members[number].disk = SimulatedDisk::default();
+        self.state.lock().members[number].disk = SimulatedDisk::default();
     }
 
     /// Makes every fsync of a node hang until [`Self::resume_disk`], [`Self::crash`] or [`Self::kill`].
@@ -136,7 +136,7 @@ impl TestCluster {
 
     /// Returns the disk of a node, if its newest boot uses it.
     pub(super) fn disk(&self, number: usize) -> Option<SimulatedDisk> {
-        let member = &self.lock().members[number];
+        let member = &self.state.lock().members[number];
         (self.has_disks || member.node.config().data_dir.is_some()).then(|| member.disk.clone())
     }
 
@@ -159,7 +159,7 @@ impl TestCluster {
 
     /// Marks a node as ended, and returns it if it ran.
     fn end(&self, how: &str, number: usize) -> Option<Node> {
-        let was_running = std::mem::take(&mut self.lock().members[number].is_running);
+        let was_running = std::mem::take(&mut self.state.lock().members[number].is_running);
         was_running.then(|| {
             self.note(format_args!("{how} {number}"));
             self.node(number)

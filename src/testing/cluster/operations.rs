@@ -90,8 +90,8 @@ impl TestCluster {
     /// That drain fails.
     pub async fn remove_node(&self, number: usize) {
         self.note(format_args!("remove {number}"));
-        let is_running = self.lock().members[number].is_running;
-        self.lock().members[number].is_removed = true;
+        let is_running = self.state.lock().members[number].is_running;
+        self.state.lock().members[number].is_removed = true;
 
         if is_running && self.disk(number).is_some() {
             let name = self.node(number).name().clone();
@@ -103,7 +103,7 @@ impl TestCluster {
 
     /// Returns the numbers of all nodes that were not [removed](Self::remove_node), whether they run or not.
     pub fn numbers(&self) -> Vec<usize> {
-        let state = self.lock();
+        let state = self.state.lock();
         (0..state.members.len()).filter(|number| !state.members[*number].is_removed).collect()
     }
 
@@ -150,7 +150,7 @@ impl TestCluster {
     }
 
     fn pass_settings(&self, from: usize, to: usize) {
-        let settings = &mut self.lock().own_settings;
+        let settings = &mut self.state.lock().own_settings;
         for ((number, setting), value) in settings.clone() {
             if number == from {
                 settings.entry((to, setting)).or_insert(value);
@@ -170,7 +170,7 @@ impl TestCluster {
 
     async fn scale_down(&self) {
         // A child may require the labels of a node.
-        let is_plain = |number: &usize| self.lock().own_settings.keys().all(|(node, _)| node != number);
+        let is_plain = |number: &usize| self.state.lock().own_settings.keys().all(|(node, _)| node != number);
         let newest = self.numbers().into_iter().max_by_key(is_plain);
         self.remove_node(newest.expect("the TestCluster has a node")).await;
         self.settle().await;
@@ -218,7 +218,7 @@ impl TestCluster {
 
     /// Returns a number below `bound`, which changes with each recorded step.
     fn choose(&self, purpose: &str, bound: usize) -> usize {
-        let nth = self.lock().faults.len() as u64;
+        let nth = self.state.lock().faults.len() as u64;
         self.draw(purpose, nth, bound)
     }
 }

@@ -32,7 +32,7 @@ impl TestCluster {
     /// # Ok(()) }
     /// ```
     pub async fn random_fault(&self) {
-        let nth = self.lock().faults.len() as u64;
+        let nth = self.state.lock().faults.len() as u64;
         let numbers = self.numbers();
         let number = numbers[self.draw("node", nth, numbers.len())];
         let fault = self.draw_fault(nth, number);

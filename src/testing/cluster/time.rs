@@ -84,7 +84,7 @@ impl TestCluster {
             return false;
         }
 
-        let state = self.lock();
+        let state = self.state.lock();
         let is_faulty =
             |member: &Member| !member.is_running || member.is_isolated || member.disk.is_stalled();
         let has_fault = state.has_cut_links || has_outage || state.members.iter().any(is_faulty);
