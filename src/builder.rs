@@ -37,8 +37,9 @@ use crate::names::echo::Echo;
 use crate::names::{Child, ChildHandlers, ChildSpec, child_kind};
 #[allow(deprecated, reason = "`on_event` delivers it")]
 use crate::node::EventRecord;
+use crate::node::declarations::Singleton;
 use crate::node::shards::DeclaredSet;
-use crate::node::singletons::{Singleton, add_former_name};
+use crate::node::singletons::add_former_name;
 use crate::node::{Application, ClusterEvent, Node};
 use crate::worker::kv::Kv;
 use crate::worker::{Replicated, Worker, WorkerHandlers, WorkerKindResult, replicated_kind, worker_kind};

@@ -26,10 +26,10 @@ use tumen_core::{GroupId, names};
 use crate::arbiter::Arbiter;
 use crate::config::{Config, Value};
 use crate::error::{ChildError, Result};
-use crate::node::application::ChildKind;
+use crate::node::child_kind::ChildKind;
+use crate::node::declarations::Singleton;
 use crate::node::events::delivery::Callbacks;
 use crate::node::shards::DeclaredSet;
-use crate::node::singletons::Singleton;
 
 /// Number of times per lease that the leader confirms its quorum.
 const ACKS_PER_LEASE: u32 = 6;

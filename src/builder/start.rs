@@ -28,7 +28,9 @@ use crate::error::{ChildError, Error, Result};
 use crate::http::{self, HttpOptions};
 use crate::node::http_discovery::{self, HttpDiscovery};
 use crate::node::message_names::MessageNames;
-use crate::node::{Application, Ingredients, Node, Secrets, backup, redeclare, shards, singletons};
+use crate::node::{
+    Application, Ingredients, Node, Secrets, backup, declarations, redeclare, shards, singletons,
+};
 
 /// Number of connections that may wait to be accepted.
 const BACKLOG: u32 = 1024;
@@ -98,7 +100,7 @@ async fn start_node(
     let child_types = children.kinds.into_iter().collect::<Result<Vec<_>, _>>()?;
     let singletons = children.singletons.into_iter().collect::<Result<Vec<_>>>()?;
     let sets = children.sets.into_iter().collect::<Result<Vec<_>>>()?;
-    shards::check_names(&sets, &singletons)?;
+    declarations::check_names(&sets, &singletons)?;
     let read_args: BTreeMap<_, _> =
         child_types.iter().map(|one| (one.kind.clone(), one.read_args)).collect_map();
     let policies = child_types.iter().map(|one| (one.kind.clone(), one.supervision)).collect_map();

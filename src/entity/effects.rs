@@ -35,8 +35,7 @@ use crate::error::{Error, Result, TypedError};
 use crate::message::Message;
 use crate::methods::errors::MethodError;
 pub use crate::node::letters::effect_id::EffectId;
-use crate::node::letters::effects::all_control_effects;
-use crate::node::{Application, NodeCell};
+use crate::node::{Application, NodeCell, all_control_effects};
 
 /// The parameters of an effect.
 pub trait Effect: Serialize + DeserializeOwned + Send + 'static {

@@ -12,6 +12,12 @@ use super::LogError;
 const MOVED: &[(&str, &str)] = &[
     ("tumen::names::monitors", "tumen::contexts::monitors"),
     ("tumen::node::builder", "tumen::builder"),
+    ("tumen::node::draining", "tumen::node::api::draining"),
+    ("tumen::node::handle", "tumen::node::api::settings"),
+    ("tumen::node::leader_requests", "tumen::node::cluster_client"),
+    ("tumen::node::lost_partitions", "tumen::node::api::losses"),
+    ("tumen::node::shards::keeper", "tumen::node::shard_keeper"),
+    ("tumen::node::signals", "tumen::node::api::signals"),
     ("tumen::node::start", "tumen::builder::start"),
     ("tumen::node::start", "tumen::node::assembly"),
     ("tumen::supervision", "tumen::node::supervision"),

@@ -35,7 +35,7 @@ use crate::message::table::{
     MessageTable, SameName, SortedMessages, ending_methods, find_message, names_of, rejected,
 };
 use crate::methods::describe_route;
-use crate::node::application::ChildKind;
+use crate::node::child_kind::ChildKind;
 use crate::node::{Application, NodeCell};
 
 /// The messages that a child handles. The builder passes it to a closure: `.child::<Billing>(|c| c.receives::<Charge>())`.

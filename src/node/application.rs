@@ -1,22 +1,18 @@
 //! Shared state of a builder's registrations: the node that will run them, the kinds of entity, and the routes for JSON.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Weak};
 
 use tokio::sync::SetOnce;
 use tumen_actors::entities::EntityKind;
-use tumen_actors::names::child::ChildFactory;
 use tumen_actors::opaque::Opaque;
-use tumen_core::Kind;
 use tumen_core::partitions::request::MessageId;
-use tumen_core::supervision::Supervision;
 
 use super::handle::{Inner, Node};
 use super::resources::Providers;
 use crate::error::{Error, Result};
-use crate::json::{JsonInterface, ReadArgs};
+use crate::json::JsonInterface;
 
 pub(crate) struct Application {
     /// Created on first use, because a builder can be a constant.
@@ -97,21 +93,5 @@ impl RefUnwindSafe for OwnNode {}
 impl OwnNode {
     pub(crate) const fn get(&self) -> &Node {
         self.0.as_ref().expect("a node outlives the start of its actors")
-    }
-}
-
-/// A kind of child in the form that the runtime hosts.
-pub(crate) struct ChildKind {
-    pub(crate) kind: Kind,
-    pub(crate) start: ChildFactory,
-    pub(crate) read_args: ReadArgs,
-    /// Returns whether the kind can start with these stored arguments.
-    pub(crate) accepts_args: fn(&[u8]) -> bool,
-    pub(crate) supervision: Supervision,
-}
-
-impl fmt::Debug for ChildKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "HostedChild({})", self.kind)
     }
 }

@@ -18,15 +18,16 @@ use super::backup::Backups;
 use super::calls::WorkerClient;
 use super::child_states::report_dropped;
 use super::cluster_client::ClusterClient;
-use super::cluster_settings::ClusterSettings;
+use super::cluster_settings::{self, ClusterSettings};
 use super::cluster_wide::ConfigClient;
 use super::cuts::Cuts;
+use super::declarations::{Declarations, Singleton};
 use super::draining::NodeOrders;
 use super::entity_copies::EntityCopies;
 use super::entity_events::EventRequests;
 use super::entity_records::EntityClient;
-use super::events::delivery::Callbacks;
-use super::events::{EventLog, delivery};
+use super::events::EventLog;
+use super::events::delivery::{self, Callbacks};
 use super::handle::{Inner, Node};
 use super::http_discovery::HttpDiscovery;
 use super::index_client::IndexClient;
@@ -44,14 +45,14 @@ use super::restores::Restores;
 use super::round_trips::RoundTrips;
 use super::secrets::Secrets;
 use super::set_aside::SetAsideData;
+use super::shard_keeper::keep_sets;
 use super::shards::{DeclaredSet, Sets, ShardClient};
-use super::singletons::Singleton;
 use super::subscription::{AssignmentsUpdated, Subscription};
 use super::supervision::restart::Restarts;
-use super::supervision::tree::{Trees, follow_failures};
+use super::supervision::tree::Trees;
 use super::topic::ExchangeGate;
 use super::views::Views;
-use super::{certificates, cluster_settings, rollout, shards, singletons};
+use super::{certificates, rollout, singletons};
 use crate::config::Config;
 use crate::json::{JsonInterface, ReadArgs};
 use crate::timers::log::ScheduleLog;
@@ -132,7 +133,7 @@ impl Node {
             views: Views::new(cluster.clone(), Arc::clone(&readiness), config.is_findable()),
             indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
             purges: Purges::new(cluster.clone(), partitions.clone()),
-            declarations: singletons::Declarations::new(cluster.clone(), &singletons, &sets),
+            declarations: Declarations::new(cluster.clone(), &singletons, &sets),
             set_aside: SetAsideData::new(cluster.clone()),
             trees: Trees::new(cluster.clone(), Arc::clone(&names)),
             restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
@@ -191,8 +192,8 @@ fn start_tasks(
 ) {
     let stopping = node.stopping().clone();
     node.inner.inquiries.serve(node.runtime());
-    node.event_log().record_events(node, stopping.clone());
-    delivery::start(node, listeners, &stopping);
+    node.event_log().record_events(node.cluster().clone(), node.config_client(), stopping.clone());
+    delivery::start(node.event_log(), node.names(), listeners, &stopping);
 
     let streams = Arc::clone(node.reply_streams());
     task::spawn(stopping.clone().cancelled_owned().map(move |()| streams.stop_reading()));
@@ -201,7 +202,7 @@ fn start_tasks(
     task::spawn(stopping.clone().run_until_cancelled_owned(rollout));
     task::spawn(stopping.clone().run_until_cancelled_owned(rollout::report_own_failures(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(singletons::report_undeclared(node.clone())));
-    task::spawn(stopping.clone().run_until_cancelled_owned(shards::keep_sets(node.clone())));
+    task::spawn(stopping.clone().run_until_cancelled_owned(keep_sets(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(report_dropped(node.clone())));
     for subject in subjects {
         task::spawn(stopping.clone().run_until_cancelled_owned(redeclare::follow(node.clone(), subject)));
@@ -210,10 +211,10 @@ fn start_tasks(
         let keeping = singletons::keep_running(node.clone(), singleton);
         task::spawn(stopping.clone().run_until_cancelled_owned(keeping));
     }
-    let settings = cluster_settings::watch_settings(node.clone(), node.subscribe());
+    let settings = cluster_settings::watch_settings(node.cluster_settings().clone(), node.subscribe());
     task::spawn(stopping.clone().run_until_cancelled_owned(settings));
     task::spawn(stopping.clone().run_until_cancelled_owned(certificates::watch(node.clone())));
-    task::spawn(stopping.clone().run_until_cancelled_owned(follow_failures(node.clone())));
+    task::spawn(stopping.clone().run_until_cancelled_owned(node.inquiries().trees.clone().follow_failures()));
     if has_http_port {
         let measuring = Arc::clone(&node.inner.round_trips).measure();
         task::spawn(stopping.clone().run_until_cancelled_owned(measuring));

@@ -18,52 +18,10 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::{Epoch, PartitionId};
 
-use super::handle::Node;
 use super::message_names::{Address, Forms, MessageSender, Payload, with_message_name};
 use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
 use crate::message::{AnyMessage, KeyedContent, Message, MessageType, check_key, decode, encode_message};
-
-impl Node {
-    /// Sends a message to the worker that serves `key`, on whichever node it runs, and waits for the reply.
-    ///
-    /// The type of the message determines the kind of worker. The node repeats the call within
-    /// [`Config::call_deadline`](crate::config::Config) if the earlier attempt was certainly not carried out, or if a second
-    /// execution does no harm ([`Message::IDEMPOTENT`]).
-    ///
-    /// # Errors
-    /// [`Error::Call`] contains a [`CallError`](crate::CallError), which says what to do next. [`Error::changed`] returns
-    /// whether anything may have changed. [`Error::Key`]: the key is empty or longer than 64 KiB.
-    pub fn call<M: Message>(
-        &self,
-        key: impl AsRef<[u8]>,
-        message: M,
-    ) -> impl Future<Output = Result<M::Reply>> {
-        self.call_with(key, message, self.call_options())
-    }
-
-    /// Calls as [`Node::call`] does, with a deadline and a retry policy for this call.
-    ///
-    /// # Errors
-    /// As [`Node::call`].
-    #[inline(always)]
-    pub fn call_with<M: Message>(
-        &self,
-        key: impl AsRef<[u8]>,
-        message: M,
-        options: CallOptions,
-    ) -> impl Future<Output = Result<M::Reply>> {
-        self.worker_client().call_with(key, message, options)
-    }
-
-    /// Sends a message to the worker of a partition. Use it for requests that concern all keys of the partition.
-    ///
-    /// # Errors
-    /// As [`Node::call`]. [`Error::NotFound`]: the partition does not exist.
-    pub async fn call_partition<M: Message>(&self, partition: PartitionId, message: M) -> Result<M::Reply> {
-        Ok(self.worker_client().call_partition(partition, message, self.call_options()).await?.value)
-    }
-}
 
 /// A reply of a primary, with its position in the partition's log.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use tumen_core::entities::requests::{CALL, Envelope};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::Reply;
 
-use super::message_names::Payload;
-use super::{Forms, Node, is_unknown_type};
+use super::handle::Node;
+use super::message_names::{Forms, Payload, is_unknown_type};
 use crate::message::KeyedContent;
 
 /// Repeats the envelope of a query that its receiver didn't know. `None`: it is no handler either.

@@ -1,4 +1,4 @@
-//! Lists the saved states that have outlived their children, and keeps the dropped ones in the cluster's health.
+//! The saved states that have outlived their children. A task keeps the dropped ones in the cluster's health.
 
 use std::time::Duration;
 
@@ -7,13 +7,10 @@ use tumen_actors::supervision::Reported;
 use tumen_actors::upkeep;
 use tumen_core::SortedMap;
 use tumen_core::names::ending::{self, Cause, Note, Register};
-use tumen_core::names::saved::{self, Saved};
 use tumen_core::names::{Name, directory_of};
 use tumen_core::supervision::{ActorName, Role, Trouble};
 
-use super::{Admin, Node};
-use crate::audit;
-use crate::error::Result;
+use super::handle::Node;
 use crate::text::text_of;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -34,7 +31,7 @@ pub struct ChildState {
 }
 
 impl ChildState {
-    fn of(note: &Note) -> Self {
+    pub(super) fn of(note: &Note) -> Self {
         Self {
             name: text_of(note.child.as_bytes()),
             kind: note.kind.as_ref().map(ToString::to_string),
@@ -44,68 +41,10 @@ impl ChildState {
     }
 
     /// An older version or a restore can leave a state without a note.
-    fn without_note(name: &Name) -> Self {
+    pub(super) fn without_note(name: &Name) -> Self {
         let reason = Cause::Suspended.as_str().to_owned();
         Self { name: text_of(name.as_bytes()), kind: None, owner: None, reason }
     }
-}
-
-impl Admin<'_> {
-    /// Returns the names that have no child, but whose saved state or schedules the cluster keeps, sorted. The next child with
-    /// such a name continues with them. [`Node::terminate_child`] deletes them, for that name or an owner above it. This is a
-    /// local read.
-    ///
-    /// ```no_run
-    /// # fn f(node: tumen::Node) {
-    /// for state in node.admin().kept_states() {
-    ///     println!("{}: {}", state.name, state.reason);
-    /// }
-    /// # }
-    /// ```
-    pub fn kept_states(&self) -> Vec<ChildState> {
-        let table = self.node.names().table();
-        let has_child = |name: &Name| table.claim(name).is_some_and(|claim| claim.child().is_some());
-
-        let mut states = SortedMap::new();
-        for (key, meta) in table.select_meta(saved::KEY_PREFIX.as_bytes(), usize::MAX) {
-            if let Some(Saved { name, state, .. }) = Saved::decode(&key, &meta.value)
-                && !state.is_empty()
-                && !has_child(&name)
-            {
-                states.insert(name.clone(), ChildState::without_note(&name));
-            }
-        }
-        for note in table.notes(Register::Suspended) {
-            if table.has_state(&note.child) && !has_child(&note.child) {
-                states.insert(note.child.clone(), ChildState::of(&note));
-            }
-        }
-        states.into_values().collect()
-    }
-
-    /// Returns the children whose saved state or schedules were deleted by [`escalate`](crate::ChildSpec::escalate), or because
-    /// another kind took their name, sorted. Health reports them until they are [dismissed](Self::dismiss_dropped_states). This is
-    /// a local read.
-    pub fn dropped_states(&self) -> Vec<ChildState> {
-        self.node.names().table().notes(Register::Dropped).iter().map(ChildState::of).collect()
-    }
-
-    /// Empties the list of [dropped states](Self::dropped_states), which ends their report in health. It deletes no state.
-    ///
-    /// # Errors
-    /// A directory does not answer. Repeat the call.
-    pub async fn dismiss_dropped_states(&self) -> Result<()> {
-        let dismissed = dismiss(self.node).await;
-        audit::record_program_call(self.node.name(), "dismiss the dropped states", &dismissed);
-        dismissed
-    }
-}
-
-async fn dismiss(node: &Node) -> Result<()> {
-    for note in node.names().table().notes(Register::Dropped) {
-        node.names().remove_meta(&Register::Dropped.key_of(&note.child), node.config().call_deadline).await?;
-    }
-    Ok(())
 }
 
 /// Reports the dropped states of the directories that this node leads. Runs for as long as the node.

@@ -158,3 +158,9 @@ impl ClusterClient {
         serde_json::from_slice(&self.ask(node, request, within).await.ok()?).ok()
     }
 }
+
+/// The leader runs a different build and sent an unexpected answer.
+pub(super) fn unexpected_answer(answer: &ClusterReply) -> Error {
+    tracing::error!(?answer, "leader sent an unexpected answer");
+    Error::NoAnswer
+}

@@ -17,12 +17,8 @@ use tumen_core::cluster::snapshot::{GroupPlan, Snapshot};
 use tumen_core::partitions::replication::State;
 use tumen_core::{GroupId, PartitionId, Version};
 
-use super::admin::Admin;
-use super::cluster_client::ClusterClient;
-use super::handle::Node;
-use super::leader_requests::unexpected_answer;
+use super::cluster_client::{ClusterClient, unexpected_answer};
 use super::subscription::{AssignmentsUpdated, Subscription};
-use crate::audit;
 use crate::config::Config;
 use crate::error::{Error, Result};
 
@@ -37,42 +33,13 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 /// Maximum number of partitions that are checked concurrently.
 const CONCURRENT_REPORTS: usize = 64;
 
-/// Result of [`Admin::set_cluster_setting`].
+/// Result of [`Admin::set_cluster_setting`](super::Admin::set_cluster_setting).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SettingChanged {
     /// Version of the present snapshot, which contains the setting.
     pub version: Version,
     /// `true` if the setting had a different value before.
     pub changed: bool,
-}
-
-impl Admin<'_> {
-    /// Changes a setting of the running cluster: the mode, the number of replicas, or the strategy that places them. The
-    /// voters commit the change with a snapshot, and it survives restarts. From then on it takes precedence over the values
-    /// with which nodes are started.
-    ///
-    /// - A new **mode** applies when this method returns. Its guarantee covers all writes that are acknowledged afterwards,
-    ///   and all that were acknowledged before. Each partition pauses for a moment, twice for `strong`, and calls wait
-    ///   meanwhile.
-    /// - **Replicas** are created or removed after this method returns. [`Node::health`] shows when all of them count.
-    ///
-    /// # Errors
-    /// Nothing changed: the value is invalid, a member runs an older version that does not support the change, a primary did
-    /// not stop serving in time, or the cluster has no leader. [`Error::NoAnswer`]: the change may still be applied.
-    /// Repeating the call is safe.
-    pub async fn set_cluster_setting(self, setting: ClusterSetting) -> Result<SettingChanged> {
-        let what = format!("set cluster setting {setting}");
-        let done = self.node.cluster_settings().change_setting(setting).await;
-        audit::record_program_call(self.node.name(), &what, &done);
-        done
-    }
-
-    /// Returns the settings with which this node was started and that have a different value in the cluster. The cluster's
-    /// value applies. The result contains only settings that were configured on this node, and it is empty before the node
-    /// knows a snapshot.
-    pub fn setting_differences(self) -> Vec<Difference> {
-        self.node.cluster_settings().differences()
-    }
 }
 
 /// The part of a node that changes the cluster's settings, and compares them with its own. Cheap to clone.
@@ -87,7 +54,7 @@ impl ClusterSettings {
         Self { cluster, config }
     }
 
-    async fn change_setting(&self, setting: ClusterSetting) -> Result<SettingChanged> {
+    pub(super) async fn change_setting(&self, setting: ClusterSetting) -> Result<SettingChanged> {
         setting.validate().map_err(AskError::from)?;
         if let Some(snapshot) = self.cluster.snapshot() {
             // A leader with an older version cannot read the request and would never answer it.
@@ -121,7 +88,7 @@ impl ClusterSettings {
         }
     }
 
-    fn differences(&self) -> Vec<Difference> {
+    pub(super) fn differences(&self) -> Vec<Difference> {
         self.cluster.snapshot().map(|snapshot| self.differences_to(&snapshot)).unwrap_or_default()
     }
 
@@ -217,7 +184,10 @@ const fn is_replicated(group: &GroupPlan) -> bool {
 
 /// Logs each change of a setting, and each setting with which this node was started differently. The node ends if it cannot
 /// take part in the cluster with its own settings.
-pub(super) async fn watch_settings(node: Node, mut snapshots: Subscription<AssignmentsUpdated>) {
+pub(super) async fn watch_settings(
+    settings: ClusterSettings,
+    mut snapshots: Subscription<AssignmentsUpdated>,
+) {
     let mut known = None;
     let mut differing = Vec::new();
     while let Some(AssignmentsUpdated { snapshot, .. }) = snapshots.next().await {
@@ -233,7 +203,7 @@ pub(super) async fn watch_settings(node: Node, mut snapshots: Subscription<Assig
             }
         }
 
-        let differences = node.cluster_settings().differences_to(&snapshot);
+        let differences = settings.differences_to(&snapshot);
         if differences == differing {
             continue;
         }
@@ -242,7 +212,7 @@ pub(super) async fn watch_settings(node: Node, mut snapshots: Subscription<Assig
             tracing::warn!(setting = difference.setting, "{difference}");
         }
         if let Some(fixed) = differences.iter().find(|difference| difference.kind == DifferenceKind::Fixed) {
-            return node.runtime().fail(fixed.to_string()).await;
+            return settings.cluster.runtime().fail(fixed.to_string()).await;
         }
         differing = differences;
     }

@@ -10,13 +10,15 @@ use tumen_core::entities::requests::EXPORT;
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::table::collections;
 
-use super::entity_records::{UNREADABLE, read_record};
 use super::partition_client::PartitionClient;
 use crate::collections::binding::CopiedItems;
 use crate::collections::entity_copy::EntityCopy;
 use crate::error::{Error, Result};
 use crate::message::backup::{Part, Parts};
 use crate::message::{decode, encode};
+
+const UNREADABLE: &str =
+    "an entity's record is damaged, or a newer version of tumen wrote it; nothing changed";
 
 /// The part of a node that reads whole entities. Cheap to clone.
 #[derive(Clone)]
@@ -126,4 +128,8 @@ pub(crate) fn entity_parts(exported: Vec<Bytes>, next: Option<Bytes>) -> Result<
 
 pub(super) fn read_part(bytes: &[u8]) -> Result<ExportPart<'_>> {
     ExportPart::decode(bytes).ok_or_else(|| Error::refused(UNREADABLE))
+}
+
+pub(super) fn read_record(bytes: &[u8]) -> Result<EntityRecord> {
+    EntityRecord::decode(bytes).ok_or_else(|| Error::refused(UNREADABLE))
 }

@@ -18,7 +18,7 @@ use tumen_core::entities::{EntityRecord, KEY_LEN_MAX, split_id};
 use tumen_core::partitions::request::MessageId;
 use tumen_core::partitions::routing::RouteError;
 
-use super::entity_copies::EntityCopies;
+use super::entity_copies::{EntityCopies, read_record};
 use super::knowledge::Explained;
 use super::partition_client::PartitionClient;
 use crate::collections::entity_copy::EntityCopy;
@@ -29,8 +29,6 @@ use crate::message::{decode, encode};
 const CONCURRENCY: usize = 64;
 /// Approximate length of a page of records, in bytes.
 const PAGE_LEN: usize = 256 << 10;
-pub(super) const UNREADABLE: &str =
-    "an entity's record is damaged, or a newer version of tumen wrote it; nothing changed";
 
 /// The part of a node that knows its kinds of entities, and reads their records. Cheap to clone.
 #[derive(Clone)]
@@ -223,8 +221,4 @@ impl EntityClient {
         decode(&reply, Encoding::Positional)
             .map_err(|why| Error::refused(format!("the reply of {partition} cannot be read: {why}")))
     }
-}
-
-pub(super) fn read_record(bytes: &[u8]) -> Result<EntityRecord> {
-    EntityRecord::decode(bytes).ok_or_else(|| Error::refused(UNREADABLE))
 }

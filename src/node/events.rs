@@ -13,7 +13,6 @@
 
 pub(crate) mod delivery;
 mod rebalancing;
-pub(super) mod record;
 pub(super) mod recorder;
 mod snapshot_diff;
 

@@ -1,7 +1,6 @@
-//! The handle of a running node: its parts, its identity and its end. The other files of this folder add the rest of its
-//! public methods.
+//! The handle of a running node: its parts, its identity and its end. The folder `api` adds the rest of its public methods.
 
-use std::any::Any;
+use std::any::{Any, type_name};
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -14,11 +13,10 @@ use tumen_actors::node::{NotReady, Runtime};
 use tumen_actors::opaque::Opaque;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::streams::Streams;
-use tumen_actors::task;
 use tumen_core::cluster::programs::PartitionKind;
+use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::{NodeBoot, NodeName};
 
-use super::admin::Admin;
 use super::backup::Backups;
 use super::calls::WorkerClient;
 use super::cluster_client::ClusterClient;
@@ -39,12 +37,12 @@ use super::readiness::Readiness;
 use super::resources::Resources;
 use super::restores::Restores;
 use super::round_trips::RoundTrips;
-use super::secrets::{Secrets, SecretsReloaded};
+use super::secrets::Secrets;
 use super::server::Server;
 use super::shards::ShardClient;
 use super::stop_report::{self, Dropped};
 use super::topic::ExchangeGate;
-use crate::config::{Config, Reading};
+use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::json::JsonInterface;
 use crate::timers::log::ScheduleLog;
@@ -214,12 +212,12 @@ impl Node {
         &*self.inner.http_options
     }
 
-    /// Returns the token that is cancelled when the node begins to stop.
     /// Keeps the HTTP server, so that it stops with the node. A node has at most one.
     pub(crate) fn keep_server(&self, server: Server) {
         drop(self.inner.http.set(server));
     }
 
+    /// Returns the token that is cancelled when the node begins to stop.
     pub(crate) fn stopping(&self) -> &CancellationToken {
         &self.inner.stopping
     }
@@ -278,6 +276,12 @@ impl Node {
         self.runtime().info().runs(PartitionKind::Worker(kind))
     }
 
+    /// Returns the newest snapshot that this node knows. `None` before the first one.
+    #[doc(alias = "GetCluster")]
+    pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
+        self.runtime().snapshots().newest()
+    }
+
     /// Returns the wall-clock time, in whole milliseconds. In a test cluster it follows the virtual time, which
     /// [`SystemTime::now`] does not.
     ///
@@ -289,6 +293,29 @@ impl Node {
     /// ```
     pub fn now(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_millis(self.runtime().lease_guard().clock().unix().0)
+    }
+
+    /// Returns the resource of this type that [`Builder::provide`](crate::Builder::provide) gave the node. Handlers use
+    /// `cx.get::<T>()`.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # struct Database;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let database = node.resource::<Database>()?; // the value of `.provide(Database)`
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The node has no such resource. That is a failure and no rejection, because another deploy can mend it.
+    pub fn resource<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
+        self.inner.resources.get().ok_or_else(|| {
+            Error::unable(format_args!(
+                "{} has no resource of the type {}; pass one to Builder::provide on all nodes",
+                self.name(),
+                type_name::<T>()
+            ))
+        })
     }
 
     /// Only for the package `tumen-cli`; it may change in every version.
@@ -314,7 +341,7 @@ impl Node {
     /// permanent reason, such as another cookie.
     pub async fn ready(&self) -> Result<()> {
         self.serving().await?;
-        super::singletons::wait_for_names(self).await;
+        self.inquiries().declarations.wait_for_names().await;
         Ok(())
     }
 
@@ -407,32 +434,6 @@ impl Node {
         let Some(why) = self.runtime().last_copy_failure() else { return Ok(()) };
         let what = "the node has stopped without storing the last copy of the children, so their latest changes may be lost";
         Err(Error::System { what, why: std::io::Error::other(why) })
-    }
-}
-
-impl Admin<'_> {
-    /// Reads the files with cookies, HTTP tokens and certificates again. A file may contain several secrets, one per line. The
-    /// node presents the first and accepts all of them. This allows you to replace a secret on one node after the other
-    /// while the old one is still valid. Existing sessions between nodes stay open, even if their cookie is no longer valid.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # async fn f(node: Node) -> Result<()> {
-    /// node.admin().reload_secrets().await?;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// [`Error::Secrets`]: a file is invalid. The node keeps all of its present secrets.
-    pub async fn reload_secrets(self) -> Result<SecretsReloaded> {
-        let node = self.node.clone();
-        let reading = task::spawn_blocking_io(move || node.config().read_secrets(Reading::Reload));
-        let read = reading.await.map_err(|why| Error::Secrets(why.to_string()))?;
-        let (secrets, warnings) = read.map_err(|why| {
-            Error::Secrets(why.problems().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
-        })?;
-        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        Ok(self.node.secrets().replace(secrets))
     }
 }
 

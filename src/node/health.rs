@@ -1,29 +1,15 @@
 //! The health of the cluster, as this node sees it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use tumen_actors::node::Runtime;
 use tumen_core::ClusterName;
-use tumen_core::cluster::health::{Assessment, Reason, Status};
+use tumen_core::cluster::health::{Reason, Status};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::sorting::CollectOrdered;
 
-use super::handle::Node;
 use super::partition::partition_name;
 use crate::reports::health::HealthReason;
-
-impl Node {
-    /// Returns the result of this node's last health check: nodes, partitions, lag of replicas and balance, with reasons and
-    /// numbers. This method never waits. The node checks every [`Config::health_interval`], and after each new snapshot and
-    /// each loss. Each change is logged once and causes an event.
-    ///
-    /// [`Config::health_interval`]: crate::config::Config::health_interval
-    #[doc(alias = "HealthMonitor")]
-    pub fn health(&self) -> Arc<Assessment> {
-        self.cluster().last_health().0
-    }
-}
 
 /// Converts a reason with its numbers.
 pub(crate) fn reason_shape(snapshot: Option<&Snapshot>, reason: &Reason) -> HealthReason {

@@ -9,12 +9,12 @@ use tumen_actors::node::Runtime;
 use tumen_actors::task;
 use tumen_actors::transport::{IncomingRequest, Service};
 
+use super::declarations::{ASK_SINGLETONS, Declarations};
 use super::index_client::{ASK_FIND, IndexClient};
 use super::load::Loads;
 use super::purge::{ASK_PURGE, Purges};
 use super::round_trips::ASK_NOTHING;
 use super::set_aside::{ASK_SET_ASIDE, SetAsideData};
-use super::singletons::{ASK_SINGLETONS, Declarations};
 use super::supervision::restart::{ASK_RESTART, Restarts};
 use super::supervision::tree::{ASK_TREE, Trees};
 use super::views::{ASK_VIEW, Views};

@@ -6,33 +6,10 @@ use tumen_core::names::{self, Name};
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::RouteError;
 
-use super::handle::Node;
 use crate::error::{Error, Result};
 
 /// The codes of the refusals that an outage of the arbiter can cause.
 const CAUSED_BY_OUTAGE: [&str; 4] = ["no_quorum", "not_ready", "no_leader", "no_plan"];
-
-impl Node {
-    /// Returns this node if it knows the cluster's names, children, metadata and configuration.
-    ///
-    /// Local reads without a `Result`, such as [`Node::lookup`] and [`Node::which_children`], return what the node has received.
-    /// Call this first where "there is none" must be true.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # async fn f(node: Node) -> Result<()> {
-    /// let is_free = node.informed()?.lookup("carts/7").is_none();
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// The node has not joined, has no lease or still receives the data, or a name directory is lost. A retry is safe.
-    pub fn informed(&self) -> Result<&Self> {
-        check_all_names(self.runtime())?;
-        check_configuration(self.runtime())?;
-        Ok(self)
-    }
-}
 
 /// Checks that this node would know a name, or metadata under this key.
 pub(crate) fn check_name(runtime: &Runtime, name: &Name) -> Result<()> {

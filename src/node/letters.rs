@@ -1,4 +1,4 @@
-//! Stores messages from outside a handler, and lets operators look after those that fail or are dead.
+//! Stores messages from outside a handler, and lists and changes those that fail or are dead.
 
 pub(crate) mod effect_id;
 pub(crate) mod effects;
@@ -22,7 +22,6 @@ use tumen_core::partitions::request::MessageId;
 use tumen_core::{PartitionId, UnixMillis};
 
 pub use self::effects::PendingEffect;
-use super::admin::Admin;
 use super::entity_records::EntityClient;
 use super::message_names::{Forms, MessageSender, Payload, is_unknown_type};
 use super::partition_client::PartitionClient;
@@ -80,75 +79,6 @@ pub struct UndeliveredMessage {
     pub returned: Option<String>,
     /// Its fields. `null` if they have no JSON form.
     pub message: serde_json::Value,
-}
-
-impl Admin<'_> {
-    /// Counts the messages that entities have [sent](crate::EntityContext::send) and that are not handled yet.
-    ///
-    /// # Errors
-    /// A partition did not answer: see [`Node::call`](crate::Node::call).
-    pub async fn message_backlog(&self) -> Result<MessageBacklog> {
-        let all: Backlog = self.node.letters().backlogs().await?.into_iter().sum();
-        let age = all.age(self.node.runtime().lease_guard().clock().unix());
-        let Backlog { waiting, waiting_len: waiting_bytes, failing, full, delayed, dead, is_used, .. } = all;
-        let oldest_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        Ok(MessageBacklog { waiting, waiting_bytes, oldest_ms, failing, full, delayed, dead, is_used })
-    }
-
-    /// Lists up to `limit` messages whose handlers have failed, and that are tried again. Pass `""` for the first page, and the
-    /// last id of a page for the next. Only an empty page is the last.
-    ///
-    /// # Errors
-    /// As [`Self::message_backlog`], or `after` is no id.
-    pub async fn failing_messages(&self, after: &str, limit: usize) -> Result<Vec<UndeliveredMessage>> {
-        self.node.letters().list_letters(false, after, limit).await
-    }
-
-    /// As [`Self::failing_messages`], for the messages that nobody took.
-    ///
-    /// # Errors
-    /// As [`Self::failing_messages`].
-    pub async fn dead_letters(&self, after: &str, limit: usize) -> Result<Vec<UndeliveredMessage>> {
-        self.node.letters().list_letters(true, after, limit).await
-    }
-
-    /// As [`Self::failing_messages`], for the messages whose delay hasn't ended. With `entity`, such as `cart/7`, it lists
-    /// only those from or to that entity.
-    ///
-    /// # Errors
-    /// As [`Self::failing_messages`], or a primary is too old to list them.
-    pub async fn delayed_messages(
-        &self,
-        entity: Option<&str>,
-        after: &str,
-        limit: usize,
-    ) -> Result<Vec<UndeliveredMessage>> {
-        self.node.letters().list_delayed(entity, after, limit).await
-    }
-
-    /// Delivers a dead letter again, after the messages that wait for its receiver. For a failing message it ends the pause.
-    ///
-    /// # Errors
-    /// [`Error::NotFound`]: there is no such message. Otherwise as [`Node::call`](crate::Node::call).
-    pub async fn retry_message(&self, id: &str) -> Result<()> {
-        self.node.letters().order_letter(id, Order::Retry).await
-    }
-
-    /// Makes a failing message or a waiting effect a dead letter, so that the next one can begin.
-    ///
-    /// # Errors
-    /// As [`Self::retry_message`].
-    pub async fn skip_message(&self, id: &str) -> Result<()> {
-        self.node.letters().order_letter(id, Order::Skip).await
-    }
-
-    /// Deletes a dead letter or a delayed message for good.
-    ///
-    /// # Errors
-    /// As [`Self::retry_message`].
-    pub async fn drop_message(&self, id: &str) -> Result<()> {
-        self.node.letters().order_letter(id, Order::Discard).await
-    }
 }
 
 /// The part of a node that posts and lists sent messages.
@@ -215,7 +145,7 @@ impl Letters {
     }
 
     /// The backlog of each partition.
-    async fn backlogs(&self) -> Result<Vec<Backlog>> {
+    pub(super) async fn backlogs(&self) -> Result<Vec<Backlog>> {
         let ask = |partition| async move {
             Ok(self.ask_about_letters::<Backlog>(partition, BACKLOG, Bytes::new()).await?.unwrap_or_default())
         };
@@ -263,7 +193,7 @@ impl Letters {
         }
     }
 
-    async fn list_letters(
+    pub(super) async fn list_letters(
         &self,
         are_dead: bool,
         after: &str,
@@ -296,7 +226,7 @@ impl Letters {
         Ok(found)
     }
 
-    async fn list_delayed(
+    pub(super) async fn list_delayed(
         &self,
         entity: Option<&str>,
         after: &str,
@@ -348,7 +278,7 @@ impl Letters {
         self.ask_about_letters(PartitionId::user(index), request, body).await?.ok_or_else(needs_release)
     }
 
-    async fn order_letter(&self, id: &str, order: Order) -> Result<()> {
+    pub(super) async fn order_letter(&self, id: &str, order: Order) -> Result<()> {
         let (index, request, body) = match parse_delayed_id(id) {
             Ok((index, place)) if order == Order::Discard => {
                 (index, DROP_DELAYED, encode(&place, Encoding::Positional))
@@ -427,7 +357,7 @@ fn key_of(entity: &str) -> Result<&str> {
     split_id(entity).map(|(_, key)| key).ok_or_else(wrong)
 }
 
-fn needs_release() -> Error {
+pub(super) fn needs_release() -> Error {
     Error::refused("this needs tumen 0.1.7 or later on all nodes; nothing changed; retry after the upgrade")
 }
 

@@ -2,6 +2,7 @@
 //!
 //! That is the movable id, unless a member is too old to know it. [`legacy`] has what the node sends then.
 
+mod keyed_calls;
 mod legacy;
 
 use std::collections::BTreeSet;

@@ -13,7 +13,7 @@ use super::cluster_client::ClusterClient;
 use super::cluster_settings::ClusterSettings;
 use super::http_discovery::HttpDiscovery;
 use super::knowledge::check_all_directories;
-use super::rollout::{Rollout, failing_worker};
+use super::obstacles::{Rollout, failing_worker};
 use crate::config::Config;
 use crate::error::{Error, Result};
 

@@ -23,7 +23,7 @@ use tumen_core::supervision::{ActorName, Trouble};
 
 pub(crate) use self::first_start::delay_outdated;
 pub(crate) use self::subject::Subject;
-pub(super) use self::subject::Version;
+use self::subject::Version;
 use super::handle::Node;
 use crate::error::Result;
 

@@ -1,12 +1,9 @@
 //! The application's resources, such as pools and clients: one value of each type for a node.
 
-use std::any::{Any, TypeId, type_name};
+use std::any::{Any, TypeId};
 use std::sync::Arc;
 
 use tumen_core::{NodeName, SortedMap};
-
-use super::handle::Node;
-use crate::error::{Error, Result};
 
 type Resource = Arc<dyn Any + Send + Sync>;
 type Create = Box<dyn FnOnce(&NodeName) -> Resource + Send>;
@@ -34,28 +31,8 @@ impl Providers {
     }
 }
 
-impl Node {
-    /// Returns the resource of this type that [`Builder::provide`](super::Builder::provide) gave the node. Handlers use
-    /// `cx.get::<T>()`.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # struct Database;
-    /// # async fn f(node: Node) -> Result<()> {
-    /// let database = node.resource::<Database>()?; // the value of `.provide(Database)`
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// The node has no such resource. That is a failure and no rejection, because another deploy can mend it.
-    pub fn resource<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
-        let found = self.inner.resources.0.get(&TypeId::of::<T>()).cloned();
-        found.and_then(|resource| resource.downcast().ok()).ok_or_else(|| {
-            Error::unable(format_args!(
-                "{} has no resource of the type {}; pass one to Builder::provide on all nodes",
-                self.name(),
-                type_name::<T>()
-            ))
-        })
+impl Resources {
+    pub(super) fn get<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        Arc::clone(self.0.get(&TypeId::of::<T>())?).downcast().ok()
     }
 }

@@ -4,17 +4,14 @@
 //! |---|---|
 //! | `declaration` | the sets of the builder |
 //! | `sets` | reads the sets from the node's table, and sends orders to their directories |
-//! | `keeper` | declares sets, follows deploys, and completes resizes |
 //! | `client` | refuses the messages that a set can't take |
-//! | `admin` | the public methods for operators |
+//!
+//! The task in `shard_keeper.rs` creates the sets and completes resizes, and `api/shards.rs` has the methods for operators.
 
-mod admin;
 mod client;
 mod declaration;
-mod keeper;
-mod sets;
+pub(super) mod sets;
 
 pub(crate) use self::client::ShardClient;
-pub(crate) use self::declaration::{DeclaredSet, check_names, factory_of};
-pub(super) use self::keeper::keep_sets;
+pub(crate) use self::declaration::{DeclaredSet, factory_of};
 pub(super) use self::sets::Sets;

@@ -8,8 +8,8 @@
 //!
 //! While it listens, it [follows deploys](deploys) with another name.
 
-mod declarations;
 mod deploys;
+mod undeclared;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,31 +27,21 @@ use tumen_core::names::restart_limit::is_same_child;
 use tumen_core::names::{ChildStatus, FencingToken, Name, Reason, Spec, directory_of};
 use tumen_core::supervision::{Supervision, Trouble};
 
-pub(super) use self::declarations::{ASK_SINGLETONS, Declarations, report_undeclared};
 use self::deploys::Deploys;
-use super::application::ChildKind;
+pub(super) use self::undeclared::report_undeclared;
+use super::child_kind::ChildKind;
+use super::declarations::Singleton;
 use super::handle::Node;
 use crate::audit;
 use crate::error::Error;
 
 /// Interval at which a singleton is compared with its declarations.
 const REVIEW_EVERY: Duration = Duration::from_millis(500);
-/// Maximum wait of a ready node for the names of its singletons.
-const NAMES_WITHIN: Duration = Duration::from_secs(5);
-const CHECK_NAMES_EVERY: Duration = Duration::from_millis(5);
+
 /// Delay after the first failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Pauses between requests.
 const RETRIES: Supervision = Supervision::new().pauses(RETRY_DELAY, Duration::from_secs(10));
-
-/// A singleton that the cluster should run.
-#[derive(Clone, Debug)]
-pub(crate) struct Singleton {
-    pub(crate) name: Name,
-    pub(crate) spec: Spec,
-    /// Its names in earlier versions of the program.
-    pub(crate) former_names: Vec<Name>,
-}
 
 /// Adds a former name to a singleton of the builder.
 pub(crate) fn add_former_name(
@@ -88,17 +78,6 @@ pub(crate) fn factory_of(kind: &ChildKind, singletons: &[Singleton]) -> ChildFac
     })
 }
 
-/// Waits until messages to the builder's singletons find their names. A stalled directory must not keep the program from running.
-pub(super) async fn wait_for_names(node: &Node) {
-    let deadline = Instant::now() + NAMES_WITHIN;
-    let names = node.names();
-    let is_missing = |name: &Name| names.table().claim(name).is_none() && names.aliases().get(name).is_none();
-    while Instant::now() < deadline && node.inquiries().declarations.unrequested.lock().iter().any(is_missing)
-    {
-        tokio::time::sleep(CHECK_NAMES_EVERY).await;
-    }
-}
-
 /// Keeps the singleton running. Returns when it was terminated or the node has ended.
 pub(super) async fn keep_running(node: Node, singleton: Singleton) {
     if node.serving().await.is_ok() {
@@ -120,7 +99,7 @@ async fn request_start(node: &Node, singleton: &Singleton) {
         let era = era_of(node, name);
         let mut trouble = None;
         let requested = request(node, name, spec).await;
-        node.inquiries().declarations.unrequested.lock().retain(|it| it != name);
+        node.inquiries().declarations.set_requested(name);
         let why = match requested {
             Ok(since) => {
                 let begun = Instant::now();

@@ -1,4 +1,4 @@
-//! Subscriptions to snapshots: the present snapshot first, then each new one in order.
+//! The stream of a subscription. That of snapshots has the present snapshot first, then each new one in order.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -9,12 +9,10 @@ use std::task::{Context, Poll};
 use futures_util::stream::{self, Stream, StreamExt};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
-use tumen_actors::node::Event;
+use tumen_actors::node::{Event, Runtime};
 use tumen_actors::task;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::{ClusterId, Version};
-
-use super::handle::Node;
 
 /// A snapshot was committed.
 #[derive(Clone, Debug)]
@@ -25,18 +23,6 @@ pub struct AssignmentsUpdated {
     /// Number of snapshots between the last event and this one that were left out. This happens if the node was disconnected
     /// or the subscriber was too slow. Otherwise the number is 0.
     pub skipped: u64,
-}
-
-/// A type of event for [`Node::subscribe`].
-pub trait News: Sized + Send + sealed::Source {}
-
-pub(super) mod sealed {
-    use crate::node::handle::Node;
-    use crate::node::subscription::Subscription;
-
-    pub trait Source: Sized {
-        fn subscribe(node: &Node) -> Subscription<Self>;
-    }
 }
 
 /// A stream of events of one type, in order. It ends when the node ends.
@@ -69,7 +55,11 @@ impl<T: Send + 'static> Subscription<T> {
         task::spawn(self.send_all(actor.clone(), into));
     }
 
-    async fn send_all<M: ractor::Message>(mut self, actor: ractor::ActorRef<M>, into: impl Fn(T) -> M) {
+    pub(super) async fn send_all<M: ractor::Message>(
+        mut self,
+        actor: ractor::ActorRef<M>,
+        into: impl Fn(T) -> M,
+    ) {
         loop {
             let event = tokio::select! {
                 biased;
@@ -97,66 +87,14 @@ impl<T> fmt::Debug for Subscription<T> {
     }
 }
 
-impl Node {
-    /// Subscribes to events of one type from now on.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # async fn follow(node: Node) {
-    /// let mut updates = node.subscribe::<AssignmentsUpdated>(); // the present one first, then each in order
-    /// while let Some(AssignmentsUpdated { snapshot, .. }) = updates.next().await {
-    ///     println!("version {}", snapshot.version);
-    /// }
-    /// # }
-    /// ```
-    pub fn subscribe<T: News>(&self) -> Subscription<T> {
-        T::subscribe(self)
-    }
-
-    /// Sends events of one type to an actor of your own, in order, until the actor or the node ends. The mailbox of a ractor
-    /// actor has no limit, so the actor must keep up.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// use tumen::ractor::{self, ActorRef};
-    ///
-    /// struct Rebalanced(AssignmentsUpdated);
-    /// impl ractor::Message for Rebalanced {}
-    ///
-    /// fn follow(node: &Node, actor: &ActorRef<Rebalanced>) {
-    ///     node.subscribe_actor::<AssignmentsUpdated, _>(actor, Rebalanced);
-    /// }
-    /// ```
-    ///
-    /// # Panics
-    /// The method was called outside a tokio runtime.
-    pub fn subscribe_actor<T: News + 'static, M: ractor::Message>(
-        &self,
-        actor: &ractor::ActorRef<M>,
-        into: impl Fn(T) -> M + Send + 'static,
-    ) {
-        let node = self.clone();
-        let sent = self.subscribe::<T>().send_all(actor.clone(), into);
-        task::spawn(async move {
-            tokio::select! {
-                biased;
-                () = sent => {}
-                _ = node.ended() => {}
-            }
-        });
-    }
-}
-
-impl News for AssignmentsUpdated {}
-
-impl sealed::Source for AssignmentsUpdated {
-    fn subscribe(node: &Node) -> Subscription<Self> {
+impl Subscription<AssignmentsUpdated> {
+    pub(super) fn of_snapshots(runtime: &Runtime) -> Self {
         // The subscription begins before the present snapshot is read. A snapshot that is committed in between is then
         // received twice, and the second one is recognised by its version.
-        let events = node.runtime().events();
-        let snapshots = SnapshotEvents { first: node.snapshot(), events, last: None };
+        let events = runtime.events();
+        let snapshots = SnapshotEvents { first: runtime.snapshots().newest(), events, last: None };
         let events = stream::unfold(snapshots, |mut state| async move { Some((state.next().await?, state)) });
-        Subscription::new(events)
+        Self::new(events)
     }
 }
 

@@ -3,7 +3,7 @@
 use super::{Effect, EffectId};
 use crate::entity::{Entity, EntityContext, EntityMethods};
 use crate::error::{Error, Result};
-use crate::node::letters::effects::all_control_effects;
+use crate::node::all_control_effects;
 
 /// The effects that a handler has cancelled. One that has ended before is in neither list, although its result may still be
 /// on its way.

@@ -9,17 +9,15 @@
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use futures_util::stream;
 use tokio::runtime::Handle;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
+use tumen_actors::names::Names;
 use tumen_core::names::directory::DirectoryEvent;
 
-use super::Listener;
+use super::{EventLog, Listener};
 use crate::node::cluster_event::{ClusterEvent, EventKind};
-use crate::node::handle::Node;
-use crate::node::subscription::{News, Subscription, sealed};
 use crate::reports::events::Event;
 
 /// A function that is called with each event.
@@ -36,11 +34,15 @@ impl fmt::Debug for Callbacks {
 }
 
 /// Calls each function with all events, beginning with the first, until the node stops.
-pub(in crate::node) fn start(node: &Node, callbacks: Callbacks, stopping: &CancellationToken) {
+pub(in crate::node) fn start(
+    log: &EventLog,
+    names: &Names,
+    callbacks: Callbacks,
+    stopping: &CancellationToken,
+) {
     for (number, callback) in callbacks.0.into_iter().enumerate() {
         // The callbacks also receive the events from before this call.
-        let events =
-            EventSource { listener: node.event_log().listen_after(0), names: Some(node.names().events()) };
+        let events = EventSource { listener: log.listen_after(0), names: Some(names.events()) };
         let handle = Handle::current();
         let stopping = stopping.clone();
         let thread = std::thread::Builder::new().name(format!("tumen-events-{number}"));
@@ -82,7 +84,7 @@ impl EventSource {
     }
 }
 
-fn numbered_event(number: u64, kind: EventKind) -> ClusterEvent {
+pub(in crate::node) fn numbered_event(number: u64, kind: EventKind) -> ClusterEvent {
     // The count of missed events has no number of its own.
     let number = if matches!(kind, EventKind::Missed { .. }) { None } else { Some(number) };
     ClusterEvent { number, kind }
@@ -104,22 +106,5 @@ fn call(handle: &Handle, mut events: EventSource, mut callback: Callback, stoppi
                 "event callback panicked, it receives the next event"
             );
         }
-    }
-}
-
-impl News for ClusterEvent {}
-
-impl sealed::Source for ClusterEvent {
-    /// Subscribes to future events, without those of names and children. [`NameEvent`](crate::NameEvent) contains these.
-    fn subscribe(node: &Node) -> Subscription<Self> {
-        let listener = node.event_log().listen_after(node.event_log().newest());
-        Subscription::new(stream::unfold((node.clone(), listener), |(node, mut listener)| async move {
-            let (number, kind) = tokio::select! {
-                biased;
-                numbered = listener.next() => numbered?,
-                _ = node.ended() => return None,
-            };
-            Some((numbered_event(number, kind), (node, listener)))
-        }))
     }
 }

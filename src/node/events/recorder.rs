@@ -8,26 +8,30 @@ use tumen_core::PartitionId;
 use tumen_core::partitions::transfers::Handover;
 
 use super::{EventLog, STORED_MIN};
+use crate::node::cluster_client::ClusterClient;
 use crate::node::cluster_event::{EventKind, PartitionRef};
-use crate::node::cluster_wide::ConfigEvent;
-use crate::node::handle::Node;
+use crate::node::cluster_wide::{ConfigClient, ConfigEvent};
 
 impl EventLog {
     /// Records the events of a node until it stops.
-    pub(in crate::node) fn record_events(&self, node: &Node, stopping: CancellationToken) {
+    pub(in crate::node) fn record_events(
+        &self,
+        cluster: ClusterClient,
+        config: &ConfigClient,
+        stopping: CancellationToken,
+    ) {
         let writer = self.clone();
-        let node = node.clone();
-        let mut events = node.runtime().events();
-        let mut transfers = node.runtime().replication().transfer_events();
-        let mut health_checks = node.runtime().health().subscribe();
-        let mut connectivity = node.runtime().connectivity();
-        let mut config_changes = node.cluster_config().watch("");
+        let mut events = cluster.runtime().events();
+        let mut transfers = cluster.runtime().replication().transfer_events();
+        let mut health_checks = cluster.runtime().health().subscribe();
+        let mut connectivity = cluster.runtime().connectivity();
+        let mut config_changes = config.watch(String::new());
         task::spawn(stopping.run_until_cancelled_owned(async move {
-            if let Some(snapshot) = node.snapshot() {
+            if let Some(snapshot) = cluster.snapshot() {
                 writer.handle_snapshot(snapshot);
             }
-            if let Some(leader) = node.runtime().leader() {
-                writer.handle_leader(Some(leader), node.runtime().term());
+            if let Some(leader) = cluster.runtime().leader() {
+                writer.handle_leader(Some(leader), cluster.runtime().term());
             }
             loop {
                 let event = tokio::select! {
@@ -35,7 +39,7 @@ impl EventLog {
                     event = events.recv() => event,
                     transfer = transfers.recv() => {
                         // If the receiver lagged, later transfers show the present state.
-                        transfer.into_iter().for_each(|event| writer.handle_transfer(&node, event));
+                        transfer.into_iter().for_each(|event| writer.handle_transfer(&cluster, event));
                         continue;
                     }
                     Ok(()) = health_checks.changed() => {
@@ -57,7 +61,7 @@ impl EventLog {
                     Ok(event) => writer.handle(event),
                     // The difference to the present snapshot contains the effect of missed events.
                     Err(RecvError::Lagged(_)) => {
-                        node.snapshot().into_iter().for_each(|snapshot| writer.handle_snapshot(snapshot));
+                        cluster.snapshot().into_iter().for_each(|snapshot| writer.handle_snapshot(snapshot));
                     }
                     Err(RecvError::Closed) => return,
                 }
@@ -76,8 +80,8 @@ impl EventLog {
         self.append(self.shared.buffer.lock(), vec![event], STORED_MIN);
     }
 
-    fn handle_transfer(&self, node: &Node, transfer: TransferEvent) {
-        let snapshot = node.snapshot();
+    fn handle_transfer(&self, cluster: &ClusterClient, transfer: TransferEvent) {
+        let snapshot = cluster.snapshot();
         let partition = |id: PartitionId| match &snapshot {
             Some(snapshot) => PartitionRef::of(snapshot, id),
             None => PartitionRef { id, name: id.to_string() },

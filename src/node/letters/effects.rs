@@ -1,17 +1,14 @@
-//! Lets operators list, hold and release effects.
+//! Lists the effects that have not finished.
 
 use serde::{Deserialize, Serialize};
 use tumen_core::UnixMillis;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::entities::mail::Letter;
 use tumen_core::entities::mail::effect::{Progress, id_of};
 use tumen_core::entities::mail::requests::{LIST_EFFECTS, Listed};
 
 use super::effect_id::EffectId;
-use super::{Letters, key_of, needs_release, parse_id};
-use crate::error::{Error, Result};
-use crate::node::Node;
-use crate::node::admin::Admin;
+use super::{Letters, key_of, parse_id};
+use crate::error::Result;
 
 /// An effect that has not ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,60 +36,8 @@ pub struct PendingEffect {
     pub error: Option<String>,
 }
 
-impl Admin<'_> {
-    /// Lists up to `limit` unfinished effects, in pages as [`Self::failing_messages`]. With `entity`, such as `order/7`, it
-    /// lists only those of that entity, even if it was deleted.
-    ///
-    /// # Errors
-    /// As [`Self::delayed_messages`].
-    pub async fn effects(
-        &self,
-        entity: Option<&str>,
-        after: &str,
-        limit: usize,
-    ) -> Result<Vec<PendingEffect>> {
-        self.node.letters().list_effects(entity, after, limit).await
-    }
-
-    /// Lets no attempt of any effect begin until [`Self::release_effects`], also after restarts and restores. Running attempts
-    /// end, and handlers can start effects until their backlogs are full.
-    ///
-    /// # Errors
-    /// A member is too old to hold effects, the cluster has no leader, or a partition has not confirmed the hold. Repeat the call.
-    pub async fn hold_effects(&self) -> Result<()> {
-        if !all_control_effects(self.node) {
-            return Err(needs_release());
-        }
-        self.set_effects_hold(true).await
-    }
-
-    /// Ends [`Self::hold_effects`].
-    ///
-    /// # Errors
-    /// The cluster has no leader, or a partition has not confirmed the release. Repeat the call.
-    pub async fn release_effects(&self) -> Result<()> {
-        self.set_effects_hold(false).await
-    }
-
-    /// Returns whether effects are [held](Self::hold_effects), as far as this node knows.
-    pub fn are_effects_held(&self) -> bool {
-        self.node.runtime().lease_guard().restore_pause().effects_hold().is_some()
-    }
-
-    async fn set_effects_hold(&self, is_held: bool) -> Result<()> {
-        let version =
-            self.node.runtime().write_effects_hold(is_held, self.node.call_options().within).await?;
-        self.node.restores().confirm_everywhere(version).await.map_err(|why| {
-            Error::failed(format!(
-                "the order is stored, but a partition has not confirmed it ({}); repeat it",
-                why.code()
-            ))
-        })
-    }
-}
-
 impl Letters {
-    async fn list_effects(
+    pub(in crate::node) async fn list_effects(
         &self,
         entity: Option<&str>,
         after: &str,
@@ -143,9 +88,4 @@ fn pending(now: UnixMillis, partition: u32, listed: &Listed, is_running: bool) -
         paused_until_unix_ms: (!is_running && progress.not_before > now).then_some(progress.not_before.0),
         error: (!progress.error.is_empty()).then_some(progress.error),
     })
-}
-
-/// Returns whether every possible primary counts attempts, and obeys cancellations and holds.
-pub(crate) fn all_control_effects(node: &Node) -> bool {
-    node.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::EffectControl))
 }

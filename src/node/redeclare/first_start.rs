@@ -10,8 +10,9 @@ use tumen_actors::names::child::{ChildFactory, ChildStartInfo, FactoryError};
 use tumen_core::names::{ChildStatus, Name, shards};
 
 use super::Subject;
-use crate::node::Node;
-use crate::node::application::{ChildKind, NodeCell};
+use crate::node::application::NodeCell;
+use crate::node::child_kind::ChildKind;
+use crate::node::handle::Node;
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Longest delay. A member that doesn't answer must not keep the child from running.

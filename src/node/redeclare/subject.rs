@@ -3,17 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tumen_actors::names::child::actor_name;
 use tumen_actors::upkeep;
 use tumen_core::SortedMap;
 use tumen_core::names::given_up::{self, GivenUp};
 use tumen_core::names::restart_limit::is_same_child;
-use tumen_core::names::{Name, Spec, shards};
+use tumen_core::names::shards::{self, Order};
+use tumen_core::names::{Name, Spec};
 
 use crate::error::Result;
-use crate::node::Node;
-use crate::node::shards::DeclaredSet;
-use crate::node::singletons::Singleton;
+use crate::node::declarations::Singleton;
+use crate::node::handle::Node;
+use crate::node::shards::sets::{FOLLOW_EVERY, Progress};
+use crate::node::shards::{DeclaredSet, Sets};
 
 /// Interval of the looks at children with a new version. One that runs from one look to the next has started.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -35,12 +38,12 @@ pub(crate) struct Subject {
 
 /// What a deploy can change. The counts of a singleton are 1.
 #[derive(Clone)]
-pub(in crate::node) struct Version {
-    pub(in crate::node) spec: Arc<Spec>,
+pub(super) struct Version {
+    pub(super) spec: Arc<Spec>,
     /// The declared number of children.
-    pub(in crate::node) count: u32,
+    pub(super) count: u32,
     /// Their number after an operator's resize.
-    pub(in crate::node) wanted: u32,
+    pub(super) wanted: u32,
 }
 
 impl Version {
@@ -179,4 +182,33 @@ impl Subject {
 fn given_up(node: &Node, child: &Name) -> Option<GivenUp> {
     let key = given_up::key_of(child);
     GivenUp::decode(&key, &node.names().table().meta(&key)?.value)
+}
+
+impl Sets {
+    fn version_of(&self, set: &Name) -> Option<Version> {
+        let known = self.get(set)?;
+        let record = &known.record;
+        Some(Version { spec: Arc::clone(&record.spec), count: record.declared, wanted: record.wanted })
+    }
+
+    /// Gives an existing set another version, and takes its steps for up to `within`. The keepers would notice them later.
+    async fn redeclare(&self, set: &Name, version: &Version, within: Duration) -> Result<()> {
+        let begun = Instant::now();
+        let count = version.count;
+        let changes_count = self.get(set).is_some_and(|known| known.record.declared != count);
+        self.send(set, Order::Declare { spec: Arc::clone(&version.spec), count, is_agreed: true }).await?;
+        if changes_count && version.wanted != count {
+            self.send(set, Order::Resize(version.wanted)).await?;
+        }
+
+        while begun.elapsed() < within {
+            match self.get(set).map(|known| self.progress(&known)) {
+                None | Some(Progress::Complete) => break,
+                Some(Progress::Due) => self.send(set, Order::Advance).await?,
+                Some(Progress::Ending) => {}
+            }
+            tokio::time::sleep(FOLLOW_EVERY).await;
+        }
+        Ok(())
+    }
 }

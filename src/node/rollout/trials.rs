@@ -24,8 +24,10 @@ use tumen_core::names::{Child, Claim, Name, Spec};
 use tumen_core::supervision::{Restart, Supervision};
 use tumen_core::wire::stable_hash;
 
-use super::{Obstacle, STEADY_FOR, eldest, own_failures, up_members};
-use crate::node::{ChildInfo, Node};
+use super::own_failures;
+use crate::node::handle::Node;
+use crate::node::name_client::ChildInfo;
+use crate::node::obstacles::{Obstacle, STEADY_FOR, eldest, up_members};
 
 /// Pauses between the moves of one trial. Each move interrupts a child that works.
 const MOVES: Supervision = Supervision::new().pauses(Duration::from_secs(20), Duration::from_secs(600));

@@ -13,8 +13,7 @@ use tumen_core::names::{Name, Spec};
 use tumen_core::supervision::Restart;
 
 use crate::error::{Error, Result};
-use crate::node::application::ChildKind;
-use crate::node::singletons::Singleton;
+use crate::node::child_kind::ChildKind;
 
 /// Maximum length of a set's arguments in bytes. Its record has the size of other metadata.
 const ARGS_LEN_MAX: usize = 15 << 10;
@@ -63,25 +62,13 @@ impl DeclaredSet {
     }
 
     /// Returns the order that creates the set, and leaves an existing one as it is.
-    pub(super) fn creation(&self) -> Order {
+    pub(in crate::node) fn creation(&self) -> Order {
         let spec = Arc::clone(&self.spec);
         if self.mapping == Mapping::Ranges {
             return Order::Declare { spec, count: self.count, is_agreed: false };
         }
         Order::Create { spec, count: self.count, mapping: self.mapping }
     }
-}
-
-/// Refuses a name that the builder uses twice.
-pub(crate) fn check_names(sets: &[DeclaredSet], singletons: &[Singleton]) -> Result<()> {
-    for (at, DeclaredSet { name, .. }) in sets.iter().enumerate() {
-        if sets[..at].iter().any(|it| it.name == *name) || singletons.iter().any(|it| it.name == *name) {
-            return Err(Error::Registration(format!(
-                "the name {name} is taken by another set of shards or a singleton; choose another one"
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Adapts the factory of a kind to shards. One whose stored arguments this version can't read starts with the declared ones.

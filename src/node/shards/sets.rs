@@ -27,17 +27,17 @@ pub(crate) struct Sets {
 }
 
 /// One version of a set's record.
-pub(super) struct KnownSet {
-    pub(super) key: Name,
-    pub(super) meta: Meta,
-    pub(super) record: Record,
+pub(in crate::node) struct KnownSet {
+    pub(in crate::node) key: Name,
+    pub(in crate::node) meta: Meta,
+    pub(in crate::node) record: Record,
     /// Names of the present and the wanted shards, by index.
-    pub(super) names: Vec<Name>,
+    pub(in crate::node) names: Vec<Name>,
 }
 
 /// How far the shards of a set match its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(in crate::node) enum Progress {
     Complete,
     /// Instances are ending.
     Ending,
@@ -54,11 +54,11 @@ impl Sets {
         Self { runtime, declared, call_deadline, known: Mutex::default() }
     }
 
-    pub(super) fn table(&self) -> &NameTable {
+    pub(in crate::node) fn table(&self) -> &NameTable {
         self.runtime.names().table()
     }
 
-    pub(super) fn declaration(&self, set: &Name) -> Option<&DeclaredSet> {
+    pub(in crate::node) fn declaration(&self, set: &Name) -> Option<&DeclaredSet> {
         self.declared.iter().find(|it| it.name == *set)
     }
 
@@ -74,7 +74,7 @@ impl Sets {
     }
 
     /// Returns the present record of a set.
-    pub(super) fn get(&self, set: &Name) -> Option<Arc<KnownSet>> {
+    pub(in crate::node) fn get(&self, set: &Name) -> Option<Arc<KnownSet>> {
         let known = self.known.lock().get(set).cloned();
         if let Some(known) = known
             && self.is_current(&known)
@@ -109,14 +109,14 @@ impl Sets {
         self.get(set).map(|known| known.record.mapping).or_else(|| Some(self.declaration(set)?.mapping))
     }
 
-    pub(super) fn not_found(&self, set: &Name) -> Error {
+    pub(in crate::node) fn not_found(&self, set: &Name) -> Error {
         knowledge::check_name(&self.runtime, set).err().unwrap_or_else(|| {
             Error::NotFound(format!("there is no set of shards {set}; declare it with `Builder::shards`"))
         })
     }
 
     /// Returns why no shard of a set can run.
-    pub(super) fn obstacle(&self, set: &Name) -> Option<String> {
+    pub(in crate::node) fn obstacle(&self, set: &Name) -> Option<String> {
         let snapshot = self.runtime.snapshots().newest()?;
         let mapping = self.mapping_of(set).unwrap_or_default();
         if let Some(older) = shards::older_member(&snapshot, mapping) {
@@ -135,7 +135,7 @@ impl Sets {
             .then(|| format!("the name {set} is taken by a child or an actor; stop that, or rename the set"))
     }
 
-    pub(super) fn progress(&self, known: &KnownSet) -> Progress {
+    pub(in crate::node) fn progress(&self, known: &KnownSet) -> Progress {
         let record = &known.record;
         let mut progress = if record.is_resizing() { Progress::Due } else { Progress::Complete };
         for (index, name) in (0..record.count).zip(&known.names) {
@@ -151,7 +151,7 @@ impl Sets {
         progress
     }
 
-    pub(super) fn describe(&self, set: &Name) -> Option<ShardSet> {
+    pub(in crate::node) fn describe(&self, set: &Name) -> Option<ShardSet> {
         let known = self.get(set);
         let (spec, count, declared) = match &known {
             Some(known) => (&known.record.spec, known.record.wanted, known.record.declared),
@@ -194,7 +194,7 @@ impl Sets {
     }
 
     /// Returns the indexes from `first` on that have saved state or schedules, also in their children, in order.
-    pub(super) fn indexes_with_state(&self, set: &Name, first: u32) -> Vec<u32> {
+    pub(in crate::node) fn indexes_with_state(&self, set: &Name, first: u32) -> Vec<u32> {
         let table = self.table();
         let mut indexes = Vec::new();
         for prefix in shards::state_prefixes(set) {
@@ -227,12 +227,15 @@ impl Sets {
     }
 
     /// Waits until this node has all that the directory of a set has logged.
-    pub(super) async fn catch_up(&self, set: &Name, within: Duration) -> Result<()> {
+    pub(in crate::node) async fn catch_up(&self, set: &Name, within: Duration) -> Result<()> {
         self.runtime.names().catch_up(directory_of(set), within).await.explained(&self.runtime)
     }
 
-    pub(super) async fn send(&self, set: &Name, order: Order) -> Result<()> {
+    pub(in crate::node) async fn send(&self, set: &Name, order: Order) -> Result<()> {
         let request = Request::Shards { set: set.clone(), order, from: self.runtime.id().clone() };
         self.runtime.names().send(request, self.call_deadline).await.explained(&self.runtime)
     }
 }
+
+/// Interval of the reviews while a set changes.
+pub(in crate::node) const FOLLOW_EVERY: Duration = Duration::from_millis(10);

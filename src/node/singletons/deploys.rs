@@ -13,8 +13,9 @@ use tumen_core::names::request::Request;
 use tumen_core::names::restart_limit::is_same_child;
 use tumen_core::names::{Name, directory_of, schedules};
 
-use super::{Declarations, REVIEW_EVERY, Singleton};
-use crate::node::Node;
+use super::REVIEW_EVERY;
+use crate::node::declarations::{Declarations, Singleton};
+use crate::node::handle::Node;
 
 /// Interval at which an ending instance is checked.
 const CHECK_END_EVERY: Duration = Duration::from_millis(10);

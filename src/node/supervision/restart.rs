@@ -10,16 +10,19 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{ActorName, Role};
 use tumen_core::{NodeName, PartitionId};
 
-use crate::audit;
 use crate::error::{Error, Result};
-use crate::node::{Admin, ClusterClient, EntityClient, Partition, PartitionClient};
+use crate::node::cluster_client::ClusterClient;
+use crate::node::entity_records::EntityClient;
+use crate::node::partition::Partition;
+use crate::node::partition_client::PartitionClient;
 
 /// Beginning of a request that restarts the actor whose id follows as JSON.
 pub(crate) const ASK_RESTART: &[u8] = b"restart ";
 /// Maximum wait for a node, whose threads may be blocked.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// The actor that [`Admin::restart_actor`] restarts. As JSON it is the body of `POST /cluster/actors/restart`.
+/// The actor that [`Admin::restart_actor`](crate::node::Admin::restart_actor) restarts. As JSON it is the body of
+/// `POST /cluster/actors/restart`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ActorId(Target);
@@ -80,23 +83,6 @@ impl fmt::Display for ActorId {
     }
 }
 
-impl Admin<'_> {
-    /// Restarts an actor on whichever node it runs, or starts one that is given up. Returns the nodes that accepted the order,
-    /// and does not wait for the next instance.
-    ///
-    /// A running handler is dropped at its present `await`, and its call fails. A handler that blocks its thread continues
-    /// until it yields. The actor loses what it keeps only in memory. A hosted actor is killed, for its own supervisor to
-    /// restart.
-    ///
-    /// # Errors
-    /// [`Error::NotFound`]: no node has the actor. [`CallError::Timeout`]: a node that may have it did not answer.
-    pub async fn restart_actor(self, actor: ActorId) -> Result<Vec<NodeName>> {
-        let result = self.node.inquiries().restarts.order(&actor).await;
-        audit::record_program_call(self.node.name(), &format!("restart {actor}"), &result);
-        result
-    }
-}
-
 /// The part of a node that sends and carries out orders to restart an actor.
 pub(crate) struct Restarts {
     cluster: ClusterClient,
@@ -113,7 +99,7 @@ impl Restarts {
         Self { cluster, partitions, entities }
     }
 
-    async fn order(&self, actor: &ActorId) -> Result<Vec<NodeName>> {
+    pub(in crate::node) async fn order(&self, actor: &ActorId) -> Result<Vec<NodeName>> {
         let (nodes, older): (Vec<_>, Vec<_>) =
             self.cluster.live_node_infos().into_iter().partition(|node| node.has(Feature::Supervision));
         let request = [ASK_RESTART, serde_json::json!(actor).to_string().as_bytes()].concat();

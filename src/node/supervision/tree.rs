@@ -14,9 +14,9 @@ use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::{Name, Reason};
 use tumen_core::supervision::{ActorName, Case, Finding, Role, Trouble};
 
-use super::{owners, shard_sets};
-use crate::error::{Error, Result};
-use crate::node::{Admin, ChildInfo, ClusterClient, NameClient, Node};
+use crate::error::Result;
+use crate::node::cluster_client::ClusterClient;
+use crate::node::name_client::{ChildInfo, NameClient};
 
 /// Beginning of a request for a node's tree. The query follows as JSON.
 pub(crate) const ASK_TREE: &[u8] = b"tree ";
@@ -56,38 +56,6 @@ impl ClusterTree {
     }
 }
 
-impl Admin<'_> {
-    /// Returns each member's supervision tree, with its actors grouped by kind.
-    ///
-    /// # Errors
-    /// [`Error::NotFound`]: the query names a node that is no member.
-    pub async fn tree(self, query: TreeQuery) -> Result<ClusterTree> {
-        let node = self.node;
-        let mut names = vec![node.name().clone()];
-        if let Some(snapshot) = node.snapshot() {
-            names.extend(snapshot.members.iter().map(|member| member.name().clone()));
-        }
-        names.sort();
-        names.dedup();
-        if let Some(wanted) = &query.node {
-            names.retain(|name| name.as_str() == wanted);
-            if names.is_empty() {
-                crate::node::knowledge::check_members(node.runtime())?;
-                return Err(Error::NotFound(format!("no member is named {wanted:?}")));
-            }
-        }
-        let trees: Vec<_> = names.iter().map(|name| node.inquiries().trees.ask(name, &query)).collect();
-        let trees = task::join_all(trees).await;
-        let nodes = names.into_iter().zip(trees).map(|(node, tree)| match tree {
-            Ok(root) => NodeTree { node, root: Some(root), error: None },
-            Err(why) => NodeTree { node, root: None, error: Some(why) },
-        });
-        let owners = owners::tree(node, &query);
-        let shards = shard_sets::tree(node, &query);
-        Ok(ClusterTree { nodes: nodes.collect(), owners, shards })
-    }
-}
-
 /// The part of a node that surveys its supervision tree, and asks for those of the others. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Trees {
@@ -100,7 +68,7 @@ impl Trees {
         Self { cluster, names }
     }
 
-    async fn ask(&self, name: &NodeName, query: &TreeQuery) -> Result<TreeEntry, String> {
+    pub(in crate::node) async fn ask(&self, name: &NodeName, query: &TreeQuery) -> Result<TreeEntry, String> {
         if name == self.cluster.own_name() {
             return self.own(query.clone()).await.ok_or_else(|| "it is stopping".to_owned());
         }
@@ -173,10 +141,40 @@ impl Trees {
         }
         self.names.child_info(&Name::new(unescaped(escaped)?).ok()?)
     }
+
+    /// Remembers the restarts and errors of all children, because the next instance of any may start on this node.
+    pub(crate) async fn follow_failures(self) {
+        let overseer = self.cluster.runtime().lease_guard().overseer();
+        let mut ends = self.cluster.runtime().names().table().child_ends();
+        loop {
+            let event = match ends.recv().await {
+                Ok(event) => event,
+                Err(RecvError::Lagged(_)) => continue,
+                Err(RecvError::Closed) => return,
+            };
+            let DirectoryEvent::Unregistered { name, kind: Some(kind), reason, will_restart, .. } = &*event
+            else {
+                continue;
+            };
+
+            if !will_restart {
+                overseer.forget(&ActorName::child(kind, name));
+                overseer.forget(&ActorName::singleton(kind, name));
+            } else if let Some(child) = self.names.child_info(name) {
+                let actor = actor_name(name, &child.spec);
+                overseer.remember_restart(&actor);
+                match reason {
+                    Reason::Crashed(why) => overseer.remember_error(&actor, why),
+                    Reason::NodeDown => overseer.remember_error(&actor, "its node was lost"),
+                    _ => {}
+                }
+            }
+        }
+    }
 }
 
 /// Reverses the escapes with which a [`Name`] is displayed.
-pub(super) fn unescaped(text: &str) -> Option<Vec<u8>> {
+pub(in crate::node) fn unescaped(text: &str) -> Option<Vec<u8>> {
     let mut rest = text.bytes();
     let mut bytes = Vec::new();
     while let Some(byte) = rest.next() {
@@ -193,34 +191,4 @@ pub(super) fn unescaped(text: &str) -> Option<Vec<u8>> {
         });
     }
     Some(bytes)
-}
-
-/// Remembers the restarts and errors of all children, because the next instance of any may start on this node.
-pub(crate) async fn follow_failures(node: Node) {
-    let overseer = node.runtime().lease_guard().overseer();
-    let mut ends = node.names().table().child_ends();
-    loop {
-        let event = match ends.recv().await {
-            Ok(event) => event,
-            Err(RecvError::Lagged(_)) => continue,
-            Err(RecvError::Closed) => return,
-        };
-        let DirectoryEvent::Unregistered { name, kind: Some(kind), reason, will_restart, .. } = &*event
-        else {
-            continue;
-        };
-
-        if !will_restart {
-            overseer.forget(&ActorName::child(kind, name));
-            overseer.forget(&ActorName::singleton(kind, name));
-        } else if let Some(child) = node.name_client().child_info(name) {
-            let actor = actor_name(name, &child.spec);
-            overseer.remember_restart(&actor);
-            match reason {
-                Reason::Crashed(why) => overseer.remember_error(&actor, why),
-                Reason::NodeDown => overseer.remember_error(&actor, "its node was lost"),
-                _ => {}
-            }
-        }
-    }
 }

@@ -5,8 +5,6 @@ use tumen_actors::node::Runtime;
 use tumen_core::NodeName;
 use tumen_core::supervision::{Case, Role, Trouble};
 
-use crate::node::Admin;
-
 /// An actor that hangs, fails or does not run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -52,13 +50,5 @@ impl TroubledActor {
     /// Returns whether this is the child or singleton whose name is displayed as this text.
     pub(crate) fn is_child(&self, name: &str) -> bool {
         matches!(self.role, Role::Child | Role::Singleton) && self.name == name
-    }
-}
-
-impl Admin<'_> {
-    /// Returns the troubled actors of the whole cluster, without waiting. Each node names up to 128: those of each kind whose
-    /// trouble is oldest. Reports are up to 4 s old, and an older node may make none.
-    pub fn troubled_actors(self) -> Vec<TroubledActor> {
-        TroubledActor::all(self.node.runtime())
     }
 }

@@ -1,6 +1,6 @@
 //! The operations of a node that applications rarely need. The other files of this folder add their methods.
 
-use super::handle::Node;
+use crate::node::handle::Node;
 
 /// Operations on a cluster and on one of its nodes. [`Node::admin`] returns it. The command `tumen` does most of this over HTTP.
 ///

@@ -1,15 +1,22 @@
-//! Requests to the cluster's leader, through any node.
+//! The cluster as a whole: its health, requests to its leader, and an operator's decisions about its founding and its recovery.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use tumen_actors::node::{Recovered, Survey};
 use tumen_core::assignment::Certificate;
 use tumen_core::cluster::coordinator::Preview;
+use tumen_core::cluster::health::Assessment;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::{NodeName, Version};
 
 use super::admin::Admin;
 use crate::config::{Address, Value};
 use crate::error::{Error, Result};
+use crate::node::cluster_client::unexpected_answer;
+use crate::node::handle::Node;
+use crate::node::knowledge::{check_all_names, check_configuration};
 
 /// Maximum time for the leader to commit a request.
 const COMMIT_WITHIN: Duration = Duration::from_secs(10);
@@ -32,6 +39,38 @@ pub struct RebalanceOutcome {
     pub changed: bool,
     /// Number of moves, with the lower bound for any assignment.
     pub certificate: Certificate,
+}
+
+impl Node {
+    /// Returns the result of this node's last health check: nodes, partitions, lag of replicas and balance, with reasons and
+    /// numbers. This method never waits. The node checks every [`Config::health_interval`], and after each new snapshot and
+    /// each loss. Each change is logged once and causes an event.
+    ///
+    /// [`Config::health_interval`]: crate::config::Config::health_interval
+    #[doc(alias = "HealthMonitor")]
+    pub fn health(&self) -> Arc<Assessment> {
+        self.cluster().last_health().0
+    }
+
+    /// Returns this node if it knows the cluster's names, children, metadata and configuration.
+    ///
+    /// Local reads without a `Result`, such as [`Node::lookup`] and [`Node::which_children`], return what the node has received.
+    /// Call this first where "there is none" must be true.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let is_free = node.informed()?.lookup("carts/7").is_none();
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The node has not joined, has no lease or still receives the data, or a name directory is lost. A retry is safe.
+    pub fn informed(&self) -> Result<&Self> {
+        check_all_names(self.runtime())?;
+        check_configuration(self.runtime())?;
+        Ok(self)
+    }
 }
 
 impl Admin<'_> {
@@ -102,16 +141,51 @@ impl Admin<'_> {
     }
 
     /// Treats another node as gone. Its session with this node ends, and
-    /// [`Node::live_nodes`](crate::Node::live_nodes) does not contain it. If the
+    /// [`Node::live_nodes`] does not contain it. If the
     /// node is running, it returns after 2 s, or immediately after [`Admin::node_up`]. A call with this node's own name has
     /// no effect.
     pub fn node_down(self, node: &NodeName) {
         self.node.runtime().node_down(node);
     }
-}
 
-/// The leader runs a different build and sent an unexpected answer.
-pub(super) fn unexpected_answer(answer: &ClusterReply) -> Error {
-    tracing::error!(?answer, "leader sent an unexpected answer");
-    Error::NoAnswer
+    /// Founds a new, empty cluster without the missing members of this node's former cluster, and without silent seeds.
+    /// [`Node::not_ready`] names the members for which the node waits. If the node finds a running
+    /// cluster, it joins that instead. Returns `false` if the node was not waiting. Nothing changed then.
+    /// With an [arbiter](crate::arbiter) the cluster begins with its copy of the children, if that is readable and has this cookie.
+    ///
+    /// Call this only if those members are lost for good. A member that returns with its data still belongs to the old
+    /// cluster, and neither cluster gives way to the other.
+    pub fn found_without_missing(self) -> bool {
+        self.node.runtime().found_without_missing()
+    }
+
+    /// Leaves this node's cluster, sets its data on disk aside, and joins the other cluster with the same name.
+    /// `GET /health/cluster` reports such a cluster with the code `two_clusters`. Call this on every node of the cluster
+    /// that you want to abandon. Returns `false` if the node knows no other cluster. Nothing changed then.
+    pub fn join_other_cluster(self) -> bool {
+        self.node.runtime().join_rival()
+    }
+
+    /// Returns the data that this node has, and the data that would be given up if the cluster were recovered from this node
+    /// alone. Use it if the cluster has lost the majority of its voters for good. The method changes nothing.
+    ///
+    /// # Errors
+    /// A majority works, or this node knows too little. See [`NotRecovered`](crate::NotRecovered).
+    pub async fn survey_recovery(self) -> Result<Survey> {
+        Ok(self.node.runtime().survey().await?)
+    }
+
+    /// Recovers the cluster from this node alone, after the majority of its voters is lost for good. The cluster keeps its
+    /// name, its id and its configuration. It begins a new generation with the data of this node. Nodes of the former
+    /// generation that return set their data aside and join as new nodes.
+    ///
+    /// `stopped` confirms that these members are stopped. It must contain all members in [`Survey::missing`]. If one of them
+    /// still runs, both generations acknowledge writes until they meet, and the writes of the former generation are then
+    /// lost. With `gives_up` the method recovers from this node even if another reachable node has newer data.
+    ///
+    /// # Errors
+    /// See [`NotRecovered`](crate::NotRecovered).
+    pub async fn recover_cluster(self, stopped: &BTreeSet<NodeName>, gives_up: bool) -> Result<Recovered> {
+        Ok(self.node.runtime().recover(stopped, gives_up).await?)
+    }
 }

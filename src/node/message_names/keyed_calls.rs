@@ -10,7 +10,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::keys::KeyConflict;
 
-use super::message_names::{MessageSender, Payload};
+use super::{MessageSender, Payload};
 use crate::message::KeyedContent;
 
 impl KeyedContent {

@@ -1,5 +1,5 @@
-//! Replies with their position in the partition's log, and reads from any replica. Such a read may return slightly older
-//! data. It needs no primary, so it works even while no writes are possible.
+//! Calls of workers by key and by partition, and reads from any replica. Such a read may return slightly older data. It needs
+//! no primary, so it works even while no writes are possible.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use tumen_actors::partitions::router::CallOptions;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::{Epoch, PartitionId};
 
-use super::calls::{EncodedMessage, WithPosition};
-use super::handle::Node;
-use super::message_names::with_message_name;
 use crate::error::Result;
 use crate::message::{Message, check_key};
+use crate::node::calls::{EncodedMessage, WithPosition};
+use crate::node::handle::Node;
+use crate::node::message_names::with_message_name;
 
 /// A reply of a replica, with its log position and its age.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +29,46 @@ pub struct ReplicaRead<R> {
 }
 
 impl Node {
+    /// Sends a message to the worker that serves `key`, on whichever node it runs, and waits for the reply.
+    ///
+    /// The type of the message determines the kind of worker. The node repeats the call within
+    /// [`Config::call_deadline`](crate::config::Config) if the earlier attempt was certainly not carried out, or if a second
+    /// execution does no harm ([`Message::IDEMPOTENT`]).
+    ///
+    /// # Errors
+    /// [`Error::Call`](crate::Error::Call) contains a [`CallError`](crate::CallError), which says what to do next.
+    /// [`Error::changed`](crate::Error::changed) returns whether anything may have changed.
+    /// [`Error::Key`](crate::Error::Key): the key is empty or longer than 64 KiB.
+    pub fn call<M: Message>(
+        &self,
+        key: impl AsRef<[u8]>,
+        message: M,
+    ) -> impl Future<Output = Result<M::Reply>> {
+        self.call_with(key, message, self.call_options())
+    }
+
+    /// Calls as [`Node::call`] does, with a deadline and a retry policy for this call.
+    ///
+    /// # Errors
+    /// As [`Node::call`].
+    #[inline(always)]
+    pub fn call_with<M: Message>(
+        &self,
+        key: impl AsRef<[u8]>,
+        message: M,
+        options: CallOptions,
+    ) -> impl Future<Output = Result<M::Reply>> {
+        self.worker_client().call_with(key, message, options)
+    }
+
+    /// Sends a message to the worker of a partition. Use it for requests that concern all keys of the partition.
+    ///
+    /// # Errors
+    /// As [`Node::call`]. [`Error::NotFound`](crate::Error::NotFound): the partition does not exist.
+    pub async fn call_partition<M: Message>(&self, partition: PartitionId, message: M) -> Result<M::Reply> {
+        Ok(self.worker_client().call_partition(partition, message, self.call_options()).await?.value)
+    }
+
     /// Calls as [`Node::call_with`] does, and also returns the position of the reply in the partition's log. A replica that
     /// has reached this position has the written data. If the call repeats an earlier one with the same idempotency key, the
     /// position is that of the first execution.

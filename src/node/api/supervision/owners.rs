@@ -8,9 +8,9 @@ use tumen_core::names::tree::DEPTH_MAX;
 use tumen_core::names::{Name, shards};
 use tumen_core::sorting::SharedSort;
 
-use super::tree::unescaped;
-use super::troubled::TroubledActor;
-use crate::node::Node;
+use crate::node::handle::Node;
+use crate::node::supervision::tree::unescaped;
+use crate::node::supervision::troubled::TroubledActor;
 
 /// Lists children of any node within the limits of a query, the troubled ones first.
 pub(super) struct Listing<'a> {

@@ -11,10 +11,10 @@ use std::pin::pin;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tumen_core::NodeName;
 
-use super::handle::Node;
-use super::secrets::SecretsReloaded;
 use crate::audit;
 use crate::error::{Error, Result};
+use crate::node::handle::Node;
+use crate::node::secrets::SecretsReloaded;
 
 /// Receivers for the signals that a node handles. Once this value exists, none of these signals ends the process by itself.
 pub struct Signals {

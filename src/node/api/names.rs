@@ -1,16 +1,21 @@
-//! Names, children and singletons: lookups and requests of this node.
+//! Names, children and singletons: lookups and requests of this node, and the saved states that have outlived their children.
 
 use std::time::Duration;
 
 use tumen_actors::names::NameEntry;
+use tumen_core::SortedMap;
 use tumen_core::names::Name;
+use tumen_core::names::ending::Register;
+use tumen_core::names::saved::{self, Saved};
 
 use super::admin::Admin;
-use super::handle::Node;
-use super::knowledge::Explained;
-use super::name_client::{ChildInfo, Registration, registration};
+use crate::audit;
 use crate::error::{Error, Result};
 use crate::message::Message;
+use crate::node::child_states::ChildState;
+use crate::node::handle::Node;
+use crate::node::knowledge::Explained;
+use crate::node::name_client::{ChildInfo, Registration, registration};
 
 /// Number of children in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -188,4 +193,60 @@ impl Admin<'_> {
             None => Err(Error::NotFound(format!("there is no child {name}"))),
         }
     }
+
+    /// Returns the names that have no child, but whose saved state or schedules the cluster keeps, sorted. The next child with
+    /// such a name continues with them. [`Node::terminate_child`] deletes them, for that name or an owner above it. This is a
+    /// local read.
+    ///
+    /// ```no_run
+    /// # fn f(node: tumen::Node) {
+    /// for state in node.admin().kept_states() {
+    ///     println!("{}: {}", state.name, state.reason);
+    /// }
+    /// # }
+    /// ```
+    pub fn kept_states(&self) -> Vec<ChildState> {
+        let table = self.node.names().table();
+        let has_child = |name: &Name| table.claim(name).is_some_and(|claim| claim.child().is_some());
+
+        let mut states = SortedMap::new();
+        for (key, meta) in table.select_meta(saved::KEY_PREFIX.as_bytes(), usize::MAX) {
+            if let Some(Saved { name, state, .. }) = Saved::decode(&key, &meta.value)
+                && !state.is_empty()
+                && !has_child(&name)
+            {
+                states.insert(name.clone(), ChildState::without_note(&name));
+            }
+        }
+        for note in table.notes(Register::Suspended) {
+            if table.has_state(&note.child) && !has_child(&note.child) {
+                states.insert(note.child.clone(), ChildState::of(&note));
+            }
+        }
+        states.into_values().collect()
+    }
+
+    /// Returns the children whose saved state or schedules were deleted by [`escalate`](crate::ChildSpec::escalate), or because
+    /// another kind took their name, sorted. Health reports them until they are [dismissed](Self::dismiss_dropped_states). This is
+    /// a local read.
+    pub fn dropped_states(&self) -> Vec<ChildState> {
+        self.node.names().table().notes(Register::Dropped).iter().map(ChildState::of).collect()
+    }
+
+    /// Empties the list of [dropped states](Self::dropped_states), which ends their report in health. It deletes no state.
+    ///
+    /// # Errors
+    /// A directory does not answer. Repeat the call.
+    pub async fn dismiss_dropped_states(&self) -> Result<()> {
+        let dismissed = dismiss(self.node).await;
+        audit::record_program_call(self.node.name(), "dismiss the dropped states", &dismissed);
+        dismissed
+    }
+}
+
+async fn dismiss(node: &Node) -> Result<()> {
+    for note in node.names().table().notes(Register::Dropped) {
+        node.names().remove_meta(&Register::Dropped.key_of(&note.child), node.config().call_deadline).await?;
+    }
+    Ok(())
 }

@@ -3,9 +3,10 @@
 
 use futures_util::StreamExt;
 
+use super::subscriptions::{News, sealed};
 use crate::node::cluster_event::ClusterEvent;
 use crate::node::handle::Node;
-use crate::node::subscription::{News, Subscription, sealed};
+use crate::node::subscription::Subscription;
 use crate::reports::events::Event;
 
 /// An event of a node, for [`Builder::on_event`](crate::Builder::on_event) and [`Node::subscribe`].

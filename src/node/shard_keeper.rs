@@ -3,7 +3,6 @@
 //! The nodes that declare a set do this, and so does the primary of its directory. Each step follows from the directory alone,
 //! so a resize continues after any crash.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -14,14 +13,13 @@ use tumen_core::names::{FencingToken, Name, Spec, directory_of};
 use tumen_core::supervision::{ActorName, Trouble};
 use tumen_core::{SortedMap, Version};
 
-use super::Sets;
-use super::sets::{KnownSet, Progress};
+use super::handle::Node;
+use super::shards::Sets;
+use super::shards::sets::{FOLLOW_EVERY, KnownSet, Progress};
 use crate::error::Result;
-use crate::node::{Node, redeclare};
 
 const REVIEW_EVERY: Duration = Duration::from_millis(500);
-/// Interval of the reviews while a set changes.
-pub(super) const FOLLOW_EVERY: Duration = Duration::from_millis(10);
+
 /// Time after which a set is reported that no member declares.
 const UNDECLARED_AFTER: Duration = Duration::from_secs(4);
 
@@ -37,7 +35,7 @@ struct Keeper<'a> {
 }
 
 /// Runs for as long as the node.
-pub(in crate::node) async fn keep_sets(node: Node) {
+pub(super) async fn keep_sets(node: Node) {
     if node.serving().await.is_err() {
         return;
     }
@@ -140,43 +138,5 @@ impl<'a> Keeper<'a> {
         let actor = ActorName::singleton(&spec.kind, &self.name);
         let reported = self.node.runtime().lease_guard().overseer().report(actor, trouble, detail.clone());
         self.reported = Some((detail, reported));
-    }
-}
-
-impl Sets {
-    pub(in crate::node) fn version_of(&self, set: &Name) -> Option<redeclare::Version> {
-        let known = self.get(set)?;
-        let record = &known.record;
-        Some(redeclare::Version {
-            spec: Arc::clone(&record.spec),
-            count: record.declared,
-            wanted: record.wanted,
-        })
-    }
-
-    /// Gives an existing set another version, and takes its steps for up to `within`. The keepers would notice them later.
-    pub(in crate::node) async fn redeclare(
-        &self,
-        set: &Name,
-        version: &redeclare::Version,
-        within: Duration,
-    ) -> Result<()> {
-        let begun = Instant::now();
-        let count = version.count;
-        let changes_count = self.get(set).is_some_and(|known| known.record.declared != count);
-        self.send(set, Order::Declare { spec: Arc::clone(&version.spec), count, is_agreed: true }).await?;
-        if changes_count && version.wanted != count {
-            self.send(set, Order::Resize(version.wanted)).await?;
-        }
-
-        while begun.elapsed() < within {
-            match self.get(set).map(|known| self.progress(&known)) {
-                None | Some(Progress::Complete) => break,
-                Some(Progress::Due) => self.send(set, Order::Advance).await?,
-                Some(Progress::Ending) => {}
-            }
-            tokio::time::sleep(FOLLOW_EVERY).await;
-        }
-        Ok(())
     }
 }

@@ -12,9 +12,8 @@ use tumen_core::partitions::message_names::enclosing_names;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::keys::KeyConflict;
 
-use super::MessageSender;
 use crate::message::KeyedContent;
-use crate::node::message_names::is_unknown_type;
+use crate::node::message_names::{MessageSender, is_unknown_type};
 
 /// A call that the primary has refused, because its key is in use.
 pub(super) struct RefusedCall<'a> {

@@ -7,12 +7,12 @@ use tumen_actors::call_chain;
 use tumen_actors::partitions::router::Cast;
 use tumen_core::{GroupId, PartitionId};
 
-use super::calls::EncodedMessage;
-use super::handle::Node;
-use super::knowledge::Explained;
-use super::room::wait_for_room;
 use crate::error::{Error, Result};
 use crate::message::{AnyMessage, Message};
+use crate::node::calls::EncodedMessage;
+use crate::node::handle::Node;
+use crate::node::knowledge::Explained;
+use crate::node::room::wait_for_room;
 
 impl Node {
     /// Sends a message to the worker that serves `key`, and does not wait for it. A worker handles this node's casts in order,

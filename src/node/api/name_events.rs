@@ -1,18 +1,23 @@
-//! Events of registered names: new holders, changed values, released names and the reasons.
+//! Events of registered names: new holders, changed values, released names and the reasons. A monitor follows one name.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
+use tumen_actors::names::name_monitor::HolderEnd;
 use tumen_core::NodeBoot;
 use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::{ActorAddress, FencingToken, Name, Reason};
 
-use super::handle::Node;
-use super::name_client::Registration;
-use super::subscription::{News, Subscription, sealed};
+use super::subscriptions::{News, sealed};
+use crate::error::Result;
+use crate::message::Message;
+use crate::node::handle::Node;
+use crate::node::name_client::Registration;
+use crate::node::subscription::Subscription;
 
 /// An event of a registered name. A subscription contains the events from its start on. [`Node::registered`] returns the
 /// names that exist already.
@@ -72,6 +77,51 @@ pub enum NameEvent {
         /// Number of events that were left out.
         count: u64,
     },
+}
+
+/// The holder of a name has ended. See [`Node::monitor`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Down {
+    /// The name.
+    pub name: Name,
+    /// The reason. A node that had fallen far behind doesn't know it, and reports [`Reason::Normal`].
+    pub reason: Reason,
+    /// `true` if the name belongs to a child that restarts or moves. Otherwise the monitor has ended.
+    pub will_restart: bool,
+}
+
+impl Message for Down {
+    type Reply = ();
+
+    fn name() -> &'static str {
+        "tumen.down"
+    }
+}
+
+impl Node {
+    /// Monitors a name: reports each end of its holder, on any node, until the name becomes free or this node ends. A name
+    /// that is free already is reported at once. Several ends since the last read are reported as one.
+    ///
+    /// Workers, children and entities use `cx.monitor`, and ractor actors [`Subscription::forward_to`].
+    ///
+    /// # Errors
+    /// [`Error::BadName`](crate::Error::BadName): the name is invalid.
+    pub fn monitor(&self, name: impl AsRef<[u8]>) -> Result<Subscription<Down>> {
+        let name = Name::new(name)?;
+        let monitor = self.names().monitor_name(name.clone());
+        let ends =
+            stream::unfold(monitor, |mut monitor| async move { Some((monitor.next().await?, monitor)) });
+        let downs = ends.map(move |HolderEnd { reason, will_restart }| Down {
+            name: name.clone(),
+            reason,
+            will_restart,
+        });
+        let node = self.clone();
+        Ok(Subscription::new(downs.take_until(async move {
+            drop(node.ended().await);
+        })))
+    }
 }
 
 impl News for NameEvent {}

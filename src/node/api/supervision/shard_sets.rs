@@ -4,7 +4,7 @@ use tumen_actors::supervision::{TreeEntry, TreeQuery, TreeRole};
 use tumen_core::names::Name;
 
 use super::owners::Listing;
-use crate::node::Node;
+use crate::node::handle::Node;
 use crate::shards::{ShardSet, ShardStatus};
 
 /// Builds the tree from this node's table of names.

@@ -6,27 +6,35 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 use tumen_actors::crashes::program_id;
-use tumen_actors::names::child::actor_name;
-use tumen_actors::supervision::Reported;
-use tumen_actors::upkeep;
 use tumen_core::NodeBoot;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::names::arguments::Arguments;
 use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::{Name, Spec, directories, shards};
-use tumen_core::supervision::Trouble;
+use tumen_core::names::{Name, Spec, shards};
 use tumen_core::wire::{StableHasher, stable_hash};
 
-use super::Singleton;
-use crate::node::shards::DeclaredSet;
-use crate::node::{ClusterClient, Node};
+use super::cluster_client::ClusterClient;
+use super::shards::DeclaredSet;
+use crate::error::{Error, Result};
+
+/// Maximum wait of a ready node for the names of its singletons.
+const NAMES_WITHIN: Duration = Duration::from_secs(5);
+const CHECK_NAMES_EVERY: Duration = Duration::from_millis(5);
 
 /// Body of a request for a node's declarations.
 pub(crate) const ASK_SINGLETONS: &[u8] = b"singletons";
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// A singleton is reported if no member declares it at two checks in a row.
-const CHECK_EVERY: Duration = Duration::from_secs(2);
+
+/// A singleton that the cluster should run.
+#[derive(Clone, Debug)]
+pub(crate) struct Singleton {
+    pub(crate) name: Name,
+    pub(crate) spec: Spec,
+    /// Its names in earlier versions of the program.
+    pub(crate) former_names: Vec<Name>,
+}
 
 /// The part of a node that knows its own declarations, and collects those of the others.
 pub(crate) struct Declarations {
@@ -36,7 +44,7 @@ pub(crate) struct Declarations {
     /// The declarations that this node does not apply, because they can't start.
     held_back: Mutex<Vec<Name>>,
     /// The singletons whose first request has not ended.
-    pub(super) unrequested: Mutex<Vec<Name>>,
+    unrequested: Mutex<Vec<Name>>,
 }
 
 /// The singletons of one boot, each with a hash of its kind, arguments and placement.
@@ -59,11 +67,7 @@ impl Declared {
 }
 
 impl Declarations {
-    pub(in crate::node) fn new(
-        cluster: ClusterClient,
-        singletons: &[Singleton],
-        sets: &[DeclaredSet],
-    ) -> Self {
+    pub(super) fn new(cluster: ClusterClient, singletons: &[Singleton], sets: &[DeclaredSet]) -> Self {
         let by = cluster.runtime().id().clone();
         let unrequested = Mutex::new(singletons.iter().map(|it| it.name.clone()).collect());
         let singletons = singletons.iter().map(|it| (it.name.clone(), hash_of(&it.spec)));
@@ -75,12 +79,29 @@ impl Declarations {
         Self { cluster, own, others: Mutex::default(), held_back: Mutex::default(), unrequested }
     }
 
-    pub(in crate::node) fn answer(&self) -> Vec<u8> {
+    /// Waits until messages to the builder's singletons find their names. A stalled directory must not keep the program from
+    /// running.
+    pub(super) async fn wait_for_names(&self) {
+        let deadline = Instant::now() + NAMES_WITHIN;
+        let names = self.cluster.runtime().names();
+        let is_missing =
+            |name: &Name| names.table().claim(name).is_none() && names.aliases().get(name).is_none();
+        while Instant::now() < deadline && self.unrequested.lock().iter().any(is_missing) {
+            tokio::time::sleep(CHECK_NAMES_EVERY).await;
+        }
+    }
+
+    /// Notes that this node has requested the singleton, so that [`Self::wait_for_names`] no longer waits for it.
+    pub(super) fn set_requested(&self, name: &Name) {
+        self.unrequested.lock().retain(|it| it != name);
+    }
+
+    pub(super) fn answer(&self) -> Vec<u8> {
         let held_back = self.held_back.lock().clone();
         serde_json::to_vec(&Declared { held_back, ..Declared::clone(&self.own) }).expect("text and numbers")
     }
 
-    pub(in crate::node) fn set_held_back(&self, name: &Name, is_held_back: bool) {
+    pub(super) fn set_held_back(&self, name: &Name, is_held_back: bool) {
         let mut held_back = self.held_back.lock();
         held_back.retain(|it| it != name);
         if is_held_back {
@@ -88,19 +109,19 @@ impl Declarations {
         }
     }
 
-    pub(in crate::node) fn is_own(&self, name: &Name) -> bool {
+    pub(super) fn is_own(&self, name: &Name) -> bool {
         self.own.hash_of(name).is_some()
     }
 
     /// Returns whether it is certain that no member declares this name in another way than this node.
-    pub(in crate::node) async fn all_agree_on(&self, name: &Name) -> bool {
+    pub(super) async fn all_agree_on(&self, name: &Name) -> bool {
         let Some(members) = self.of_members().await else { return false };
         let own = self.own.hash_of(name);
         members.iter().all(|member| member.hash_of(name).is_none_or(|hash| Some(hash) == own))
     }
 
     /// Returns the member that has started first among those that declare this name as this node does.
-    pub(in crate::node) async fn eldest_alike(&self, name: &Name) -> Option<NodeBoot> {
+    pub(super) async fn eldest_alike(&self, name: &Name) -> Option<NodeBoot> {
         let members = self.of_members().await?;
         let own = self.own.hash_of(name);
         let alike = members.iter().filter(|member| member.hash_of(name) == own).map(|member| &member.by);
@@ -108,7 +129,7 @@ impl Declarations {
     }
 
     /// Returns false if a member declares this name in another way than this node, or the eldest holds it back.
-    pub(in crate::node) async fn may_apply_soon(&self, name: &Name) -> bool {
+    pub(super) async fn may_apply_soon(&self, name: &Name) -> bool {
         let Some(eldest) = self.eldest_alike(name).await else { return true };
         if !self.all_agree_on(name).await {
             return false;
@@ -122,19 +143,19 @@ impl Declarations {
     }
 
     /// Returns whether it is certain that a boot runs another build than this node, or has other declarations.
-    pub(in crate::node) async fn has_other_release(&self, boot: &NodeBoot) -> bool {
+    pub(super) async fn has_other_release(&self, boot: &NodeBoot) -> bool {
         let Some(other) = self.of_boot(boot).await else { return false };
         other.build != self.own.build || self.own.singletons.iter().any(|it| !other.singletons.contains(it))
     }
 
     /// Returns whether it is certain that a member declares this name.
-    pub(in crate::node) async fn some_declares(&self, name: &Name) -> bool {
+    pub(super) async fn some_declares(&self, name: &Name) -> bool {
         let Some(members) = self.of_members().await else { return false };
         members.iter().any(|member| member.hash_of(name).is_some())
     }
 
     /// Returns whether it is certain that no member declares this name.
-    pub(in crate::node) async fn none_declares(&self, name: &Name) -> bool {
+    pub(super) async fn none_declares(&self, name: &Name) -> bool {
         let Some(members) = self.of_members().await else { return false };
         members.iter().all(|member| member.hash_of(name).is_none())
     }
@@ -186,42 +207,14 @@ fn hash_of_set(set: &DeclaredSet) -> u64 {
     hash.finish()
 }
 
-/// Keeps the singletons that no member declares any more in the cluster's health. Runs for as long as the node.
-pub(crate) async fn report_undeclared(node: Node) {
-    let mut found: BTreeMap<Name, Option<Reported>> = BTreeMap::new();
-    loop {
-        upkeep::pause(CHECK_EVERY).await;
-        let before = std::mem::take(&mut found);
-        for name in declared_by_others(&node) {
-            if node.inquiries().declarations.none_declares(&name).await {
-                let reported = if before.contains_key(&name) { report(&node, &name) } else { None };
-                found.insert(name, reported);
-            }
+/// Refuses a name that the builder uses twice.
+pub(crate) fn check_names(sets: &[DeclaredSet], singletons: &[Singleton]) -> Result<()> {
+    for (at, DeclaredSet { name, .. }) in sets.iter().enumerate() {
+        if sets[..at].iter().any(|it| it.name == *name) || singletons.iter().any(|it| it.name == *name) {
+            return Err(Error::Registration(format!(
+                "the name {name} is taken by another set of shards or a singleton; choose another one"
+            )));
         }
     }
-}
-
-/// Returns the singletons of other builders in the directories that this node leads.
-fn declared_by_others(node: &Node) -> Vec<Name> {
-    let Some(snapshot) = node.snapshot() else { return Vec::new() };
-    let led =
-        directories().filter(|id| snapshot.primary_of(*id).is_some_and(|(primary, _)| primary == node.id()));
-    led.flat_map(|id| node.names().table().declarations(id))
-        .filter(|it| it.renamed_to.is_none() && !node.inquiries().declarations.is_own(&it.name))
-        .map(|it| it.name)
-        .collect()
-}
-
-fn report(node: &Node, name: &Name) -> Option<Reported> {
-    let child = node.name_client().child_info(name)?;
-    let detail = if node.names().trees().has_saved_state_below(name) {
-        "it is kept, and can't be renamed, because the children that it owns have saved state".to_owned()
-    } else {
-        format!("it is kept; `tumen singletons stop {name}` deletes it with its schedules and saved state")
-    };
-    Some(node.runtime().lease_guard().overseer().report(
-        actor_name(name, &child.spec),
-        Trouble::Undeclared,
-        detail,
-    ))
+    Ok(())
 }

@@ -1,27 +1,18 @@
 //! Lookups of partitions and their nodes. They use the newest snapshot that this node knows, limited to the part that is
 //! certain. None of them waits or sends a request.
 
-use std::sync::Arc;
-
-use tumen_core::cluster::snapshot::{Mode, Snapshot};
+use tumen_core::cluster::snapshot::Mode;
+use tumen_core::partitions::invariants::Report as InvariantReport;
 use tumen_core::partitions::request_stats::RequestStats;
 use tumen_core::{NodeName, PartitionId, Version};
 
 use super::admin::Admin;
-use super::handle::Node;
-use super::partition::{Location, Partition, PartitionStats, Replicas};
 use crate::error::{Error, Result};
 use crate::message::check_key;
-
-use tumen_core::partitions::invariants::Report as InvariantReport;
+use crate::node::handle::Node;
+use crate::node::partition::{Location, Partition, PartitionStats, Replicas};
 
 impl Node {
-    /// Returns the newest snapshot that this node knows. `None` before the first one.
-    #[doc(alias = "GetCluster")]
-    pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
-        self.runtime().snapshots().newest()
-    }
-
     /// Returns the partition of a key.
     ///
     /// # Errors

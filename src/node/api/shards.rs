@@ -7,12 +7,11 @@ use tumen_actors::names::is_called_by_set;
 use tumen_core::names::Name;
 use tumen_core::names::shards::{COUNT_MAX, Order, name_of};
 
-use super::Sets;
-use super::keeper::FOLLOW_EVERY;
-use super::sets::{KnownSet, Progress};
+use super::admin::Admin;
 use crate::audit;
 use crate::error::{Error, Result};
-use crate::node::Admin;
+use crate::node::shards::Sets;
+use crate::node::shards::sets::{FOLLOW_EVERY, KnownSet, Progress};
 use crate::shards::ShardSet;
 
 impl Admin<'_> {

@@ -1,0 +1,32 @@
+//! The public methods of [`Node`](super::Node) and [`Admin`](super::Admin), by topic, with the types that only they return.
+//!
+//! rustdoc lists the methods in the order of these modules.
+
+// Messages and their receivers.
+pub(super) mod calls;
+mod casts;
+pub(super) mod name_events;
+pub(super) mod names;
+
+// Shared values and events.
+pub(super) mod configuration;
+pub(super) mod event_record;
+pub(super) mod subscriptions;
+pub(super) mod topics;
+
+// Running a cluster.
+pub(super) mod admin;
+pub(super) mod cluster;
+mod draining;
+mod partitions;
+pub(super) mod replicas;
+pub(super) mod settings;
+mod shards;
+pub(super) mod signals;
+mod supervision;
+pub(super) mod worker_registry;
+
+// Repairs.
+mod losses;
+pub(super) mod message_check;
+pub(super) mod messages;

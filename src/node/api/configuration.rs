@@ -1,0 +1,216 @@
+//! Values that are the same on every node: the cluster-wide configuration, and metadata such as the version of a schema. Any
+//! node can write them, and each node reads them from its own memory.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tumen_actors::node::ConfigFailure;
+use tumen_core::ConfigVersion;
+use tumen_core::cluster::configuration::{ExpectedVersion, Invalid, Json};
+use tumen_core::names::{FencingToken, Name};
+
+use crate::error::{Error, Result};
+use crate::node::cluster_wide::{ConfigEvent, ConfigValue, decode_entry};
+use crate::node::handle::Node;
+use crate::node::knowledge::{self, Explained};
+use crate::node::subscription::Subscription;
+
+/// The cluster-wide configuration: keys with values that every node reads from its own memory. [`Node::cluster_config`] returns it.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterConfig<'a> {
+    node: &'a Node,
+}
+
+impl Node {
+    /// Returns the configuration that all nodes share, for values such as feature switches. [`Node::config`] has this node's
+    /// settings.
+    pub const fn cluster_config(&self) -> ClusterConfig<'_> {
+        ClusterConfig { node: self }
+    }
+
+    /// Stores metadata of the cluster under a key. The value can have any serde type that can be converted to JSON, and at
+    /// most [`VALUE_LEN_MAX`](crate::names::VALUE_LEN_MAX) bytes as JSON. It replaces an earlier value. All nodes see the
+    /// writes of a key in the same order. When the method returns, this node reads the new value. Other nodes read it a
+    /// moment later; [`Node::await_visible`] with the key waits for all of them.
+    ///
+    /// Keys follow the rules of names but are separate from them, so a key never conflicts with a registered name. A value
+    /// stays until it is deleted, even if its writer is gone. Metadata is meant for small values that are read often,
+    /// because each node stores all of it.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn tell(node: &Node) -> Result<()> {
+    /// node.put_meta("schema", &7_u32).await?;
+    /// assert_eq!(node.get_meta::<u32>("schema")?, Some(7));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value cannot be converted to JSON. [`Error::Name`]: the
+    /// value is too long, there is no space left, or the directory of the key does not answer. The call can be repeated
+    /// safely.
+    pub async fn put_meta<T: Serialize + Sync + ?Sized>(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: &T,
+    ) -> Result<FencingToken> {
+        let key = Name::new(key)?;
+        let json = serde_json::to_vec(value).map_err(|why| {
+            Error::refused(format!("the metadata for {key} cannot be converted to JSON: {why}"))
+        })?;
+        self.names().put_meta(&key, json.into(), self.config().call_deadline).await.explained(self.runtime())
+    }
+
+    /// Returns the metadata under a key, as far as this node knows. This is a local read. `None` if there is none.
+    ///
+    /// # Errors
+    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value is not a `T`. A node that has no
+    /// value and can't know whether there is one returns the error of [`Node::informed`].
+    pub fn get_meta<T: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<T>> {
+        let key = Name::new(key)?;
+        let meta = self.names().meta(&key);
+        if meta.is_none() {
+            knowledge::check_name(self.runtime(), &key)?;
+        }
+        let decoded = meta.map(|meta| serde_json::from_slice(&meta.value)).transpose();
+        decoded.map_err(|why| Error::refused(format!("the metadata under {key} has a different type: {why}")))
+    }
+
+    /// Deletes the metadata under a key. Returns whether there was any.
+    ///
+    /// # Errors
+    /// [`Error::BadName`]: the key is invalid. [`Error::Name`]: the directory of the key does not answer.
+    pub async fn delete_meta(&self, key: impl AsRef<[u8]>) -> Result<bool> {
+        let key = Name::new(key)?;
+        self.names().remove_meta(&key, self.config().call_deadline).await.explained(self.runtime())
+    }
+}
+
+impl ClusterConfig<'_> {
+    /// Stores a value under a key of the cluster-wide configuration. The value can have any type that serde supports, and at
+    /// most 64 KiB as JSON. After `Ok`, a majority of the voters has stored the value, so it cannot be lost, and this node
+    /// reads it. [`ClusterConfig::wait_for`] waits until another node reads it. All changes of all keys have the same order
+    /// on every node.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn switch(node: Node) -> Result<()> {
+    /// let version = node.cluster_config().set("feature", true).await?;
+    /// assert_eq!(node.cluster_config().get("feature")?, Some(true));
+    /// println!("everybody has it who has version {version}");
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ConfigFailure::Call`] with `NoQuorum`: no majority answers. Nothing changed, and this call will change nothing
+    /// later. With `Timeout`: the leader received the write, and the result is not known. It may still be applied. To repeat
+    /// the write safely, read the key and call [`ClusterConfig::compare_and_set`] with the present version.
+    #[doc(alias = "set_cluster_wide")]
+    pub fn set<T: Serialize>(
+        self,
+        key: &str,
+        value: T,
+    ) -> impl Future<Output = Result<ConfigVersion>> + Send + use<T> {
+        let written = encode_value(&value);
+        drop(value);
+        self.node.config_client().write_value(key, ExpectedVersion::Anything, Some(written))
+    }
+
+    /// Stores a value if the present value is the expected one. If several callers try this at the same time, one succeeds.
+    ///
+    /// # Errors
+    /// As [`ClusterConfig::set`]. [`ConfigFailure::Refused`]: the present value is a different one. Contains its
+    /// version. Nothing changed.
+    pub fn compare_and_set<T: Serialize>(
+        self,
+        key: &str,
+        expected: ExpectedVersion,
+        value: T,
+    ) -> impl Future<Output = Result<ConfigVersion>> + Send + use<T> {
+        let written = encode_value(&value);
+        drop(value);
+        self.node.config_client().write_value(key, expected, Some(written))
+    }
+
+    /// Deletes a key, if it exists. Returns a version at which the key has no value.
+    ///
+    /// # Errors
+    /// As [`ClusterConfig::set`].
+    pub fn delete(self, key: &str) -> impl Future<Output = Result<ConfigVersion>> + Send + use<> {
+        self.node.config_client().write_value(key, ExpectedVersion::Anything, None)
+    }
+
+    /// Returns the value of a key as this node knows it, or `None` if there is none. This is a local read that never waits.
+    ///
+    /// # Errors
+    /// The value has a different type. Or the node has no value and can't know whether there is one, because it has not joined
+    /// or reaches no majority.
+    pub fn get<T: DeserializeOwned>(self, key: &str) -> Result<Option<T>> {
+        let runtime = self.node.runtime();
+        match runtime.configuration().with_entry(key, |entry| entry.map(decode_entry)) {
+            Some(decoded) => decoded.map(Some),
+            None => knowledge::check_configuration(runtime).map(|()| None),
+        }
+    }
+
+    /// Returns the stored value of a key with the version of its last change. See [`Node::informed`].
+    pub fn value(self, key: &str) -> Option<ConfigValue> {
+        self.node.runtime().configuration().get(key).map(ConfigValue)
+    }
+
+    /// Returns all keys with this prefix and their values, ordered by the bytes of the keys. See [`Node::informed`].
+    pub fn values(self, prefix: &str) -> Vec<(String, ConfigValue)> {
+        let view = self.node.runtime().configuration().view();
+        let all = view.configuration().of_users(prefix);
+        all.map(|(key, entry)| (key.as_str().to_owned(), ConfigValue(entry.clone()))).collect()
+    }
+
+    /// Returns the version of the last change that this node knows. Zero if there was none.
+    pub fn version(self) -> ConfigVersion {
+        self.node.runtime().configuration().version()
+    }
+
+    /// Waits until this node knows this change. There is no deadline: a node that is cut off waits until it is connected
+    /// again.
+    ///
+    /// # Errors
+    /// The node stops meanwhile.
+    pub async fn wait_for(self, version: ConfigVersion) -> Result<()> {
+        tokio::select! {
+            biased;
+            () = self.node.runtime().configuration().reached(version) => Ok(()),
+            ended = self.node.ended() => ended.and(Err(Error::Stopped)),
+        }
+    }
+
+    /// Subscribes to all changes of keys with this prefix. The subscriber first receives the present values in the order in
+    /// which they were stored. It then receives each change once and in order, even if the leader changes. A slow subscriber
+    /// delays no other part of the node and receives the number of changes that it missed.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # use tumen::ConfigEvent;
+    /// # async fn follow(node: Node) -> Result<()> {
+    /// let mut changes = node.cluster_config().watch("limits/");
+    /// while let Some(event) = changes.next().await {
+    ///     match event {
+    ///         ConfigEvent::Updated { key, value: Some(value), .. } => println!("{key} is {}", value.read::<u32>()?),
+    ///         ConfigEvent::Updated { key, value: None, .. } => println!("{key} is gone"),
+    ///         ConfigEvent::Missed { count } => println!("{count} changes went by unheard"),
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "config_updated")]
+    pub fn watch(self, prefix: impl Into<String>) -> Subscription<ConfigEvent> {
+        self.node.config_client().watch(prefix.into())
+    }
+}
+
+/// Encodes a value in the form in which it is stored.
+fn encode_value(value: &impl Serialize) -> Result<Json, ConfigFailure> {
+    let json = serde_json::to_string(value).map_err(|why| Invalid::ValueJson(why.to_string()))?;
+    Ok(Json::new(&json)?)
+}

@@ -1,0 +1,167 @@
+//! An operator's orders about one node: drain it, cancel a drain, change its weight.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_actors::task;
+use tumen_core::cluster::configuration::Configuration;
+use tumen_core::cluster::coordinator::AskError;
+use tumen_core::cluster::drains::{self, NodeOrderError, Progress};
+use tumen_core::cluster::member::Status;
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::weights;
+use tumen_core::{NodeName, Version};
+
+use super::admin::Admin;
+use crate::audit;
+use crate::error::{Error, Result};
+use crate::node::draining::{DRAIN_WITHIN, POLL_EVERY, drain_text};
+
+/// Time to wait for the node's other replicas to move. They keep moving after that.
+const REPLICAS_WITHIN: Duration = Duration::from_secs(10);
+
+impl Admin<'_> {
+    /// Hands over the primaries of this node, and its replicas that other nodes can hold instead. The node receives no new
+    /// partitions. It keeps running as a member. See [`Admin::drain_node`].
+    ///
+    /// # Errors
+    /// As [`Admin::drain_node`].
+    pub async fn drain(self) -> Result<Version> {
+        self.drain_node(self.node.name().clone(), false).await
+    }
+
+    /// Drains a node: the node hands over its primaries, and each replica that another node can hold instead. With `leave`
+    /// it hands over all replicas and then leaves the cluster.
+    ///
+    /// The method returns when the drain is complete. If moving the replicas takes longer than 10 s, it returns once the
+    /// node has no primaries, and its children run elsewhere.
+    /// The replicas keep moving, and [`Admin::drain_progress`] returns the progress. The drain is
+    /// committed and survives a change of the leader. It ends with [`Admin::undrain_node`] or when the node's process
+    /// restarts.
+    ///
+    /// # Errors
+    /// No member has this name, or the cluster has no leader: nothing changed. [`Error::NoAnswer`]: other nodes have not
+    /// taken over everything within 60 s. They continue.
+    pub async fn drain_node(self, node: NodeName, leave: bool) -> Result<Version> {
+        if !self.node.orders().supports_node_orders(&node) {
+            return self.node.orders().request_departure(node, leave).await;
+        }
+        self.begin_drain(&node, leave).await?;
+        let begun = Instant::now();
+        loop {
+            let progress = self.drain_progress(&node).await?;
+            // A node with the status `Up` has not received the order yet.
+            let serves = progress.primaries > 0 || progress.children > 0 || self.node.orders().is_up(&node);
+            if progress.is_done() || (!serves && begun.elapsed() >= REPLICAS_WITHIN) {
+                return Ok(self.current_epoch());
+            }
+            if begun.elapsed() >= DRAIN_WITHIN {
+                tracing::warn!(%node, primaries = progress.primaries, children = ?progress.waits_for, "drain not complete, it continues");
+                return Err(Error::NoAnswer);
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Begins to drain a node and returns once the drain is committed. [`Admin::drain_progress`] returns the progress. A
+    /// repeated call has no further effect.
+    ///
+    /// # Errors
+    /// No member has this name, or the cluster has no leader: nothing changed.
+    pub async fn begin_drain(self, node: &NodeName, leave: bool) -> Result<()> {
+        if !self.node.orders().supports_node_orders(node) {
+            let orders = self.node.orders().clone();
+            let node = node.clone();
+            // A leader with an older version answers only after the drain is complete. It rejects an invalid request
+            // immediately.
+            let request = task::spawn(async move { orders.request_departure(node, leave).await });
+            return match tokio::time::timeout(Duration::from_secs(1), request).await {
+                Ok(Ok(done)) => done.map(drop),
+                Ok(Err(_)) => Err(Error::Stopped),
+                Err(_) => Ok(()),
+            };
+        }
+        let done =
+            self.node.orders().commit_order(|snapshot, all| drains::drain(snapshot, all, node, leave)).await;
+        audit::record_program_call(self.node.name(), &drain_text(node, leave), &done);
+        done.map(drop)
+    }
+
+    /// Returns the progress of draining a node. It includes its primaries and other replicas, also those of the name
+    /// directories. The leader reports which replicas count for quorums. If it does not answer, the result is based on this
+    /// node's own snapshot, which may be older.
+    ///
+    /// # Errors
+    /// No member has this name, or there is no snapshot yet.
+    pub async fn drain_progress(self, node: &NodeName) -> Result<Progress> {
+        let snapshot = self.node.cluster().counted_snapshot().await?;
+        // After a caller has learned that a node is drained, other answers of this node must show it, too.
+        self.node.orders().await_snapshot(|known| known.version >= snapshot.version).await;
+        let progress =
+            Progress::of(&snapshot, self.node.runtime().configuration().view().configuration(), node);
+        let mut progress = progress.ok_or_else(|| AskError::NoSuchNode(node.clone()))?;
+        self.node.orders().add_children(&mut progress, &snapshot, node);
+        Ok(progress)
+    }
+
+    /// Cancels the drain of a node. The node receives its share of the partitions again. If rebalancing is manual, this
+    /// happens with the next [`Admin::rebalance_partitions`]. Returns whether the node was being drained.
+    ///
+    /// # Errors
+    /// No member has this name, the node has left or is stopping, or the cluster has no leader: nothing changed.
+    pub async fn undrain_node(self, node: &NodeName) -> Result<bool> {
+        self.node.orders().check_node_orders_supported()?;
+        let done =
+            self.node.orders().commit_order(|snapshot, all| drains::undrain(snapshot, all, node)).await;
+        audit::record_program_call(self.node.name(), &format!("undrain {node}"), &done);
+        let changed = done?;
+        if changed {
+            self.node
+                .orders()
+                .await_snapshot(|snapshot| {
+                    snapshot.member(node.as_str()).is_none_or(|m| m.status == Status::Up)
+                })
+                .await;
+        }
+        Ok(changed)
+    }
+
+    /// Changes the weight of a running node. It determines the node's share of the partitions, relative to the weights of
+    /// the other nodes, from 1 to 1,000,000. It applies until it is changed again, or until the node is started with a
+    /// different configured weight than before. Returns whether the node had another weight.
+    ///
+    /// # Errors
+    /// The weight is invalid, no member has this name, the node cannot be reached, or the cluster has no leader: nothing
+    /// changed.
+    pub async fn set_weight(self, node: &NodeName, weight: u32) -> Result<bool> {
+        self.node.orders().check_node_orders_supported()?;
+        if self
+            .node
+            .cluster()
+            .require_snapshot()?
+            .member(node.as_str())
+            .is_some_and(|member| member.info.is_caller())
+        {
+            return Err(Error::refused(format!(
+                "{node} is a caller, which holds no partitions; nothing changed; start it without --caller"
+            )));
+        }
+
+        let make_order = |snapshot: &Snapshot, all: &Configuration| {
+            let member =
+                snapshot.member(node.as_str()).ok_or_else(|| NodeOrderError::NoSuchNode(node.clone()))?;
+            let info = self.node.cluster().live_node_infos().into_iter().find(|info| info.id == *member.id());
+            weights::set(all, &info.ok_or_else(|| NodeOrderError::Unreachable(node.clone()))?, weight)
+        };
+        let done = self.node.orders().commit_order(make_order).await;
+        audit::record_program_call(self.node.name(), &format!("set the weight of {node} to {weight}"), &done);
+        let changed = done?;
+
+        if changed {
+            let has_weight =
+                |snapshot: &Snapshot| snapshot.member(node.as_str()).is_none_or(|m| m.info.weight == weight);
+            self.node.orders().await_snapshot(has_weight).await;
+        }
+        Ok(changed)
+    }
+}

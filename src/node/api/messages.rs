@@ -1,0 +1,133 @@
+//! Lets operators look after sent messages that fail, wait or are dead, and list, hold and release effects.
+
+use tumen_core::cluster::feature::Feature;
+use tumen_core::entities::mail::requests::{Backlog, Order};
+
+use super::admin::Admin;
+use crate::error::{Error, Result};
+use crate::node::handle::Node;
+use crate::node::letters::{MessageBacklog, PendingEffect, UndeliveredMessage, needs_release};
+
+impl Admin<'_> {
+    /// Counts the messages that entities have [sent](crate::EntityContext::send) and that are not handled yet.
+    ///
+    /// # Errors
+    /// A partition did not answer: see [`Node::call`].
+    pub async fn message_backlog(&self) -> Result<MessageBacklog> {
+        let all: Backlog = self.node.letters().backlogs().await?.into_iter().sum();
+        let age = all.age(self.node.runtime().lease_guard().clock().unix());
+        let Backlog { waiting, waiting_len: waiting_bytes, failing, full, delayed, dead, is_used, .. } = all;
+        let oldest_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        Ok(MessageBacklog { waiting, waiting_bytes, oldest_ms, failing, full, delayed, dead, is_used })
+    }
+
+    /// Lists up to `limit` messages whose handlers have failed, and that are tried again. Pass `""` for the first page, and the
+    /// last id of a page for the next. Only an empty page is the last.
+    ///
+    /// # Errors
+    /// As [`Self::message_backlog`], or `after` is no id.
+    pub async fn failing_messages(&self, after: &str, limit: usize) -> Result<Vec<UndeliveredMessage>> {
+        self.node.letters().list_letters(false, after, limit).await
+    }
+
+    /// As [`Self::failing_messages`], for the messages that nobody took.
+    ///
+    /// # Errors
+    /// As [`Self::failing_messages`].
+    pub async fn dead_letters(&self, after: &str, limit: usize) -> Result<Vec<UndeliveredMessage>> {
+        self.node.letters().list_letters(true, after, limit).await
+    }
+
+    /// As [`Self::failing_messages`], for the messages whose delay hasn't ended. With `entity`, such as `cart/7`, it lists
+    /// only those from or to that entity.
+    ///
+    /// # Errors
+    /// As [`Self::failing_messages`], or a primary is too old to list them.
+    pub async fn delayed_messages(
+        &self,
+        entity: Option<&str>,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<UndeliveredMessage>> {
+        self.node.letters().list_delayed(entity, after, limit).await
+    }
+
+    /// Delivers a dead letter again, after the messages that wait for its receiver. For a failing message it ends the pause.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]: there is no such message. Otherwise as [`Node::call`].
+    pub async fn retry_message(&self, id: &str) -> Result<()> {
+        self.node.letters().order_letter(id, Order::Retry).await
+    }
+
+    /// Makes a failing message or a waiting effect a dead letter, so that the next one can begin.
+    ///
+    /// # Errors
+    /// As [`Self::retry_message`].
+    pub async fn skip_message(&self, id: &str) -> Result<()> {
+        self.node.letters().order_letter(id, Order::Skip).await
+    }
+
+    /// Deletes a dead letter or a delayed message for good.
+    ///
+    /// # Errors
+    /// As [`Self::retry_message`].
+    pub async fn drop_message(&self, id: &str) -> Result<()> {
+        self.node.letters().order_letter(id, Order::Discard).await
+    }
+
+    /// Lists up to `limit` unfinished effects, in pages as [`Self::failing_messages`]. With `entity`, such as `order/7`, it
+    /// lists only those of that entity, even if it was deleted.
+    ///
+    /// # Errors
+    /// As [`Self::delayed_messages`].
+    pub async fn effects(
+        &self,
+        entity: Option<&str>,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<PendingEffect>> {
+        self.node.letters().list_effects(entity, after, limit).await
+    }
+
+    /// Lets no attempt of any effect begin until [`Self::release_effects`], also after restarts and restores. Running attempts
+    /// end, and handlers can start effects until their backlogs are full.
+    ///
+    /// # Errors
+    /// A member is too old to hold effects, the cluster has no leader, or a partition has not confirmed the hold. Repeat the call.
+    pub async fn hold_effects(&self) -> Result<()> {
+        if !all_control_effects(self.node) {
+            return Err(needs_release());
+        }
+        self.set_effects_hold(true).await
+    }
+
+    /// Ends [`Self::hold_effects`].
+    ///
+    /// # Errors
+    /// The cluster has no leader, or a partition has not confirmed the release. Repeat the call.
+    pub async fn release_effects(&self) -> Result<()> {
+        self.set_effects_hold(false).await
+    }
+
+    /// Returns whether effects are [held](Self::hold_effects), as far as this node knows.
+    pub fn are_effects_held(&self) -> bool {
+        self.node.runtime().lease_guard().restore_pause().effects_hold().is_some()
+    }
+
+    async fn set_effects_hold(&self, is_held: bool) -> Result<()> {
+        let version =
+            self.node.runtime().write_effects_hold(is_held, self.node.call_options().within).await?;
+        self.node.restores().confirm_everywhere(version).await.map_err(|why| {
+            Error::failed(format!(
+                "the order is stored, but a partition has not confirmed it ({}); repeat it",
+                why.code()
+            ))
+        })
+    }
+}
+
+/// Returns whether every possible primary counts attempts, and obeys cancellations and holds.
+pub(crate) fn all_control_effects(node: &Node) -> bool {
+    node.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::EffectControl))
+}

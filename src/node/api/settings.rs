@@ -1,0 +1,258 @@
+//! Changes of the settings at run time: those that the whole cluster shares, the
+//! [floor of the write quorum](tumen_core::cluster::floor), the lease, the format of the data, and this node's secrets.
+
+use std::time::Duration;
+
+use tumen_actors::task;
+use tumen_core::cluster::coordinator::AskError;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::floor::{self, Floor};
+use tumen_core::cluster::format::{Format, older_members};
+use tumen_core::cluster::lease::{self, Origin};
+use tumen_core::cluster::release::Release;
+use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
+use tumen_core::cluster::settings::{ClusterSetting, Difference};
+use tumen_core::{GroupId, NodeName, Version};
+
+use super::admin::Admin;
+use crate::audit;
+use crate::config::{Reading, lease_setting};
+use crate::error::{Error, Result};
+use crate::node::cluster_client::{ClusterClient, unexpected_answer};
+use crate::node::cluster_settings::{SET_WITHIN, SettingChanged};
+use crate::node::secrets::SecretsReloaded;
+
+/// Maximum time until a majority has the setting.
+const STORE_WITHIN: Duration = Duration::from_secs(5);
+
+/// Maximum time in which the leader must have the switch applied by every member.
+const UPGRADE_WITHIN: Duration = Duration::from_secs(25);
+
+/// The cluster's lease. [`Admin::lease`] returns it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LeaseStatus {
+    /// The length that the leader grants.
+    pub length: Duration,
+    /// Why the lease has this length.
+    pub reason: LeaseReason,
+    /// The length after the change that is under way.
+    pub changing_to: Option<Duration>,
+    /// The members that are too old to follow a change, including stopped ones. The lease can't change while there are any.
+    pub older_nodes: Vec<NodeName>,
+}
+
+/// Why a cluster's lease has its length.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LeaseReason {
+    /// The lease is automatic, and as short as it gets.
+    Automatic,
+    /// The lease is automatic, and longer because of slow round trips or disks, late renewals, many members or older nodes.
+    Lengthened,
+    /// A user has set the length.
+    Set,
+    /// The cluster keeps the lease that it had before its upgrade, or it began in an older format.
+    Inherited,
+}
+
+/// Result of [`Admin::upgrade_cluster`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UpgradeOutcome {
+    /// The format that the cluster writes from now on.
+    pub format: Format,
+    /// Version of the present snapshot.
+    pub version: Version,
+    /// `false` if the cluster had this format already.
+    pub changed: bool,
+}
+
+impl LeaseReason {
+    /// Returns the name in JSON and metrics.
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Automatic => "automatic",
+            Self::Lengthened => "lengthened",
+            Self::Set => "set",
+            Self::Inherited => "inherited",
+        }
+    }
+}
+
+impl Admin<'_> {
+    /// Changes a setting of the running cluster: the mode, the number of replicas, or the strategy that places them. The
+    /// voters commit the change with a snapshot, and it survives restarts. From then on it takes precedence over the values
+    /// with which nodes are started.
+    ///
+    /// - A new **mode** applies when this method returns. Its guarantee covers all writes that are acknowledged afterwards,
+    ///   and all that were acknowledged before. Each partition pauses for a moment, twice for `strong`, and calls wait
+    ///   meanwhile.
+    /// - **Replicas** are created or removed after this method returns. [`Node::health`](crate::Node::health) shows when all of them count.
+    ///
+    /// # Errors
+    /// Nothing changed: the value is invalid, a member runs an older version that does not support the change, a primary did
+    /// not stop serving in time, or the cluster has no leader. [`Error::NoAnswer`]: the change may still be applied.
+    /// Repeating the call is safe.
+    pub async fn set_cluster_setting(self, setting: ClusterSetting) -> Result<SettingChanged> {
+        let what = format!("set cluster setting {setting}");
+        let done = self.node.cluster_settings().change_setting(setting).await;
+        audit::record_program_call(self.node.name(), &what, &done);
+        done
+    }
+
+    /// Returns the settings with which this node was started and that have a different value in the cluster. The cluster's
+    /// value applies. The result contains only settings that were configured on this node, and it is empty before the node
+    /// knows a snapshot.
+    pub fn setting_differences(self) -> Vec<Difference> {
+        self.node.cluster_settings().differences()
+    }
+
+    /// Returns the floor of the write quorum: see [`Admin::set_min_replicas`]. It is 1 before this node knows a snapshot.
+    pub fn min_replicas(self) -> u32 {
+        self.node.snapshot().map_or(1, |snapshot| self.floor().in_group(&snapshot, GroupId::Users))
+    }
+
+    /// Sets the floor of the write quorum. If nodes fail or stop, a partition stalls instead of acknowledging writes on fewer
+    /// replicas. `None` restores the default: 2 in `strong` with three or more replicas, otherwise 1.
+    ///
+    /// A partition that has fewer replicas already continues, and keeps the floor once it has reached it. An operator also
+    /// passes the floor by a lower replication, by draining nodes that leave, and by [`Admin::accept_loss`].
+    ///
+    /// # Errors
+    /// Nothing changed: the number is zero or above a majority of the replicas, it is above 1 in `async`, a member is
+    /// too old for this setting, or the voters have no majority. Repeating the call is safe.
+    pub async fn set_min_replicas(self, replicas: Option<u32>) -> Result<SettingChanged> {
+        let done = self.store_floor(replicas).await;
+        let value = replicas.map_or_else(|| floor::DEFAULT.to_owned(), |replicas| replicas.to_string());
+        audit::record_program_call(
+            self.node.name(),
+            &format!("set cluster setting {} {value}", floor::SETTING),
+            &done,
+        );
+        done
+    }
+
+    async fn store_floor(self, replicas: Option<u32>) -> Result<SettingChanged> {
+        let snapshot = self.node.snapshot().ok_or(AskError::NoPlan)?;
+        if let Some(replicas) = replicas {
+            floor::validate(&snapshot, replicas).map_err(AskError::from)?;
+        }
+        // An older primary keeps no floor. Lowering it must work during an upgrade too.
+        let older = snapshot.members_without(Feature::Repairs);
+        if replicas > Some(1) && !older.is_empty() {
+            return Err(AskError::OlderNodes(older).into());
+        }
+        let changed = self.floor().setting() != replicas;
+        self.node.runtime().configure_reserved(floor::key(), floor::value(replicas), STORE_WITHIN).await?;
+        Ok(SettingChanged { version: snapshot.version, changed })
+    }
+
+    fn floor(self) -> Floor {
+        Floor::of(self.node.runtime().configuration().view().configuration())
+    }
+
+    /// Returns the lease in force, and the reason for its length. `None`: this node knows no snapshot yet.
+    pub fn lease(self) -> Option<LeaseStatus> {
+        let snapshot = self.node.snapshot()?;
+        let setting = self.node.cluster_settings().lease_under(&snapshot);
+        let shortest = lease::AUTOMATIC_MIN.max(self.node.config().lease_min());
+        let reason = match setting.origin {
+            Origin::Automatic if setting.length > shortest => LeaseReason::Lengthened,
+            Origin::Automatic => LeaseReason::Automatic,
+            Origin::Set => LeaseReason::Set,
+            Origin::Inherited => LeaseReason::Inherited,
+        };
+        let older_nodes = snapshot.members_before(Release::V0_1_6);
+        let changing_to = (setting.is_changing() && older_nodes.is_empty()).then_some(setting.target);
+        Some(LeaseStatus { length: setting.length, reason, changing_to, older_nodes })
+    }
+
+    /// Changes the [lease](crate::config::Config#structfield.lease) of the running cluster, and waits until it is in force.
+    /// Requests continue meanwhile. With `None` the cluster chooses the length, and adapts it to its network. The setting
+    /// survives restarts.
+    ///
+    /// ```no_run
+    /// # async fn change(node: tumen::Node) -> tumen::Result<()> {
+    /// node.admin().set_lease(Some(std::time::Duration::from_secs(2))).await?;
+    /// node.admin().set_lease(None).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Nothing changed: the length is below twice `election_timeout_max`, above 60 s or not below this node's
+    /// `stop_deadline`, a member is too old to follow, another change is under way, or the cluster has no leader.
+    /// [`Error::NoAnswer`]: the change may still be applied. Repeating the call is safe.
+    pub async fn set_lease(self, length: Option<Duration>) -> Result<SettingChanged> {
+        let done = self.request_lease(length).await;
+        let what = format!("set cluster setting lease {}", lease_setting::show(length));
+        audit::record_program_call(self.node.name(), &what, &done);
+        done
+    }
+
+    async fn request_lease(self, length: Option<Duration>) -> Result<SettingChanged> {
+        if let Some(length) = length {
+            self.node.config().check_lease(length).map_err(AskError::from)?;
+        }
+        match self.node.runtime().set_lease(length, SET_WITHIN).await? {
+            ClusterReply::SettingApplied { version, changed } => Ok(SettingChanged { version, changed }),
+            other => Err(unexpected_answer(&other)),
+        }
+    }
+
+    /// Returns the format in which the cluster stores its data. `None`: this node knows no snapshot yet.
+    pub fn data_format(self) -> Option<Format> {
+        self.node.snapshot().map(|snapshot| snapshot.format())
+    }
+
+    /// Switches the cluster to the newest format of its data, as `tumen cluster upgrade` does. Requests go on meanwhile.
+    /// **The switch is final**: afterwards the cluster refuses nodes that can't read that format.
+    ///
+    /// # Errors
+    /// Nothing changed: the error names the nodes that run an older version, even if they are stopped, or the cluster has no
+    /// leader. [`Error::NoAnswer`]: the switch may still happen. Repeating the call is safe.
+    pub async fn upgrade_cluster(self) -> Result<UpgradeOutcome> {
+        let done = request_upgrade(self.node.cluster()).await;
+        audit::record_program_call(self.node.name(), "upgrade the cluster's data format", &done);
+        done
+    }
+
+    /// Reads the files with cookies, HTTP tokens and certificates again. A file may contain several secrets, one per line. The
+    /// node presents the first and accepts all of them. This allows you to replace a secret on one node after the other
+    /// while the old one is still valid. Existing sessions between nodes stay open, even if their cookie is no longer valid.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// node.admin().reload_secrets().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Secrets`]: a file is invalid. The node keeps all of its present secrets.
+    pub async fn reload_secrets(self) -> Result<SecretsReloaded> {
+        let node = self.node.clone();
+        let reading = task::spawn_blocking_io(move || node.config().read_secrets(Reading::Reload));
+        let read = reading.await.map_err(|why| Error::Secrets(why.to_string()))?;
+        let (secrets, warnings) = read.map_err(|why| {
+            Error::Secrets(why.problems().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+        })?;
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        Ok(self.node.secrets().replace(secrets))
+    }
+}
+
+async fn request_upgrade(cluster: &ClusterClient) -> Result<UpgradeOutcome> {
+    // A leader with an older version cannot read the request.
+    let older = older_members(cluster.snapshot().as_deref().ok_or(AskError::NoPlan)?);
+    if !older.is_empty() {
+        return Err(AskError::OlderNodes(older).into());
+    }
+    match cluster.request_leader(ClusterRequest::Upgrade, UPGRADE_WITHIN).await? {
+        ClusterReply::SettingApplied { version, changed } => {
+            Ok(UpgradeOutcome { format: Format::NEWEST, version, changed })
+        }
+        other => Err(unexpected_answer(&other)),
+    }
+}

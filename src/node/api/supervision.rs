@@ -1,0 +1,69 @@
+//! An operator's view of supervision: the trees of all nodes, the troubled actors, and restarts.
+
+mod owners;
+mod shard_sets;
+
+use tumen_actors::supervision::TreeQuery;
+use tumen_actors::task;
+use tumen_core::NodeName;
+
+use super::admin::Admin;
+use crate::audit;
+use crate::error::{Error, Result};
+use crate::node::knowledge;
+use crate::node::supervision::restart::ActorId;
+use crate::node::supervision::tree::{ClusterTree, NodeTree};
+use crate::node::supervision::troubled::TroubledActor;
+
+impl Admin<'_> {
+    /// Returns each member's supervision tree, with its actors grouped by kind.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]: the query names a node that is no member.
+    pub async fn tree(self, query: TreeQuery) -> Result<ClusterTree> {
+        let node = self.node;
+        let mut names = vec![node.name().clone()];
+        if let Some(snapshot) = node.snapshot() {
+            names.extend(snapshot.members.iter().map(|member| member.name().clone()));
+        }
+        names.sort();
+        names.dedup();
+        if let Some(wanted) = &query.node {
+            names.retain(|name| name.as_str() == wanted);
+            if names.is_empty() {
+                knowledge::check_members(node.runtime())?;
+                return Err(Error::NotFound(format!("no member is named {wanted:?}")));
+            }
+        }
+        let trees: Vec<_> = names.iter().map(|name| node.inquiries().trees.ask(name, &query)).collect();
+        let trees = task::join_all(trees).await;
+        let nodes = names.into_iter().zip(trees).map(|(node, tree)| match tree {
+            Ok(root) => NodeTree { node, root: Some(root), error: None },
+            Err(why) => NodeTree { node, root: None, error: Some(why) },
+        });
+        let owners = owners::tree(node, &query);
+        let shards = shard_sets::tree(node, &query);
+        Ok(ClusterTree { nodes: nodes.collect(), owners, shards })
+    }
+
+    /// Returns the troubled actors of the whole cluster, without waiting. Each node names up to 128: those of each kind whose
+    /// trouble is oldest. Reports are up to 4 s old, and an older node may make none.
+    pub fn troubled_actors(self) -> Vec<TroubledActor> {
+        TroubledActor::all(self.node.runtime())
+    }
+
+    /// Restarts an actor on whichever node it runs, or starts one that is given up. Returns the nodes that accepted the order,
+    /// and does not wait for the next instance.
+    ///
+    /// A running handler is dropped at its present `await`, and its call fails. A handler that blocks its thread continues
+    /// until it yields. The actor loses what it keeps only in memory. A hosted actor is killed, for its own supervisor to
+    /// restart.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]: no node has the actor. [`CallError::Timeout`](crate::CallError::Timeout): a node that may have it did not answer.
+    pub async fn restart_actor(self, actor: ActorId) -> Result<Vec<NodeName>> {
+        let result = self.node.inquiries().restarts.order(&actor).await;
+        audit::record_program_call(self.node.name(), &format!("restart {actor}"), &result);
+        result
+    }
+}
