@@ -80,6 +80,7 @@ mod transfers;
 mod upgrade;
 
 use std::io;
+use std::sync::Arc;
 
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -91,24 +92,31 @@ pub use crate::node::token_role::Role;
 pub use access::{Access, identity, with_identity};
 pub(crate) use options::HttpOptions;
 
-use crate::node::{Node, Server};
+use crate::node::{HttpRouters, Node, Server};
 use server::Limits;
 
 /// Serves a node's HTTP interface on a port that is bound already.
 ///
 /// # Errors
 /// The listener does not know its own address.
-pub(crate) fn serve(node: &Node, listener: TcpListener) -> io::Result<Server> {
+pub(crate) fn serve(node: &Node, options: Arc<HttpOptions>, listener: TcpListener) -> io::Result<Server> {
     let stopping = CancellationToken::new();
     let app = app::AppState::new(node.clone(), stopping.clone());
-    let guard = guard::Guard::of(node);
+    let guard = guard::Guard::of(node, options);
     let routes = routes::routes(app.clone(), guard.clone());
     let shortcut = Some(shortcut::Shortcut { app, guard });
     Server::start(listener, routes, shortcut, Limits::of(node), node.secrets().tls().cloned(), stopping)
 }
 
-/// Returns the routes that a node's port would have.
-#[cfg(feature = "testing")]
-pub(crate) fn routes_without_port(node: &Node) -> axum::Router {
-    routes::routes(app::AppState::new(node.clone(), CancellationToken::new()), guard::Guard::of(node))
+impl HttpRouters for HttpOptions {
+    fn for_own_server(self: Arc<Self>, node: &Node) -> axum::Router {
+        let app = app::AppState::new(node.clone(), node.stopping().clone());
+        routes::built_in(app, guard::Guard::in_own_server(node, self))
+    }
+
+    #[cfg(feature = "testing")]
+    fn without_port(self: Arc<Self>, node: &Node) -> axum::Router {
+        let app = app::AppState::new(node.clone(), CancellationToken::new());
+        routes::routes(app, guard::Guard::of(node, self))
+    }
 }

@@ -88,6 +88,7 @@ pub(crate) use backup::Backups;
 pub(crate) use calls::{EncodedMessage, PreparedCall, ReplyBody, WorkerClient, read_named_reply, read_reply};
 pub(crate) use changed_methods::call_instead;
 pub(crate) use events::NotStored;
+pub(crate) use handle::HttpRouters;
 pub use handle::Node;
 pub(crate) use message_names::{Address, Forms, Payload, is_unknown_type, with_message_name};
 pub(crate) use partition_client::PartitionClient;

@@ -150,6 +150,7 @@ async fn start_node(
     runtime.log_last_crash();
     callback_guard.report_to(overseer);
 
+    let http_options = Arc::new(http_options);
     let node = Node::assemble(Ingredients {
         config,
         runtime,
@@ -160,7 +161,7 @@ async fn start_node(
         singletons,
         sets,
         json: application.json,
-        http_options: Box::new(http_options),
+        http_routers: Arc::<HttpOptions>::clone(&http_options),
         has_http_port: http.is_some(),
         http_seeds,
         resources,
@@ -171,7 +172,8 @@ async fn start_node(
     });
 
     if let Some(listener) = http {
-        let server = http::serve(&node, listener).map_err(system_error("cannot serve the HTTP port"))?;
+        let server =
+            http::serve(&node, http_options, listener).map_err(system_error("cannot serve the HTTP port"))?;
         node.keep_server(server);
     }
     Ok(node)

@@ -16,8 +16,8 @@ use tumen_actors::call_chain;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
 
+use super::indexes;
 use super::messages::{segment, sending_delay};
-use super::{HttpOptions, indexes};
 use crate::error::{Error, Result};
 use crate::json::{JsonRoute, Receiver};
 use crate::node::Node;
@@ -32,6 +32,7 @@ type Hook = Arc<dyn Fn(Access) -> BoxFuture<'static, Result<bool>> + Send + Sync
 #[derive(Clone)]
 pub struct Access {
     pub(super) node: Node,
+    pub(super) hook: Hook,
     pub(super) request: Parts,
     pub(super) target: Target,
     pub(super) identity: Arc<Mutex<Option<Arc<str>>>>,
@@ -201,13 +202,14 @@ impl Access {
         let message = Some(route.name);
         let target = Target { key: key.to_owned(), message, lookup: None, ..self.target };
         let found_by = self.target.lookup.as_ref().map(|lookup| lookup.index);
-        Self { node: self.node.clone(), request, target, identity: Arc::default(), found_by }
+        let hook = Arc::clone(&self.hook);
+        Self { node: self.node.clone(), hook, request, target, identity: Arc::default(), found_by }
     }
 
     /// Runs the hook.
     pub(super) async fn decide(self) -> Result<bool> {
         let node = self.node.clone();
-        let Some(hook) = &HttpOptions::of(&node).access.hook else { return Ok(false) };
+        let hook = Arc::clone(&self.hook);
         let name = ActorName::new(Role::Callback, "authorize", "");
         let watched = node.runtime().lease_guard().overseer().watch(name, Supervision::new());
         let decision = pin!(async { hook(self).await });

@@ -60,6 +60,7 @@ const LOGGED_EVERY: Duration = Duration::from_secs(10);
 pub(super) struct Guard {
     secrets: Secrets,
     port: Port,
+    pub(super) options: Arc<HttpOptions>,
     pub(super) has_hook: bool,
     wrong_tokens: Arc<Mutex<WrongTokens>>,
     /// The counts of the routes on which the hook decides. Users' expired tokens arrive there, and lock no other route.
@@ -81,8 +82,8 @@ enum Port {
 
 impl Guard {
     /// Creates the guard of a node's own port.
-    pub(super) fn of(node: &Node) -> Self {
-        let has_hook = HttpOptions::of(node).access.hook.is_some();
+    pub(super) fn of(node: &Node, options: Arc<HttpOptions>) -> Self {
+        let has_hook = options.access.hook.is_some();
         if has_hook && node.secrets().tokens(Role::Operate).is_none() {
             tracing::warn!(
                 "node has an authorize hook but no HTTP token, the command, the dashboard and metrics are closed until it has one"
@@ -90,14 +91,13 @@ impl Guard {
         }
 
         let port = Port::Node { requires_https: node.config().requires_https() };
-        Self::new(node.secrets().clone(), port).with_hook(has_hook)
+        Self::new(node.secrets().clone(), port).with_options(options)
     }
 
     /// Creates the guard of a node's routes in a server of the application.
-    pub(super) fn in_own_server(node: &Node) -> Self {
-        let has_hook = HttpOptions::of(node).access.hook.is_some();
+    pub(super) fn in_own_server(node: &Node, options: Arc<HttpOptions>) -> Self {
         let is_deployed = !node.config().listen.0.is_loopback();
-        Self::new(node.secrets().clone(), Port::Application { is_deployed }).with_hook(has_hook)
+        Self::new(node.secrets().clone(), Port::Application { is_deployed }).with_options(options)
     }
 
     fn new(secrets: Secrets, port: Port) -> Self {
@@ -105,6 +105,7 @@ impl Guard {
         Self {
             secrets,
             port,
+            options: Arc::new(HttpOptions::NONE),
             has_hook: false,
             wrong_tokens: Arc::default(),
             wrong_under_hook: Arc::default(),
@@ -112,14 +113,15 @@ impl Guard {
         }
     }
 
-    fn with_hook(self, has_hook: bool) -> Self {
+    fn with_options(self, options: Arc<HttpOptions>) -> Self {
+        let has_hook = options.access.hook.is_some();
         if has_hook && self.find_accepted(|token| token.len() < LONG_TOKEN_LEN).is_some() {
             tracing::warn!(
                 "an HTTP token is shorter than {LONG_TOKEN_LEN} bytes, so wrong tokens of users behind the same proxy can \
                  lock it out; use one from `openssl rand -hex 32`"
             );
         }
-        Self { has_hook, ..self }
+        Self { options, has_hook, ..self }
     }
 
     /// Returns whether a token permits a request that the hook has not admitted.
@@ -292,7 +294,7 @@ pub(super) async fn guard(
         return file;
     }
     let required = required_roles(request.method(), request.uri(), &node.json().routes);
-    if let Some(target) = browsers::ruled_target(&node, &request) {
+    if let Some(target) = browsers::ruled_target(&guard.options.access, &node, &request) {
         return Box::pin(browsers::serve(&guard, node, target, required, request, next)).await;
     }
     let client = match guard.admit(&mut request, required) {

@@ -5,9 +5,6 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Redirect, Response};
 
-use super::app::AppState;
-use super::guard::Guard;
-use super::routes::built_in;
 use crate::node::Node;
 
 impl Node {
@@ -36,8 +33,7 @@ impl Node {
             prefix.starts_with('/') && !prefix.contains('{'),
             "the prefix of tumen's routes must be a fixed path such as \"/tumen\", not {prefix:?}"
         );
-        let app = AppState::new(self.clone(), self.stopping().clone());
-        let routes = built_in(app, Guard::in_own_server(self));
+        let routes = self.http_routers().for_own_server(self);
         Router::new()
             .nest_service(prefix, routes)
             .route_layer(from_fn_with_state(prefix.to_owned(), add_slash))

@@ -19,10 +19,10 @@ use super::guard::{Guard, cors, guard};
 use super::handlers::{delete, get, post, put};
 use super::responses::{self, count, tagged_by_content, tagged_by_view};
 use super::{
-    HttpOptions, actors, backup, caveats, children, cluster_config, console, draining, entities,
-    entity_events, events, exchange, founding, health, indexes, kv, letters, losses, measuring, messages,
-    meta, metrics, openapi, process, purge, recovery, registry, restore, seeds, set_aside, settings, shapes,
-    shards, state, storage, stored_entities, transfers, upgrade,
+    actors, backup, caveats, children, cluster_config, console, draining, entities, entity_events, events,
+    exchange, founding, health, indexes, kv, letters, losses, measuring, messages, meta, metrics, openapi,
+    process, purge, recovery, registry, restore, seeds, set_aside, settings, shapes, shards, state, storage,
+    stored_entities, transfers, upgrade,
 };
 use crate::json::Receiver;
 use crate::message::check_key;
@@ -30,7 +30,7 @@ use crate::node::{Partition, PartitionStats};
 
 /// Creates the router of a node's port: tumen's routes, then those of the application.
 pub(super) fn routes(app: AppState, access_guard: Guard) -> Router {
-    let own = HttpOptions::of(&app.node).own_routes.router(&app.node, &access_guard, &app.stopping);
+    let own = access_guard.options.own_routes.router(&app.node, &access_guard, &app.stopping);
     let routes = built_in(app, access_guard);
     match own {
         Some(own) => routes.fallback_service(own),
@@ -41,6 +41,7 @@ pub(super) fn routes(app: AppState, access_guard: Guard) -> Router {
 /// Creates the router with tumen's routes. The [shortcut](super::shortcut) must follow each change of their layers.
 pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
     let node = &app.node;
+    let options = Arc::clone(&access_guard.options);
     let kv = || get(kv::get).merge(put(kv::put)).merge(delete(kv::delete));
     let mut routes = indexes::routes(node);
     // An application without such messages may have this path for a route of its own.
@@ -193,8 +194,8 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .layer(from_fn(measuring::trace))
         .layer(from_fn_with_state((access_guard, node.clone()), guard));
 
-    if !HttpOptions::of(node).access.origins.is_empty() {
-        routes = routes.layer(from_fn_with_state(node.clone(), cors));
+    if !options.access.origins.is_empty() {
+        routes = routes.layer(from_fn_with_state((options, node.clone()), cors));
     }
     routes.layer(from_fn_with_state(Arc::clone(&app.durations), measuring::time)).with_state(app)
 }

@@ -1,6 +1,5 @@
 //! Creates the parts of a node around its runtime, and starts the node's own tasks.
 
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
@@ -28,7 +27,7 @@ use super::entity_events::EventRequests;
 use super::entity_records::EntityClient;
 use super::events::EventLog;
 use super::events::delivery::{self, Callbacks};
-use super::handle::{Inner, Node};
+use super::handle::{HttpRouters, Inner, Node};
 use super::http_discovery::HttpDiscovery;
 use super::index_client::IndexClient;
 use super::inquiries::Inquiries;
@@ -68,7 +67,7 @@ pub(crate) struct Ingredients {
     pub(crate) singletons: Vec<Singleton>,
     pub(crate) sets: Vec<DeclaredSet>,
     pub(crate) json: JsonInterface,
-    pub(crate) http_options: Box<dyn Any + Send + Sync>,
+    pub(crate) http_routers: Arc<dyn HttpRouters>,
     pub(crate) has_http_port: bool,
     pub(crate) http_seeds: Option<HttpDiscovery>,
     pub(crate) resources: Resources,
@@ -92,7 +91,7 @@ impl Node {
             singletons,
             sets,
             json,
-            http_options,
+            http_routers,
             has_http_port,
             http_seeds,
             resources,
@@ -163,7 +162,7 @@ impl Node {
             entity_copies,
             entity_client: entities,
             json,
-            http_options,
+            http_routers,
             message_sender,
             resources,
             secrets,

@@ -1,11 +1,12 @@
 //! The handle of a running node: its parts, its identity and its end. The folder `api` adds the rest of its public methods.
 
-use std::any::{Any, type_name};
+use std::any::type_name;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
+use axum::Router;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tumen_actors::names::Names;
@@ -84,8 +85,7 @@ pub(super) struct Inner {
     pub(super) restores: Restores,
     pub(super) message_sender: Arc<MessageSender>,
     pub(super) json: JsonInterface,
-    /// Only the module `http`, which lies above this one, knows their type.
-    pub(super) http_options: Box<dyn Any + Send + Sync>,
+    pub(super) http_routers: Arc<dyn HttpRouters>,
     pub(super) resources: Resources,
     pub(super) secrets: Secrets,
     /// Stops the node's tasks outside the runtime.
@@ -96,6 +96,16 @@ pub(super) struct Inner {
     /// The node's numbered events.
     pub(super) event_log: EventLog,
     pub(super) schedule_log: ScheduleLog,
+}
+
+/// Creates routers for a running node, under the application's rules for clients. The module `http` implements it.
+pub(crate) trait HttpRouters: Send + Sync {
+    /// Returns tumen's routes, for a server of the application.
+    fn for_own_server(self: Arc<Self>, node: &Node) -> Router;
+
+    /// Returns the routes that the node's port would have.
+    #[cfg(feature = "testing")]
+    fn without_port(self: Arc<Self>, node: &Node) -> Router;
 }
 
 /// The parts of a node. None of them knows the node.
@@ -208,8 +218,8 @@ impl Node {
         &self.inner.json
     }
 
-    pub(crate) fn http_options(&self) -> &dyn Any {
-        &*self.inner.http_options
+    pub(crate) fn http_routers(&self) -> Arc<dyn HttpRouters> {
+        Arc::clone(&self.inner.http_routers)
     }
 
     /// Keeps the HTTP server, so that it stops with the node. A node has at most one.

@@ -387,7 +387,8 @@ impl TestCluster {
     /// Returns new HTTP routes of a node. Only for the tests of tumen; it may change in every version.
     #[doc(hidden)]
     pub fn http_routes(&self, number: usize) -> axum::Router {
-        crate::http::routes_without_port(&self.node(number))
+        let node = self.node(number);
+        node.http_routers().without_port(&node)
     }
 
     /// Returns the numbers of messages and bytes that a node has sent. Only for the tests of tumen; it may change in every

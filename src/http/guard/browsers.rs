@@ -22,7 +22,7 @@ use tower_http::cors::{AllowHeaders, AllowOrigin, Cors};
 use tumen_actors::{call_chain, task};
 
 use super::{AdmittedByHook, Guard, forbidden, is_of_other_origin};
-use crate::http::access::{Access, Target};
+use crate::http::access::{Access, AccessRules, Target};
 use crate::http::error_response::ErrorResponse;
 use crate::http::role::MayChange;
 use crate::http::{HttpOptions, content, entity_events};
@@ -35,7 +35,11 @@ const PREFLIGHT_VALID_FOR: Duration = Duration::from_secs(600);
 const DECIDE_AGAIN_EVERY: Duration = Duration::from_secs(30);
 
 /// Middleware outside the guard, so that a page can also read its refusals.
-pub(in crate::http) async fn cors(State(node): State<Node>, request: Request, next: Next) -> Response {
+pub(in crate::http) async fn cors(
+    State((options, node)): State<(Arc<HttpOptions>, Node)>,
+    request: Request,
+    next: Next,
+) -> Response {
     let announced = if request.method() == Method::OPTIONS {
         request.headers().get(ACCESS_CONTROL_REQUEST_METHOD)
     } else {
@@ -43,8 +47,7 @@ pub(in crate::http) async fn cors(State(node): State<Node>, request: Request, ne
     };
     let announced = announced.and_then(|method| Method::from_bytes(method.as_bytes()).ok());
     let method = announced.unwrap_or_else(|| request.method().clone());
-    if !HttpOptions::of(&node).access.lists_origin(request.headers())
-        || Target::of(&method, request.uri(), &node).is_none()
+    if !options.access.lists_origin(request.headers()) || Target::of(&method, request.uri(), &node).is_none()
     {
         return next.run(request).await;
     }
@@ -62,8 +65,7 @@ pub(in crate::http) async fn cors(State(node): State<Node>, request: Request, ne
 }
 
 /// Returns the target of a request to which the application's rules apply.
-pub(super) fn ruled_target(node: &Node, request: &Request) -> Option<Target> {
-    let rules = &HttpOptions::of(node).access;
+pub(super) fn ruled_target(rules: &AccessRules, node: &Node, request: &Request) -> Option<Target> {
     if rules.hook.is_none() && !rules.lists_origin(request.headers()) {
         return None;
     }
@@ -83,16 +85,17 @@ pub(super) async fn serve(
         return guard.reject(&request, rejection);
     }
 
-    if HttpOptions::of(&node).access.hook.is_none() {
+    let rules = &guard.options.access;
+    let Some(hook) = rules.hook.clone() else {
         // The origin is listed, so its page counts as any other client does.
         request.headers_mut().remove(ORIGIN);
         return match guard.authorize(&mut request, required) {
             Ok(_) => run_checked(request, next).await,
             Err(rejection) => guard.reject(&request, rejection),
         };
-    }
+    };
 
-    if let Some(why) = HttpOptions::of(&node).access.refusal(&target) {
+    if let Some(why) = rules.refusal(&target) {
         if guard.overrides_hook(&mut request, required) {
             return run_checked(request, next).await;
         }
@@ -100,10 +103,10 @@ pub(super) async fn serve(
     }
 
     // A browser adds its cookies to the requests of any page, so the hook must never see those of a foreign one.
-    let is_trusted =
-        HttpOptions::of(&node).access.lists_origin(request.headers()) || !is_of_other_page(request.headers());
+    let is_trusted = rules.lists_origin(request.headers()) || !is_of_other_page(request.headers());
     let (head, body) = request.into_parts();
-    let access = Access { node, request: head.clone(), target, identity: Arc::default(), found_by: None };
+    let access =
+        Access { node, hook, request: head.clone(), target, identity: Arc::default(), found_by: None };
     let identity = Arc::clone(&access.identity);
     let mut request = Request::from_parts(head, body);
     let lookup = access.index().map(|_| access.clone());
