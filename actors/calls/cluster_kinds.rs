@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tumen_core::cluster::greeting::Greeting;
 use tumen_core::cluster::kinds::{KnownKinds, Numbering, UnknownNumbering};
 use tumen_core::cluster::snapshot::Snapshot;
@@ -36,13 +36,13 @@ impl ClusterKinds {
 
     /// The present knowledge.
     pub fn known(&self) -> Arc<KnownKinds> {
-        Arc::clone(&self.lock().known)
+        Arc::clone(&self.inner.lock().known)
     }
 
     /// The numbering with which this node reads its replicas. `None`: it doesn't know it yet, or has a
     /// [`problem`](Self::problem).
     pub fn numbering(&self) -> Option<Numbering> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         if inner.problem.is_some() {
             return None;
         }
@@ -51,32 +51,32 @@ impl ClusterKinds {
 
     /// Reason why this node, as a member, can't use its replicas of the users' partitions.
     pub fn problem(&self) -> Option<UnknownNumbering> {
-        self.lock().problem.clone()
+        self.inner.lock().problem.clone()
     }
 
     /// Kinds that this program lacks, and of which a replica on this node has had data since the start.
     pub fn unregistered(&self) -> BTreeSet<Kind> {
-        self.lock().unregistered.clone()
+        self.inner.lock().unregistered.clone()
     }
 
     /// A session with a node opened.
     pub fn handle_peer_up(&self, peer: &Greeting) {
-        Arc::make_mut(&mut self.lock().known).handle_peer_up(peer);
+        Arc::make_mut(&mut self.inner.lock().known).handle_peer_up(peer);
     }
 
     /// The session with a node ended.
     pub fn handle_peer_down(&self, peer: &NodeBoot) {
-        Arc::make_mut(&mut self.lock().known).handle_peer_down(peer);
+        Arc::make_mut(&mut self.inner.lock().known).handle_peer_down(peer);
     }
 
     /// This snapshot was stored beside the replicas on this node.
     pub(crate) fn handle_stored(&self, snapshot: Arc<Snapshot>) {
-        Arc::make_mut(&mut self.lock().known).handle_stored(snapshot);
+        Arc::make_mut(&mut self.inner.lock().known).handle_stored(snapshot);
     }
 
     /// Adopts the numbering of a new snapshot.
     pub(crate) fn handle_snapshot(&self, snapshot: &Snapshot) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let problem = Arc::make_mut(&mut inner.known).handle_snapshot(snapshot, &self.me).err();
         if let Some(error) = &problem
             && problem != inner.problem
@@ -88,7 +88,7 @@ impl ClusterKinds {
 
     /// This node left its cluster and deleted its replicas.
     pub(crate) fn handle_left(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         Arc::make_mut(&mut inner.known).handle_left();
         inner.problem = None;
         inner.unregistered.clear();
@@ -96,12 +96,8 @@ impl ClusterKinds {
 
     /// A replica keeps data of a kind that this program lacks.
     pub(crate) fn record_unregistered(&self, kind: &Kind) {
-        if self.lock().unregistered.insert(kind.clone()) {
+        if self.inner.lock().unregistered.insert(kind.clone()) {
             tracing::info!(%kind, "kind is not registered in this program, its data is kept until it returns");
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
     }
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -115,7 +115,7 @@ impl Router {
     pub(super) fn try_acquire_slot_for(&self, used_for: SessionUse) -> Option<NumberedSlot<'_>> {
         let now = self.now();
         let session = self.shared.client_sessions.get_or_create(used_for, now)?;
-        let mut inner = session.lock();
+        let mut inner = session.inner.lock();
         let ticket = RequestTicket(inner.next_ticket);
         // A removed session has ended, so it returns no number.
         let numbered = inner.client.try_send(now, ticket)?;
@@ -476,7 +476,7 @@ impl ClientSessions {
         let mut requests = Vec::new();
         let mut idle = Vec::new();
         for session in self.all() {
-            let mut inner = session.lock();
+            let mut inner = session.inner.lock();
             let effects =
                 if inner.callers == 0 && now.since(inner.last_used_at) >= SessionLimits::default().idle / 2 {
                     idle.push(session.used_for);
@@ -496,7 +496,7 @@ impl ClientSessions {
     /// Ends all sessions without callers and returns the messages for the primaries.
     fn end_unused(&self) -> Vec<(PartitionId, SessionControl)> {
         let mut all = self.by_use.write();
-        let unused = all.extract_if(|_, session| session.lock().callers == 0);
+        let unused = all.extract_if(|_, session| session.inner.lock().callers == 0);
         let unused: Vec<_> = unused.collect();
         drop(all);
         end_sessions(unused)
@@ -523,7 +523,7 @@ fn end_sessions(
 ) -> Vec<(PartitionId, SessionControl)> {
     let mut requests = Vec::new();
     for session in sorted(all.into_iter().map(|(_, session)| session).collect()) {
-        let mut inner = session.lock();
+        let mut inner = session.inner.lock();
         let effects = inner.end();
         requests.extend(outgoing_requests(session.partition(), inner.apply_effects(effects)));
     }
@@ -563,10 +563,6 @@ impl ClientSession {
         self.used_for.partition()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
-    }
-
     /// Starts a request that must take effect once. Returns its number too if one is available immediately. `None`:
     /// this session has ended, and the caller must look for the partition's next one.
     fn begin_request<'a>(
@@ -574,7 +570,7 @@ impl ClientSession {
         router: &'a Router,
         now: Moment,
     ) -> Option<(RequestSlot<'a>, Option<NumberedRequest>)> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.is_removed {
             return None;
         }
@@ -605,7 +601,7 @@ impl ClientSession {
         nonce: u128,
         opened: Result<SessionId, CallError>,
     ) -> Vec<OutgoingMessage> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let effects = match opened {
             Ok(id) => inner.client.handle_opened(now, nonce, id),
             Err(
@@ -674,7 +670,7 @@ impl<'a> RequestSlot<'a> {
     /// The usual case of [`Self::handle_reply`]: the reply counts, and no other request waits for a number. `false`:
     /// nothing changed.
     pub(super) fn try_finish(&mut self, reply_len: usize) -> bool {
-        let inner = &mut *self.session.lock();
+        let inner = &mut *self.session.inner.lock();
         self.is_ended = inner.client.ends_quietly(self.ticket)
             && inner
                 .client
@@ -699,13 +695,13 @@ impl<'a> RequestSlot<'a> {
 
     /// Records that a try ended without a reply.
     fn handle_try_ended(&self, end: AttemptFailure) {
-        self.session.lock().client.handle_attempt_failed(self.ticket, self.attempt, end);
+        self.session.inner.lock().client.handle_attempt_failed(self.ticket, self.attempt, end);
     }
 
     /// Returns the identity for the next try. The error says how the request ended meanwhile.
     fn retry(&mut self) -> Result<NumberedRequest, CallError> {
         let now = self.router.now();
-        let mut inner = self.session.lock();
+        let mut inner = self.session.inner.lock();
         match inner.client.retry(now, self.ticket) {
             Some((attempt, numbered)) => {
                 self.attempt = attempt;
@@ -753,7 +749,7 @@ impl<'a> RequestSlot<'a> {
     /// Ends the request in any of these ways.
     fn end_request(&mut self, act: impl FnOnce(&mut SessionClient, Moment) -> Vec<Effect>) -> CallError {
         let now = self.router.now();
-        let mut inner = self.session.lock();
+        let mut inner = self.session.inner.lock();
         inner.callers -= usize::from(!std::mem::replace(&mut self.is_ended, true));
         inner.waiting.remove(&self.ticket);
         let effects = act(&mut inner.client, now);
