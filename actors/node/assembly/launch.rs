@@ -139,7 +139,7 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
     raft_events::spawn_raft_tasks(parts);
 }
 
-/// Starts the tasks that watch the node's its invariants and the application's actors.
+/// Starts the tasks that watch the node's capacity, its invariants and the application's actors.
 fn spawn_checks(parts: &Arc<Opaque<NodeParts>>, settings: &Settings, has_disk: bool) {
     let lifecycle = &parts.lifecycle;
 

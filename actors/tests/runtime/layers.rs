@@ -37,7 +37,12 @@ fn no_module_of_src_uses_a_higher_one() {
 
 #[test]
 fn the_modules_of_actors_node_form_no_circle() {
-    assert_no_circle("actors", &[]);
+    assert_no_circle("actors");
+}
+
+#[test]
+fn the_modules_of_src_node_form_no_circle() {
+    assert_no_circle("src");
 }
 
 #[test]
@@ -110,14 +115,8 @@ fn assert_layers(folder: &str, order: &str) {
     assert!(upward.is_empty(), "move the shared item down, or let a higher module pass it in: {upward:#?}");
 }
 
-/// Each exception is a module and one that it may use although that closes a circle. A comment beside it gives the reason.
-fn assert_no_circle(folder: &str, exceptions: &[(&str, &str)]) {
-    let mut uses = Source::of_crate(folder).uses_within_node();
-    for (user, used) in exceptions {
-        let removed = uses.get_mut(*user).and_then(|of_user| of_user.remove(*used));
-        assert!(removed.is_some(), "{user} doesn't use {used}: remove the exception");
-    }
-
+fn assert_no_circle(folder: &str) {
+    let uses = Source::of_crate(folder).uses_within_node();
     let circles = circles(&uses);
     assert!(
         circles.is_empty(),
