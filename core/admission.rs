@@ -1,12 +1,15 @@
 //! Decides which calls an actor with slow handlers refuses, so that it answers the others in time.
 //!
 //! ```text
-//!  arrival ─ idle, or the calls ahead and its own handler fit into its time? ─▶ queue ─ its handler still fits? ─▶ handler
+//!  arrival ─ idle, or the work ahead and its own handler fit into its time? ──▶ queue ─ its handler still fits? ─▶ handler
 //!               └─ no: refused                                                             └─ no: refused             └─▶ sample
 //! ```
 
+mod cast_pace;
+
 use std::time::Duration;
 
+pub use self::cast_pace::CastPace;
 use crate::ids::MessageId;
 use crate::time::Moment;
 
@@ -33,6 +36,15 @@ pub struct Admission {
     busy_until: Option<Moment>,
     /// Number of quick handlers since the last slow one.
     quick_streak: usize,
+    casts: Option<WaitingCasts>,
+}
+
+/// The slow casts in the actor's mailbox.
+#[derive(Clone, Copy, Debug)]
+struct WaitingCasts {
+    end_at: Moment,
+    /// Casts that turn quick or are dropped report nothing, so a report holds only until the next one is overdue.
+    forgotten_at: Moment,
 }
 
 /// A call that waits. It leaves through [`Admission::handle_turn`] or [`Admission::handle_left`].
@@ -61,7 +73,8 @@ impl Admission {
     /// Returns whether calls have to be reported. Otherwise only handlers that turn out to be slow do.
     pub fn is_needed(&self) -> bool {
         let is_learning = self.quick_streak < SAMPLES_MAX;
-        self.methods.iter().any(|method| !method.cost.is_zero() || (is_learning && method.slow_count > 0))
+        let is_slow = |method: &Method| !method.cost.is_zero() || (is_learning && method.slow_count > 0);
+        self.casts.is_some() || self.methods.iter().any(is_slow)
     }
 
     /// Expected duration of a handler. Zero if it is quick or unknown.
@@ -72,9 +85,10 @@ impl Admission {
     /// A call has arrived. `None`: it is refused.
     pub fn handle_arrived(&mut self, now: Moment, id: MessageId, deadline: Moment) -> Option<Admitted> {
         self.forget(now);
-        let found_idle = self.busy_until.is_none() && self.methods.iter().all(|method| method.waiting == 0);
+        let busy_until = self.busy_until.max(self.casts.map(|casts| casts.end_at));
+        let found_idle = busy_until.is_none() && self.methods.iter().all(|method| method.waiting == 0);
         let queued: Duration = self.methods.iter().map(Method::backlog).sum();
-        let wait = queued + self.busy_until.unwrap_or(now).since(now);
+        let wait = queued + busy_until.unwrap_or(now).since(now);
         let within = deadline.since(now);
 
         let method = self.method(id);
@@ -104,7 +118,7 @@ impl Admission {
         let method = self.method(id);
         method.waiting -= u32::from(admitted.is_some());
 
-        // Casts and timers are not counted, so a call that found no other may still have waited.
+        // Timers and most casts are not counted, so a call that found no other may still have waited.
         let has_waited = admitted.is_none_or(|it| !it.found_idle || now.since(it.at) > MARGIN_MAX);
         if has_waited && method.needs() > deadline.since(now) {
             if let Some(admitted) = admitted {
@@ -129,7 +143,14 @@ impl Admission {
         self.method(id).add_sample(now, took);
     }
 
+    /// A slow cast has ended after `took`, and those that wait need `work` in all.
+    pub fn handle_waiting_casts(&mut self, now: Moment, took: Duration, work: Duration) {
+        let casts = WaitingCasts { end_at: now + work, forgotten_at: now + 2 * took + MARGIN_MAX };
+        self.casts = (!work.is_zero()).then_some(casts);
+    }
+
     fn forget(&mut self, now: Moment) {
+        self.casts.take_if(|casts| now >= casts.forgotten_at);
         self.methods.retain_mut(|method| {
             if now >= method.forgotten_at {
                 method.samples.clear();

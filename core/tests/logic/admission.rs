@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tumen_core::Moment;
-use tumen_core::admission::Admission;
+use tumen_core::admission::{Admission, CastPace};
 use tumen_core::ids::MessageId;
 use tumen_core::wire::stable_hash;
 
@@ -70,6 +70,34 @@ fn quick_handlers_end_the_measurements() {
     assert!(admission.is_needed());
     (0..64).for_each(|_| admission.handle_measured(at(0), QUICK, Duration::ZERO));
     assert!(!admission.is_needed());
+}
+
+#[test]
+fn waiting_casts_count_only_while_they_are_reported() {
+    let mut admission = Admission::default();
+    admission.handle_waiting_casts(at(0), Duration::from_millis(100), Duration::from_secs(60));
+    assert!(admission.is_needed());
+    assert!(admission.handle_arrived(at(200), QUICK, at(5200)).is_none());
+
+    assert!(admission.handle_arrived(at(300), QUICK, at(5300)).is_some());
+    assert!(!admission.is_needed());
+}
+
+#[test]
+fn casts_cost_as_much_as_the_quickest_of_a_slow_streak() {
+    let mut pace = CastPace::default();
+    for millis in [900, 40, 30, 50, 40, 40, 40] {
+        assert!(!pace.handle_ended(SLOW, Duration::from_millis(millis)));
+        assert!(!pace.handle_ended(QUICK, Duration::ZERO));
+    }
+    assert_eq!(pace.cost(SLOW), Duration::ZERO);
+
+    assert!(pace.handle_ended(SLOW, Duration::from_millis(40)));
+    assert_eq!(pace.cost(SLOW), Duration::from_millis(30));
+    assert_eq!(pace.cost(QUICK), Duration::ZERO);
+
+    pace.handle_ended(SLOW, Duration::ZERO);
+    assert_eq!(pace.cost(SLOW), Duration::ZERO);
 }
 
 #[test]
