@@ -76,6 +76,11 @@ impl Backlog {
         self.update(|state, now| state.admission.handle_measured(now, method, took));
     }
 
+    /// A slow cast has ended after `took`, and those that wait need `work` in all.
+    pub(crate) fn record_waiting_casts(&self, took: Duration, work: Duration) {
+        self.update(|state, now| state.admission.handle_waiting_casts(now, took, work));
+    }
+
     fn update<T>(&self, step: impl FnOnce(&mut State, Moment) -> T) -> T {
         let mut state = self.state.lock();
         let now = Instant::now();

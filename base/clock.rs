@@ -108,11 +108,8 @@ impl Clock {
     pub fn now(&self) -> Moment {
         match self.source {
             Source::System => Moment::ZERO + platform::lease_time(),
-            Source::Tokio(origin) => Moment::ZERO + AT_ORIGIN + origin.elapsed(),
-            Source::Simulated(Simulated { origin, standstills, .. }) => {
-                let omitted = standstills.map(|Omitted { all, before }| all.total().saturating_sub(before));
-                Moment::ZERO + AT_ORIGIN + origin.elapsed().saturating_sub(omitted.unwrap_or_default())
-            }
+            Source::Tokio(origin) => virtual_now(origin, None),
+            Source::Simulated(simulated) => virtual_now(simulated.origin, simulated.standstills),
         }
     }
 
@@ -136,6 +133,13 @@ impl Clock {
         };
         UnixMillis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_add_signed(offset))
     }
+}
+
+/// The present moment on tokio's clock. It is a function of its own, so that the system's clock is read without its cost.
+#[cold]
+fn virtual_now(origin: tokio::time::Instant, standstills: Option<Omitted>) -> Moment {
+    let omitted = standstills.map(|Omitted { all, before }| all.total().saturating_sub(before));
+    Moment::ZERO + AT_ORIGIN + origin.elapsed().saturating_sub(omitted.unwrap_or_default())
 }
 
 /// Returns a random number that no other caller draws, for all practical purposes.

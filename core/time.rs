@@ -35,6 +35,7 @@ impl Moment {
     }
 
     /// Time from `earlier` to this moment, or zero if `earlier` is not before it.
+    #[inline]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
@@ -50,6 +51,7 @@ impl Add<Duration> for Moment {
     type Output = Self;
 
     /// Saturates at [`Moment::MAX`].
+    #[inline]
     fn add(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }

@@ -156,11 +156,14 @@ impl<M: Message> AnyMessage for M {
     }
 }
 
+/// Appends a value with field names.
+type WriteNamed<'a> = &'a dyn Fn(&mut Vec<u8>) -> Result<(), encoding::Error>;
+
 /// Encodes a message.
 #[inline]
 pub(crate) fn encode_message(message: &dyn AnyMessage, encoding: Encoding) -> Result<Bytes, EncodeError> {
     match encoding {
-        Encoding::Named => checked(named_body(&|to| message.write_named(to))),
+        Encoding::Named => checked_named_body(&|to| message.write_named(to)),
         Encoding::Positional => positional_body(&|to| message.write_positional(to)),
     }
 }
@@ -177,13 +180,21 @@ pub(crate) fn encode<T: Serialize>(value: &T, encoding: Encoding) -> Result<Byte
 /// Encodes a value with field names.
 #[inline]
 pub(crate) fn encode_named<T: Serialize>(value: &T) -> Result<Bytes, EncodeError> {
-    checked(named_body(&|to| encoding::encode_into(value, to)))
+    checked_named_body(&|to| encoding::encode_into(value, to))
 }
 
 /// Returns the bytes that `write` appends to an empty buffer. It doesn't check their length.
-pub(crate) fn named_body(
-    write: &dyn Fn(&mut Vec<u8>) -> Result<(), encoding::Error>,
-) -> Result<Bytes, encoding::Error> {
+pub(crate) fn named_body(write: WriteNamed<'_>) -> Result<Bytes, encoding::Error> {
+    write_in_buffer(write)
+}
+
+/// As [`named_body`], and refuses a body that is too long.
+fn checked_named_body(write: WriteNamed<'_>) -> Result<Bytes, EncodeError> {
+    checked(write_in_buffer(write))
+}
+
+#[inline(always)]
+fn write_in_buffer(write: WriteNamed<'_>) -> Result<Bytes, encoding::Error> {
     // A value whose `Serialize` encodes another one finds an empty buffer here.
     let mut buffer = BUFFER.take();
     buffer.clear();
@@ -212,7 +223,7 @@ fn positional_body(
     Ok(body)
 }
 
-#[inline]
+#[inline(always)]
 fn checked(body: Result<Bytes, encoding::Error>) -> Result<Bytes, EncodeError> {
     match body {
         Ok(body) if body.len() > BODY_LEN_MAX => Err(EncodeError::TooLong(body.len())),

@@ -3,8 +3,8 @@
 //! The worker sees the first cast, and takes the next one only after a success. So the answer is the number of those
 //! successes and the reply to the cast that followed them. No later cast has run.
 
-use bytes::{Buf, Bytes, BytesMut};
-use tumen_core::partitions::request::{MessageId, Reply};
+use bytes::{Buf, Bytes};
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use crate::codec;
 
@@ -21,8 +21,7 @@ pub(crate) struct CastRun {
 /// One cast of a run.
 pub(super) struct RunCast {
     pub(super) message: MessageId,
-    /// Empty if the cast has none.
-    pub(super) key: Bytes,
+    pub(super) key: Option<Box<Bytes>>,
     pub(super) body: Bytes,
 }
 
@@ -40,7 +39,7 @@ impl CastRun {
 
     /// Appends one cast.
     #[inline]
-    pub(crate) fn pack(into: &mut BytesMut, message: MessageId, key: &[u8], body: &[u8]) {
+    pub(crate) fn pack(into: &mut Vec<u8>, message: MessageId, key: &[u8], body: &[u8]) {
         let mut header = [0; 16];
         header[..8].copy_from_slice(&message.0.to_le_bytes());
         header[8..12].copy_from_slice(&(key.len() as u32).to_le_bytes());
@@ -64,7 +63,7 @@ impl CastRun {
         }
 
         self.packed.advance(self.packed.len() - rest.len());
-        let key = if key_len == 0 { Bytes::new() } else { self.packed.split_to(key_len) };
+        let key = (key_len > 0).then(|| Box::new(self.packed.split_to(key_len)));
         Some(RunCast { message, key, body: self.packed.split_to(body_len) })
     }
 
@@ -72,6 +71,12 @@ impl CastRun {
     pub(super) fn report(&self, last: Reply) -> Bytes {
         codec::pack(&(self.succeeded, last.err()))
     }
+}
+
+/// Reduces the reply to a cast to one word. Copies of a whole reply stall the processor for longer than a short handler runs.
+#[inline]
+pub(crate) fn failure_of(reply: Reply) -> Option<Box<CallError>> {
+    reply.err().map(Box::new)
 }
 
 impl RunReport {

@@ -350,7 +350,7 @@ impl Delivery {
     fn set_cast(&mut self, RunCast { message, key, body }: RunCast) {
         self.message = message;
         self.body = body;
-        self.set_key(key);
+        self.key = key;
         self.is_begun = false;
     }
 

@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use ractor::{ActorRef, MessagingErr};
 use tokio::runtime::Handle;
 use tumen_core::Moment;
@@ -41,6 +41,9 @@ pub(crate) struct Inbox<T, M> {
 /// The right to take one batch.
 pub struct Ticket<T>(Option<Arc<Batches<T>>>);
 
+/// A view of the batches that still wait.
+pub(crate) struct Waiting<T>(Arc<Batches<T>>);
+
 /// The ticket that an ended actor has refused. Dropping it drops a batch, whose messages answer their senders: hold no lock then.
 #[must_use = "drop it where no lock is held"]
 pub(crate) struct Refused<M> {
@@ -51,7 +54,7 @@ pub(crate) struct Refused<M> {
 #[derive(Default)]
 pub(crate) struct CastSteps {
     len: u32,
-    begun_at: Moment,
+    ends_at: Moment,
 }
 
 impl CastSteps {
@@ -59,10 +62,10 @@ impl CastSteps {
     #[inline]
     pub(crate) fn count(&mut self, now: Moment) -> bool {
         self.len += 1;
-        if self.len < STEP_LEN_MAX && now.since(self.begun_at) < STEP_WITHIN {
+        if self.len < STEP_LEN_MAX && now < self.ends_at {
             return false;
         }
-        *self = Self { len: 0, begun_at: now };
+        *self = Self { len: 0, ends_at: now + STEP_WITHIN };
         true
     }
 }
@@ -86,32 +89,48 @@ impl<T, M: ractor::Message> Inbox<T, M> {
                 last.append(&mut items);
                 Refused { _error: None }
             }
-            _ => self.begin_batch(batches, items),
+            _ => self.begin_batch(&mut batches, items),
         }
+    }
+
+    /// Adds one item behind all earlier ones.
+    #[inline]
+    pub(crate) fn put_one(&self, item: T) -> Refused<M> {
+        self.push(&mut self.batches.lock(), item)
     }
 
     /// Adds the item that `make` returns. `make` receives the last item that waits, and may add to that one instead.
     #[inline]
     pub(crate) fn put_with(&self, make: impl FnOnce(Option<&mut T>) -> Option<T>) -> Refused<M> {
         let mut batches = self.batches.lock();
-        let Some(item) = make(batches.back_mut().and_then(|last| last.last_mut())) else {
-            return Refused { _error: None };
-        };
-
-        match batches.back_mut() {
-            Some(last) if last.len() < BATCH_LEN_MAX => {
-                if last.len() == last.capacity() {
-                    // Items are large, so a batch should not be copied at each doubling.
-                    last.reserve(BATCH_LEN_MAX / 4);
-                }
-                last.push(item);
-                Refused { _error: None }
-            }
-            _ => self.begin_batch(batches, vec![item]),
+        match make(batches.back_mut().and_then(|last| last.last_mut())) {
+            Some(item) => self.push(&mut batches, item),
+            None => Refused { _error: None },
         }
     }
 
-    fn begin_batch(&self, mut batches: MutexGuard<'_, VecDeque<Vec<T>>>, items: Vec<T>) -> Refused<M> {
+    /// Items are large, so this makes room first and then copies the item once.
+    #[inline(always)]
+    fn push(&self, batches: &mut VecDeque<Vec<T>>, item: T) -> Refused<M> {
+        let refused = self.make_room(batches);
+        batches.back_mut().expect("the last batch has room").push(item);
+        refused
+    }
+
+    fn make_room(&self, batches: &mut VecDeque<Vec<T>>) -> Refused<M> {
+        match batches.back_mut() {
+            Some(last) if last.len() < BATCH_LEN_MAX => {
+                if last.len() == last.capacity() {
+                    // A batch should not be copied at each doubling.
+                    last.reserve(BATCH_LEN_MAX / 4);
+                }
+                Refused { _error: None }
+            }
+            _ => self.begin_batch(batches, Vec::with_capacity(1)),
+        }
+    }
+
+    fn begin_batch(&self, batches: &mut VecDeque<Vec<T>>, items: Vec<T>) -> Refused<M> {
         batches.push_back(items);
         // Under the lock: whoever joins this batch and then stops the actor must find the ticket in the mailbox.
         let ticket = Ticket(Some(Arc::clone(&self.batches)));
@@ -125,8 +144,22 @@ impl<T> Ticket<T> {
         self.take_once()
     }
 
+    /// Returns the oldest batch, and a view of the later ones.
+    pub(crate) fn take_with_later(mut self) -> (Vec<T>, Waiting<T>) {
+        let batches = self.0.take().unwrap_or_default();
+        let oldest = batches.lock().pop_front().unwrap_or_default();
+        (oldest, Waiting(batches))
+    }
+
     fn take_once(&mut self) -> Vec<T> {
         self.0.take().and_then(|batches| batches.lock().pop_front()).unwrap_or_default()
+    }
+}
+
+impl<T> Waiting<T> {
+    /// Adds up the time that the items need.
+    pub(crate) fn sum(&self, cost: impl Fn(&T) -> Duration) -> Duration {
+        self.0.lock().iter().flatten().map(cost).sum()
     }
 }
 

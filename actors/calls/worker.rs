@@ -300,9 +300,15 @@ impl Kinds {
         self.find(message).map(|(_, handling)| *handling)
     }
 
+    #[inline]
     fn find(&self, message: MessageId) -> Option<&(usize, DuplicateHandling)> {
-        let moved = || message.find_moved(self.kinds.iter().flat_map(|kind| &kind.messages).copied());
-        self.by_message.get(&message).or_else(|| self.by_message.get(&moved()?))
+        self.by_message.get(&message).or_else(|| self.find_moved(message))
+    }
+
+    #[cold]
+    fn find_moved(&self, message: MessageId) -> Option<&(usize, DuplicateHandling)> {
+        let moved = message.find_moved(self.kinds.iter().flat_map(|kind| &kind.messages).copied())?;
+        self.by_message.get(&moved)
     }
 
     /// Number of kinds.

@@ -124,7 +124,7 @@ impl Admission {
         delivery.place = Some(self.place);
         match self.entrance {
             // A child that just stopped drops the delivery, which then answers.
-            Entrance::Child(inbox) => drop(inbox.put_with(|_| Some(Arrival::Delivery(delivery)))),
+            Entrance::Child(inbox) => drop(inbox.put_one(Arrival::Delivery(delivery))),
             Entrance::Hosted(deliver) => deliver(delivery),
         }
     }

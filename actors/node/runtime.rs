@@ -98,6 +98,7 @@ impl Runtime {
     }
 
     /// Returns the router, which reaches every worker.
+    #[inline]
     pub fn router(&self) -> &Router {
         &self.parts.runtime.router
     }
@@ -183,11 +184,13 @@ impl Runtime {
     }
 
     /// Returns the encoding for users' values that every member can read.
+    #[inline]
     pub fn encoding(&self) -> Encoding {
         self.parts.runtime.replication.encoding()
     }
 
     /// Returns the lease guard, which decides whether this node may answer.
+    #[inline]
     pub fn lease_guard(&self) -> &LeaseGuard {
         &self.parts.runtime.lease_guard
     }
@@ -269,6 +272,7 @@ impl Runtime {
     }
 
     /// Returns true if any partition is lost. The check costs one atomic read.
+    #[inline]
     pub fn has_lost_partitions(&self) -> bool {
         self.parts.view.lost_partitions.any()
     }

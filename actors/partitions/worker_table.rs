@@ -104,7 +104,7 @@ impl Mailbox {
             return delivery.reply(Err(CallError::Overloaded));
         }
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        drop(self.inbox.put_with(|_| Some(delivery)));
+        drop(self.inbox.put_one(delivery));
     }
 
     /// Sends deliveries that arrived together to the worker. Returns those for which it has no room or no time.

@@ -173,6 +173,7 @@ impl Replication {
     }
 
     /// Encoding for states, changes and messages that every member of the newest snapshot can read.
+    #[inline]
     pub fn encoding(&self) -> Encoding {
         self.parts.replicas.kinds().common_encoding().get()
     }

@@ -234,18 +234,20 @@ impl Guard<'_> {
 
         // A replacement precedes the next lease, so it is read after the lease.
         self.check_replaced()?;
-        if let Some(work) = self.work() {
-            self.watched
-                .overseer()
-                .crashes()
-                .check(&work)
-                .map_err(|why| Interrupted::Failed(why.to_string()))?;
+        if self.watched.overseer().crashes().is_alert() {
+            self.check_crashes()?;
         }
 
         if let Some(injector) = self.watched.overseer().0.injector.get() {
             self.inject(injector)?;
         }
         Ok(may_poll)
+    }
+
+    #[cold]
+    fn check_crashes(&self) -> Result<(), Interrupted> {
+        let Some(work) = self.work() else { return Ok(()) };
+        self.watched.overseer().crashes().check(&work).map_err(|why| Interrupted::Failed(why.to_string()))
     }
 
     /// Returns the work while the node looks for the cause of a crash. The worker of entities does that itself.
@@ -384,12 +386,16 @@ impl Guard<'_> {
     #[inline]
     fn end(&mut self) {
         if let Some(key) = self.waiter.take() {
-            self.watched.instance().remove_waiter(key);
-            if self.call_deadline.is_some_and(|deadline| Instant::now() > deadline)
-                && !self.watched.is_replaced()
-            {
-                self.watched.overseer().record_late_reply(self.watched.actor());
-            }
+            self.end_wait(key);
+        }
+    }
+
+    #[inline(never)]
+    fn end_wait(&self, key: usize) {
+        self.watched.instance().remove_waiter(key);
+        if self.call_deadline.is_some_and(|deadline| Instant::now() > deadline) && !self.watched.is_replaced()
+        {
+            self.watched.overseer().record_late_reply(self.watched.actor());
         }
     }
 }

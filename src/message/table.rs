@@ -123,7 +123,12 @@ pub(crate) fn ending_methods(entries: &[MessageEntry]) -> Vec<MessageId> {
 #[inline]
 pub(crate) fn find_message(entries: &[MessageEntry], message: MessageId) -> Option<&MessageEntry> {
     let find = |id| entries.binary_search_by_key(&id, |entry| entry.id).ok().map(|at| &entries[at]);
-    find(message).or_else(|| find(message.find_moved(entries.iter().map(|entry| (entry.id, entry.name)))?))
+    find(message).or_else(|| find(moved_id(entries, message)?))
+}
+
+#[cold]
+fn moved_id(entries: &[MessageEntry], message: MessageId) -> Option<MessageId> {
+    message.find_moved(entries.iter().map(|entry| (entry.id, entry.name)))
 }
 
 /// The answer of an actor that has no handler for a message.

@@ -205,7 +205,7 @@ impl EncodedMessage {
         Self::with_key(sender, message, options.idempotency_key.is_some())
     }
 
-    #[inline]
+    #[inline(always)]
     fn with_key(sender: &MessageSender, message: &dyn AnyMessage, has_key: bool) -> Result<Self> {
         let message_type = message.message_type();
         let name = message_type.name;

@@ -63,8 +63,12 @@ impl PartitionClient {
         if let Ok(partition) = self.runtime.router().routing_table().partition_of(GroupId::Users, key) {
             return Ok(partition);
         }
+        self.partition_in_snapshot(key)
+    }
 
-        // The snapshot may be newer than the routing table, and it explains a failure.
+    /// The snapshot may be newer than the routing table, and it explains a failure.
+    #[cold]
+    fn partition_in_snapshot(&self, key: &[u8]) -> Result<PartitionId> {
         let snapshot = self.snapshot().ok_or(RouteError::NoPlan).explained(&self.runtime)?;
         Ok(Partition::for_key(&*snapshot, key)?.id)
     }

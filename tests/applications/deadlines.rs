@@ -28,6 +28,18 @@ macro_rules! for_each_actor {
             );
         }
     };
+    (with casts |$actor:ident| $body:block) => {
+        let cluster = start(2).await;
+        for node in [cluster.node(0), cluster.node(1)] {
+            for_each_actor!(
+                node, $actor, $body,
+                node.worker::<Plain>("k"),
+                node.worker::<Logged>("k"),
+                node.child::<AChild>("k"),
+                node.shard::<AChild>("set", "k")
+            );
+        }
+    };
     ($node:ident, $actor:ident, $body:block, $($reference:expr),*) => {$(
         let $actor = $reference;
         eprintln!("{:?} from {}", $actor, $node.name());
@@ -89,6 +101,33 @@ async fn a_burst_is_served_as_far_as_it_fits() {
         let (answered, _) = offer(20, MILLI, &|number| actor.work(number).boxed_local()).await;
         assert_eq!(answered, Vec::from_iter(0..9));
         assert_eq!(NOTES.take(), answered);
+    });
+}
+
+#[tokio::test]
+async fn a_call_behind_too_many_slow_casts_is_refused_at_once() {
+    for_each_actor!(with casts |actor| {
+        (0..40).for_each(|number| actor.cast().work(number).unwrap());
+        sleep(1250 * MILLI).await;
+
+        let (_, refusals) = offer(1, MILLI, &|_| async { actor.within(SECOND).work(99).await }.boxed_local()).await;
+        assert_eq!(refusals.len(), 1);
+        assert!(refusals[0] <= 10 * MILLI, "{refusals:?}");
+
+        actor.within(4 * SECOND).work(40).await.unwrap();
+        assert_eq!(NOTES.take(), Vec::from_iter(0..=40), "a call that fits is served, behind the casts");
+    });
+}
+
+#[tokio::test]
+async fn quick_casts_among_slow_ones_get_no_call_refused() {
+    for_each_actor!(with casts |actor| {
+        (0..16).for_each(|number| actor.cast().work(number).unwrap());
+        (0..100).for_each(|_| actor.cast().seconds_left().unwrap());
+        sleep(1250 * MILLI).await;
+
+        actor.within(SECOND).work(16).await.unwrap();
+        assert_eq!(NOTES.take(), Vec::from_iter(0..=16));
     });
 }
 

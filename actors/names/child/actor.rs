@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio_util::task::AbortOnDropHandle;
+use tumen_core::admission::CastPace;
 use tumen_core::call_chain::{ActorLabel, CallChain, child_label};
 use tumen_core::ids::{Epoch, Kind};
 use tumen_core::names::Name;
@@ -97,6 +98,7 @@ pub(in crate::names) struct ChildState {
     alarm: Alarm,
     /// True once a message has returned to its sender. No later one may overtake it.
     returns_messages: bool,
+    cast_pace: CastPace,
 }
 
 /// A start that waits for a restore.
@@ -145,7 +147,14 @@ impl Actor for ChildActor {
         };
         host.handle_started(alarm.context().waker().clone());
         alarm.set(host.next_timer());
-        Ok(ChildState { host, deferred, label, alarm, returns_messages: false })
+        Ok(ChildState {
+            host,
+            deferred,
+            label,
+            alarm,
+            returns_messages: false,
+            cast_pace: CastPace::default(),
+        })
     }
 
     async fn handle(
@@ -158,7 +167,7 @@ impl Actor for ChildActor {
         let next = match message {
             ChildMsg::Deliver(ticket) => {
                 let label = state.label.clone();
-                let batch = Box::pin(self.handle_batch(&myself, state, ticket.take()));
+                let batch = Box::pin(self.handle_batch(&myself, state, ticket));
                 call_chain::scope(label, CallChain::EMPTY, batch).await?
             }
             ChildMsg::Alarm => {

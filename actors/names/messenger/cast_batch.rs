@@ -1,8 +1,10 @@
 //! Casts of one node that follow each other in a child's inbox, and share one entry there.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use tumen_core::admission::CastPace;
 use tumen_core::names::queue::SendPermit;
 use tumen_core::partitions::request::{CallError, MessageId};
 
@@ -74,6 +76,11 @@ impl CastBatch {
 
     pub(in crate::names) const fn has_next(&self) -> bool {
         self.begun < self.casts.len()
+    }
+
+    /// Expected duration of the casts that have not begun.
+    pub(in crate::names) fn cost(&self, pace: &CastPace) -> Duration {
+        self.casts[self.begun..].iter().map(|(_, cast)| pace.cost(cast.message)).sum()
     }
 
     /// Returns the next cast for its handler. [`Self::end`] must follow.

@@ -27,6 +27,7 @@ use crate::backlog::LONG_FROM;
 use crate::call_chain;
 use crate::caller;
 use crate::calls::cast_order::{BATCH_WITHIN, CastOrder};
+use crate::calls::cast_run::failure_of;
 use crate::calls::delivery::Delivery;
 use crate::calls::inbox::CastSteps;
 use crate::calls::request_counters::BatchCounters;
@@ -88,9 +89,11 @@ impl PartitionWorker {
             context.now = self.lease_guard.now();
         }
 
-        let handled = self
-            .handle_replicated(&mut state.worker, slot, log, batch, &mut state.cast_order, &mut context)
-            .await;
+        // Boxed, because ractor copies the future of a plain worker for each batch too.
+        let cast_order = &mut state.cast_order;
+        let handled =
+            Box::pin(self.handle_replicated(&mut state.worker, slot, log, batch, cast_order, &mut context))
+                .await;
         log.flush_together().await;
         handled
     }
@@ -223,7 +226,7 @@ impl PartitionWorker {
         run: &mut Delivery,
         context: &mut BatchContext,
     ) {
-        let begun_at = context.now;
+        let ends_at = context.now + BATCH_WITHIN;
         let mut steps = CastSteps::default();
         loop {
             if let Err(refusal) = self.admit(slot, run, context) {
@@ -234,32 +237,33 @@ impl PartitionWorker {
             let message = run.message;
             let body = run.take_body();
             let content = self.content_of(&body);
-            let key = run.key.take().map(|key| *key);
-            let has_key = key.is_some();
+            let has_key = run.key.is_some();
             if has_key {
-                worker.set_key(key);
+                worker.set_key(run.key.take().map(|key| *key));
             }
             let handled = {
                 // A query runs at once, so its call belongs in the watched future too.
-                let handler = pin!(async { worker.handle_cast(message, body).await });
+                let handler = pin!(async { failure_of(worker.handle_cast(message, body).await) });
                 self.watched.run(Activity::Message(message), handler).content(content).await
             };
             if has_key {
                 worker.set_key(None);
             }
 
-            let reply = match handled {
-                Ok(Err(failure)) => self.handle_failed_cast(&mut **worker, failure),
-                Ok(reply) => reply,
-                Err(why) => Err(context.handle_interrupted(why)),
+            let failure = match handled {
+                Ok(None) => None,
+                Ok(Some(failure)) => failure_of(self.handle_failed_cast(&mut **worker, *failure)),
+                Err(why) => Some(Box::new(context.handle_interrupted(why))),
             };
             context.now = self.lease_guard.now();
-            let reply = self.permission_to_reply(slot, context.now).apply(reply);
+            let permission = self.permission_to_reply(slot, context.now);
+            let has_succeeded = failure.is_none() && matches!(permission, Permission::Granted);
 
             // In the sender's version of the program, a message may belong to another kind.
             let is_own = |next| next == message || self.kind.messages.iter().any(|(own, _)| *own == next);
-            if reply.is_err() || context.now.since(begun_at) >= BATCH_WITHIN || !run.continue_run(is_own) {
-                return context.reply(run, reply);
+            if !has_succeeded || context.now >= ends_at || !run.continue_run(is_own) {
+                let reply = failure.map_or(Ok(Bytes::new()), |failure| Err(*failure));
+                return context.reply(run, permission.apply(reply));
             }
             context.counters.record_ended(Ending::Answered);
             context.counters.accept_one();
@@ -288,6 +292,7 @@ impl PartitionWorker {
     }
 
     /// Returns an error if the message must not be handled.
+    #[inline(always)]
     fn admit(&self, slot: &WorkerSlot, delivery: &Delivery, context: &BatchContext) -> Result<(), CallError> {
         if let Err(refusal) = slot.admit(&self.lease_guard, delivery, context.instant(), context.now) {
             if matches!(refusal, CallError::Timeout { .. }) {

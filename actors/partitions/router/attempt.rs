@@ -17,7 +17,7 @@ use tumen_core::partitions::session::keys::WITH_NOTE;
 
 use super::Router;
 use super::call::{Call, Target};
-use super::receiving::deliver_one;
+use super::receiving::{deliver_one, is_for_slot};
 use crate::call_chain;
 use crate::caller::CallId;
 use crate::calls::call_details::{CallDetails, WITH_DETAILS};
@@ -130,9 +130,12 @@ impl Router {
         delivery.unwrap_details();
         delivery.unwrap_key_note();
 
-        let Some(delivery) = self.serve_for_slot(header.fence, delivery) else {
-            return PendingReply::Local(LocalReply::new(reply));
-        };
+        if is_for_slot(&delivery) {
+            let Some(for_worker) = self.serve_for_slot(header.fence, delivery) else {
+                return PendingReply::Local(LocalReply::new(reply));
+            };
+            delivery = for_worker;
+        }
 
         let kind = self.kind_for(header.fence.partition.group, delivery.message);
         match kind.and_then(|kind| Ok((self.admit_slot(header.fence, self.now())?, kind))) {

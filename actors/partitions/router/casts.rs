@@ -4,16 +4,17 @@
 //! ```text
 //!  cast ─▶ line of its worker ─┬─ a plain worker of this node ─▶ a run, straight into its mailbox
 //!                              └─ otherwise, or after a failure ─▶ a task: a run, a batch or one call, repeated while nothing changed
-//!  call ─▶ waits for the casts that are in that line
+//!  call ─▶ waits for the casts that are in that line, or is refused if they are too slow for its deadline
 //! ```
 //!
 //! A worker may return one message and handle the next. So outside a [`run`] or a [`batch`] only one cast is on its way, or it
 //! could be overtaken.
 
 mod batch;
+mod line;
 mod run;
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -24,7 +25,6 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tumen_core::SortedMap;
 use tumen_core::backoff::Backoff;
 use tumen_core::call_chain::CallChain;
 use tumen_core::cluster::feature::Feature;
@@ -35,21 +35,17 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{ActorName, Role};
 
 use self::batch::{BATCH_LEN_MAX, BATCHES_KIB_MAX};
+use self::line::Line;
 use self::run::{FailedTry, RUN_LEN_MAX};
 use super::{Call, CallOptions, Router, Target};
+use crate::call_chain;
 use crate::calls::drop_reason::DropReason;
 use crate::calls::inbox::{RELEASE_AT, release_receiver};
-use crate::partitions::worker_table::MAILBOX_LEN_MAX;
-use crate::{call_chain, watch};
 
-/// Limit of the bytes in one line, which holds as many casts as a mailbox.
-const LINE_BYTES_MAX: usize = 32 << 20;
 /// Limit of the bytes in all lines.
 const NODE_BYTES_MAX: usize = 256 << 20;
 /// Bytes that each cast counts besides its key and its message.
 const CAST_OVERHEAD: usize = 128;
-/// A cast behind this many leaves its trace, so that tracing causes no overload.
-const TRACED_BEHIND_MAX: usize = 256;
 /// Time for the answer to one cast.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3600);
 /// Pauses after a refusal.
@@ -74,7 +70,7 @@ pub struct Cast {
 
 /// The casts that have not ended.
 pub(super) struct Casts {
-    lines: Mutex<SortedMap<LineId, Line>>,
+    lines: Mutex<BTreeMap<LineId, Line>>,
     /// Changed under the lock of the lines. Each call reads it.
     bytes: AtomicUsize,
     all_read_batches: AtomicBool,
@@ -96,16 +92,6 @@ pub(super) struct LineId {
     kind: Option<usize>,
 }
 
-#[derive(Default)]
-struct Line {
-    /// A cast stays here until it has ended.
-    casts: VecDeque<Cast>,
-    bytes: usize,
-    accepted: u64,
-    /// The number of casts that have ended. Created for the first call that waits.
-    ended: Option<watch::Sender<u64>>,
-}
-
 /// The most casts that a line sends at once. Each follows the number that the worker took last.
 struct Pace {
     batch_len: usize,
@@ -113,6 +99,7 @@ struct Pace {
 }
 
 impl Cast {
+    #[inline]
     fn size(&self) -> usize {
         CAST_OVERHEAD + self.key.len() + self.body.len()
     }
@@ -158,35 +145,26 @@ impl Casts {
         self.is_stopped.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of casts that the line has accepted since it began.
-    fn accept(&self, id: LineId, mut cast: Cast) -> Result<u64, CallError> {
-        if self.is_stopped() {
-            return Err(CallError::NoPartition("this node has stopped; nothing was sent".into()));
-        }
-
+    /// Returns the number of casts that the line has accepted since it began. `None`: there is no room.
+    #[inline]
+    fn accept(&self, id: LineId, cast: Cast) -> Option<u64> {
         let mut lines = self.lines.lock();
         if self.bytes.load(Ordering::Relaxed) >= NODE_BYTES_MAX {
-            return Err(CallError::Overloaded);
+            return None;
         }
         let line = lines.entry(id).or_default();
-        if line.casts.len() >= MAILBOX_LEN_MAX || line.bytes >= LINE_BYTES_MAX {
-            return Err(CallError::Overloaded);
+        if line.is_full() {
+            return None;
         }
 
         self.bytes.store(self.bytes.load(Ordering::Relaxed) + cast.size(), Ordering::Relaxed);
-        line.bytes += cast.size();
-        line.accepted += 1;
-        if line.casts.len() >= TRACED_BEHIND_MAX {
-            cast.cause = CallChain::EMPTY;
-        }
-        line.casts.push_back(cast);
-        Ok(line.accepted)
+        Some(line.push(cast))
     }
 
     /// Returns the first cast of the line. Without one, the line ends.
     fn first_or_end(&self, id: LineId) -> Option<Cast> {
         let mut lines = self.lines.lock();
-        let first = lines.get(&id)?.casts.front().cloned();
+        let first = lines.get(&id)?.casts().front().cloned();
         if first.is_none() {
             lines.remove(&id);
         }
@@ -194,30 +172,26 @@ impl Casts {
     }
 
     fn first(&self, id: LineId) -> Option<Cast> {
-        self.lines.lock().get(&id)?.casts.front().cloned()
+        self.lines.lock().get(&id)?.casts().front().cloned()
     }
 
     fn remove_first(&self, id: LineId, count: usize) {
         let mut lines = self.lines.lock();
         let Some(line) = lines.get_mut(&id) else { return };
-        let count = count.min(line.casts.len());
-        let bytes: usize = line.casts.drain(..count).map(|cast| cast.size()).sum();
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        line.bytes -= bytes;
-        if let Some(ended) = &line.ended {
-            ended.send_replace(line.accepted - line.casts.len() as u64);
-        }
+        self.bytes.fetch_sub(line.remove_first(count), Ordering::Relaxed);
     }
 
-    /// Waits for the casts that are in the line now.
-    async fn wait_for(&self, id: LineId) {
-        let subscribe = |line: &mut Line| {
-            let ended = line.accepted - line.casts.len() as u64;
-            (line.ended.get_or_insert_with(|| watch::Sender::new(ended)).subscribe(), line.accepted)
+    /// Waits for the casts that are in the line now. An error refuses the call that has this time.
+    async fn wait_for(&self, id: LineId, within: Duration) -> Result<(), CallError> {
+        let (mut ended, accepted) = match self.lines.lock().get_mut(&id) {
+            None => return Ok(()),
+            Some(line) if line.outlasts(within) => return Err(CallError::Overloaded),
+            Some(line) => line.subscribe(),
         };
-        let line = self.lines.lock().get_mut(&id).map(subscribe);
-        if let Some((mut ended, accepted)) = line {
-            drop(ended.wait_for(|ended| *ended >= accepted).await);
+
+        match timeout(within, ended.wait_for(|ended| *ended >= accepted)).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(CallError::Timeout { maybe_applied: false }),
         }
     }
 }
@@ -230,11 +204,15 @@ impl Router {
     pub fn cast(&self, cast: Cast) -> Result<(), CallError> {
         let casts = &self.shared.casts;
         let id = self.line_of(cast.partition, cast.message);
-        let accepted = casts.accept(id, cast);
-        if matches!(accepted, Err(CallError::Overloaded)) {
-            self.shared.lease_guard.overseer().record_overload(&self.receiver_of(id));
+        if casts.is_stopped() {
+            return Err(CallError::NoPartition("this node has stopped; nothing was sent".into()));
         }
-        match accepted? {
+
+        let Some(accepted) = casts.accept(id, cast) else {
+            self.shared.lease_guard.overseer().record_overload(&self.receiver_of(id));
+            return Err(CallError::Overloaded);
+        };
+        match accepted {
             1 => self.continue_line(id),
             count if count == RELEASE_AT as u64 => release_receiver(&casts.runtime),
             _ => {}
@@ -252,7 +230,7 @@ impl Router {
     /// Returns each worker for which casts of this node wait, with their number.
     pub fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
         let lines = self.shared.casts.lines.lock();
-        lines.iter().map(|(id, line)| (self.receiver_of(*id), line.casts.len())).collect()
+        lines.iter().map(|(id, line)| (self.receiver_of(*id), line.casts().len())).collect()
     }
 
     /// Drops the remaining casts, because this node stops.
@@ -267,9 +245,9 @@ impl Router {
             if let Some(partition) = self.partition_of_target(&call.target) {
                 let begun = Instant::now();
                 let line = self.line_of(partition, call.message);
-                if timeout(call.options.within, self.shared.casts.wait_for(line)).await.is_err() {
+                if let Err(refusal) = self.shared.casts.wait_for(line, call.options.within).await {
                     self.shared.lease_guard.overseer().record_overload(&self.receiver_of(line));
-                    return Err(CallError::Timeout { maybe_applied: false });
+                    return Err(refusal);
                 }
                 call.options.within = call.options.within.saturating_sub(begun.elapsed());
             }

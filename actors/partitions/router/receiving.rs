@@ -154,14 +154,10 @@ impl Router {
             .ok_or_else(|| CallError::Rejected(format!("{NO_WORKER} messages of type {message}")))
     }
 
-    /// Answers a request that concerns a whole partition, and returns any other. Such a request must not wait in a mailbox,
-    /// because the running handler may be the one that sent it.
-    #[inline]
+    /// Answers a request that [concerns a whole partition](is_for_slot), or returns it for a worker. Such a request must not wait
+    /// in a mailbox, because the running handler may be the one that sent it.
+    #[cold]
     pub(super) fn serve_for_slot(&self, fence: Fence, mut delivery: Delivery) -> Option<Delivery> {
-        if !is_for_slot(&delivery) {
-            return Some(delivery);
-        }
-
         let slot = match self.admit_slot(fence, self.now()) {
             Ok(slot) => slot,
             Err(failure) => {
@@ -227,7 +223,8 @@ fn erase_replies(slot: &WorkerSlot, body: &[u8]) -> Reply {
     Ok(codec::encode(&erased))
 }
 
-fn is_for_slot(delivery: &Delivery) -> bool {
+#[inline]
+pub(super) fn is_for_slot(delivery: &Delivery) -> bool {
     matches!(delivery.message, LIST_WORKERS | DESCRIBE | ERASE | restore::CONFIRM | restore::UNREGISTERED)
         || delivery.is_session_request()
 }

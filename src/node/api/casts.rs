@@ -28,10 +28,7 @@ impl Node {
     /// or 32 MiB wait for the worker, or 256 MiB for all; [`Node::cast_within`] waits for room. Or the key is invalid, its
     /// partition is lost, or the node is not ready.
     pub fn cast<M: Message>(&self, key: impl AsRef<[u8]>, message: M) -> Result<()> {
-        let key = key.as_ref();
-        let cast = prepare(self, self.partition_client().partition_of(key)?, key, &message)?;
-        drop(message);
-        offer(self, cast)
+        cast_by_key(self, key.as_ref(), &message)
     }
 
     /// Like [`Node::cast`], but waits up to `within` for room. If the future is dropped before it completes, nothing was sent.
@@ -44,10 +41,9 @@ impl Node {
         message: M,
         within: Duration,
     ) -> Result<()> {
-        let key = key.as_ref();
-        let cast = prepare(self, self.partition_client().partition_of(key)?, key, &message)?;
+        let cast = prepare_for_key(self, key.as_ref(), &message)?;
         drop(message);
-        wait_for_room(within, || offer(self, cast.clone())).await
+        offer_within(self, cast, within).await
     }
 
     /// Like [`Node::cast`], for the worker of a partition.
@@ -55,9 +51,7 @@ impl Node {
     /// # Errors
     /// As [`Node::cast`]. [`Error::NotFound`]: the partition does not exist.
     pub fn cast_partition<M: Message>(&self, partition: PartitionId, message: M) -> Result<()> {
-        let cast = prepare_for_partition(self, partition, &message)?;
-        drop(message);
-        offer(self, cast)
+        cast_to_partition(self, partition, &message)
     }
 
     /// Like [`Node::cast_within`], for the worker of a partition.
@@ -72,8 +66,26 @@ impl Node {
     ) -> Result<()> {
         let cast = prepare_for_partition(self, partition, &message)?;
         drop(message);
-        wait_for_room(within, || offer(self, cast.clone())).await
+        offer_within(self, cast, within).await
     }
+}
+
+/// All steps are inlined here, because each copy of a cast between them would stall the processor.
+fn cast_by_key(node: &Node, key: &[u8], message: &dyn AnyMessage) -> Result<()> {
+    let partition = node.partition_client().partition_of(key)?;
+    offer(node, prepare(node, partition, key, message)?)
+}
+
+fn cast_to_partition(node: &Node, partition: PartitionId, message: &dyn AnyMessage) -> Result<()> {
+    offer(node, prepare_for_partition(node, partition, message)?)
+}
+
+async fn offer_within(node: &Node, cast: Cast, within: Duration) -> Result<()> {
+    wait_for_room(within, || offer(node, cast.clone())).await
+}
+
+fn prepare_for_key(node: &Node, key: &[u8], message: &dyn AnyMessage) -> Result<Cast> {
+    prepare(node, node.partition_client().partition_of(key)?, key, message)
 }
 
 fn prepare_for_partition(node: &Node, partition: PartitionId, message: &dyn AnyMessage) -> Result<Cast> {
@@ -87,6 +99,7 @@ fn prepare_for_partition(node: &Node, partition: PartitionId, message: &dyn AnyM
 }
 
 /// Encodes a message.
+#[inline(always)]
 fn prepare(node: &Node, partition: PartitionId, key: &[u8], message: &dyn AnyMessage) -> Result<Cast> {
     let EncodedMessage { id, body, message_type, .. } = EncodedMessage::new(node.message_sender(), message)?;
     let key = if message_type.has_key { Bytes::copy_from_slice(key) } else { Bytes::new() };
@@ -100,6 +113,7 @@ fn prepare(node: &Node, partition: PartitionId, key: &[u8], message: &dyn AnyMes
     })
 }
 
+#[inline(always)]
 fn offer(node: &Node, cast: Cast) -> Result<()> {
     node.partition_client().check_served(|| Ok(cast.partition))?;
     node.runtime().router().cast(cast).explained(node.runtime())

@@ -1,11 +1,14 @@
 //! Runs the handlers of the messages that have waited for a child, and replies only while its node has a lease.
 
 use std::task::Poll;
+use std::time::Duration;
 
+use futures_util::FutureExt;
 use ractor::{ActorProcessingErr, ActorRef};
 use tokio::task::coop;
 use tokio::time::Instant;
 use tumen_core::Moment;
+use tumen_core::admission::CastPace;
 use tumen_core::crashes::fingerprint;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::Activity;
@@ -13,8 +16,9 @@ use tumen_core::supervision::Activity;
 use super::{Arrival, ChildActor, ChildMsg, ChildState, Next};
 use crate::call_chain;
 use crate::caller;
+use crate::calls::cast_run::failure_of;
 use crate::calls::delivery::Delivery;
-use crate::calls::inbox::CastSteps;
+use crate::calls::inbox::{CastSteps, Ticket, Waiting};
 use crate::names::child::ChildHost;
 use crate::names::mailbox;
 use crate::names::messenger::CastBatch;
@@ -37,32 +41,59 @@ impl Lease {
     }
 }
 
+/// The messages behind the one that is handled.
+#[derive(Clone, Copy)]
+struct Later<'a> {
+    in_batch: &'a [Arrival],
+    in_inbox: &'a Waiting<Arrival>,
+}
+
+impl Later<'_> {
+    /// Expected duration of the casts among them.
+    #[cold]
+    fn cost(self, pace: &CastPace) -> Duration {
+        let cost = |arrival: &Arrival| match arrival {
+            Arrival::Casts(casts) => casts.cost(pace),
+            Arrival::Delivery(delivery) if delivery.is_cast() => pace.cost(delivery.message),
+            Arrival::Delivery(_) => Duration::ZERO,
+        };
+        self.in_batch.iter().map(cost).sum::<Duration>() + self.in_inbox.sum(cost)
+    }
+}
+
 impl ChildActor {
     /// Handles messages until the instance has to end. The others are dropped, which returns them to their senders.
     pub(super) async fn handle_batch(
         &self,
         myself: &ActorRef<ChildMsg>,
         state: &mut ChildState,
-        mut batch: Vec<Arrival>,
+        ticket: Ticket<Arrival>,
     ) -> Result<Next, ActorProcessingErr> {
+        let (mut batch, in_inbox) = ticket.take_with_later();
+        let mut rest = batch.as_mut_slice();
         let mut lease = Lease::default();
-        for (at, arrival) in batch.iter_mut().enumerate() {
-            if at > 0 {
-                lease.share_thread().await;
-            }
+        while let Some(arrival) = rest.split_off_first_mut() {
+            let later = Later { in_batch: rest, in_inbox: &in_inbox };
             let next = match arrival {
                 Arrival::Casts(casts) => {
                     lease = Lease::default();
-                    Box::pin(self.handle_casts(myself, state, casts)).await?
+                    Box::pin(self.handle_casts(myself, state, casts, later)).await?
                 }
                 Arrival::Delivery(delivery) => {
                     if state.deferred.is_some() || (delivery.is_cast() && !self.may_run(&mut lease)) {
-                        lease = Lease::default();
                         Box::pin(self.prepare(myself, state, delivery.is_cast())).await?;
+                        self.read_lease(&mut lease);
                     }
                     let mut handled = Ok(());
                     if self.may_begin(state) {
+                        let begun_at = lease.read_at;
                         handled = self.handle_delivery(state, delivery, &mut lease).await;
+
+                        let took = lease.read_at.since(begun_at);
+                        if delivery.is_cast() && state.cast_pace.handle_ended(delivery.message, took) {
+                            let work = later.cost(&state.cast_pace);
+                            self.control.watched.backlog().record_waiting_casts(took, work);
+                        }
                     } else {
                         delivery.reply_in_place(Err(CallError::NotReady));
                     }
@@ -71,6 +102,9 @@ impl ChildActor {
             };
             if !matches!(next, Next::Continue) {
                 return Ok(next);
+            }
+            if !rest.is_empty() {
+                lease.share_thread().await;
             }
         }
         Ok(Next::Continue)
@@ -82,14 +116,15 @@ impl ChildActor {
         myself: &ActorRef<ChildMsg>,
         state: &mut ChildState,
         casts: &mut CastBatch,
+        later: Later<'_>,
     ) -> Result<Next, ActorProcessingErr> {
         let mut lease = Lease::default();
         let mut steps = CastSteps::default();
         while casts.has_next() {
             if state.deferred.is_some() || !self.may_run(&mut lease) {
-                lease = Lease::default();
                 casts.free_places();
                 Box::pin(self.prepare(myself, state, true)).await?;
+                self.read_lease(&mut lease);
             }
             if !self.may_begin(state) {
                 break;
@@ -103,7 +138,7 @@ impl ChildActor {
             let (message, body) = casts.begin_next();
             let handled = {
                 let content = self.content_of(&body);
-                let handler = state.host.handle_cast(message, body);
+                let handler = state.host.handle_cast(message, body).map(failure_of);
                 let mut handler =
                     self.control.watched.run(Activity::Message(message), handler).content(content);
                 match futures_util::poll!(&mut handler) {
@@ -114,10 +149,10 @@ impl ChildActor {
                     }
                 }
             };
-            let reply = match handled {
-                Ok(Err(failure)) => self.handle_failed_cast(&mut *state.host, failure),
-                Ok(reply) => reply,
-                Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
+            let failure = match handled {
+                Ok(None) => None,
+                Ok(Some(failure)) => failure_of(self.handle_failed_cast(&mut *state.host, *failure)),
+                Err(why @ Interrupted::Failed(_)) => Some(Box::new(why.call_error())),
                 Err(why) => {
                     casts.end(Err(why.call_error()));
                     return Ok(Next::Interrupted(why));
@@ -127,9 +162,17 @@ impl ChildActor {
                 Box::pin(self.run_hooks(&mut *state.host, false)).await;
             }
 
+            let begun_at = lease.read_at;
             self.read_lease(&mut lease);
             let ends_step = steps.count(lease.read_at);
-            casts.end(if lease.is_confirmed { reply.map(drop) } else { Err(without_lease(&reply)) });
+            let result = failure.map_or(Ok(()), |failure| Err(*failure));
+            casts.end(if lease.is_confirmed { result } else { Err(without_lease(&result)) });
+
+            let took = lease.read_at.since(begun_at);
+            if state.cast_pace.handle_ended(message, took) {
+                let work = casts.cost(&state.cast_pace) + later.cost(&state.cast_pace);
+                self.control.watched.backlog().record_waiting_casts(took, work);
+            }
 
             let next = self.end_turn(state, Ok(()), &mut lease).await;
             if !matches!(next, Next::Continue) {
@@ -280,6 +323,6 @@ impl ChildActor {
 }
 
 /// The answer that replaces a reply if the lease has ended.
-fn without_lease(reply: &Reply) -> CallError {
+fn without_lease<T>(reply: &Result<T, CallError>) -> CallError {
     CallError::Timeout { maybe_applied: reply.as_ref().map_or_else(CallError::maybe_changed, |_| true) }
 }

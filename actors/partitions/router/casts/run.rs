@@ -4,7 +4,6 @@
 //! another node is lost, nobody knows how much of a run it has handled. So other nodes receive runs only of casts that can be
 //! repeated, or whose kind accepts that loss.
 
-use bytes::BytesMut;
 use tumen_core::ids::Version;
 use tumen_core::partitions::request::CallError;
 
@@ -23,12 +22,14 @@ use crate::transport::Deadline;
 pub(super) const RUN_LEN_MAX: usize = 1024;
 /// Limit of the sizes of the casts that follow the first one of a run.
 const RUN_BYTES_MAX: usize = 256 << 10;
+/// Room for each cast of a new run, so that one of short casts is not copied as it grows.
+const PACKED_LEN_USUAL: usize = 32;
 
 /// The first casts of a line.
 struct Run {
     first: Cast,
     /// The others.
-    packed: BytesMut,
+    packed: Vec<u8>,
     len: usize,
 }
 
@@ -87,7 +88,7 @@ impl Router {
 
         let delivery =
             Delivery::with_callback(first.message, first.body, deadline.instant(), Box::new(on_answer));
-        deliver_one(&slot, kind, delivery.into_run(first.key, packed.freeze()));
+        deliver_one(&slot, kind, delivery.into_run(first.key, packed.into()));
         true
     }
 
@@ -111,7 +112,7 @@ impl Router {
             return false;
         }
 
-        let mut body = BytesMut::with_capacity(first.size() + packed.len());
+        let mut body = Vec::with_capacity(first.size() + packed.len());
         CastRun::pack(&mut body, first.message, &first.key, &first.body);
         body.extend_from_slice(&packed);
         let Ok(_room) = casts.batch_room.try_acquire_many(body.len().div_ceil(1024) as u32) else {
@@ -120,7 +121,7 @@ impl Router {
 
         let deadline = Deadline::after(ANSWER_WITHIN);
         let call =
-            self.new_call(Target::Partition(id.partition), CAST_RUN, body.freeze(), first.options(), None);
+            self.new_call(Target::Partition(id.partition), CAST_RUN, body.into(), first.options(), None);
         let (version, Ok(pending)) = self.send_attempt(&call, None, deadline) else { return false };
 
         match read_report(pending.wait(deadline).await, len) {
@@ -160,15 +161,17 @@ impl Router {
     /// Packs the first casts of a line. Without one, the line ends.
     fn next_run(&self, id: LineId, len_max: usize, may_follow: impl Fn(&Cast, &Cast) -> bool) -> Option<Run> {
         let mut lines = self.shared.casts.lines.lock();
-        let mut casts = lines.get(&id)?.casts.iter();
+        let mut casts = lines.get(&id)?.casts().iter();
         let Some(first) = casts.next() else {
             lines.remove(&id);
             return None;
         };
 
-        let mut run = Run { first: first.clone(), packed: BytesMut::new(), len: 1 };
+        let others = casts.take(len_max - 1);
+        let packed = Vec::with_capacity(others.len() * PACKED_LEN_USUAL);
+        let mut run = Run { first: first.clone(), packed, len: 1 };
         let mut size = 0;
-        for cast in casts.take(len_max - 1) {
+        for cast in others {
             size += cast.size();
             if size > RUN_BYTES_MAX || !cast.cause.is_empty() || !may_follow(first, cast) {
                 break;

@@ -1,0 +1,117 @@
+//! The casts of this node to one worker, and the pace at which they end.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_core::admission::{CastPace, SLOW_FROM};
+use tumen_core::call_chain::CallChain;
+
+use super::Cast;
+use crate::partitions::worker_table::MAILBOX_LEN_MAX;
+use crate::watch;
+
+/// Limit of the bytes in one line, which holds as many casts as a mailbox.
+const LINE_BYTES_MAX: usize = 32 << 20;
+/// A cast behind this many leaves its trace, so that tracing causes no overload.
+const TRACED_BEHIND_MAX: usize = 256;
+
+#[derive(Default)]
+pub(super) struct Line {
+    /// A cast stays here until it has ended.
+    casts: VecDeque<Cast>,
+    bytes: usize,
+    accepted: u64,
+    /// The number of casts that have ended. Created for the first call that waits.
+    ended: Option<watch::Sender<u64>>,
+    pace: CastPace,
+    last_end: Option<LastEnd>,
+}
+
+/// The last time that casts ended while others waited.
+struct LastEnd {
+    at: Instant,
+    waiting: usize,
+}
+
+impl Line {
+    /// Returns the number of casts that the line has accepted since it began.
+    #[inline]
+    pub(super) fn push(&mut self, cast: Cast) -> u64 {
+        self.bytes += cast.size();
+        self.accepted += 1;
+
+        let leaves_trace = !cast.cause.is_empty() && self.casts.len() >= TRACED_BEHIND_MAX;
+        self.casts.push_back(cast);
+        if leaves_trace && let Some(cast) = self.casts.back_mut() {
+            cast.cause = CallChain::EMPTY;
+        }
+        self.accepted
+    }
+
+    /// Removes casts that have ended, and returns their size.
+    pub(super) fn remove_first(&mut self, count: usize) -> usize {
+        let count = count.min(self.casts.len());
+        if count == 0 {
+            return 0;
+        }
+        self.measure(count);
+
+        let bytes: usize = self.casts.drain(..count).map(|cast| cast.size()).sum();
+        self.bytes -= bytes;
+        if let Some(ended) = &self.ended {
+            ended.send_replace(self.accepted - self.casts.len() as u64);
+        }
+        bytes
+    }
+
+    /// The first `count` casts have ended together.
+    fn measure(&mut self, count: usize) {
+        let waiting = self.casts.len() - count;
+        let end = (waiting > 0).then(|| LastEnd { at: Instant::now(), waiting });
+
+        // If the worker has taken all that waited, the time is that of a round trip, which more casts could have shared.
+        let each = match (&self.last_end, &end) {
+            (Some(last), Some(end)) if count < last.waiting => (end.at - last.at) / count as u32,
+            _ => Duration::ZERO,
+        };
+        self.last_end = end;
+
+        // A slow cast ends its run, and those before it may have been quick.
+        let is_known_for_all = each < SLOW_FROM && self.pace.has_costs();
+        let first = if is_known_for_all { 0 } else { count - 1 };
+        for cast in self.casts.range(first..count) {
+            self.pace.handle_ended(cast.message, each);
+        }
+    }
+
+    /// Returns the number of ended casts, and the value that it has once the present ones have ended.
+    pub(super) fn subscribe(&mut self) -> (watch::Receiver<u64>, u64) {
+        let ended = self.accepted - self.casts.len() as u64;
+        (self.ended.get_or_insert_with(|| watch::Sender::new(ended)).subscribe(), self.accepted)
+    }
+
+    #[inline]
+    pub(super) const fn casts(&self) -> &VecDeque<Cast> {
+        &self.casts
+    }
+
+    #[inline]
+    pub(super) fn is_full(&self) -> bool {
+        self.casts.len() >= MAILBOX_LEN_MAX || self.bytes >= LINE_BYTES_MAX
+    }
+
+    /// Returns whether its slow casts alone need more than this time.
+    pub(super) fn outlasts(&self, time: Duration) -> bool {
+        if !self.pace.has_costs() {
+            return false;
+        }
+
+        // The first cast may be about to end.
+        let mut work = Duration::ZERO;
+        self.casts.iter().skip(1).any(|cast| {
+            work += self.pace.cost(cast.message);
+            work > time
+        })
+    }
+}
