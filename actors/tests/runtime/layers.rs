@@ -46,11 +46,6 @@ fn the_modules_of_src_node_form_no_circle() {
 }
 
 #[test]
-fn the_modules_of_src_node_form_no_circle() {
-    assert_no_circle("src", &[]);
-}
-
-#[test]
 fn each_way_to_name_a_higher_module_is_found() {
     let upward_from = |low: &str| {
         let code = format!(

@@ -27,6 +27,7 @@ impl Node {
     /// The message was not sent. [`Error::Call`] with [`CallError::Overloaded`](crate::CallError::Overloaded): 16,384 casts
     /// or 32 MiB wait for the worker, or 256 MiB for all; [`Node::cast_within`] waits for room. Or the key is invalid, its
     /// partition is lost, or the node is not ready.
+    #[expect(clippy::needless_pass_by_value, reason = "a cast takes its message as a call does")]
     pub fn cast<M: Message>(&self, key: impl AsRef<[u8]>, message: M) -> Result<()> {
         cast_by_key(self, key.as_ref(), &message)
     }
@@ -50,6 +51,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::cast`]. [`Error::NotFound`]: the partition does not exist.
+    #[expect(clippy::needless_pass_by_value, reason = "a cast takes its message as a call does")]
     pub fn cast_partition<M: Message>(&self, partition: PartitionId, message: M) -> Result<()> {
         cast_to_partition(self, partition, &message)
     }
