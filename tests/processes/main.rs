@@ -44,6 +44,7 @@ mod hosts;
 mod journal_end;
 mod lease;
 mod mailboxes;
+mod names_history;
 mod names_join;
 mod observer;
 mod open_files;

@@ -5,12 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::history::{Load, nemesis};
+use crate::history::{Load, env_number, nemesis};
 use tumen_harness::{Cluster, Options, serving_log};
-
-fn env_number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
-}
 
 /// A few keys in a few partitions, so that the log of a partition contains writes to several keys.
 fn keys() -> Vec<String> {

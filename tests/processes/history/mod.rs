@@ -34,6 +34,11 @@ pub fn now() -> Moment {
     Moment::from_nanos(boot_time())
 }
 
+/// Reads a number from an environment variable.
+pub fn env_number(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
+}
+
 /// Options of the clients.
 #[derive(Clone, Debug)]
 pub struct Load {
