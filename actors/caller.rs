@@ -17,6 +17,8 @@ use tokio::time::{Instant, timeout_at};
 use tumen_core::Boot;
 use tumen_core::partitions::request::MessageId;
 
+use crate::striped::{STRIPES, Striped, own_stripe};
+
 /// Number of dropped calls that a node remembers. An older one counts as gone only at its deadline.
 const GONE_MAX: usize = 65_536;
 
@@ -46,17 +48,13 @@ pub struct Caller {
 /// The calls to this node that their callers have dropped, and the handlers that wait for such news.
 #[derive(Debug, Default)]
 pub struct Callers {
-    last_number: Counter,
+    /// Number of ids that each stripe has created.
+    counts: Striped<AtomicU64>,
     all_read_ids: AtomicBool,
     /// The methods that end with their callers.
     ending_methods: OnceLock<BTreeSet<MessageId>>,
     gone: Mutex<Gone>,
 }
-
-/// Each call writes it, so it shares its cache line with nothing that calls read.
-#[derive(Debug, Default)]
-#[repr(align(128))]
-struct Counter(AtomicU64);
 
 #[derive(Debug, Default)]
 struct Gone {
@@ -121,7 +119,14 @@ impl Callers {
 
     #[inline]
     pub(crate) fn next_number(&self) -> NonZeroU64 {
-        NonZeroU64::MIN.saturating_add(self.last_number.0.fetch_add(1, Ordering::Relaxed))
+        let stripe = own_stripe();
+        let count = self.counts.get(stripe).fetch_add(1, Ordering::Relaxed);
+        NonZeroU64::MIN.saturating_add(count * STRIPES as u64 + stripe as u64)
+    }
+
+    #[inline]
+    pub(crate) fn has_ending_methods(&self) -> bool {
+        self.ending_methods.get().is_some_and(|methods| !methods.is_empty())
     }
 
     #[inline]

@@ -42,6 +42,7 @@ pub mod partitions;
 pub mod replication;
 pub mod restore_pause;
 pub mod streams;
+mod striped;
 pub mod subscription;
 pub mod supervision;
 pub mod tasks;

@@ -15,6 +15,7 @@ use tokio::time::{Sleep, sleep, sleep_until};
 use tumen_core::partitions::request::CallError;
 
 use super::delivery::AttemptOutcome;
+use crate::striped::{Striped, own_stripe};
 use crate::task;
 use crate::transport::Deadline;
 
@@ -23,9 +24,9 @@ const SHARED_FOR: Duration = Duration::from_millis(100);
 /// A call with less time has its own timer from the start.
 const SHARES_FROM: Duration = SHARED_FOR.saturating_mul(5);
 
-/// The timer that new calls share.
+/// The timer that the new calls of a thread share.
 pub(crate) struct SharedTimer {
-    callers: Arc<Mutex<Callers>>,
+    callers: Arc<Striped<Mutex<Callers>>>,
     /// That of the control threads, which no handler blocks.
     runtime: Handle,
 }
@@ -38,8 +39,11 @@ struct Callers {
     is_set: bool,
 }
 
-/// Wakes the callers when it is dropped, so also if its runtime ends.
-struct WakeCallers(Arc<Mutex<Callers>>);
+/// Wakes the callers of one stripe when it is dropped, so also if its runtime ends.
+struct WakeCallers {
+    callers: Arc<Striped<Mutex<Callers>>>,
+    stripe: usize,
+}
 
 /// The answer to one try of a call to this node.
 pub(crate) struct LocalReply {
@@ -53,6 +57,7 @@ enum Timer {
     Shared {
         round: u64,
         place: usize,
+        stripe: u8,
     },
     /// A timer is large and would enlarge the future of every call.
     Own(Pin<Box<Sleep>>),
@@ -64,24 +69,25 @@ impl SharedTimer {
     }
 
     fn join(&self, waker: &Waker) -> Timer {
-        let mut callers = self.callers.lock();
+        let stripe = own_stripe();
+        let mut callers = self.callers.get(stripe).lock();
         let place = callers.wakers.insert(waker.clone());
         let round = callers.round;
         let was_set = std::mem::replace(&mut callers.is_set, true);
         drop(callers);
 
         if !was_set {
-            let wake_callers = WakeCallers(Arc::clone(&self.callers));
+            let wake_callers = WakeCallers { callers: Arc::clone(&self.callers), stripe };
             task::spawn_on(&self.runtime, async move {
                 sleep(SHARED_FOR).await;
                 drop(wake_callers);
             });
         }
-        Timer::Shared { round, place }
+        Timer::Shared { round, place, stripe: stripe as u8 }
     }
 
-    fn leave(&self, round: u64, place: usize) {
-        let mut callers = self.callers.lock();
+    fn leave(&self, round: u64, place: usize, stripe: u8) {
+        let mut callers = self.callers.get(stripe.into()).lock();
         if callers.round == round {
             callers.wakers.try_remove(place);
         }
@@ -90,7 +96,7 @@ impl SharedTimer {
 
 impl Drop for WakeCallers {
     fn drop(&mut self) {
-        let mut callers = self.0.lock();
+        let mut callers = self.callers.get(self.stripe).lock();
         callers.round += 1;
         callers.is_set = false;
         let wakers = std::mem::take(&mut callers.wakers);
@@ -115,10 +121,10 @@ impl LocalReply {
         deadline: Deadline,
         cx: &mut Context<'_>,
     ) -> Poll<AttemptOutcome> {
-        if let Timer::Shared { round, place } = self.timer
+        if let Timer::Shared { round, place, stripe } = self.timer
             && let Some(shared) = shared
         {
-            shared.leave(round, place);
+            shared.leave(round, place, stripe);
         }
 
         let failure = match self.outcome.poll_unpin(cx) {

@@ -107,20 +107,17 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// As [`Self::deliver`], but refuses a call that the actor can't answer in time.
-    pub(super) fn offer(self, mut delivery: Delivery, overseer: &Overseer) {
+    /// Puts the message into the mailbox, or refuses a call that the actor can't answer in time.
+    #[inline(always)]
+    pub(super) fn deliver(self, mut delivery: Delivery, overseer: &Overseer) {
         delivery.unwrap_chain();
         if let Some(backlog) = self.place.mailbox.backlog()
             && let Err(refusal) = delivery.enter(backlog, delivery.message)
         {
             self.place.mailbox.record_overload(overseer);
-            return delivery.reply(Err(refusal));
+            return delivery.reply_in_place(Err(refusal));
         }
-        self.deliver(delivery);
-    }
 
-    pub(super) fn deliver(self, mut delivery: Delivery) {
-        delivery.unwrap_chain();
         delivery.place = Some(self.place);
         match self.entrance {
             // A child that just stopped drops the delivery, which then answers.

@@ -461,11 +461,11 @@ impl Messenger {
         parcel
     }
 
-    fn deliver(&self, actor: u64, delivery: Delivery) {
+    fn deliver(&self, actor: u64, mut delivery: Delivery) {
         let deadline = (!delivery.is_cast()).then_some(delivery.deadline);
         match self.shared.actors.admit(actor, deadline, &self.shared.lease_guard) {
-            Ok(admission) => admission.offer(delivery, self.shared.lease_guard.overseer()),
-            Err(why) => delivery.reply(Err(why)),
+            Ok(admission) => admission.deliver(delivery, self.shared.lease_guard.overseer()),
+            Err(why) => delivery.reply_in_place(Err(why)),
         }
     }
 

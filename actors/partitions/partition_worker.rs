@@ -124,7 +124,9 @@ impl PartitionWorker {
                 state.slot = Some(slot);
             }
             PartitionWorkerMsg::Deliver(ticket) => match state.life {
-                Life::Running { .. } | Life::Restoring => handled = self.serve(state, ticket.take()).await,
+                Life::Running { .. } | Life::Restoring => {
+                    handled = Box::pin(self.serve(state, ticket.take())).await
+                }
                 Life::Pausing { .. } | Life::Starting { .. } | Life::Ended => self.hold(state, ticket.take()),
             },
             PartitionWorkerMsg::Alarm => handled = Box::pin(self.handle_alarm(state)).await,
@@ -246,7 +248,7 @@ impl Actor for PartitionWorker {
         message: Self::Msg,
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        // The future is large. Pinned here, it isn't copied into each wrapper.
+        // ractor copies this future twice for each message, so its large parts are boxed.
         call_chain::scope(state.label.clone(), CallChain::EMPTY, pin!(self.handle_message(message, state)))
             .await?;
         let due = self.next_timer(state);

@@ -248,7 +248,7 @@ impl Router {
     ///
     /// # Errors
     /// As [`Self::call`].
-    #[inline]
+    #[inline(always)]
     pub fn call_target<'a>(
         &'a self,
         target: Target<'a>,
@@ -260,7 +260,7 @@ impl Router {
         self.execute(self.new_call(target, message, body, options, position))
     }
 
-    #[inline]
+    #[inline(always)]
     fn new_call<'a>(
         &self,
         target: Target<'a>,

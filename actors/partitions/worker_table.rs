@@ -94,14 +94,14 @@ impl Mailbox {
     }
 
     /// Sends one delivery to the worker, or refuses it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn deliver_one(&self, mut delivery: Delivery) {
         if self.waiting() >= MAILBOX_LEN_MAX {
             self.watched.record_overload();
-            return delivery.reply(Err(CallError::Overloaded));
+            return delivery.reply_in_place(Err(CallError::Overloaded));
         }
         if self.watched.backlog().is_measured() && !self.admits(&mut delivery) {
-            return delivery.reply(Err(CallError::Overloaded));
+            return delivery.reply_in_place(Err(CallError::Overloaded));
         }
         self.waiting.fetch_add(1, Ordering::Relaxed);
         drop(self.inbox.put_one(delivery));

@@ -35,6 +35,15 @@ impl Delivery {
     /// The message is next at a worker or a child. After an error its handler must not run.
     #[inline]
     pub(crate) fn begin_at(&mut self, watched: &Watched) -> Result<(), CallError> {
+        let callers = watched.overseer().callers();
+        if self.turn.is_none() && !watched.backlog().is_measured() && !callers.has_ending_methods() {
+            return Ok(());
+        }
+        self.begin_checked(watched)
+    }
+
+    #[inline(never)]
+    fn begin_checked(&mut self, watched: &Watched) -> Result<(), CallError> {
         self.check_caller(watched.overseer().callers(), self.message)?;
         self.begin_turn(watched.backlog(), self.message).inspect_err(|_| watched.record_overload())
     }
@@ -42,6 +51,9 @@ impl Delivery {
     /// The handler of a worker or a child has returned, after about this time.
     #[inline]
     pub(crate) fn end_at(&mut self, watched: &Watched, took: Duration) {
+        if self.turn.is_none() && took < SLOW_FROM {
+            return;
+        }
         if self.end_turn(took) && !watched.actor().is_built_in() {
             watched.backlog().record(self.message, took);
         }

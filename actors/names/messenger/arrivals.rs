@@ -198,16 +198,16 @@ impl Inbound {
     ) {
         let Offered { number, message, body, .. } = offered;
         let message = MessageId(message);
+        let overseer = self.lease_guard.overseer().clone();
         if let Some(deadline) = deadline {
-            let overseer = self.lease_guard.overseer().clone();
             let callback = Box::new(move |outcome: AttemptOutcome| self.end(number, outcome.into_reply()));
-            return admission.offer(Delivery::with_callback(message, body, deadline, callback), &overseer);
+            return admission.deliver(Delivery::with_callback(message, body, deadline, callback), &overseer);
         }
         let mailbox = admission.mailbox();
         let callback = Box::new(move |outcome: AttemptOutcome| {
             self.end_cast(number, outcome.into_reply().map(drop), &mailbox);
         });
-        admission.deliver(Delivery::cast(message, body, now, callback));
+        admission.deliver(Delivery::cast(message, body, now, callback), &overseer);
     }
 
     pub(super) fn end_cast(&self, number: u64, result: Result<(), CallError>, mailbox: &Mailbox) {

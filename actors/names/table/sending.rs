@@ -62,7 +62,7 @@ impl NameTable {
     }
 
     /// Messages to a silent member wait here, so that a successor can have them if it is lost.
-    #[inline]
+    #[inline(always)]
     fn instance_of(&self, entry: &NameEntry) -> Option<Instance> {
         let holder = entry.reachable_holder().filter(|holder| !self.is_silent(&holder.node))?;
         Some((entry.number, holder))

@@ -89,7 +89,7 @@ impl PartitionWorker {
             context.now = self.lease_guard.now();
         }
 
-        // Boxed, because ractor copies the future of a plain worker for each batch too.
+        // The box keeps the future of a plain worker small.
         let cast_order = &mut state.cast_order;
         let handled =
             Box::pin(self.handle_replicated(&mut state.worker, slot, log, batch, cast_order, &mut context))

@@ -58,23 +58,11 @@ impl Call<'_> {
         }
     }
 
+    #[inline]
     pub(super) fn is_from_application(&self) -> bool {
         match self.target {
             Target::Key(_) | Target::SentKey(_) | Target::Cast(_) => self.message != DESCRIBE,
-            Target::Partition(partition) => {
-                partition.group == GroupId::Users
-                    && ![
-                        SessionControl::message(),
-                        restore::CONFIRM,
-                        DELIVER,
-                        WATCH,
-                        REPORT,
-                        DESCRIBE,
-                        ERASE,
-                        FIND,
-                    ]
-                    .contains(&self.message)
-            }
+            Target::Partition(partition) => partition.group == GroupId::Users && !is_built_in(self.message),
         }
     }
 
@@ -115,8 +103,8 @@ struct RunningCall<'a> {
     router: &'a Router,
     call: &'a Call<'a>,
     deadline: Deadline,
-    /// `None` after its end.
-    progress: Option<CallProgress<'a>>,
+    progress: CallProgress<'a>,
+    has_ended: bool,
 }
 
 impl Future for RunningCall<'_> {
@@ -125,17 +113,16 @@ impl Future for RunningCall<'_> {
     #[inline]
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Reply> {
         let this = self.get_mut();
-        let progress = this.progress.as_mut().expect("a call is not polled after its end");
-        let reply = ready!(this.router.poll_call(this.call, this.deadline, progress, cx));
-        this.progress = None;
-        Poll::Ready(reply)
+        let reply = this.router.poll_call(this.call, this.deadline, &mut this.progress, cx);
+        this.has_ended = reply.is_ready();
+        reply
     }
 }
 
 impl Drop for RunningCall<'_> {
     #[inline]
     fn drop(&mut self) {
-        if self.progress.is_some() {
+        if !self.has_ended {
             self.router.report_dropped(self.call);
         }
     }
@@ -145,7 +132,7 @@ impl Drop for RunningCall<'_> {
 pub(super) type EndedAttempt = (Version, AttemptOutcome);
 
 impl Router {
-    #[inline]
+    #[inline(always)]
     pub(super) fn execute<'a>(&'a self, call: Call<'a>) -> impl Future<Output = Reply> + Send + use<'a> {
         let takes_detour =
             (trace::is_enabled() || !self.shared.casts.is_empty()) && call.is_from_application();
@@ -166,7 +153,7 @@ impl Router {
     /// Sends a call until it ends. A thousand concurrent calls must fit into a core's cache, so their future is kept
     /// small: this is no `async fn`, which would store its arguments twice, and the rare paths are boxed.
     #[expect(clippy::manual_async_fn, reason = "see above: it makes the future smaller")]
-    #[inline]
+    #[inline(always)]
     fn run_call<'a>(
         &'a self,
         mut call: Call<'a>,
@@ -185,7 +172,7 @@ impl Router {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn start_call<'a>(&'a self, call: &'a mut Call<'_>) -> RunningCall<'a> {
         if call.is_from_application() && !matches!(call.target, Target::Cast(_)) {
             call.number = Some(self.shared.lease_guard.overseer().callers().next_number());
@@ -193,7 +180,13 @@ impl Router {
 
         let call = &*call;
         let deadline = Deadline::after(call.options.within);
-        RunningCall { router: self, call, deadline, progress: Some(self.begin_call(call, deadline)) }
+        RunningCall {
+            router: self,
+            call,
+            deadline,
+            progress: self.begin_call(call, deadline),
+            has_ended: false,
+        }
     }
 
     #[cold]
@@ -344,6 +337,12 @@ impl Router {
             Target::Cast(cast) => Some(cast.partition),
         }
     }
+}
+
+/// Returns whether the runtime itself sends this message to the users' partitions.
+fn is_built_in(message: MessageId) -> bool {
+    [SessionControl::message(), restore::CONFIRM, DELIVER, WATCH, REPORT, DESCRIBE, ERASE, FIND]
+        .contains(&message)
 }
 
 /// The caller passed an idempotency key, but the worker of this message keeps no state.
