@@ -110,6 +110,7 @@ use crate::opaque::Opaque;
 use crate::partitions::router::CallOptions;
 use crate::partitions::{Router, WorkerTable};
 use crate::supervision::Overseer;
+use crate::task::boxed_in_place;
 use crate::transport::{Deadline, Service, Transport};
 
 /// The cluster's names, as one node serves them. Cheap to clone.
@@ -700,7 +701,7 @@ impl Names {
         options: CallOptions,
     ) -> BoxFuture<'a, Result<Bytes, NameFailure>> {
         let Some(former) = self.parts.aliases.get(to.name) else {
-            return Box::pin(self.parts.messenger.call(to, message, body, options));
+            return boxed_in_place(|| self.parts.messenger.call(to, message, body, options));
         };
         Box::pin(async move {
             let deadline = Deadline::after(options.within).instant();

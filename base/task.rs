@@ -32,6 +32,12 @@ impl<T: 'static> Future for BlockingJob<T> {
     }
 }
 
+/// Creates a future directly in its box, for hot paths. `Box::pin` would copy all of it, although a new future is nearly empty.
+#[inline(always)]
+pub fn boxed_in_place<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::into_pin(Box::write(Box::new_uninit(), create()))
+}
+
 /// Starts a task as [`tokio::spawn`] does.
 pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     tokio::spawn(future.boxed())

@@ -45,7 +45,7 @@ impl CallDurations {
 
     /// Counts a call that ends now. A burst is sampled, because the clock is a large part of a call's cost. A call that is
     /// much slower than those that end around it began earlier, so it is always measured.
-    pub(crate) fn record_ended(&self, outcome: Outcome, deadline: Deadline) {
+    pub fn record_ended(&self, outcome: Outcome, deadline: Deadline) {
         let at = deadline.instant();
         let mut times = 1;
         if outcome == Outcome::Ok

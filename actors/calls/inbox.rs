@@ -94,7 +94,7 @@ impl<T, M: ractor::Message> Inbox<T, M> {
     }
 
     /// Adds one item behind all earlier ones.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn put_one(&self, item: T) -> Refused<M> {
         self.push(&mut self.batches.lock(), item)
     }

@@ -34,6 +34,7 @@ use crate::cluster::lease_guard::LeaseGuard;
 use crate::replication::{Replication, WorkerLog};
 use crate::supervision::panic_text;
 use crate::supervision::{Failure, Interrupted, StopSignal, Watched};
+use crate::task::boxed_in_place;
 use crate::tasks::Tasks;
 
 /// Interval at which a due timer that must not run is checked again.
@@ -125,7 +126,7 @@ impl PartitionWorker {
             }
             PartitionWorkerMsg::Deliver(ticket) => match state.life {
                 Life::Running { .. } | Life::Restoring => {
-                    handled = Box::pin(self.serve(state, ticket.take())).await
+                    handled = boxed_in_place(|| self.serve(state, ticket.take())).await;
                 }
                 Life::Pausing { .. } | Life::Starting { .. } | Life::Ended => self.hold(state, ticket.take()),
             },

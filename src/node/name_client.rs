@@ -7,14 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::time::Instant;
 use tumen_actors::call_chain;
 use tumen_actors::calls::call_durations::Outcome;
 use tumen_actors::names::child::actor_name;
 use tumen_actors::names::{NameEntry, NameFailure, NameHolder, Names, Recipient};
 use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::task::boxed_in_place;
 use tumen_actors::trace::{self, Step};
+use tumen_actors::transport::Deadline;
 use tumen_core::call_chain::{CHAINED, child_label};
 use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Spec, shards};
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
@@ -195,8 +196,8 @@ impl NameClient {
         body: Bytes,
         mut options: CallOptions,
     ) -> BoxFuture<'a, Result<Reply>> {
-        let call = async move {
-            let begun = Instant::now();
+        let call = move || async move {
+            let deadline = Deadline::after(options.within);
             self.partitions.check_not_restoring()?;
             if options.idempotency_key.is_some() {
                 return Err(Error::refused(
@@ -214,14 +215,14 @@ impl NameClient {
                 Err(NameFailure::Call(failure)) => self.explain(to, failure),
                 Err(failure) => Err(call_error(failure)),
             };
-            self.partitions.runtime().router().durations().record(outcome(&result), begun.elapsed());
+            self.partitions.runtime().router().durations().record_ended(outcome(&result), deadline);
             result
         };
 
         if !trace::is_enabled() {
-            return Box::pin(call);
+            return boxed_in_place(call);
         }
-        call_chain::traced(Step::Call, &child_label(to.name), None, call, outcome)
+        call_chain::traced(Step::Call, &child_label(to.name), None, call(), outcome)
     }
 
     /// Adds the state and the cause to the failure of a call whose child doesn't run.

@@ -167,7 +167,7 @@ impl Actor for ChildActor {
         let next = match message {
             ChildMsg::Deliver(ticket) => {
                 let label = state.label.clone();
-                let batch = Box::pin(self.handle_batch(&myself, state, ticket));
+                let batch = task::boxed_in_place(|| self.handle_batch(&myself, state, ticket));
                 call_chain::scope(label, CallChain::EMPTY, batch).await?
             }
             ChildMsg::Alarm => {

@@ -36,6 +36,7 @@ use crate::cluster::LeaseGuard;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::replication::{RunningRequest, WorkerLog};
 use crate::supervision::Interrupted;
+use crate::task::boxed_in_place;
 
 /// Number of replies that may leave together if their handlers don't wait. The first reply waits for the last.
 const REPLIES_TOGETHER_MAX: usize = 8;
@@ -90,9 +91,10 @@ impl PartitionWorker {
         }
 
         // The box keeps the future of a plain worker small.
+        let worker = &mut state.worker;
         let cast_order = &mut state.cast_order;
         let handled =
-            Box::pin(self.handle_replicated(&mut state.worker, slot, log, batch, cast_order, &mut context))
+            boxed_in_place(|| self.handle_replicated(worker, slot, log, batch, cast_order, &mut context))
                 .await;
         log.flush_together().await;
         handled
