@@ -132,6 +132,17 @@ async fn quick_casts_among_slow_ones_get_no_call_refused() {
 }
 
 #[tokio::test]
+async fn casts_that_have_turned_quick_get_no_call_refused() {
+    for_each_actor!(with casts |actor| {
+        (0..10).for_each(|_| actor.cast().long(1).unwrap());
+        (0..100).for_each(|_| actor.cast().long(0).unwrap());
+        actor.within(600 * SECOND).seconds_left().await.unwrap();
+
+        actor.within(SECOND).seconds_left().await.unwrap();
+    });
+}
+
+#[tokio::test]
 async fn more_refusals_than_a_session_has_numbers_block_no_call() {
     let cluster = start(1).await;
     let actor = cluster.node(0).entity::<AnEntity>("k");

@@ -8,9 +8,9 @@ use ractor::{ActorProcessingErr, ActorRef};
 use tokio::task::coop;
 use tokio::time::Instant;
 use tumen_core::Moment;
-use tumen_core::admission::CastPace;
+use tumen_core::admission::{CastPace, SLOW_FROM};
 use tumen_core::crashes::fingerprint;
-use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Activity;
 
 use super::{Arrival, ChildActor, ChildMsg, ChildState, Next};
@@ -90,9 +90,8 @@ impl ChildActor {
                         handled = self.handle_delivery(state, delivery, &mut lease).await;
 
                         let took = lease.read_at.since(begun_at);
-                        if delivery.is_cast() && state.cast_pace.handle_ended(delivery.message, took) {
-                            let work = later.cost(&state.cast_pace);
-                            self.control.watched.backlog().record_waiting_casts(took, work);
+                        if delivery.is_cast() {
+                            self.measure_cast(state, delivery.message, took, |pace| later.cost(pace));
                         }
                     } else {
                         delivery.reply_in_place(Err(CallError::NotReady));
@@ -169,10 +168,7 @@ impl ChildActor {
             casts.end(if lease.is_confirmed { result } else { Err(without_lease(&result)) });
 
             let took = lease.read_at.since(begun_at);
-            if state.cast_pace.handle_ended(message, took) {
-                let work = casts.cost(&state.cast_pace) + later.cost(&state.cast_pace);
-                self.control.watched.backlog().record_waiting_casts(took, work);
-            }
+            self.measure_cast(state, message, took, |pace| casts.cost(pace) + later.cost(pace));
 
             let next = self.end_turn(state, Ok(()), &mut lease).await;
             if !matches!(next, Next::Continue) {
@@ -184,6 +180,22 @@ impl ChildActor {
         }
         casts.free_places();
         Ok(Next::Continue)
+    }
+
+    /// A cast has taken this long. `work` adds up the casts that wait, for the admission of calls.
+    #[inline]
+    fn measure_cast(
+        &self,
+        state: &mut ChildState,
+        message: MessageId,
+        took: Duration,
+        work: impl FnOnce(&CastPace) -> Duration,
+    ) {
+        // The last sum has counted this method's casts as slow, and would refuse calls after they have all ended.
+        let has_turned_quick = took < SLOW_FROM && !state.cast_pace.cost(message).is_zero();
+        if state.cast_pace.handle_ended(message, took) || has_turned_quick {
+            self.control.watched.backlog().record_waiting_casts(took, work(&state.cast_pace));
+        }
     }
 
     pub(super) async fn handle_delivery(
