@@ -395,6 +395,11 @@ impl Names {
         self.parts.messenger.handle_stopped();
     }
 
+    /// Returns whether this node's stop has ended its waits for names. A failure then says nothing about the name.
+    pub fn has_stopped(&self) -> bool {
+        self.parts.messenger.has_stopped()
+    }
+
     /// This node begins to stop. Handlers and hooks of children that stop from now on end before `until`.
     pub(crate) fn stop_children_by(&self, until: tokio::time::Instant) {
         self.parts.supervisor.set_node_deadline(until);

@@ -161,6 +161,10 @@ impl Messenger {
         self.shared.links.handle_stopped();
     }
 
+    pub(super) fn has_stopped(&self) -> bool {
+        *self.shared.wakeups.borrow()
+    }
+
     /// Waits until this node's casts have reached their mailboxes.
     pub(super) async fn flush_casts(&self) {
         let MessengerParts { queue_usage, links, .. }: &MessengerParts = &self.shared;

@@ -260,7 +260,7 @@ impl NameClient {
         if !matches!(failure, CallError::NoPartition(_)) {
             return knowledge::caused_by_arbiter(self.runtime(), failure.code()).map_or(Ok(()), Err);
         }
-        if self.runtime().is_ending() {
+        if self.runtime().is_ending() || self.names().has_stopped() {
             return Err(Error::Stopped);
         }
         knowledge::check_name(self.runtime(), name)

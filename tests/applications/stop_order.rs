@@ -160,3 +160,32 @@ fn shard_on(cluster: &TestCluster, number: usize) -> Actor {
     let shards = node.admin().shard_set(SET).unwrap().shards;
     Actor::Shard(shards.iter().find(|shard| shard.node == name).unwrap().index)
 }
+
+struct Starting;
+
+#[tumen::child("starting")]
+impl Starting {
+    async fn start(_: &mut ChildContext<Self>) -> Result<Self> {
+        sleep(20 * SECOND).await;
+        Ok(Self)
+    }
+
+    fn ping(&mut self) {}
+}
+
+#[tokio::test]
+async fn a_call_that_waits_on_a_stopping_node_does_not_deny_its_child() {
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.register::<Starting>()).await;
+    let first = cluster.node(0);
+    assert!(timeout(SECOND, first.spawn_child::<Starting>("slow", ())).await.is_err());
+
+    let children = first.which_children("slow", 1);
+    let tumen::names::ChildStatus::Starting { node: host } = &children[0].stage else {
+        panic!("{children:?}")
+    };
+    let caller = usize::from(host.node == *first.name());
+
+    let child = cluster.node(caller).child::<Starting>("slow").within(60 * SECOND);
+    let (result, ()) = tokio::join!(child.ping(), after(SECOND, cluster.stop(caller)));
+    assert_eq!(result.unwrap_err().code(), Error::Stopped.code());
+}

@@ -100,7 +100,7 @@ impl ShardClient {
 
     /// Replaces an error if this node's own state is the cause.
     fn blame(&self, set: &Name, error: Error) -> Error {
-        if self.sets.runtime.is_ending() {
+        if self.sets.runtime.is_ending() || self.sets.runtime.names().has_stopped() {
             return Error::Stopped;
         }
         knowledge::check_name(&self.sets.runtime, set).err().unwrap_or(error)
