@@ -10,10 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tumen_core::cluster::transport::{Connection, SilenceDetector};
 
 use super::handshake::Lane;
-use super::link::{Admission, DATA_PASS_REQUEST, Link, SystemMessage};
+use super::link::{Admission, DATA_PASS_REQUEST, Link, Pass, SystemMessage};
 use super::network::Network;
 use super::{DownReason, bypass, control_lane, data_lane};
 use crate::{task, upkeep};
@@ -37,9 +38,13 @@ async fn run(network: Arc<Network>, link: Arc<Link>, predecessor: Option<Arc<Lin
     if let Some(predecessor) = predecessor {
         predecessor.gone.cancelled().await;
     }
+
+    // The control threads can open ractor's session and receive the pass before this task runs again.
+    let data_pass = link.admission.dialled.is_some().then(|| link.expect_pass(DATA_PASS_REQUEST));
     let started = !link.closing.is_cancelled() && control_lane::start_session(&network, &link);
     if started {
-        let opening = tokio::time::timeout(network.settings.handshake_within, open(&network, &link));
+        let opening =
+            tokio::time::timeout(network.settings.handshake_within, open(&network, &link, data_pass));
         tokio::select! {
             opened = opening => if opened.is_err() {
                 link.close(DownReason::Broken("its lanes did not open in time".to_owned()));
@@ -56,8 +61,7 @@ async fn run(network: Arc<Network>, link: Arc<Link>, predecessor: Option<Arc<Lin
 }
 
 /// Opens both lanes, and returns when the session is up.
-async fn open(network: &Arc<Network>, link: &Arc<Link>) {
-    let data_pass = link.admission.dialled.is_some().then(|| link.expect_pass(DATA_PASS_REQUEST));
+async fn open(network: &Arc<Network>, link: &Arc<Link>, data_pass: Option<oneshot::Receiver<Pass>>) {
     link.ractor.gateway_found.cancelled().await;
 
     let runtime = &network.control().threads.runtime;
