@@ -143,10 +143,15 @@ fn each_node_reports_events_in_order_and_without_a_gap() {
         }
     }
     // The health degraded and recovered with each node.
-    let health: Vec<Json> =
-        stream.of(&["health"]).into_iter().filter(|event| event["node"].is_null()).collect();
-    assert!(health.iter().any(|event| event["status"] == "degraded"), "{health:?}");
-    assert_eq!(health.last().unwrap()["status"], "healthy");
+    let health = || -> Vec<Json> {
+        stream.of(&["health"]).into_iter().filter(|event| event["node"].is_null()).collect()
+    };
+    assert!(health().iter().any(|event| event["status"] == "degraded"), "{:?}", health());
+    // The event can arrive after `/health/cluster` has shown the recovery.
+    wait_until("the last event reports the recovery", PATIENCE, || {
+        let health = health();
+        check(health.last().unwrap()["status"] == "healthy", || format!("{health:?}"))
+    });
     let leaders = stream.of(&["leader"]);
     assert!(leaders.is_sorted_by_key(|event| event["term"].as_u64().unwrap()), "{leaders:?}");
 
