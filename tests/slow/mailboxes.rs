@@ -208,9 +208,27 @@ async fn each_dropped_cast_is_counted_with_its_reason() {
 async fn health_names_a_child_whose_calls_expire_behind_casts() {
     let (cluster, host) = start(7).await;
     let sender = cluster.node((host + 1) % 3);
-    (0..1000).for_each(|number| sender.cast_name("mill", Grind(number, SLOW)).unwrap());
+    // Every second cast is quick, so the child can't foresee the wait.
+    for number in 0..2000 {
+        sender.cast_name("mill", Grind(number, SLOW * (number % 2) as u32)).unwrap();
+    }
+
     for _ in 0..5 {
-        assert!(sender.call_name("mill", Count).await.is_err());
+        assert_eq!(sender.call_name("mill", Count).await.unwrap_err().code(), "timeout");
+    }
+    let troubled = sender.admin().troubled_actors();
+    assert!(troubled.iter().any(|actor| actor.name == "mill"), "{troubled:?}");
+}
+
+#[tokio::test]
+async fn health_names_a_child_whose_calls_are_refused_behind_casts() {
+    let (cluster, host) = start(7).await;
+    let sender = cluster.node((host + 1) % 3);
+    (0..1000).for_each(|number| sender.cast_name("mill", Grind(number, SLOW)).unwrap());
+
+    for _ in 0..5 {
+        sleep(2 * SECOND).await;
+        assert_eq!(sender.call_name("mill", Count).await.unwrap_err().code(), "overloaded");
     }
     let troubled = sender.admin().troubled_actors();
     assert!(troubled.iter().any(|actor| actor.name == "mill"), "{troubled:?}");
