@@ -43,7 +43,7 @@ pub struct Admission {
 #[derive(Clone, Copy, Debug)]
 struct WaitingCasts {
     end_at: Moment,
-    /// Casts that turn quick or are dropped report nothing, so a report holds only until the next one is overdue.
+    /// Casts that are dropped report nothing, so a report holds only until the next one is overdue.
     forgotten_at: Moment,
 }
 
