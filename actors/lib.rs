@@ -31,6 +31,7 @@ pub mod caller;
 pub mod calls;
 pub mod capacity;
 pub mod cluster;
+pub mod compat;
 pub mod crashes;
 pub mod entities;
 pub mod exchange;

@@ -23,12 +23,15 @@
 //! ids            newtypes: names, epochs, log positions
 //! time           moments and wall-clock times as values
 //! encoding       users' values as bytes, with the names of their fields
+//! fields         tagged fields: the way to extend what is sent or stored
 //! wire           the protocol's version, and a hash that never changes
 //! text           traits of types that wrap a checked text
 //! sorted_map     an ordered map with little generic code
 //! sorting        sorts, and the building of the standard ordered collections, with little generic code
 //! self_checks    `check!` and `mark!`: invariants and rare branches in tumen's own tests
 //! ```
+//!
+//! [`compat`] stands beside this order, and has the spellings of released versions.
 //!
 //! An item lies in the lowest module that needs it. A higher one re-exports it if callers look for it there, as
 //! [`entities`] does with [`EntityRecord`](entities::EntityRecord).
@@ -44,10 +47,12 @@ pub mod assignment;
 pub mod backoff;
 pub mod call_chain;
 pub mod cluster;
+pub mod compat;
 pub mod crashes;
 pub mod encoding;
 pub mod entities;
 pub mod exchange;
+pub mod fields;
 pub mod ids;
 pub mod names;
 pub mod partitioner;

@@ -81,6 +81,7 @@ mod audit;
 mod builder;
 pub mod cluster;
 pub mod collections;
+mod compat;
 pub mod config;
 mod contexts;
 pub mod entity;

@@ -76,11 +76,13 @@ pub enum Feature {
     ShardMappings,
     /// The node sends and reads streamed replies.
     Streams,
+    /// The node reads failures and the headers of calls as [tagged fields](crate::fields).
+    TaggedFields,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 35] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -115,6 +117,7 @@ impl Feature {
         Self::TopicTraces,
         Self::ShardMappings,
         Self::Streams,
+        Self::TaggedFields,
     ];
 }
 

@@ -227,6 +227,7 @@ impl Feature {
             Self::DetachedAttempts => "detached-attempts",
             Self::Streams => "streams",
             Self::TopicTraces => "topic-traces",
+            Self::TaggedFields => "tagged-fields",
         }
     }
 }
