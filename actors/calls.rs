@@ -1,6 +1,5 @@
 //! Calls, and the kinds of workers that handle them. Replication, partitions, entities and names share these types.
 
-pub(crate) mod call_details;
 pub mod call_durations;
 pub(crate) mod call_ids;
 pub(crate) mod cast_order;

@@ -6,28 +6,22 @@
 
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::BytesMut;
 
+use crate::fields::{self, Field, FieldError, Unknown};
 use crate::ids::{Kind, PartitionId};
 use crate::names::Name;
 use crate::partitions::refusal::refused;
-use crate::partitions::request::{CallError, MessageId};
+use crate::partitions::request::CallError;
 use crate::trace_context::TraceContext;
 
 /// Number of handlers that a chain keeps. A longer cycle ends at the deadline of its calls.
 pub const CHAIN_LEN_MAX: usize = 64;
 
-/// Type of a message that contains another one together with its chain. The value is arbitrary, but must never change.
-pub const CHAINED: MessageId = MessageId(0x7475_6d65_6e2e_6363);
-
-/// On the wire a trace context is one more label, with this prefix. No actor has such a label, so a node that doesn't know
-/// it passes it on.
-const TRACE_PREFIX: &str = "trace ";
-/// Prefix of the label with a `tracestate`. An older node may take it for a malformed context, and keeps the last context that
-/// it reads. So this label comes first.
-const TRACE_STATE_PREFIX: &str = "trace state ";
-/// Prefix of the label with the client's identity. An older node may drop it as a malformed context, so it precedes that too.
-const IDENTITY_PREFIX: &str = "trace identity ";
+const ACTORS: Field = Field::optional(1);
+const TRACE: Field = Field::optional(2);
+const TRACE_STATE: Field = Field::optional(3);
+const IDENTITY: Field = Field::optional(4);
 
 /// Readable name of an actor that runs one handler at a time. The label of an entity is its id.
 pub type ActorLabel = Arc<str>;
@@ -51,6 +45,8 @@ struct Contents {
     actors: Vec<ActorLabel>,
     trace: Option<TraceContext>,
     identity: Option<Arc<str>>,
+    /// The fields of a newer version, which nested calls inherit too.
+    unknown: Unknown,
 }
 
 impl CallChain {
@@ -102,6 +98,7 @@ impl CallChain {
             actors,
             trace: self.trace().cloned(),
             identity: self.identity().cloned(),
+            unknown: self.0.as_ref().map_or(Unknown::NONE, |chain| chain.unknown.clone()),
         })))
     }
 
@@ -116,49 +113,43 @@ impl CallChain {
         }
     }
 
-    /// Returns the body of a [`CHAINED`] message that contains this chain and another message.
-    pub fn wrap(&self, message: MessageId, body: &[u8]) -> Bytes {
-        let mut into = BytesMut::with_capacity(body.len() + 128);
-        into.put_u64_le(message.0);
-        let trace = self.trace().map(|trace| ActorLabel::from(format!("{TRACE_PREFIX}{trace}")));
-        let state = self.trace().and_then(|trace| trace.state.as_ref());
-        let state = state.map(|state| ActorLabel::from(format!("{TRACE_STATE_PREFIX}{state}")));
-        let identity =
-            self.identity().map(|identity| ActorLabel::from(format!("{IDENTITY_PREFIX}{identity}")));
+    /// Appends the chain as a list of fields.
+    pub(crate) fn encode(&self, into: &mut BytesMut) {
+        let Some(Contents { actors, trace, identity, unknown }) = self.0.as_deref() else {
+            return Unknown::NONE.end_list(into);
+        };
 
-        let labels = identity.iter().chain(&state).chain(&trace).chain(self.actors());
-        into.put_u8(labels.clone().count() as u8);
-        for actor in labels {
-            into.put_u32_le(actor.len() as u32);
-            into.put_slice(actor.as_bytes());
+        if !actors.is_empty() {
+            ACTORS.put_with(into, |into| actors.iter().for_each(|it| fields::put_item(it.as_bytes(), into)));
         }
-        into.put_slice(body);
-        into.freeze()
+        if let Some(trace) = trace {
+            TRACE.put(trace.to_string().as_bytes(), into);
+            if let Some(state) = &trace.state {
+                TRACE_STATE.put(state.as_bytes(), into);
+            }
+        }
+        if let Some(identity) = identity {
+            IDENTITY.put(identity.as_bytes(), into);
+        }
+        unknown.end_list(into);
     }
 
-    /// Removes what [`Self::wrap`] added from `body`. `None`: it is malformed.
-    pub fn unwrap(body: &mut Bytes) -> Option<(MessageId, Self)> {
-        let message = MessageId(body.try_get_u64_le().ok()?);
-        let count = body.try_get_u8().ok()?;
+    /// Reads what [`Self::encode`] wrote.
+    pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, FieldError> {
+        let ([labels, trace, state, identity], unknown) =
+            fields::read(&mut bytes, [ACTORS, TRACE, TRACE_STATE, IDENTITY])?;
+
+        let mut labels = labels.unwrap_or_default();
         let mut actors = Vec::new();
-        let mut trace = None;
-        let mut identity = None;
-        let mut state = String::new();
-        for _ in 0..count {
-            let len = body.try_get_u32_le().ok()? as usize;
-            let label = std::str::from_utf8(body.get(..len)?).ok()?;
-            if let Some(client) = label.strip_prefix(IDENTITY_PREFIX) {
-                identity = Some(client.into());
-            } else if let Some(entries) = label.strip_prefix(TRACE_STATE_PREFIX) {
-                entries.clone_into(&mut state);
-            } else if let Some(context) = label.strip_prefix(TRACE_PREFIX) {
-                trace = TraceContext::parse(context).map(|trace| trace.with_state(&state));
-            } else {
-                actors.push(label.into());
-            }
-            body.advance(len);
+        while !labels.is_empty() && actors.len() < CHAIN_LEN_MAX {
+            actors.push(fields::text(fields::take_item(&mut labels)?)?.into());
         }
-        Some((message, Self((count > 0).then(|| Arc::new(Contents { actors, trace, identity })))))
+
+        let state = fields::text(state.unwrap_or_default())?;
+        let trace = trace.map(fields::text).transpose()?.and_then(TraceContext::parse);
+        let trace = trace.map(|trace| trace.with_state(state));
+        let identity = identity.map(fields::text).transpose()?.map(Arc::from);
+        Ok(Self(Some(Arc::new(Contents { actors, trace, identity, unknown }))))
     }
 }
 
@@ -188,16 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_is_bounded_and_reads_back_unless_it_is_truncated() {
-        let trace = TraceContext { trace_id: 1, span_id: 2, is_sampled: true, state: Some("a=1".into()) };
-        let both = |len| {
-            [(len, chain(len)), (len, chain(len).with_identity("ann".into()).with_trace(trace.clone()))]
-        };
-        for (len, chain) in [0, 1, 300].into_iter().flat_map(both) {
-            assert_eq!(chain.actors().len(), len.min(CHAIN_LEN_MAX));
-            let mut bytes = chain.wrap(MessageId(7), &[]);
-            assert!((0..bytes.len()).all(|end| CallChain::unwrap(&mut bytes.slice(..end)).is_none()));
-            assert_eq!(CallChain::unwrap(&mut bytes), Some((MessageId(7), chain)));
-        }
+    fn a_chain_is_bounded() {
+        assert_eq!(chain(300).actors().len(), CHAIN_LEN_MAX);
     }
 }

@@ -60,6 +60,22 @@ impl Field {
         put_item(value, into);
     }
 
+    /// Appends the field with the value that `write` appends. A value under 128 bytes is not copied.
+    pub fn put_with(self, into: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
+        self.put(&[], into);
+        let start = into.len();
+        write(into);
+
+        let len = into.len() - start;
+        if len < usize::from(MORE) {
+            into[start - 1] = len as u8;
+        } else {
+            let value = into[start..].to_vec();
+            into.truncate(start - 1);
+            put_item(&value, into);
+        }
+    }
+
     /// Appends the field with a number, in as few bytes as that needs. [`number`] reads it.
     #[inline]
     pub fn put_number(self, number: u64, into: &mut BytesMut) {

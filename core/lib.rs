@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! exchange       users' topics and groups: subscriptions, members, delivery
+//! call_header    what a call carries besides its message
 //! call_chain     the handlers that wait for a call
 //! names          claim · directory · commands · running_children: who holds a name, and which child runs under it
 //! crashes        finds the application's code that ends a process
@@ -46,6 +47,7 @@ pub mod admission;
 pub mod assignment;
 pub mod backoff;
 pub mod call_chain;
+pub mod call_header;
 pub mod cluster;
 pub mod compat;
 pub mod crashes;

@@ -2,3 +2,5 @@
 //!
 //! It translates at the edge, where a value is sent, received, stored or loaded. `actors/tests/runtime/layers.rs` names the
 //! files that may use it. A new fact gets a tagged field, and no spelling here.
+
+pub(crate) mod questions;

@@ -41,6 +41,7 @@ mod obstacles;
 pub(crate) mod partition;
 mod partition_client;
 mod purge;
+pub(crate) mod question;
 mod readiness;
 mod resources;
 mod restores;

@@ -16,16 +16,18 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use tumen_core::call_chain::{CHAINED, CallChain};
+use tumen_core::call_chain::CallChain;
+use tumen_core::call_header::{CallHeader, WITH_HEADER};
+use tumen_core::compat::call_header as old_header;
 use tumen_core::ids::Epoch;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
+use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::request_stats::Ending;
 use tumen_core::partitions::session::RequestVerdict;
 use tumen_core::partitions::session::control::SessionControl;
-use tumen_core::partitions::session::keys::{KeyNote, WITH_NOTE};
+use tumen_core::partitions::session::keys::KeyNote;
 
-use super::call_details::{CallDetails, WITH_DETAILS};
 use super::call_ids::{self, WITH_ID};
 use super::cast_order::{BatchPlace, IN_BATCH};
 use super::cast_run::{CAST_RUN, CastRun, RunCast};
@@ -273,48 +275,53 @@ impl Delivery {
         std::mem::take(&mut self.body)
     }
 
-    /// Unpacks a message that carries its id or its call chain. A malformed one keeps a type that no actor handles.
+    /// Takes the header of the call from the front of the message.
+    ///
+    /// # Errors
+    /// The header is malformed, or only a newer version can read it.
     #[inline]
-    pub fn unwrap_chain(&mut self) {
+    pub(crate) fn unwrap_header(&mut self) -> Result<(), CallError> {
         if self.message == WITH_ID
             && let Some((id, message)) = call_ids::unwrap(&mut self.body)
         {
             self.message = message;
             self.call_id = Some(id);
         }
-        if self.message == CHAINED
-            && let Some(inner) = CallChain::unwrap(&mut self.body)
-        {
-            (self.message, self.callers) = inner;
-        }
+        if has_fields(self.message) { self.unwrap_fields() } else { Ok(()) }
     }
 
-    /// Unpacks a message that carries the note of its idempotency key. A malformed one keeps a type that no actor handles.
-    #[inline]
-    pub(crate) fn unwrap_key_note(&mut self) {
-        if self.message == WITH_NOTE
-            && let Some((message, note)) = KeyNote::unwrap(&mut self.body)
-        {
-            self.message = message;
-            self.key_note = Some(Box::new(note));
-        }
+    fn unwrap_fields(&mut self) -> Result<(), CallError> {
+        let unwrapped = match self.message {
+            WITH_HEADER => CallHeader::unwrap(&mut self.body),
+            older => old_header::unwrap(older, &mut self.body),
+        };
+        let (message, header) = unwrapped.map_err(|why| {
+            refused(format!("the receiver's node can't read the call, so it did not run: {why}"))
+        })?;
+        self.message = message;
+        self.set_header(header);
+        Ok(())
     }
 
-    /// Unpacks a message that carries its key, or the mark of a cast. A malformed one keeps a type that no actor handles.
+    /// Adopts the header of its call.
+    pub(crate) fn set_header(&mut self, CallHeader { chain, key, is_cast, key_note }: CallHeader) {
+        self.callers = chain;
+        self.set_key(key);
+        self.is_cast |= is_cast;
+        self.key_note = key_note.map(Box::new);
+    }
+
+    /// Unpacks a run of casts, or the cast of a batch. A malformed one keeps a type that no actor handles.
     #[inline]
-    pub(crate) fn unwrap_details(&mut self) {
+    pub(crate) fn unwrap_casts(&mut self) {
         if self.message == CAST_RUN {
             self.unwrap_run();
         }
         if self.message == IN_BATCH
             && let Some(place) = BatchPlace::unwrap(&mut self.body)
+            && let Some((message, key, is_cast)) = old_header::unwrap_details(&mut self.body)
         {
-            self.message = WITH_DETAILS;
             self.batch_place = Some(Box::new(place));
-        }
-        if self.message == WITH_DETAILS
-            && let Some(CallDetails { message, key, is_cast }) = CallDetails::unwrap(&mut self.body)
-        {
             self.message = message;
             self.set_key(key);
             self.is_cast = is_cast;
@@ -442,6 +449,12 @@ impl Delivery {
             None => {}
         }
     }
+}
+
+/// Returns whether a message of this type begins with a [`CallHeader`].
+#[inline]
+pub(crate) fn has_fields(message: MessageId) -> bool {
+    message == WITH_HEADER || old_header::is_wrapped(message)
 }
 
 impl From<TaskMessage> for Delivery {

@@ -110,7 +110,9 @@ impl Admission {
     /// Puts the message into the mailbox, or refuses a call that the actor can't answer in time.
     #[inline(always)]
     pub(super) fn deliver(self, mut delivery: Delivery, overseer: &Overseer) {
-        delivery.unwrap_chain();
+        if let Err(refusal) = delivery.unwrap_header() {
+            return delivery.reply_in_place(Err(refusal));
+        }
         if let Some(backlog) = self.place.mailbox.backlog()
             && let Err(refusal) = delivery.enter(backlog, delivery.message)
         {

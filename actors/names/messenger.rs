@@ -26,7 +26,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::Moment;
+use tumen_core::call_header::WITH_HEADER;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::compat::call_header as old_header;
 use tumen_core::ids::{Boot, NodeBoot};
 use tumen_core::names::queue::{EnqueueError, QueuedMessage};
 use tumen_core::names::shards::Target;
@@ -355,7 +358,8 @@ impl Messenger {
                 of_result.fail(why.into(), reason);
             }
         };
-        let parcel = Parcel { message, body, deadline: Deadline::after(within).instant(), is_cast: true };
+        let mut parcel = Parcel { message, body, deadline: Deadline::after(within).instant(), is_cast: true };
+        self.adapt_header(&holder.node, &mut parcel.message, &mut parcel.body);
         self.send_actor(self.way_to(holder, true), holder, parcel, Box::new(on_end));
         match receipt.accept() {
             Err(NameFailure::Call(why)) => Err(why),
@@ -416,8 +420,8 @@ impl Messenger {
         &self,
         holder: &ActorAddress,
         id: Option<CallId>,
-        message: MessageId,
-        body: Bytes,
+        mut message: MessageId,
+        mut body: Bytes,
         deadline: Deadline,
         timer: Option<&SharedTimer>,
     ) -> Reply {
@@ -434,6 +438,7 @@ impl Messenger {
             return poll_fn(|cx| reply.poll(timer, deadline, cx)).await.into_reply();
         }
 
+        self.adapt_header(&holder.node, &mut message, &mut body);
         if let Some(link) = self.shared.links.for_call(holder) {
             let (to, reply) = oneshot::channel();
             let parcel =
@@ -456,6 +461,21 @@ impl Messenger {
             Ok(reply) => delivery::decode(reply).into_reply(),
             Err(error) => Err(call_error_of(&error)),
         }
+    }
+
+    /// Gives a header the form that its receiver reads. Each try does so, because a child may move to an older node.
+    #[inline]
+    fn adapt_header(&self, to: &NodeBoot, message: &mut MessageId, body: &mut Bytes) {
+        if *message == WITH_HEADER && *to != self.shared.me && !self.reads_fields(to) {
+            old_header::rewrap(message, body);
+        }
+    }
+
+    fn reads_fields(&self, node: &NodeBoot) -> bool {
+        let Some(snapshot) = self.shared.supervision.snapshots.newest() else { return false };
+        snapshot
+            .member(node.node.as_str())
+            .is_some_and(|it| it.id() == node && it.info.has(Feature::TaggedFields))
     }
 
     fn with_id(&self, id: Option<CallId>, mut parcel: Parcel) -> Parcel {
@@ -600,7 +620,8 @@ impl Messenger {
         let is_request = matches!(way, Way::Request);
         let deadline =
             if is_cast && is_request { Deadline::after(item.within).instant() } else { item.deadline };
-        let parcel = Parcel { message: item.message, body: item.body.clone(), deadline, is_cast };
+        let mut parcel = Parcel { message: item.message, body: item.body.clone(), deadline, is_cast };
+        self.adapt_header(&holder.node, &mut parcel.message, &mut parcel.body);
         let parcel = self.with_id(item.call_id, parcel);
         let messenger = self.clone();
         let on_end = move |ending| {

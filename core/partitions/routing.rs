@@ -55,6 +55,8 @@ pub struct RoutingTable {
     without_key_notes: Vec<NodeBoot>,
     /// The nodes without [`Feature::Trees`], which don't read the details of calls.
     without_call_details: Vec<NodeBoot>,
+    /// The nodes without [`Feature::TaggedFields`].
+    without_fields: Vec<NodeBoot>,
     entity_obstacle: Option<String>,
     all_know_detached_attempts: bool,
     /// The members that are neither away nor lost.
@@ -78,6 +80,10 @@ pub struct ResolvedRoute<'a> {
     pub primary: &'a NodeBoot,
 }
 
+fn boots_without(snapshot: &Snapshot, feature: Feature) -> Vec<NodeBoot> {
+    snapshot.members.iter().filter(|it| !it.info.has(feature)).map(|it| it.id().clone()).collect()
+}
+
 impl Default for RoutingTable {
     /// The table before the first snapshot. It contains no routes.
     fn default() -> Self {
@@ -91,6 +97,7 @@ impl Default for RoutingTable {
             all_know_movable_ids: false,
             without_key_notes: Vec::new(),
             without_call_details: Vec::new(),
+            without_fields: Vec::new(),
             entity_obstacle: None,
             all_know_detached_attempts: false,
             serving: Vec::new(),
@@ -127,10 +134,8 @@ impl RoutingTable {
                 .filter(|member| member.info.release() < Release::V0_1_2)
                 .map(|member| member.id().clone())
                 .collect(),
-            without_call_details: (snapshot.members.iter())
-                .filter(|member| !member.info.has(Feature::Trees))
-                .map(|member| member.id().clone())
-                .collect(),
+            without_call_details: boots_without(snapshot, Feature::Trees),
+            without_fields: boots_without(snapshot, Feature::TaggedFields),
             entity_obstacle: entity_obstacle(snapshot),
             all_know_detached_attempts: snapshot.all_have(Feature::DetachedAttempts),
             serving: (snapshot.members.iter())
@@ -173,6 +178,11 @@ impl RoutingTable {
     /// True if this member reads calls that carry their key, or the mark of a cast.
     pub fn reads_call_details(&self, node: &NodeBoot) -> bool {
         !self.without_call_details.contains(node)
+    }
+
+    /// True if this member reads the header of a call as tagged fields.
+    pub fn reads_fields(&self, node: &NodeBoot) -> bool {
+        !self.without_fields.contains(node)
     }
 
     /// True if all members repeat a call with an identity when its primary asks for one.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tumen_actors::node::Runtime;
-use tumen_actors::transport::{LaneError, Service};
+use tumen_actors::transport::LaneError;
 use tumen_core::cluster::health::{Assessment, Reason, Status};
 use tumen_core::cluster::member::NodeInfo;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
@@ -18,6 +18,8 @@ use tumen_core::{NodeName, PartitionId, Version};
 
 use super::cluster_view::ClusterView;
 use super::knowledge::Explained;
+use super::question::Question;
+use crate::compat::questions;
 use crate::error::{Error, Result};
 
 /// Maximum time for the leader to report which replicas count for quorums.
@@ -139,12 +141,14 @@ impl ClusterClient {
     pub(super) async fn ask(
         &self,
         node: &NodeName,
-        request: &[u8],
+        question: Question,
+        argument: &[u8],
         within: Duration,
     ) -> Result<Bytes, LaneError> {
+        let request = questions::encode(question, argument);
         self.runtime
             .transport()
-            .call(node, Service::Load, within, |body| body.extend_from_slice(request))
+            .call(node, questions::SERVICE, within, |body| body.extend_from_slice(&request))
             .await
     }
 
@@ -152,10 +156,11 @@ impl ClusterClient {
     pub(crate) async fn ask_json<T: DeserializeOwned>(
         &self,
         node: &NodeName,
-        request: &[u8],
+        question: Question,
+        argument: &[u8],
         within: Duration,
     ) -> Option<T> {
-        serde_json::from_slice(&self.ask(node, request, within).await.ok()?).ok()
+        serde_json::from_slice(&self.ask(node, question, argument, within).await.ok()?).ok()
     }
 }
 

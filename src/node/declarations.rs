@@ -16,6 +16,7 @@ use tumen_core::names::{Name, Spec, shards};
 use tumen_core::wire::{StableHasher, stable_hash};
 
 use super::cluster_client::ClusterClient;
+use super::question::Question;
 use super::shards::DeclaredSet;
 use crate::error::{Error, Result};
 
@@ -23,8 +24,6 @@ use crate::error::{Error, Result};
 const NAMES_WITHIN: Duration = Duration::from_secs(5);
 const CHECK_NAMES_EVERY: Duration = Duration::from_millis(5);
 
-/// Body of a request for a node's declarations.
-pub(crate) const ASK_SINGLETONS: &[u8] = b"singletons";
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// A singleton that the cluster should run.
@@ -138,7 +137,7 @@ impl Declarations {
             return !self.held_back.lock().contains(name);
         }
         let answer: Option<Declared> =
-            self.cluster.ask_json(&eldest.node, ASK_SINGLETONS, ANSWER_WITHIN).await;
+            self.cluster.ask_json(&eldest.node, Question::Singletons, &[], ANSWER_WITHIN).await;
         answer.is_none_or(|answer| !answer.held_back.contains(name))
     }
 
@@ -179,7 +178,8 @@ impl Declarations {
 
     async fn of_boot(&self, boot: &NodeBoot) -> Option<Arc<Declared>> {
         if !self.others.lock().contains_key(boot) {
-            let declared: Declared = self.cluster.ask_json(&boot.node, ASK_SINGLETONS, ANSWER_WITHIN).await?;
+            let declared: Declared =
+                self.cluster.ask_json(&boot.node, Question::Singletons, &[], ANSWER_WITHIN).await?;
             self.others.lock().insert(declared.by.clone(), Arc::new(declared));
         }
         self.others.lock().get(boot).cloned()

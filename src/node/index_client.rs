@@ -30,11 +30,11 @@ use self::agreements::{Agreements, primaries};
 use super::cluster_client::ClusterClient;
 use super::message_names::is_unknown_type;
 use super::partition_client::PartitionClient;
+use super::question::Question;
+use crate::compat::questions;
 use crate::error::{Error, Result};
 use crate::message::{decode, encode};
 
-/// Begins an [`Inquiry`] and its answer. An older node answers with its load instead.
-pub(super) const ASK_FIND: &[u8] = b"find ";
 /// Number of partitions that one node asks concurrently.
 const CONCURRENCY: usize = 256;
 
@@ -108,7 +108,7 @@ impl IndexClient {
 
     /// Answers an [`Inquiry`]. `None`: it has failed, and its sender finds out why.
     pub(super) async fn answer(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let Inquiry { find, partitions, within } = unpack(request)?;
+        let Inquiry { find, partitions, within } = decode(request, Encoding::Positional).ok()?;
         let deadline = Instant::now().checked_add(within)?;
         let findings = self.ask_partitions(&partitions, &find, deadline).await.ok()?;
 
@@ -145,8 +145,8 @@ impl IndexClient {
         let deadline = Instant::now() + within;
         let inquiry = Inquiry { find: find.clone(), partitions, within: within / 2 };
         if node != self.cluster.own_name()
-            && let Some(request) = pack(&inquiry)
-            && let Ok(answer) = self.cluster.ask(node, &request, inquiry.within).await
+            && let Ok(request) = encode(&inquiry, Encoding::Positional)
+            && let Ok(answer) = self.cluster.ask(node, Question::Find, &request, inquiry.within).await
             && let Some(findings) = unpack(&answer)
         {
             return Ok(findings);
@@ -253,10 +253,12 @@ impl IndexClient {
     }
 }
 
+/// An answer repeats its question, because an older node answers with its load.
 fn pack(value: &impl Serialize) -> Option<Vec<u8>> {
-    Some([ASK_FIND, &encode(value, Encoding::Positional).ok()?[..]].concat())
+    Some(questions::encode(Question::Find, &encode(value, Encoding::Positional).ok()?))
 }
 
 fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    decode(bytes.strip_prefix(ASK_FIND)?, Encoding::Positional).ok()
+    let (Question::Find, answer) = questions::decode(bytes) else { return None };
+    decode(answer, Encoding::Positional).ok()
 }

@@ -1,23 +1,22 @@
 //! Answers the questions that other nodes ask for an operator, and their lookups in indexes.
-//!
-//! All of them use the service for loads, because an older node answers a question that it doesn't know with its load.
 
 use std::sync::Arc;
 
 use serde_json::json;
 use tumen_actors::node::Runtime;
 use tumen_actors::task;
-use tumen_actors::transport::{IncomingRequest, Service};
+use tumen_actors::transport::IncomingRequest;
 
-use super::declarations::{ASK_SINGLETONS, Declarations};
-use super::index_client::{ASK_FIND, IndexClient};
+use super::declarations::Declarations;
+use super::index_client::IndexClient;
 use super::load::Loads;
-use super::purge::{ASK_PURGE, Purges};
-use super::round_trips::ASK_NOTHING;
-use super::set_aside::{ASK_SET_ASIDE, SetAsideData};
-use super::supervision::restart::{ASK_RESTART, Restarts};
-use super::supervision::tree::{ASK_TREE, Trees};
-use super::views::{ASK_VIEW, Views};
+use super::purge::Purges;
+use super::question::Question;
+use super::set_aside::SetAsideData;
+use super::supervision::restart::Restarts;
+use super::supervision::tree::Trees;
+use super::views::Views;
+use crate::compat::questions;
 
 /// The parts of a node that ask their counterparts on other nodes, and answer them.
 pub(crate) struct Inquiries {
@@ -42,44 +41,41 @@ impl Inquiries {
                 Arc::clone(&inquiries).answer(request);
             }
         };
-        runtime.transport().serve(Service::Load, Arc::new(serve));
+        runtime.transport().serve(questions::SERVICE, Arc::new(serve));
     }
 
     /// The connection's reader must not wait, so answers that take locks or read files get a task.
     fn answer(self: Arc<Self>, IncomingRequest { body, reply, .. }: IncomingRequest) {
-        match &*body {
-            ASK_NOTHING => reply.send(&[]),
-            ASK_SINGLETONS => reply.send(&self.declarations.answer()),
-            ASK_VIEW => {
+        let (question, argument) = questions::decode(&body);
+        let argument = argument.to_vec();
+        match question {
+            Question::Load => reply.send(self.loads.own().to_string().as_bytes()),
+            Question::Ping => reply.send(&[]),
+            Question::Singletons => reply.send(&self.declarations.answer()),
+            Question::View => {
                 task::spawn(async move { reply.send(json!(self.views.own()).to_string().as_bytes()) });
             }
-            asked if asked.starts_with(ASK_SET_ASIDE) => {
-                let asked = asked.to_vec();
-                task::spawn(async move { reply.send(&self.set_aside.answer(&asked).await) });
+            Question::ListSetAside | Question::RemoveSetAside | Question::ReadSetAside => {
+                task::spawn(async move { reply.send(&self.set_aside.answer(question, &argument).await) });
             }
-            asked if asked.starts_with(ASK_PURGE) => {
-                let asked = asked.to_vec();
+            Question::BeginPurge { .. } | Question::LastPurge => {
                 task::spawn(async move {
-                    reply.send(json!(self.purges.answer(&asked)).to_string().as_bytes());
+                    reply.send(json!(self.purges.answer(question)).to_string().as_bytes());
                 });
             }
-            asked if asked.starts_with(ASK_FIND) => {
-                let asked = asked.to_vec();
-                task::spawn(
-                    async move { reply.send(&self.indexes.answer(&asked).await.unwrap_or_default()) },
-                );
-            }
-            asked if asked.starts_with(ASK_TREE) => {
-                let asked = asked.to_vec();
-                task::spawn(async move { reply.send(&self.trees.answer(&asked).await) });
-            }
-            asked if asked.starts_with(ASK_RESTART) => {
-                let asked = asked.to_vec();
+            Question::Find => {
                 task::spawn(async move {
-                    reply.send(json!(self.restarts.answer(&asked)).to_string().as_bytes());
+                    reply.send(&self.indexes.answer(&argument).await.unwrap_or_default());
                 });
             }
-            _ => reply.send(self.loads.own().to_string().as_bytes()),
+            Question::Tree => {
+                task::spawn(async move { reply.send(&self.trees.answer(&argument).await) });
+            }
+            Question::Restart => {
+                task::spawn(async move {
+                    reply.send(json!(self.restarts.answer(&argument)).to_string().as_bytes());
+                });
+            }
         }
     }
 }

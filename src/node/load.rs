@@ -12,6 +12,7 @@ use tumen_core::sorting::SharedSort;
 
 use super::cluster_client::ClusterClient;
 use super::entity_records::EntityClient;
+use super::question::Question;
 use crate::reports::storage::NodeStorage;
 
 /// Maximum wait for another node's load.
@@ -37,7 +38,7 @@ impl Loads {
             if name == *self.cluster.own_name() {
                 return Some((name.to_string(), self.own()));
             }
-            Some((name.to_string(), self.cluster.ask_json(&name, b"", LOAD_WITHIN).await?))
+            Some((name.to_string(), self.cluster.ask_json(&name, Question::Load, &[], LOAD_WITHIN).await?))
         });
         task::join_all(requests).await.into_iter().flatten().collect()
     }

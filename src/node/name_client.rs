@@ -16,9 +16,9 @@ use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::task::boxed_in_place;
 use tumen_actors::trace::{self, Step};
 use tumen_actors::transport::Deadline;
-use tumen_core::call_chain::{CHAINED, child_label};
+use tumen_core::call_chain::child_label;
 use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Spec, shards};
-use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Case, Role, Trouble};
 use tumen_core::{Kind, NodeBoot};
 
@@ -301,16 +301,11 @@ impl NameClient {
     /// Rejects a call to a child that waits for it. Any other call from a handler gets its chain, if there is room for it.
     fn with_call_chain(&self, name: &Name, id: MessageId, body: Bytes) -> Result<(MessageId, Bytes)> {
         let callers = call_chain::current();
-        if !callers.is_empty() {
-            callers.check(&child_label(name))?;
-            let chained = callers.wrap(id, &body);
-            if self.partitions.runtime().router().routing_table().all_read_call_chains()
-                && chained.len() <= BODY_LEN_MAX
-            {
-                return Ok((CHAINED, chained));
-            }
+        if callers.is_empty() {
+            return Ok((id, body));
         }
-        Ok((id, body))
+        callers.check(&child_label(name))?;
+        Ok(self.runtime().router().with_chain(&callers, id, body))
     }
 
     pub(crate) fn cast<M: Message>(&self, to: Recipient<'_>, message: M) -> Result<()> {

@@ -22,13 +22,9 @@ use tumen_core::{ConfigVersion, NodeName, PartitionId};
 use super::cluster_client::ClusterClient;
 use super::message_names::is_unknown_type;
 use super::partition_client::PartitionClient;
+use super::question::Question;
 use crate::error::{Error, Result};
 use crate::reports::purge::{ClusterPurge, NodePurge};
-
-/// Body of a request for a node's last purge, and of those that begin one.
-pub(super) const ASK_PURGE: &[u8] = b"purge";
-const BEGIN: &[u8] = b"purge begin";
-const BEGIN_WITH_ALL_KEYS: &[u8] = b"purge begin with all keys";
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const ERASE_WITHIN: Duration = Duration::from_secs(15);
@@ -62,15 +58,15 @@ impl Purges {
 
     /// Begins a purge on all nodes. See [`Erase::has_all_keys`].
     pub(crate) async fn begin(&self, has_all_keys: bool) -> Result<ClusterPurge> {
-        self.ask_all(if has_all_keys { BEGIN_WITH_ALL_KEYS } else { BEGIN }).await
+        self.ask_all(Question::BeginPurge { has_all_keys }).await
     }
 
     /// Returns the last purge of all nodes.
     pub(crate) async fn status(&self) -> Result<ClusterPurge> {
-        self.ask_all(ASK_PURGE).await
+        self.ask_all(Question::LastPurge).await
     }
 
-    async fn ask_all(&self, request: &[u8]) -> Result<ClusterPurge> {
+    async fn ask_all(&self, request: Question) -> Result<ClusterPurge> {
         let mut nodes = BTreeSet::from_iter(self.cluster.live_nodes());
         // A node that has been down for long is no member, but may still be a voter.
         nodes.extend(self.cluster.runtime().voters());
@@ -80,20 +76,20 @@ impl Purges {
         Ok(ClusterPurge { nodes: nodes.iter().map(ToString::to_string).zip(answers).collect() })
     }
 
-    async fn ask(&self, node: &NodeName, request: &[u8]) -> NodePurge {
+    async fn ask(&self, node: &NodeName, request: Question) -> NodePurge {
         if node == self.cluster.own_name() {
             return self.answer(request);
         }
-        let answer = self.cluster.ask_json(node, request, ANSWER_WITHIN).await;
+        let answer = self.cluster.ask_json(node, request, &[], ANSWER_WITHIN).await;
         answer.unwrap_or_else(|| not_purged("it did not answer, or runs a version before 0.1.7"))
     }
 
     /// Answers any of the requests.
-    pub(super) fn answer(&self, request: &[u8]) -> NodePurge {
+    pub(super) fn answer(&self, request: Question) -> NodePurge {
         let mut progress = self.progress.lock();
-        if request.starts_with(BEGIN) {
+        if let Question::BeginPurge { has_all_keys } = request {
             progress.is_requested = true;
-            progress.has_all_keys |= request == BEGIN_WITH_ALL_KEYS;
+            progress.has_all_keys |= has_all_keys;
             if !std::mem::replace(&mut progress.is_running, true) {
                 task::spawn(self.clone().run());
             }

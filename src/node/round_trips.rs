@@ -10,14 +10,12 @@ use tumen_actors::transport::LaneError;
 use tumen_core::NodeName;
 
 use super::cluster_client::ClusterClient;
+use super::question::Question;
 
 /// Pause between two measurements.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// Longest measurement. A slower round trip counts as this long.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
-
-/// Body of a request that measures the round trip. The reply is empty.
-pub(super) const ASK_NOTHING: &[u8] = b"ping";
 
 /// The part of a node that measures round trips. It does so only if the node has an HTTP port.
 pub(crate) struct RoundTrips {
@@ -39,7 +37,7 @@ impl RoundTrips {
             last = peers.iter().find(|peer| Some(*peer) > last.as_ref()).or_else(|| peers.first()).cloned();
             let Some(peer) = &last else { continue };
             let begun = Instant::now();
-            let reply = self.cluster.ask(peer, ASK_NOTHING, ROUND_TRIP_MAX);
+            let reply = self.cluster.ask(peer, Question::Ping, &[], ROUND_TRIP_MAX);
             if matches!(reply.await, Ok(_) | Err(LaneError::Timeout)) {
                 self.latest.lock().insert(peer.clone(), begun.elapsed());
             }

@@ -12,12 +12,9 @@ use tumen_actors::task;
 use tumen_core::NodeName;
 
 use super::cluster_client::ClusterClient;
+use super::question::Question;
 use crate::reports::set_aside::{SetAside, SetAsideList, SetAsideRemoval};
 
-/// Body of a request for a node's list.
-pub(super) const ASK_SET_ASIDE: &[u8] = b"set-aside";
-/// Beginning of a request that removes the entry whose name follows.
-const ASK_REMOVAL: &[u8] = b"set-aside remove ";
 /// Maximum waits for a node, whose disk may hang.
 const LIST_WITHIN: Duration = Duration::from_secs(1);
 const REMOVE_WITHIN: Duration = Duration::from_secs(10);
@@ -36,8 +33,10 @@ impl SetAsideData {
     pub(crate) async fn list(&self) -> SetAsideList {
         let mut nodes = self.cluster.live_nodes();
         nodes.sort();
-        let lists: Vec<_> =
-            nodes.iter().map(|node| self.ask::<Vec<SetAside>>(node, ASK_SET_ASIDE, LIST_WITHIN)).collect();
+        let lists: Vec<_> = nodes
+            .iter()
+            .map(|node| self.ask::<Vec<SetAside>>(node, Question::ListSetAside, &[], LIST_WITHIN))
+            .collect();
         let lists = task::join_all(lists).await;
         let mut all = SetAsideList::default();
         for (node, list) in nodes.iter().zip(lists) {
@@ -51,25 +50,31 @@ impl SetAsideData {
 
     /// Removes an entry for good. `None`: the node did not answer.
     pub(crate) async fn remove(&self, node: &NodeName, name: &str) -> Option<SetAsideRemoval> {
-        self.ask(node, &[ASK_REMOVAL, name.as_bytes()].concat(), REMOVE_WITHIN).await
+        self.ask(node, Question::RemoveSetAside, name.as_bytes(), REMOVE_WITHIN).await
     }
 
     /// An older node answers with its load, which parses as neither answer.
-    async fn ask<T: DeserializeOwned>(&self, node: &NodeName, request: &[u8], within: Duration) -> Option<T> {
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        node: &NodeName,
+        question: Question,
+        argument: &[u8],
+        within: Duration,
+    ) -> Option<T> {
         if node == self.cluster.own_name() {
-            let answer = tokio::time::timeout(within, self.answer(request));
+            let answer = tokio::time::timeout(within, self.answer(question, argument));
             return serde_json::from_slice(&answer.await.ok()?).ok();
         }
-        self.cluster.ask_json(node, request, within).await
+        self.cluster.ask_json(node, question, argument, within).await
     }
 
     /// Answers any of the requests.
-    pub(super) async fn answer(&self, request: &[u8]) -> Vec<u8> {
-        if let Some(request) = request.strip_prefix(restoring::ASK_FOR_RESTORE) {
-            return self.answer_for_restore(request).await;
+    pub(super) async fn answer(&self, question: Question, argument: &[u8]) -> Vec<u8> {
+        if question == Question::ReadSetAside {
+            return self.answer_for_restore(argument).await;
         }
         let removed =
-            request.strip_prefix(ASK_REMOVAL).map(|name| String::from_utf8_lossy(name).into_owned());
+            (question == Question::RemoveSetAside).then(|| String::from_utf8_lossy(argument).into_owned());
         let node = self.cluster.own_name().clone();
         let answer = match self.cluster.runtime().replication().data_dir().map(Path::to_owned) {
             Some(dir) => {

@@ -8,10 +8,7 @@ use tumen_actors::node::Runtime;
 use tumen_core::call_chain::CallChain;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::topics::MESSAGE_LEN_MAX;
-use tumen_core::partitions::request::MessageId;
-
-/// The first bytes of a traced message. Neither a frame nor JSON begins with them.
-const TRACED: [u8; 8] = *b"\0traced\0";
+use tumen_core::compat::call_header::{unwrap_published, wrap_published};
 
 tokio::task_local! {
     /// The cause of the message that was read last. Events have no field for it, and may pass any adapter of streams.
@@ -26,25 +23,17 @@ pub(super) fn wrap(runtime: &Runtime, body: Bytes) -> Bytes {
     {
         return body;
     }
-    let traced = cause.wrap(MessageId(u64::from_le_bytes(TRACED)), &body);
+    let traced = wrap_published(&cause, &body);
     if traced.len() <= MESSAGE_LEN_MAX { traced } else { body }
 }
 
 /// Returns a message without its trace, which goes to [`read_with_cause`].
 pub(super) fn unwrap(body: &Bytes) -> &[u8] {
-    let mut cause = CallChain::EMPTY;
-    let mut start = 0;
-    if body.starts_with(&TRACED) {
-        let mut rest = body.clone();
-        if let Some((_, chain)) = CallChain::unwrap(&mut rest) {
-            cause = chain;
-            start = body.len() - rest.len();
-        }
-    }
+    let (cause, message) = unwrap_published(body).unwrap_or((CallChain::EMPTY, body));
 
     // Most subscribers don't ask for it.
     let _ = LAST_READ.try_with(|last| last.set(cause));
-    &body[start..]
+    message
 }
 
 /// Waits for the next item of a stream. Its cause is empty unless it stems from a traced message of a topic.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::cluster_client::ClusterClient;
 use super::health::{reason_shape, two_clusters};
+use super::question::Question;
 use super::readiness::Readiness;
 use crate::reports::views::NodeView;
 
@@ -12,9 +13,6 @@ use tumen_actors::task;
 
 /// Maximum wait for another node's view.
 const VIEW_WITHIN: Duration = Duration::from_secs(1);
-
-/// Body of a request for the node's view of the cluster.
-pub(super) const ASK_VIEW: &[u8] = b"view";
 
 /// The part of a node that reports its view of the cluster, and collects those of the others.
 pub(crate) struct Views {
@@ -33,7 +31,7 @@ impl Views {
         let transport = self.cluster.runtime().transport();
         let requests = transport.sessions().into_iter().map(|session| async move {
             // A node that is too old for views replies with its load, which does not parse as a view.
-            self.cluster.ask_json::<NodeView>(&session.peer.node, ASK_VIEW, VIEW_WITHIN).await
+            self.cluster.ask_json::<NodeView>(&session.peer.node, Question::View, &[], VIEW_WITHIN).await
         });
         let others = task::join_all(requests).await;
         std::iter::once(self.own()).chain(others.into_iter().flatten()).collect()

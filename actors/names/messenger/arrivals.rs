@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
-use tumen_core::call_chain::CHAINED;
 use tumen_core::ids::NodeBoot;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
@@ -18,7 +17,7 @@ use super::cast_batch::{CastBatch, Source, Stub};
 use super::direct_casts::DirectCast;
 use super::dropped::DropReason;
 use super::frames::{Ended, EndedRange, HOLD_MAX, LinkRequest, Offered, REPEAT_FOR, Step};
-use crate::calls::delivery::{AttemptOutcome, Delivery};
+use crate::calls::delivery::{AttemptOutcome, Delivery, has_fields};
 use crate::calls::mailbox::Mailbox;
 use crate::cluster::LeaseGuard;
 use crate::names::child::Arrival;
@@ -158,7 +157,8 @@ impl Arrivals {
     /// it took any.
     fn admit_casts(&self, link: &Arc<Inbound>, actor: u64, offers: &mut VecDeque<Offered>) -> bool {
         let refused = self.actors.with_inbox(actor, |inbox, mailbox| {
-            let is_plain = |it: &Offered| it.actor == actor && it.within.is_none() && it.message != CHAINED.0;
+            let is_plain =
+                |it: &Offered| it.actor == actor && it.within.is_none() && !has_fields(MessageId(it.message));
             let count = offers.iter().take_while(|it| is_plain(it) && mailbox.grow()).count();
             if count == 0 {
                 return None;

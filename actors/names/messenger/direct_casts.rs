@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use tumen_core::call_chain::CHAINED;
+use tumen_core::call_header::WITH_HEADER;
 use tumen_core::names::queue::SendPermit;
 use tumen_core::names::{ActorAddress, FencingToken};
 use tumen_core::partitions::request::{BODY_LEN_MAX, MessageId};
@@ -61,7 +61,7 @@ impl Messenger {
         options: &CallOptions,
     ) -> Result<(), Bytes> {
         // Only a delivery of its own can carry a trace.
-        if message == CHAINED || body.len() > BODY_LEN_MAX {
+        if message == WITH_HEADER || body.len() > BODY_LEN_MAX {
             return Err(body);
         }
 

@@ -6,21 +6,21 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
-use tumen_core::call_chain::{CHAINED, CallChain, worker_label};
+use tumen_core::call_chain::{CallChain, worker_label};
+use tumen_core::call_header::{CallHeader, WITH_HEADER};
+use tumen_core::compat::call_header as old_header;
 use tumen_core::ids::{GroupId, NodeName, Version};
 use tumen_core::partitions::identity::RequestIdentity;
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Header, MessageId};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::session::control::SessionControl;
-use tumen_core::partitions::session::keys::WITH_NOTE;
 
 use super::Router;
 use super::call::{Call, Target};
 use super::receiving::{deliver_one, is_for_slot};
 use crate::call_chain;
 use crate::caller::CallId;
-use crate::calls::call_details::{CallDetails, WITH_DETAILS};
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::calls::local_reply::{LocalReply, SharedTimer};
 use crate::transport::{Deadline, LaneError, Service};
@@ -62,35 +62,19 @@ impl Router {
             return (table.version(), Err(cycle));
         }
 
-        let with_note = if let Some(details) = call.key_details
-            && table.reads_key_notes(primary)
-        {
-            Some(details.note.wrap(call.message, &call.body))
-        } else {
-            None
-        };
-        let (header, body) = with_note
-            .as_ref()
-            .map_or((header, &call.body), |body| (Header { message: WITH_NOTE, ..header }, body));
-
-        let with_details = match call.target {
-            Target::Key(_) | Target::Partition(_) => None,
-            _ if !table.reads_call_details(primary) => None,
-            Target::SentKey(key) => Some(CallDetails::wrap(header.message, key, false, body)),
-            Target::Cast(cast) => Some(CallDetails::wrap(header.message, &cast.key, true, body)),
-        };
-        let (header, body) = with_details
-            .as_ref()
-            .map_or((header, body), |body| (Header { message: WITH_DETAILS, ..header }, body));
-
+        let extras = extras_of(call, callers);
         let id = call.number.map(|number| self.shared.call_ids.id_of(number));
         let pending = if primary.boot == self.shared.me.boot && primary.node == self.shared.me.node {
-            self.send_local(id, header, body.clone(), callers, deadline)
-        } else if callers.is_empty() || !table.all_read_call_chains() {
-            self.send_remote(&primary.node, id, header, body, deadline)
+            self.send_local(id, header, call.body.clone(), extras, deadline)
+        } else if let Some(extras) = extras {
+            let (message, body) = if table.reads_fields(primary) {
+                (WITH_HEADER, extras.wrap(call.message, &call.body))
+            } else {
+                old_header::wrap(&extras, call.message, call.body.clone(), primary, &table)
+            };
+            self.send_remote(&primary.node, id, Header { message, ..header }, &body, deadline)
         } else {
-            let body = callers.wrap(header.message, body);
-            self.send_remote(&primary.node, id, Header { message: CHAINED, ..header }, &body, deadline)
+            self.send_remote(&primary.node, id, header, &call.body, deadline)
         };
         (table.version(), Ok(pending))
     }
@@ -101,8 +85,8 @@ impl Router {
         if chain.is_empty() || !self.routing_table().all_read_call_chains() {
             return (message, body);
         }
-        let chained = chain.wrap(message, &body);
-        if chained.len() <= BODY_LEN_MAX { (CHAINED, chained) } else { (message, body) }
+        let chained = CallHeader { chain: chain.clone(), ..CallHeader::default() }.wrap(message, &body);
+        if chained.len() <= BODY_LEN_MAX { (WITH_HEADER, chained) } else { (message, body) }
     }
 
     /// Rejects a call to a worker that waits for it. The entity worker checks the calls to its entities itself.
@@ -120,15 +104,16 @@ impl Router {
         id: Option<CallId>,
         header: Header,
         body: Bytes,
-        callers: CallChain,
+        extras: Option<CallHeader>,
         deadline: Deadline,
     ) -> PendingReply {
         let (to, reply) = oneshot::channel();
         let mut delivery = Delivery::local(header.message, body, deadline.instant(), header.identity, to);
-        delivery.callers = callers;
         delivery.call_id = id;
-        delivery.unwrap_details();
-        delivery.unwrap_key_note();
+        if let Some(extras) = extras {
+            delivery.set_header(extras);
+        }
+        delivery.unwrap_casts();
 
         if is_for_slot(&delivery) {
             let Some(for_worker) = self.serve_for_slot(header.fence, delivery) else {
@@ -161,6 +146,21 @@ impl Router {
         };
         PendingReply::Remote(self.shared.transport.send_request(node, Service::Partition, deadline, encode))
     }
+}
+
+/// Returns the tagged part of a call's header. Most calls have none.
+#[inline(always)]
+fn extras_of(call: &Call<'_>, chain: CallChain) -> Option<CallHeader> {
+    let key = match call.target {
+        Target::Key(_) | Target::Partition(_) if chain.is_empty() && call.key_details.is_none() => {
+            return None;
+        }
+        Target::Key(_) | Target::Partition(_) => Bytes::new(),
+        Target::SentKey(key) => Bytes::copy_from_slice(key),
+        Target::Cast(cast) => cast.key.clone(),
+    };
+    let key_note = call.key_details.map(|details| details.note.clone());
+    Some(CallHeader { chain, key, is_cast: matches!(call.target, Target::Cast(_)), key_note })
 }
 
 /// A call that was sent, with the channel that receives its reply.

@@ -53,9 +53,11 @@ impl Serve for Router {
             };
 
             let mut delivery = Delivery::remote(message, body, deadline, identity, reply);
-            delivery.unwrap_chain();
-            delivery.unwrap_details();
-            delivery.unwrap_key_note();
+            if let Err(refusal) = delivery.unwrap_header() {
+                delivery.reply(Err(refusal));
+                continue;
+            }
+            delivery.unwrap_casts();
 
             if is_for_slot(&delivery) {
                 let Some(for_worker) = self.serve_for_slot(fence, delivery) else { continue };

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 // The modules of each crate, from the lowest to the highest.
 
 const CORE_ORDER: &str = "self_checks sorting sorted_map text wire fields encoding time ids random backoff admission partitioner trace_context \
-                          storage assignment table cluster partitions entities supervision crashes names call_chain exchange";
+                          storage assignment table cluster partitions entities supervision crashes names call_chain call_header exchange";
 
 const ACTORS_ORDER: &str = "striped actor_port upkeep log_limit subscription restore_pause node_supervisor capacity crashes trace backlog caller call_chain \
                             supervision transport cluster alarm tasks streams calls replication partitions entities names exchange node";

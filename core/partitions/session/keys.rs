@@ -20,11 +20,8 @@ use crate::partitions::content::Digest;
 use crate::partitions::entry::{Changes, Entry};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition, RequestIdentity};
 use crate::partitions::refusal::{Refusal, UNDECIDED, mark};
-use crate::partitions::request::{CallError, MessageId, Reply};
+use crate::partitions::request::{CallError, Reply};
 use crate::wire::stable_hash;
-
-/// Type of a message that carries a [`KeyNote`]. The value is arbitrary, but must never change.
-pub const WITH_NOTE: MessageId = MessageId(0x7475_6d65_6e2e_6b6e);
 
 /// Fingerprint of every note. The value is arbitrary, but must never change.
 pub(super) const NOTE: Fingerprint = Fingerprint(0x7475_6d65_6e2e_6e6f);
@@ -66,32 +63,18 @@ impl KeyNote {
             Some(if self.owner == called { owner_of(&sent_kind(kind), key.as_bytes()) } else { called });
     }
 
-    /// Returns the body of a [`WITH_NOTE`] message.
-    pub fn wrap(&self, message: MessageId, body: &[u8]) -> Bytes {
-        let mut into = self.encode();
-        into.put_u64_le(message.0);
-        into.put_slice(body);
-        into.freeze()
-    }
-
-    /// Removes what [`Self::wrap`] added from `body`. `None`: it is malformed.
-    pub fn unwrap(body: &mut Bytes) -> Option<(MessageId, Self)> {
-        let note = Self::decode(body)?;
-        Some((MessageId(body.try_get_u64_le().ok()?), note))
-    }
-
     fn encode(&self) -> BytesMut {
         let mut into = BytesMut::new();
         self.encode_into(&mut into);
         into
     }
 
-    pub(super) fn encode_into(&self, into: &mut BytesMut) {
+    pub(crate) fn encode_into(&self, into: &mut BytesMut) {
         into.put_u64_le(self.owner);
         self.digest.encode(into);
     }
 
-    pub(super) fn decode(bytes: &mut Bytes) -> Option<Self> {
+    pub(crate) fn decode(bytes: &mut Bytes) -> Option<Self> {
         Some(Self { owner: bytes.try_get_u64_le().ok()?, digest: Digest::decode(bytes)?, rival: None })
     }
 

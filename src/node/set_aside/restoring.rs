@@ -14,9 +14,8 @@ use tumen_actors::task;
 use tumen_core::NodeName;
 
 use super::SetAsideData;
+use crate::node::question::Question;
 
-/// Beginning of a request. An encoded [`Request`] follows.
-pub(super) const ASK_FOR_RESTORE: &[u8] = b"set-aside restore ";
 /// Maximum length of a piece, in bytes. It shares the data lane with calls.
 const PIECE_LEN: u64 = 1 << 20;
 /// Maximum wait for a node, whose disk may hang.
@@ -77,8 +76,7 @@ impl SetAsideData {
         let answer = if node == self.cluster.own_name() {
             tokio::time::timeout(ANSWER_WITHIN, self.answer_for_restore(&request)).await.ok().map(Bytes::from)
         } else {
-            let request = [ASK_FOR_RESTORE, &request[..]].concat();
-            self.cluster.ask(node, &request, ANSWER_WITHIN).await.ok()
+            self.cluster.ask(node, Question::ReadSetAside, &request, ANSWER_WITHIN).await.ok()
         };
 
         let answer = answer.and_then(|answer| codec::decode::<Answer>(&answer, FRAME_LEN_MAX).ok());

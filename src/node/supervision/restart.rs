@@ -15,9 +15,8 @@ use crate::node::cluster_client::ClusterClient;
 use crate::node::entity_records::EntityClient;
 use crate::node::partition::Partition;
 use crate::node::partition_client::PartitionClient;
+use crate::node::question::Question;
 
-/// Beginning of a request that restarts the actor whose id follows as JSON.
-pub(crate) const ASK_RESTART: &[u8] = b"restart ";
 /// Maximum wait for a node, whose threads may be blocked.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
@@ -102,7 +101,7 @@ impl Restarts {
     pub(in crate::node) async fn order(&self, actor: &ActorId) -> Result<Vec<NodeName>> {
         let (nodes, older): (Vec<_>, Vec<_>) =
             self.cluster.live_node_infos().into_iter().partition(|node| node.has(Feature::Supervision));
-        let request = [ASK_RESTART, serde_json::json!(actor).to_string().as_bytes()].concat();
+        let request = serde_json::json!(actor).to_string().into_bytes();
         let answers: Vec<_> = nodes.iter().map(|node| self.ask(node.name(), &request)).collect();
         let answers = task::join_all(answers).await;
         let accepted = nodes.iter().zip(&answers).filter(|(_, answer)| **answer == Some(true));
@@ -126,13 +125,12 @@ impl Restarts {
         if node == self.cluster.own_name() {
             return Some(self.answer(request));
         }
-        self.cluster.ask_json(node, request, ANSWER_WITHIN).await
+        self.cluster.ask_json(node, Question::Restart, request, ANSWER_WITHIN).await
     }
 
     /// Carries an order out. Returns whether this node has the actor.
     pub(crate) fn answer(&self, request: &[u8]) -> bool {
-        let actor =
-            request.strip_prefix(ASK_RESTART).and_then(|it| serde_json::from_slice::<ActorId>(it).ok());
+        let actor = serde_json::from_slice::<ActorId>(request).ok();
         let Some(actor) = actor.filter(|actor| self.restart_here(&actor.0)) else { return false };
         tracing::info!(%actor, "operator restarted an actor");
         true

@@ -17,9 +17,8 @@ use tumen_core::supervision::{ActorName, Case, Finding, Role, Trouble};
 use crate::error::Result;
 use crate::node::cluster_client::ClusterClient;
 use crate::node::name_client::{ChildInfo, NameClient};
+use crate::node::question::Question;
 
-/// Beginning of a request for a node's tree. The query follows as JSON.
-pub(crate) const ASK_TREE: &[u8] = b"tree ";
 /// Maximum wait for one of several nodes, so that a frozen one does not hide the others for a second.
 const ALL_WITHIN: Duration = Duration::from_millis(900);
 /// Maximum wait for the node that a query names.
@@ -77,8 +76,8 @@ impl Trees {
             return Err("it runs a version before 0.1.6, which shows no tree".to_owned());
         }
         let within = if query.node.is_some() { ONE_WITHIN } else { ALL_WITHIN };
-        let request = [ASK_TREE, serde_json::json!(query).to_string().as_bytes()].concat();
-        self.cluster.ask_json(name, &request, within).await.ok_or_else(|| {
+        let request = serde_json::json!(query).to_string().into_bytes();
+        self.cluster.ask_json(name, Question::Tree, &request, within).await.ok_or_else(|| {
         format!(
             "it did not answer within {within:?}; `tumen actors` shows whether a handler blocks its threads"
         )
@@ -87,7 +86,7 @@ impl Trees {
 
     /// Answers another node's request.
     pub(crate) async fn answer(&self, request: &[u8]) -> Vec<u8> {
-        let query = serde_json::from_slice(&request[ASK_TREE.len()..]).unwrap_or_default();
+        let query = serde_json::from_slice(request).unwrap_or_default();
         serde_json::to_vec(&self.own(query).await).unwrap_or_default()
     }
 

@@ -4,12 +4,12 @@
 //! the rest has not run. Casts whose outcome is unknown keep their numbers, and are repeated one at a time.
 
 use tokio::sync::SemaphorePermit;
+use tumen_core::compat::call_header::wrap_details;
 use tumen_core::ids::Version;
 use tumen_core::partitions::identity::RequestIdentity;
 use tumen_core::partitions::request::CallError;
 
 use super::{ANSWER_WITHIN, Cast, LineId, is_passing};
-use crate::calls::call_details::CallDetails;
 use crate::calls::cast_order::{BatchPlace, IN_BATCH};
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::drop_reason::DropReason;
@@ -105,7 +105,7 @@ impl Router {
         let mut tries = Vec::with_capacity(casts.len());
 
         for (index, cast) in (0..).zip(casts) {
-            let with_details = CallDetails::wrap(cast.message, &cast.key, true, &cast.body);
+            let with_details = wrap_details(cast.message, &cast.key, true, &cast.body);
             let body = BatchPlace { batch, index }.wrap(&with_details);
             let call = self.new_call(Target::Partition(cast.partition), IN_BATCH, body, cast.options(), None);
 
