@@ -3,6 +3,8 @@
 //!
 //! A path counts for the module that it names, and for the one that defines its item, so a re-export hides nothing. Comments
 //! and `#[cfg(test)]` modules don't count. Nor does a `pub use` in a top-level module's own file, which keeps a public path.
+//!
+//! `compat` stands beside the order: it may use any module, and only the files at the edge may import it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
@@ -19,6 +21,37 @@ const ACTORS_ORDER: &str = "striped actor_port upkeep log_limit subscription res
 const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \
                          methods timers logs reports shards node admin cluster partitions supervision tasks replies streams worker kv state \
                          entity index names contexts topics http builder testing old_names prelude __private";
+
+/// For each crate: the files that may import a `compat`, also that of another crate. They send, receive, store or load values.
+const EDGES: [(&str, &str); 4] = [
+    ("core", ""),
+    ("storage", ""),
+    (
+        "actors",
+        "calls/delivery.rs names/messenger.rs partitions/router/attempt.rs partitions/router/casts/batch.rs",
+    ),
+    ("src", "node/cluster_client.rs node/index_client.rs node/inquiries.rs node/topic_traces.rs"),
+];
+
+#[test]
+fn only_the_edge_imports_compat() {
+    for (folder, edge) in EDGES {
+        let allowed: BTreeSet<PathBuf> = edge.split_whitespace().map(PathBuf::from).collect();
+        let importers = Source::of_crate(folder).importers_of_compat();
+        assert_eq!(importers, allowed, "in {folder}: use the inner type, and translate it at the edge");
+    }
+}
+
+#[test]
+fn each_way_to_import_compat_is_found() {
+    for low in
+        ["use crate::{compat as old};", "pub use crate::compat::Old;", "fn f(_: tumen_core::compat::Old) {}"]
+    {
+        let mut source = Source::default();
+        source.scan(&tokens(&format!("mod low {{ {low} }}")), &[], Path::new("lib.rs"));
+        assert_eq!(source.importers_of_compat().len(), 1, "{low}");
+    }
+}
 
 #[test]
 fn no_module_of_core_uses_a_higher_one() {
@@ -205,7 +238,7 @@ impl Source {
                     rest = after;
                     for (path, name) in take_paths(&mut rest, Vec::new()) {
                         self.add_import(module, &name, &path);
-                        if name == "*" {
+                        if name == "*" || names_compat(&path) {
                             self.add_mention(module, path, file);
                         }
                     }
@@ -258,7 +291,8 @@ impl Source {
     fn upward_uses(&self, order: &str) -> BTreeSet<String> {
         let order: Vec<&str> = order.split_whitespace().collect();
         let rank = |module: &str| order.iter().position(|name| *name == module);
-        let top_level: BTreeSet<&str> = self.modules.iter().map(|module| module[0].as_str()).collect();
+        let mut top_level: BTreeSet<&str> = self.modules.iter().map(|module| module[0].as_str()).collect();
+        top_level.remove("compat");
         assert_eq!(top_level, order.iter().copied().collect(), "give each module a place in the order");
 
         let mut upward = BTreeSet::new();
@@ -266,7 +300,7 @@ impl Source {
             let named = self.resolve(module, path, &BTreeMap::new());
             let defined = self.resolve(module, path, &self.imports);
             for used in named.iter().chain(&defined).filter_map(|item| item.first()) {
-                if rank(used) > rank(&module[0]) {
+                if rank(used) > rank(&module[0]) && !names_compat(module) {
                     upward.insert(format!("{} uses {used}", file.display()));
                 }
             }
@@ -275,6 +309,11 @@ impl Source {
             }
         }
         upward
+    }
+
+    fn importers_of_compat(&self) -> BTreeSet<PathBuf> {
+        let imports = self.mentions.iter().filter(|it| names_compat(&it.path) && !names_compat(&it.module));
+        imports.map(|it| it.file.clone()).collect()
     }
 
     fn uses_within_node(&self) -> Uses {
@@ -325,6 +364,10 @@ impl Source {
         }
         Some(reached)
     }
+}
+
+fn names_compat(path: &[String]) -> bool {
+    path.iter().any(|name| name == "compat")
 }
 
 fn with(path: &[String], name: &str) -> Names {
