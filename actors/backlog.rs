@@ -129,8 +129,10 @@ impl Drop for Turn {
     fn drop(&mut self) {
         match self.stage {
             Stage::Uncounted => {}
-            Stage::Waiting(_) => self.backlog.update(|state, _| state.admission.handle_left(self.method)),
-            Stage::Running { .. } => self.backlog.update(|state, _| state.admission.handle_ended()),
+            Stage::Waiting(admitted) => {
+                self.backlog.update(|state, now| state.admission.handle_left(now, self.method, admitted));
+            }
+            Stage::Running { .. } => self.backlog.update(|state, now| state.admission.handle_ended(now)),
         }
     }
 }

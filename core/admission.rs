@@ -1,15 +1,20 @@
 //! Decides which calls an actor with slow handlers refuses, so that it answers the others in time.
 //!
+//! The actor refuses nothing until a call has been seen to wait too long (`evidence.rs`). From then on, and until it has
+//! caught up, the durations of its last handlers decide which calls it refuses:
+//!
 //! ```text
 //!  arrival ─ idle, or the work ahead and its own handler fit into its time? ──▶ queue ─ its handler still fits? ─▶ handler
 //!               └─ no: refused                                                             └─ no: refused             └─▶ sample
 //! ```
 
 mod cast_pace;
+mod evidence;
 
 use std::time::Duration;
 
 pub use self::cast_pace::CastPace;
+use self::evidence::{Evidence, overdue_after};
 use crate::ids::MessageId;
 use crate::time::Moment;
 
@@ -22,8 +27,10 @@ const SAMPLES_MAX: usize = 64;
 const SAMPLES_ENOUGH: usize = 16;
 /// The cost of a method that has not run for this long is forgotten, so that refusals can't keep it from being measured.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
-/// Time after a refusal in which the queue of that method stays short.
+/// Time for which an overload outlasts its last sign, plus one handler.
 const CROWDED_FOR: Duration = Duration::from_secs(1);
+/// Shorter deadlines of other callers shorten a queue no further. It would otherwise refuse calls below the actor's capacity.
+const PATIENCE_MIN: Duration = Duration::from_secs(1);
 /// Most time that is set aside for the way of a reply. Waking an idle actor takes no longer either.
 const MARGIN_MAX: Duration = Duration::from_millis(50);
 
@@ -32,11 +39,30 @@ const MARGIN_MAX: Duration = Duration::from_millis(50);
 pub struct Admission {
     /// Only those with a slow sample or a waiting call.
     methods: Vec<Method>,
-    /// Expected end of the handler that runs.
-    busy_until: Option<Moment>,
+    running: Option<Running>,
     /// Number of quick handlers since the last slow one.
     quick_streak: usize,
     casts: Option<WaitingCasts>,
+    evidence: Evidence,
+    /// A call whose arrival was not reported has waited since then at least.
+    needed_since: Moment,
+    hastiest: Option<Hastiest>,
+}
+
+/// The call whose handler runs.
+#[derive(Clone, Copy, Debug)]
+struct Running {
+    id: MessageId,
+    expected_end: Moment,
+    /// `None` if it has not waited: a slow handler alone is no overload.
+    overdue_at: Option<Moment>,
+}
+
+/// The recent call that had the least time.
+#[derive(Clone, Copy, Debug)]
+struct Hastiest {
+    within: Duration,
+    forgotten_at: Moment,
 }
 
 /// The slow casts in the actor's mailbox.
@@ -51,7 +77,9 @@ struct WaitingCasts {
 #[derive(Clone, Copy, Debug)]
 pub struct Admitted {
     at: Moment,
+    overdue_at: Moment,
     found_idle: bool,
+    found_behind: bool,
 }
 
 #[derive(Debug)]
@@ -85,24 +113,47 @@ impl Admission {
     /// A call has arrived. `None`: it is refused.
     pub fn handle_arrived(&mut self, now: Moment, id: MessageId, deadline: Moment) -> Option<Admitted> {
         self.forget(now);
-        let busy_until = self.busy_until.max(self.casts.map(|casts| casts.end_at));
+        let running_until = self.running.map(|running| running.expected_end);
+        let busy_until = running_until.max(self.casts.map(|casts| casts.end_at));
         let found_idle = busy_until.is_none() && self.methods.iter().all(|method| method.waiting == 0);
-        let queued: Duration = self.methods.iter().map(Method::backlog).sum();
-        let wait = queued + busy_until.unwrap_or(now).since(now);
-        let within = deadline.since(now);
-
-        let method = self.method(id);
-        if !found_idle && (wait + method.needs() > within || method.crowds(now, wait, within)) {
-            method.handle_refused(now, within);
-            return None;
+        let is_behind = self.evidence.holds(now);
+        if found_idle && !is_behind {
+            self.methods.iter_mut().for_each(Method::restart_samples);
         }
-        method.waiting += 1;
-        Some(Admitted { at: now, found_idle })
+
+        let within = deadline.since(now);
+        if self.hastiest.is_none_or(|hastiest| within <= hastiest.within) {
+            self.hastiest = Some(Hastiest { within, forgotten_at: now + FORGOTTEN_AFTER });
+        }
+
+        if is_behind && !found_idle {
+            let wait = self.queued_before(now, id) + busy_until.unwrap_or(now).since(now);
+            let hastiest = self.hastiest;
+            let method = self.method(id);
+            let crowds = method.crowded_patience(now, within, hastiest).is_some_and(|patience| {
+                // A method that is only a small part of the queue suffers the overload, and doesn't cause it.
+                wait > patience / 2 && method.backlog() >= wait / 8
+            });
+            if crowds || wait + method.needs() > within {
+                method.handle_refused(now, within);
+                self.extend_evidence(now, id);
+                return None;
+            }
+        }
+
+        let overdue_at = now + overdue_after(within);
+        self.method(id).waiting += 1;
+        self.evidence.handle_queued(overdue_at);
+        Some(Admitted { at: now, overdue_at, found_idle, found_behind: is_behind })
     }
 
     /// A call has left the queue before its turn.
-    pub fn handle_left(&mut self, id: MessageId) {
+    pub fn handle_left(&mut self, now: Moment, id: MessageId, admitted: Admitted) {
         self.method(id).waiting -= 1;
+        self.evidence.handle_dequeued(admitted.overdue_at);
+        if now > admitted.overdue_at {
+            self.extend_evidence(now, id);
+        }
     }
 
     /// A call is next. It has no `admitted` if its arrival was not reported. Returns whether it runs; then
@@ -115,29 +166,57 @@ impl Admission {
         admitted: Option<Admitted>,
     ) -> bool {
         self.forget(now);
-        let method = self.method(id);
-        method.waiting -= u32::from(admitted.is_some());
-
-        // Timers and most casts are not counted, so a call that found no other may still have waited.
-        let has_waited = admitted.is_none_or(|it| !it.found_idle || now.since(it.at) > MARGIN_MAX);
-        if has_waited && method.needs() > deadline.since(now) {
-            if let Some(admitted) = admitted {
-                method.handle_refused(now, deadline.since(admitted.at));
-            }
-            return false;
+        let arrived_at = admitted.map_or(self.needed_since, |it| it.at);
+        let waited = now.since(arrived_at);
+        let within = deadline.since(arrived_at);
+        let overdue_at = arrived_at + overdue_after(within);
+        match admitted {
+            Some(admitted) => self.handle_left(now, id, admitted),
+            None if now > overdue_at => self.extend_evidence(now, id),
+            None => {}
         }
 
-        self.busy_until = Some(now + method.cost);
+        // Timers and most casts are not counted, so a call that found no other may still have waited.
+        let has_waited = admitted.is_none_or(|it| !it.found_idle || waited > MARGIN_MAX);
+        if has_waited && self.evidence.holds(now) {
+            let hastiest = self.hastiest;
+            let method = self.method(id);
+            // The queue has grown freely until the overload showed. Younger calls keep the actor busy in place of the oldest.
+            let is_surplus = method.crowded_patience(now, within, hastiest).is_some_and(|patience| {
+                let was_checked = patience == within && admitted.is_some_and(|it| it.found_behind);
+                !was_checked && waited > overdue_after(patience) && method.backlog() > patience / 8
+            });
+            if is_surplus {
+                method.handle_refused(now, within);
+            }
+
+            let is_refused = is_surplus || method.needs() > deadline.since(now);
+            // Refusals keep calls from becoming overdue, so only a short wait shows that the actor has caught up.
+            if is_refused || waited > within / 8 {
+                self.extend_evidence(now, id);
+            }
+            if is_refused {
+                return false;
+            }
+        }
+
+        let expected_end = now + self.cost(id);
+        self.running = Some(Running { id, expected_end, overdue_at: has_waited.then_some(overdue_at) });
         true
     }
 
     /// The turn of a call is over, with or without a handler.
-    pub const fn handle_ended(&mut self) {
-        self.busy_until = None;
+    pub fn handle_ended(&mut self, now: Moment) {
+        if let Some(running) = self.running.take()
+            && running.overdue_at.is_some_and(|overdue_at| now > overdue_at)
+        {
+            self.extend_evidence(now, running.id);
+        }
     }
 
     /// A handler has taken this long.
     pub fn handle_measured(&mut self, now: Moment, id: MessageId, took: Duration) {
+        self.note_unreported_time(now);
         self.quick_streak = if took < SLOW_FROM { self.quick_streak.saturating_add(1) } else { 0 };
         self.forget(now);
         self.method(id).add_sample(now, took);
@@ -145,11 +224,36 @@ impl Admission {
 
     /// A slow cast has ended after `took`, and those that wait need `work` in all.
     pub fn handle_waiting_casts(&mut self, now: Moment, took: Duration, work: Duration) {
+        self.note_unreported_time(now);
         let casts = WaitingCasts { end_at: now + work, forgotten_at: now + 2 * took + MARGIN_MAX };
         self.casts = (!work.is_zero()).then_some(casts);
     }
 
+    /// Expected duration of the waiting calls that will run before a new call of this method.
+    fn queued_before(&self, now: Moment, id: MessageId) -> Duration {
+        let mut queued = Duration::ZERO;
+        for method in &self.methods {
+            queued += match method.crowded_patience(now, method.refused_within, self.hastiest) {
+                // The rest is refused at its turn.
+                Some(patience) if method.id != id => method.backlog().min(overdue_after(patience)),
+                _ => method.backlog(),
+            };
+        }
+        queued
+    }
+
+    fn extend_evidence(&mut self, now: Moment, id: MessageId) {
+        self.evidence.extend(now + CROWDED_FOR + self.cost(id));
+    }
+
+    fn note_unreported_time(&mut self, now: Moment) {
+        if !self.is_needed() {
+            self.needed_since = now;
+        }
+    }
+
     fn forget(&mut self, now: Moment) {
+        self.hastiest.take_if(|hastiest| now >= hastiest.forgotten_at);
         self.casts.take_if(|casts| now >= casts.forgotten_at);
         self.methods.retain_mut(|method| {
             if now >= method.forgotten_at {
@@ -198,6 +302,15 @@ impl Method {
         self.cost = self.estimate();
     }
 
+    /// The actor has caught up, and its next calls may be of another sort. Only the longest sample stays: it keeps the
+    /// measurements going, and no estimate counts it.
+    fn restart_samples(&mut self) {
+        let longest = self.samples.drain(..).max();
+        self.samples.extend(longest);
+        self.slow_count = self.slow_count.min(1);
+        self.cost = Duration::ZERO;
+    }
+
     /// The mean of the recent samples without the longest, which may be a stall. So may two among many quick ones.
     fn estimate(&self) -> Duration {
         let stalls_max = if self.samples.len() > SAMPLES_ENOUGH / 2 { 2 } else { 1 };
@@ -228,15 +341,24 @@ impl Method {
     }
 
     fn handle_refused(&mut self, now: Moment, within: Duration) {
-        self.crowded_until = now + CROWDED_FOR;
+        self.crowded_until = now + CROWDED_FOR + self.cost;
         self.refused_within = within;
     }
 
-    /// In a lasting overload a longer queue answers no more calls. So a method that causes it fills only half of its callers'
-    /// time. The rest is for other methods, and for errors of the estimate.
-    fn crowds(&self, now: Moment, wait: Duration, within: Duration) -> bool {
+    /// In a lasting overload a longer queue answers no more calls. So a method that causes it fills only half of the time
+    /// that this returns: that of the actor's hastiest caller. `None`: the method is not overloaded for a call with this time.
+    fn crowded_patience(
+        &self,
+        now: Moment,
+        within: Duration,
+        hastiest: Option<Hastiest>,
+    ) -> Option<Duration> {
         // The refusal of a hasty caller says nothing about a patient one.
-        let is_overloaded = now < self.crowded_until && within / 2 < self.refused_within;
-        is_overloaded && wait > within / 2 && self.backlog() >= wait / 8
+        if now >= self.crowded_until || within / 2 >= self.refused_within {
+            return None;
+        }
+
+        let shortest = hastiest.map_or(within, |hastiest| hastiest.within);
+        Some(shortest.max(PATIENCE_MIN).max(4 * self.cost).min(within))
     }
 }

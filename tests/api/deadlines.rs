@@ -84,6 +84,9 @@ async fn assert_refuses_surplus(call: impl AsyncFn() -> Result<()>) {
         join_all([call(), call()]).await;
     }
 
+    // The first burst shows the overload.
+    join_all((0..200).map(|_| call())).await;
+
     let results = join_all((0..200).map(|_| call())).await;
     let refused = results.iter().filter(|it| matches!(it, Err(Error::Call(CallError::Overloaded)))).count();
     assert!(refused >= 100, "{refused}");

@@ -89,8 +89,36 @@ async fn an_overloaded_actor_keeps_its_rate_and_refuses_the_rest_at_once() {
         let rate = answered.len() as f64 / begun.elapsed().as_secs_f64();
         assert!(rate > 9.5, "{rate}");
         assert_eq!(NOTES.take(), answered, "only the answered calls ran, in order");
-        assert!(refusals.iter().all(|took| *took <= 10 * MILLI), "{:?}", refusals.iter().max());
+        // The 90 calls that came before the overload showed have waited for their turn.
+        let later = &refusals[90..];
+        assert!(later.iter().all(|took| *took <= 10 * MILLI), "{:?}", later.iter().max());
         assert_eq!(quick_refusals, []);
+    });
+}
+
+#[tokio::test]
+async fn slow_calls_of_the_past_get_no_call_refused() {
+    for_each_actor!(|actor| {
+        actor.pause(1000).await.unwrap();
+        actor.pause(1000).await.unwrap();
+        sleep(5 * SECOND).await;
+
+        let (answered, _) = offer(60, Duration::ZERO, &|_| actor.pause(20).boxed_local()).await;
+        assert_eq!(answered.len(), 60);
+    });
+}
+
+#[tokio::test]
+async fn a_quick_method_is_served_beside_an_overloaded_one_with_more_time() {
+    for_each_actor!(|actor| {
+        let patient = actor.within(4 * SECOND);
+        let hasty = actor.within(SECOND);
+        let work = |_| patient.pause(50).boxed_local();
+        let quick = |_| hasty.seconds_left().map(|left| left.map(drop)).boxed_local();
+
+        let (_, (answered, _)) = tokio::join!(offer(400, 5 * MILLI, &work), offer(20, 100 * MILLI, &quick));
+        assert_eq!(answered.len(), 20);
+        sleep(2 * SECOND).await;
     });
 }
 
@@ -105,10 +133,11 @@ async fn a_burst_is_served_as_far_as_it_fits() {
 }
 
 #[tokio::test]
-async fn a_call_behind_too_many_slow_casts_is_refused_at_once() {
+async fn calls_behind_too_many_slow_casts_are_refused_once_one_has_expired() {
     for_each_actor!(with casts |actor| {
         (0..40).for_each(|number| actor.cast().work(number).unwrap());
         sleep(1250 * MILLI).await;
+        assert_eq!(actor.within(SECOND / 2).work(98).await.unwrap_err().code(), "timeout");
 
         let (_, refusals) = offer(1, MILLI, &|_| async { actor.within(SECOND).work(99).await }.boxed_local()).await;
         assert_eq!(refusals.len(), 1);
@@ -147,7 +176,7 @@ async fn more_refusals_than_a_session_has_numbers_block_no_call() {
     let cluster = start(1).await;
     let actor = cluster.node(0).entity::<AnEntity>("k");
     let work = |number| actor.work(number).boxed_local();
-    offer(2, 200 * MILLI, &work).await;
+    offer(60, MILLI, &work).await;
 
     let (_, refusals) = offer(5000, MILLI / 10, &work).await;
     assert!(refusals.len() > 4900);

@@ -225,6 +225,8 @@ async fn health_names_a_child_whose_calls_are_refused_behind_casts() {
     let (cluster, host) = start(7).await;
     let sender = cluster.node((host + 1) % 3);
     (0..1000).for_each(|number| sender.cast_name("mill", Grind(number, SLOW)).unwrap());
+    sleep(2 * SECOND).await;
+    assert_eq!(sender.call_name("mill", Count).await.unwrap_err().code(), "timeout");
 
     for _ in 0..5 {
         sleep(2 * SECOND).await;

@@ -189,10 +189,13 @@ impl Casts {
             Some(line) => line.subscribe(),
         };
 
-        match timeout(within, ended.wait_for(|ended| *ended >= accepted)).await {
-            Ok(_) => Ok(()),
-            Err(_) => Err(CallError::Timeout { maybe_applied: false }),
+        if timeout(within, ended.wait_for(|ended| *ended >= accepted)).await.is_ok() {
+            return Ok(());
         }
+        if let Some(line) = self.lines.lock().get_mut(&id) {
+            line.handle_call_expired();
+        }
+        Err(CallError::Timeout { maybe_applied: false })
     }
 }
 

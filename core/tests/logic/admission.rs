@@ -1,12 +1,15 @@
 //! The calls that an actor with slow handlers refuses.
 
-use std::collections::VecDeque;
+mod queue;
+
 use std::time::Duration;
 
 use tumen_core::Moment;
 use tumen_core::admission::{Admission, CastPace};
 use tumen_core::ids::MessageId;
 use tumen_core::wire::stable_hash;
+
+use self::queue::{Call, End, Rule, serve};
 
 const SLOW: MessageId = MessageId(1);
 const QUICK: MessageId = MessageId(2);
@@ -25,14 +28,24 @@ fn measured(millis: &[u64]) -> Admission {
     admission
 }
 
+/// An actor with an overdue call, whose handlers have since taken this long.
+fn overloaded(millis: &[u64]) -> Admission {
+    let mut admission = Admission::default();
+    admission.handle_arrived(at(0), QUICK, at(0)).unwrap();
+    for took in millis {
+        admission.handle_measured(at(0), SLOW, Duration::from_millis(*took));
+    }
+    admission
+}
+
 /// Returns how many of 100 calls are admitted.
 fn burst(admission: &mut Admission, method: MessageId, deadline: u64) -> usize {
-    (0..100).filter_map(|_| admission.handle_arrived(at(0), method, at(deadline))).count()
+    (0..100).filter_map(|_| admission.handle_arrived(at(1), method, at(deadline))).count()
 }
 
 #[test]
-fn a_burst_is_admitted_as_far_as_it_fits() {
-    let mut admission = measured(&[100, 100]);
+fn a_burst_in_an_overload_is_admitted_as_far_as_it_fits() {
+    let mut admission = overloaded(&[100, 100]);
     assert_eq!(burst(&mut admission, SLOW, 5000), 49);
     assert_eq!(burst(&mut admission, QUICK, 5000), 100);
     assert_eq!(burst(&mut admission, SLOW, 15_000), 100, "a patient caller");
@@ -55,9 +68,8 @@ fn an_idle_actor_refuses_nothing() {
 
 #[test]
 fn an_actor_that_is_never_idle_tries_a_refused_method_again() {
-    let mut admission = measured(&[6000, 6000]);
-    admission.handle_arrived(at(0), QUICK, Moment::MAX).unwrap();
-    let first = (0..60).find(|second| {
+    let mut admission = overloaded(&[6000, 6000]);
+    let first = (1..60).find(|second| {
         let now = second * 1000;
         admission.handle_arrived(at(now), SLOW, at(now + 5000)).is_some()
     });
@@ -74,7 +86,7 @@ fn quick_handlers_end_the_measurements() {
 
 #[test]
 fn waiting_casts_count_only_while_they_are_reported() {
-    let mut admission = Admission::default();
+    let mut admission = overloaded(&[]);
     admission.handle_waiting_casts(at(0), Duration::from_millis(100), Duration::from_secs(60));
     assert!(admission.is_needed());
     assert!(admission.handle_arrived(at(200), QUICK, at(5200)).is_none());
@@ -111,63 +123,121 @@ fn uneven_handlers_keep_their_capacity_under_any_load() {
     ];
     for costs in mixes {
         for gap in [66, 10] {
-            let Outcomes { in_time, late, unserved, refused, busy } = overload(costs, gap);
-            let case = format!(
-                "{costs:?}, a call every {gap} ms: {in_time} in time, {late} late, {unserved} unserved, {refused} refused, busy {busy}"
-            );
-            assert!(busy >= RUN_FOR * 9 / 10, "{case}");
-            assert!(late * 20 <= in_time, "{case}");
-            assert!(unserved * 2 <= refused, "{case}");
+            let cost = |now: u64| costs[stable_hash(&now.to_le_bytes()) as usize % costs.len()];
+            let calls: Vec<Call> = (0..RUN_FOR).step_by(gap).map(|now| slow(now, cost(now))).collect();
+            let ends = serve(&calls, Rule::Admission);
+
+            let count = |end| ends.iter().filter(|it| **it == end).count();
+            let in_time = ends.iter().filter(|end| end.is_answered()).count();
+            let ran = calls.iter().zip(&ends).filter(|(_, end)| end.is_answered() || **end == End::Late);
+            let busy: u64 = ran.map(|(call, _)| call.takes).sum();
+
+            let case = format!("{costs:?}, a call every {gap} ms");
+            assert!(busy >= RUN_FOR * 9 / 10, "{case}: {busy}");
+            assert!(count(End::Late) * 20 <= in_time, "{case}: {} of {in_time}", count(End::Late));
+            assert!(count(End::Unserved) * 2 <= count(End::Refused), "{case}: {}", count(End::Unserved));
         }
     }
 }
 
-#[derive(Debug, Default)]
-struct Outcomes {
-    in_time: u32,
-    late: u32,
-    /// Admitted, and then not run.
-    unserved: u32,
-    /// At their arrival.
-    refused: u32,
-    /// Milliseconds in handlers.
-    busy: u64,
+#[test]
+fn slow_calls_of_the_past_get_no_call_refused() {
+    // With six, the actor was overloaded.
+    for (cold_count, burst_at) in [(2, 0), (2, 1500), (2, 2001), (2, 7000), (6, 9000)] {
+        let mut calls = vec![slow(0, 1000); cold_count];
+        calls.extend([slow(burst_at, 20); 60]);
+        assert_eq!(serve(&calls, Rule::Admission)[cold_count..], [End::Early; 60], "at {burst_at}");
+    }
 }
 
-/// Sends calls at this distance to a handler that draws its duration from `costs`.
-fn overload(costs: &[u64], gap: u64) -> Outcomes {
-    let mut admission = Admission::default();
-    let mut outcomes = Outcomes::default();
-    let mut queue = VecDeque::new();
-    let mut running = None;
-    for now in 0..RUN_FOR {
-        if let Some((_, took, deadline)) = running.take_if(|(end, _, _)| *end <= now) {
-            admission.handle_measured(at(now), SLOW, Duration::from_millis(took));
-            admission.handle_ended();
-            outcomes.in_time += u32::from(at(now) < deadline);
-            outcomes.late += u32::from(at(now) >= deadline);
-        }
-
-        if now % gap == 0 {
-            let deadline = at(now + 5000);
-            match admission.handle_arrived(at(now), SLOW, deadline) {
-                Some(admitted) => queue.push_back((admitted, deadline)),
-                None => outcomes.refused += 1,
-            }
-        }
-
-        while running.is_none()
-            && let Some((admitted, deadline)) = queue.pop_front()
-        {
-            if at(now) >= deadline {
-                admission.handle_left(SLOW);
-            } else if admission.handle_turn(at(now), SLOW, deadline, Some(admitted)) {
-                let took = costs[stable_hash(&now.to_le_bytes()) as usize % costs.len()];
-                running = Some((now + took, took, deadline));
-            }
-            outcomes.unserved += u32::from(running.is_none());
-        }
-        outcomes.busy += u64::from(running.is_some());
+#[test]
+fn a_hasty_caller_gets_no_patient_one_refused() {
+    let mut calls = vec![slow(0, 1000); 2];
+    for now in 7000..7100 {
+        calls.push(slow(now, 20));
+        calls.push(Call { at: now, method: QUICK, takes: 0, within: 10 });
     }
-    outcomes
+
+    for (call, end) in calls.iter().zip(serve(&calls, Rule::Admission)) {
+        assert!(call.method == QUICK || end == End::Early, "{call:?}: {end:?}");
+    }
+}
+
+#[test]
+fn a_quick_method_is_served_beside_an_overloaded_one_with_more_time() {
+    // At twice the capacity, the slow method's own calls all fit for the first 20 s.
+    for (gap, served_from) in [(10, 0), (50, 21_000)] {
+        let mut calls = Vec::new();
+        for now in (0..60_000).step_by(gap) {
+            calls.push(Call { within: 20_000, ..slow(now, 100) });
+            if now % 500 == 0 {
+                calls.push(Call { method: QUICK, ..slow(now, 0) });
+            }
+        }
+
+        let mut slow_answers = 0;
+        for (call, end) in calls.iter().zip(serve(&calls, Rule::Admission)) {
+            if call.method == SLOW {
+                slow_answers += u32::from(end.is_answered());
+            } else if call.at >= served_from {
+                assert!(end.is_answered(), "{gap}: {call:?}: {end:?}");
+            }
+        }
+        assert!(slow_answers >= 600, "{gap}: {slow_answers}");
+    }
+}
+
+#[test]
+fn nothing_is_refused_where_a_plain_queue_has_time_to_spare() {
+    let mut relaxed_mixes = 0;
+    let mut plain_answers = 0;
+    let mut answers = 0;
+    for seed in 0..1000 {
+        let calls = mix(seed);
+        let plain_ends = serve(&calls, Rule::NeverRefuse);
+        let ends = serve(&calls, Rule::Admission);
+        if plain_ends.iter().all(|end| *end == End::Early) {
+            relaxed_mixes += 1;
+            assert_eq!(ends, plain_ends, "seed {seed}");
+        } else {
+            plain_answers += plain_ends.iter().filter(|end| end.is_answered()).count();
+            answers += ends.iter().filter(|end| end.is_answered()).count();
+        }
+    }
+
+    eprintln!(
+        "{relaxed_mixes} mixes had time to spare; the others: {answers} answers against {plain_answers}"
+    );
+    assert!(relaxed_mixes >= 100, "{relaxed_mixes}");
+    assert!(answers >= plain_answers, "{answers} against {plain_answers}");
+}
+
+/// A call with the default deadline.
+const fn slow(at: u64, takes: u64) -> Call {
+    Call { at, method: SLOW, takes, within: 5000 }
+}
+
+/// Returns four series of calls, which may overlap. Each has its own method, cost, rate and deadline.
+fn mix(seed: u64) -> Vec<Call> {
+    let mut state = seed;
+    let mut pick = |choices: &[u64]| {
+        state = stable_hash(&state.to_le_bytes());
+        choices[(state >> 16) as usize % choices.len()]
+    };
+
+    let mut calls = Vec::new();
+    let mut start = 0;
+    for _ in 0..4 {
+        start += pick(&[0, 500, 3000, 7000]);
+        let method = [SLOW, QUICK][pick(&[0, 1]) as usize];
+        let cost = pick(&[0, 2, 20, 20, 100, 1000]);
+        let gap = pick(&[0, 10, 50, 200]);
+        let within = pick(&[1000, 5000, 5000, 20_000]);
+        for number in 0..pick(&[2, 3, 10, 60, 300]) {
+            let takes = cost * pick(&[1, 2, 2, 3]) / 2;
+            calls.push(Call { at: start + number * gap, method, takes, within });
+        }
+    }
+    calls.sort_by_key(|call| call.at);
+    calls
 }

@@ -35,6 +35,10 @@ macro_rules! actor {
                 sleep(100 * MILLI).await;
             }
 
+            pub(super) async fn pause(&mut self, _: &mut $context<Self>, millis: u32) {
+                sleep(millis * MILLI).await;
+            }
+
             #[ends_with_caller]
             pub(super) async fn optional(&mut self, _: &mut $context<Self>, number: u32) {
                 note(number);

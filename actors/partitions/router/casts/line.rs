@@ -26,6 +26,8 @@ pub(super) struct Line {
     ended: Option<watch::Sender<u64>>,
     pace: CastPace,
     last_end: Option<LastEnd>,
+    /// The value of `accepted` when a call last expired behind the line. It is behind until those casts have ended.
+    behind_until: u64,
 }
 
 /// The last time that casts ended while others waited.
@@ -101,9 +103,14 @@ impl Line {
         self.casts.len() >= MAILBOX_LEN_MAX || self.bytes >= LINE_BYTES_MAX
     }
 
-    /// Returns whether its slow casts alone need more than this time.
+    pub(super) const fn handle_call_expired(&mut self) {
+        self.behind_until = self.accepted;
+    }
+
+    /// Returns whether a call has expired behind its casts, and the slow ones alone need more than this time.
     pub(super) fn outlasts(&self, time: Duration) -> bool {
-        if !self.pace.has_costs() {
+        let ended = self.accepted - self.casts.len() as u64;
+        if ended >= self.behind_until || !self.pace.has_costs() {
             return false;
         }
 
