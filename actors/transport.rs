@@ -10,6 +10,7 @@
 //!       ├ loopback      identity of the machine and its network namespace, for proofs of a crash
 //!       ├ dialler       dials seeds, reconnects to known nodes, with a growing delay
 //!       ├ link          a session: its lanes open, run and end together
+//!       ├ progress      finds and ends a connection that delivers nothing
 //!       ├ control lane  ractor_cluster: gossip, leases, Raft, topics       small, in order, casts
 //!       ├ data lane     framed TCP: calls, the users' topics               answered, or failed
 //!       └ bulk          one connection per transfer: replicas              chunks, credits
@@ -25,6 +26,7 @@ mod bulk;
 pub mod bulk_stream;
 mod bypass;
 mod channels;
+mod connections;
 mod control_lane;
 mod control_threads;
 mod cookies;
@@ -36,6 +38,7 @@ mod link_task;
 mod listener;
 pub mod network;
 mod outbox;
+mod progress;
 mod relay;
 pub mod request;
 mod session;

@@ -55,7 +55,6 @@ pub(super) async fn open(
     };
 
     let mut socket = network.dial_lane(&link, &addresses, Lane::Bulk, pass, &token).await.map_err(lost)?;
-    link.add_socket(&socket);
     let begun = write_frame(&mut socket, service as u8, &header).await;
     begun.map_err(|_| LaneError::Lost { maybe_delivered: true })?;
 
@@ -139,7 +138,6 @@ async fn read_message(
 
 /// Handles a bulk transfer that a peer begins.
 pub(super) async fn receive(network: Arc<Network>, link: Arc<Link>, mut socket: Socket) {
-    link.add_socket(&socket);
     link.bulk_transfers.fetch_add(1, Ordering::Relaxed);
     if let Err(failure) = receive_chunks(&network, &link, &mut socket).await {
         // The sender may be gone.

@@ -37,7 +37,6 @@ pub(super) async fn open_when_needed(network: Arc<Network>, link: Arc<Link>) {
         if let Ok((pass, token)) = link.request_pass(request, network.settings.handshake_within).await
             && let Ok(socket) = network.dial_lane(&link, &addresses, Lane::Bypass, pass, &token).await
         {
-            link.add_socket(&socket);
             link.ractor.bypass.get_or_init(|| socket);
             return link.outbox.heartbeat();
         }
@@ -48,7 +47,6 @@ pub(super) async fn open_when_needed(network: Arc<Network>, link: Arc<Link>) {
 
 /// Passes the peer's batches to the gateway until the session ends.
 pub(super) async fn receive(network: Arc<Network>, link: Arc<Link>, socket: Socket) {
-    link.add_socket(&socket);
     let reading = async {
         link.ractor.bypass_begun.cancelled().await;
         let mut socket = BufReader::new(socket);

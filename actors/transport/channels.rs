@@ -78,10 +78,12 @@ pub enum Service {
     Streams = 14,
     /// Reports of calls that their callers have dropped.
     Callers = 15,
+    /// The transport's own reports of written bytes.
+    Progress = 16,
 }
 
 /// One more than the largest number of a service.
-pub(crate) const SERVICES: usize = 16;
+pub(crate) const SERVICES: usize = 17;
 
 impl Service {
     pub(crate) const fn from_wire(byte: u8) -> Option<Self> {
@@ -101,6 +103,7 @@ impl Service {
             13 => Self::Relay,
             14 => Self::Streams,
             15 => Self::Callers,
+            16 => Self::Progress,
             _ => return None,
         })
     }

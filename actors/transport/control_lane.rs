@@ -40,7 +40,7 @@ use super::link::{Link, SystemMessage};
 use super::network::{Network, OpenError};
 use super::outbox::{Batch, FRAME_LEN_MAX, SYSTEM};
 use super::socket::Socket;
-use super::{Channel, DownReason, Event, Subscriber};
+use super::{Channel, DownReason, Event, Subscriber, progress};
 use crate::{codec, task};
 
 const SCOPE: &str = "tumen";
@@ -157,6 +157,9 @@ impl GatewayState {
         if !link.outbox.handle_confirmed(batch.confirmed) {
             return link.close(DownReason::Broken("it acknowledged more data than was sent".to_owned()));
         }
+        if !link.has_reports {
+            link.has_heartbeat.store(true, Ordering::Relaxed);
+        }
         for message in batch {
             match message {
                 Ok((SYSTEM, body, _)) => self.handle_system(&network, &link, &body),
@@ -198,6 +201,11 @@ impl GatewayState {
             Ok(SystemMessage::Ready) if link.admission.dialled.is_none() && link.lane.get().is_some() => {
                 self.handle_up(link);
             }
+            Ok(SystemMessage::Written(report)) => {
+                link.has_heartbeat.store(true, Ordering::Relaxed);
+                progress::handle_report(network, link, &report);
+            }
+            Ok(SystemMessage::Dead { connection }) => progress::end_connection(link, connection),
             Ok(SystemMessage::Goodbye) => link.close(DownReason::Closed),
             Ok(SystemMessage::Ready) => {
                 link.close(DownReason::Broken("it reported ready too early".to_owned()));

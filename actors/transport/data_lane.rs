@@ -146,7 +146,9 @@ impl DataLane {
         if state.closed {
             return Err((SendError::NoSession, done));
         }
-        if state.waiting.len() >= self.requests_max || state.waiting_bytes >= self.window {
+        let is_full = state.waiting.len() >= self.requests_max || state.waiting_bytes >= self.window;
+        // A dead control lane makes calls pile up, and must still be found. That takes one request for each heartbeat.
+        if is_full && service != Service::Progress {
             return Err((SendError::Overloaded, done));
         }
 
@@ -179,6 +181,10 @@ impl DataLane {
             self.earlier_due.notify_one();
         }
         Ok(())
+    }
+
+    pub(super) fn bytes_read(&self) -> u64 {
+        self.socket.bytes_read()
     }
 
     /// Ends the lane. Every waiting request fails, because its session was lost.

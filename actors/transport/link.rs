@@ -1,6 +1,6 @@
 //! The state of a session that two nodes have agreed on: its connections, its lanes, and why it ends.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -11,14 +11,17 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tumen_core::SortedMap;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::greeting::Greeting;
 use tumen_core::cluster::transport::Connection;
+use tumen_core::cluster::transport::progress::Progress;
 
+use super::connections::{Connections, Report};
 use super::data_lane::DataLane;
-use super::handshake::Secret;
+use super::handshake::{Lane, Secret};
 use super::outbox::{OutgoingBatches, SYSTEM};
 use super::socket::Socket;
-use super::{DownReason, LaneError, Session};
+use super::{DownReason, LaneError, Session, Settings};
 use crate::codec;
 
 /// Number of the request for the data lane's pass. Those for bulk transfers start at 1.
@@ -42,6 +45,17 @@ pub(super) enum SystemMessage {
     RequestBypass { request_id: u64 },
     /// The sender's further batches arrive on its bypass.
     BypassBegins,
+    /// The bytes that the sender has written to each connection. See [`progress`](super::progress).
+    Written(Report),
+    /// The sender has found this connection dead.
+    Dead { connection: u64 },
+}
+
+/// The pass that has opened a connection. Each node numbers those that it issues, from 1.
+#[derive(Clone, Copy)]
+pub(super) enum PassNumber {
+    Ours(u64),
+    Theirs(u64),
 }
 
 /// A connection on which two nodes have agreed.
@@ -62,8 +76,13 @@ pub(super) struct Link {
     pub(super) admission: Admission,
     pub(super) outbox: OutgoingBatches,
     pub(super) lane: OnceLock<Arc<DataLane>>,
-    /// All connections of this session except the first.
-    other_sockets: Mutex<Vec<Socket>>,
+    pub(super) connections: Mutex<Connections>,
+    /// Locked before `connections`.
+    pub(super) progress: Mutex<Progress>,
+    /// True if the peer sends and reads [`SystemMessage::Written`].
+    pub(super) has_reports: bool,
+    /// Set when a heartbeat of the peer arrives, and cleared at each of this node.
+    pub(super) has_heartbeat: AtomicBool,
     pass_requests: PassRequests,
     /// Number of incoming bulk transfers.
     pub(super) bulk_transfers: AtomicUsize,
@@ -105,13 +124,16 @@ impl Link {
         super::dialler::look_up(dialled.as_ref().unwrap_or(&greeting.info.address)).await.unwrap_or_default()
     }
 
-    pub(super) fn new(session: Session, admission: Admission, window: usize) -> Self {
+    pub(super) fn new(session: Session, admission: Admission, settings: &Settings) -> Self {
         Self {
             session,
-            outbox: OutgoingBatches::new(admission.connection.id, window),
+            outbox: OutgoingBatches::new(admission.connection.id, settings.control_window),
+            connections: Mutex::new(Connections::new(admission.socket.clone())),
+            progress: Mutex::new(Progress::new(settings.heartbeat_every, settings.silent_after)),
+            has_reports: admission.greeting.info.has(Feature::TaggedFields),
+            has_heartbeat: AtomicBool::new(true),
             admission,
             lane: OnceLock::new(),
-            other_sockets: Mutex::default(),
             pass_requests: PassRequests::default(),
             bulk_transfers: AtomicUsize::new(0),
             ractor: RactorSession::default(),
@@ -129,9 +151,13 @@ impl Link {
 
     /// Ends the session, for which only the first reason counts. The session's task does the rest.
     pub(super) fn close(&self, reason: DownReason) {
-        // A second reason is a consequence of the first.
-        drop(self.reason.set(reason));
+        self.set_reason(reason);
         self.closing.cancel();
+    }
+
+    /// Records why the session ends. Returns false for a second reason, which is a consequence of the first.
+    pub(super) fn set_reason(&self, reason: DownReason) -> bool {
+        self.reason.set(reason).is_ok()
     }
 
     pub(super) fn reason(&self) -> DownReason {
@@ -139,20 +165,31 @@ impl Link {
     }
 
     /// Adds a further connection to this session. It is shut when the session ends.
-    pub(super) fn add_socket(&self, socket: &Socket) {
-        let mut other_sockets = self.other_sockets.lock();
-        other_sockets.retain(Socket::in_use);
-        other_sockets.push(socket.clone());
-        drop(other_sockets);
+    pub(super) fn add_socket(&self, socket: &Socket, lane: Lane, pass: PassNumber) {
+        // The passes of the session's dialler give odd numbers, on both nodes.
+        let is_dialler = self.admission.dialled.is_some();
+        let number = match pass {
+            PassNumber::Ours(pass) => pass << 1 | u64::from(is_dialler),
+            PassNumber::Theirs(pass) => pass << 1 | u64::from(!is_dialler),
+        };
+        self.connections.lock().add(number, lane, socket.clone());
         if self.closing.is_cancelled() {
             socket.shut();
         }
     }
 
-    /// Returns how often data arrived from the peer.
-    pub(super) fn read_count(&self) -> u64 {
-        let other_sockets = self.other_sockets.lock();
-        self.admission.socket.read_count() + other_sockets.iter().map(Socket::read_count).sum::<u64>()
+    /// Returns the bytes that were read from the peer, on any connection.
+    pub(super) fn bytes_read(&self) -> u64 {
+        self.connections.lock().bytes_read()
+    }
+
+    pub(super) fn send_heartbeat(&self) {
+        if !self.has_reports {
+            return self.outbox.heartbeat();
+        }
+        let report = self.connections.lock().report();
+        // Packed numbers keep an idle session cheap.
+        let _ = self.outbox.push(SYSTEM, &codec::pack(&SystemMessage::Written(report)));
     }
 
     pub(super) fn send(&self, message: &SystemMessage) {
@@ -195,10 +232,7 @@ impl Link {
     }
     /// Shuts all connections of the session, and drops its pending requests.
     pub(super) fn shut(&self) {
-        self.admission.socket.shut();
-        for socket in std::mem::take(&mut *self.other_sockets.lock()) {
-            socket.shut();
-        }
+        self.connections.lock().shut_all();
         self.pass_requests.pending.lock().clear();
         if let Some(lane) = self.lane.get() {
             lane.close();

@@ -16,7 +16,7 @@ use tumen_core::cluster::transport::{Connection, SilenceDetector};
 use super::handshake::Lane;
 use super::link::{Admission, DATA_PASS_REQUEST, Link, Pass, SystemMessage};
 use super::network::Network;
-use super::{DownReason, bypass, control_lane, data_lane};
+use super::{DownReason, bypass, control_lane, data_lane, progress};
 use crate::{task, upkeep};
 
 /// Time for which the application's runtime may be blocked. Without this limit the control threads would renew the lease of a
@@ -62,7 +62,9 @@ async fn run(network: Arc<Network>, link: Arc<Link>, predecessor: Option<Arc<Lin
 
 /// Opens both lanes, and returns when the session is up.
 async fn open(network: &Arc<Network>, link: &Arc<Link>, data_pass: Option<oneshot::Receiver<Pass>>) {
+    let begun = network.now();
     link.ractor.gateway_found.cancelled().await;
+    link.progress.lock().handle_opened(network.now().since(begun));
 
     let runtime = &network.control().threads.runtime;
     task::spawn_on(runtime, control_lane::send(Arc::clone(link)));
@@ -112,30 +114,31 @@ fn spawn_heartbeats(network: &Arc<Network>, link: &Arc<Link>) {
     }));
 }
 
-/// Sends a message at every heartbeat. Ends the session when the peer has been silent for too many of them, or when the
-/// application's runtime no longer sets `is_running`.
+/// Sends a message at every heartbeat. Ends the session when the peer or one of its lanes has been silent for too many of
+/// them, or when the application's runtime no longer sets `is_running`.
 async fn send_heartbeats(network: Arc<Network>, link: Arc<Link>, is_running: Arc<AtomicBool>) {
     link.up.cancelled().await;
     let every = network.settings.heartbeat_every;
     let mut silence = SilenceDetector::new(network.settings.silent_after, every);
     let mut stall = SilenceDetector::new(STALLED_AFTER, every);
+    let mut lanes = progress::LaneSilence::new(&network.settings, &link);
     let mut ticks = upkeep::Ticks::every(every);
-    let mut read_count = link.read_count();
+    let mut bytes_read = link.bytes_read();
 
     loop {
         ticks.tick().await;
-        link.outbox.heartbeat();
+        link.send_heartbeat();
 
-        let now = link.read_count();
-        if now != read_count {
+        let now = link.bytes_read();
+        if now != bytes_read {
             silence.handle_received();
-            read_count = now;
+            bytes_read = now;
         }
         if is_running.swap(false, Ordering::Relaxed) {
             stall.handle_received();
         }
 
-        if silence.handle_heartbeat() {
+        if silence.handle_heartbeat() || lanes.handle_heartbeat(&network, &link) {
             return link.close(DownReason::Silence);
         }
         if stall.handle_heartbeat() {

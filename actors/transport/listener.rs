@@ -16,7 +16,7 @@ use super::handshake::{
     AuthenticatedMessage, Decision, HandshakeError, Introduction, Lane, Opening, Proofs, Role, Verdict,
     control_cookie, decode_message, random_secret,
 };
-use super::link::Admission;
+use super::link::{Admission, PassNumber};
 use super::network::{Holder, Network};
 use super::socket::Socket;
 use super::{Event, bulk, bypass, handshake, link_task};
@@ -136,6 +136,7 @@ async fn accept_connection(
             socket.check_peer(&link.session.peer.node)?;
             // From here on the caller is known.
             drop(permit);
+            link.add_socket(&socket, opening.lane, PassNumber::Ours(opening.pass));
 
             if opening.lane == Lane::Data {
                 network.attach(&link, socket.clone());

@@ -25,11 +25,11 @@ use super::data_lane::{DataLane, Servers};
 use super::handshake::{
     HandshakeError, Lane, Opening, Secret, is_equal, pass_proof, random_secret, read_welcome,
 };
-use super::link::{Admission, Link};
+use super::link::{Admission, Link, PassNumber};
 use super::socket::Socket;
 use super::{
     Channel, Cookies, DownReason, Event, GreetingFactory, Handler, Handlers, SendError, Serve, ServeBulk,
-    Service, Session, Settings, SettingsError, Transport,
+    Service, Session, Settings, SettingsError, Transport, progress,
 };
 
 /// Delay before data from the holder of a name counts as a sign of life. A process that was killed a moment ago may leave
@@ -106,6 +106,8 @@ fn open_with(
             counts: Counters::default(),
             stopping: CancellationToken::new(),
         });
+
+        network.handlers.write().requests[Service::Progress as usize] = Some(progress::server(&network));
 
         let control = ControlLane::open(&network).await?;
         // The cell is empty, so this cannot fail.
@@ -258,8 +260,7 @@ impl Network {
 
         links.last_number += 1;
         let session = Session { peer: peer.clone(), number: links.last_number };
-        let window = self.settings.control_window;
-        let link = Arc::new(Link::new(session, admission, window));
+        let link = Arc::new(Link::new(session, admission, &self.settings));
         links.by_name.insert(peer.node.clone(), Arc::clone(&link));
         links.by_connection.insert(connection.id, Arc::clone(&link));
         links.by_label.insert(link.label(), Arc::clone(&link));
@@ -386,6 +387,7 @@ impl Network {
             let protocol = greeting.protocol;
             Opening { protocol, lane, pass, secret }.write(&mut socket).await?;
             read_welcome(&mut socket).await?;
+            link.add_socket(&socket, lane, PassNumber::Theirs(pass));
             Ok(socket)
         };
         match tokio::time::timeout(self.settings.handshake_within, dial).await {
@@ -396,7 +398,6 @@ impl Network {
 
     /// Makes this connection the session's data lane.
     pub(super) fn attach(&self, link: &Link, socket: Socket) {
-        link.add_socket(&socket);
         let requests_max = self.settings.requests_max;
         let window = self.settings.data_window;
         // A second data lane would need a second pass, which is never issued.
@@ -470,8 +471,8 @@ impl Servers for Network {
 /// Waits until new data arrives from the peer of this session.
 async fn wait_for_data(link: &Link) {
     tokio::time::sleep(STALE_DATA_WAIT).await;
-    let read_count = link.read_count();
-    while link.read_count() == read_count {
+    let bytes_read = link.bytes_read();
+    while link.bytes_read() == bytes_read {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -64,7 +64,7 @@ pub enum DownReason {
     Closed,
     /// No data arrived for [`Settings::silent_after`](super::Settings::silent_after). This is a suspicion, not a proof that the peer is gone.
     Silence,
-    /// A newer session with the same peer has replaced this one.
+    /// A newer session with the same peer has replaced this one, or is about to because one connection is dead.
     Replaced,
     /// This node ended the session on request.
     Disconnected,

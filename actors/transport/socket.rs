@@ -1,6 +1,7 @@
 //! A connection that other code can use, and that this transport can shut at any time.
 
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,15 +29,21 @@ type Encrypted = TlsStream<BufReader<Socket>>;
 pub(super) struct Socket {
     tcp: Arc<ArcSwap<TcpStream>>,
     tls: Option<Arc<Mutex<Encrypted>>>,
-    /// Number of reads with data. Each is a sign of life, whatever the data means.
-    read_count: Arc<AtomicU64>,
+    counts: Arc<ByteCounts>,
+}
+
+/// Bytes that the kernel has returned and accepted. They are counted below TLS, whose buffers would hide some.
+#[derive(Debug, Default)]
+struct ByteCounts {
+    read: AtomicU64,
+    written: AtomicU64,
 }
 
 impl Socket {
     pub(super) fn new(tcp: TcpStream) -> io::Result<Self> {
         // Messages are batched before each write, so Nagle's algorithm would only add delay.
         tcp.set_nodelay(true)?;
-        Ok(Self { tcp: Arc::new(ArcSwap::from_pointee(tcp)), tls: None, read_count: Arc::default() })
+        Ok(Self { tcp: Arc::new(ArcSwap::from_pointee(tcp)), tls: None, counts: Arc::default() })
     }
 
     /// Takes a connection that this node has opened.
@@ -138,9 +145,28 @@ impl Socket {
         }
     }
 
-    /// Returns the number of reads with data so far.
-    pub(super) fn read_count(&self) -> u64 {
-        self.read_count.load(Ordering::Relaxed)
+    /// Returns the local and the remote address.
+    pub(super) fn addresses(&self) -> io::Result<(SocketAddr, SocketAddr)> {
+        let tcp = self.tcp.load();
+        Ok((tcp.local_addr()?, tcp.peer_addr()?))
+    }
+
+    pub(super) fn bytes_read(&self) -> u64 {
+        self.counts.read.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn bytes_written(&self) -> u64 {
+        self.counts.written.load(Ordering::Relaxed)
+    }
+
+    fn count_written(&self, len: usize) {
+        self.counts.written.fetch_add(len as u64, Ordering::Relaxed);
+    }
+
+    /// Returns whether the kernel holds bytes that this node has not read yet.
+    pub(super) fn has_unread(&self) -> bool {
+        // An error is no evidence against the connection.
+        rustix::io::ioctl_fionread(&**self.tcp.load()) != Ok(0)
     }
 
     /// Shuts both directions. Pending reads and writes return with the end of the stream or an error. The descriptor is
@@ -171,9 +197,7 @@ impl AsyncRead for Socket {
             ready!(tcp.poll_read_ready(cx))?;
             match Self::try_read(&tcp, buf) {
                 Ok(len) => {
-                    if len > 0 {
-                        self.read_count.fetch_add(1, Ordering::Relaxed);
-                    }
+                    self.counts.read.fetch_add(len as u64, Ordering::Relaxed);
                     return Poll::Ready(Ok(()));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -193,7 +217,7 @@ impl AsyncWrite for Socket {
             ready!(tcp.poll_write_ready(cx))?;
             match tcp.try_write(bytes) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                outcome => return Poll::Ready(outcome),
+                outcome => return Poll::Ready(outcome.inspect(|len| self.count_written(*len))),
             }
         }
     }
@@ -211,7 +235,7 @@ impl AsyncWrite for Socket {
             ready!(tcp.poll_write_ready(cx))?;
             match tcp.try_write_vectored(parts) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                outcome => return Poll::Ready(outcome),
+                outcome => return Poll::Ready(outcome.inspect(|len| self.count_written(*len))),
             }
         }
     }

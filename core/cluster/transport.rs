@@ -1,9 +1,11 @@
 //! Decision logic of connections: when to dial again, how many bytes may be in flight, when a silent peer counts as
 //! gone, and which of two connections stays. [`pending_requests`] expires requests, [`dial_schedule`] chooses the
 //! addresses to dial, [`reachability`] reports addresses that lead to no node, and [`relays`] bridges cut links.
+//! [`progress`] finds one dead connection among working ones.
 
 pub mod dial_schedule;
 pub mod pending_requests;
+pub mod progress;
 pub mod reachability;
 pub mod relays;
 

@@ -15,13 +15,14 @@ mod dns;
 mod isolation;
 
 use std::io::Read;
+use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 pub use self::disk::Disk;
 pub use self::dns::NameServer;
 pub use self::isolation::{authorization, has_passed};
-use crate::Node;
+use crate::{Direction, Node};
 
 /// The cookie and the token. A node needs them to listen on another address than loopback.
 const SECRET: &str = "only-the-hosts-of-one-test-see-this";
@@ -133,6 +134,13 @@ impl Hosts {
                 &format!("nft add rule ip faults forward iifname peer{from} ip daddr 10.77.{to}.2 drop"),
             );
         }
+    }
+
+    /// Drops the packets of one direction of a connection, after `passing` bytes.
+    pub(crate) fn stall(&self, dialler: SocketAddr, direction: Direction, passing: usize) {
+        let side = if direction == Direction::FromDialler { 's' } else { 'd' };
+        let packets = format!("ip {side}addr {} tcp {side}port {}", dialler.ip(), dialler.port());
+        run(None, &format!("nft add rule ip faults forward {packets} quota over {passing} bytes drop"));
     }
 
     /// Drops this share of the packets in each direction until [`Self::heal`].

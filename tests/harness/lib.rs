@@ -36,6 +36,7 @@ pub mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -140,6 +141,14 @@ pub fn wait_until<T, E: Display>(what: &str, within: Duration, mut look: impl Fn
 /// Turns a condition into a result for [`wait_until`].
 pub fn check(holds: bool, else_: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(else_()) }
+}
+
+/// The part of a connection that a fault hits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Direction {
+    Both,
+    FromDialler,
+    ToDialler,
 }
 
 /// Options for the start of a cluster.
@@ -382,6 +391,22 @@ impl Cluster {
         }
         let proxies = self.proxies.as_ref().expect("the cluster was started with proxies");
         others.iter().for_each(|other| proxies.cut(number, *other));
+    }
+
+    /// Lets the connection that was dialled from this address deliver `passing` further bytes, and then none until
+    /// [`Self::heal`]. Other connections between its nodes continue.
+    pub fn stall(&self, dialler: SocketAddr, direction: Direction, passing: usize) {
+        if direction == Direction::Both {
+            self.stall(dialler, Direction::FromDialler, passing);
+            return self.stall(dialler, Direction::ToDialler, passing);
+        }
+        if let Some(hosts) = &self.hosts {
+            return hosts.stall(dialler, direction, passing);
+        }
+        self.proxies
+            .as_ref()
+            .expect("the cluster was started with proxies")
+            .stall(dialler, direction, passing);
     }
 
     /// Restores all connections.

@@ -5,20 +5,23 @@
 //! node-3 ──▶ proxy of node-2 ──▶ node-2        heal: the held-back data arrives, as in a real network
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 
-use super::ports;
+use super::{Direction, ports};
 
 /// The proxies of all nodes of a cluster.
 pub struct Proxies {
     addresses: Vec<String>,
     shared: Arc<Shared>,
 }
+
+/// One direction of the connection that was dialled from an address.
+type Flow = (SocketAddr, Direction);
 
 #[derive(Default)]
 struct Shared {
@@ -30,6 +33,8 @@ struct Shared {
 struct State {
     /// Pairs of nodes whose connection is cut, with the smaller number first.
     cut: BTreeSet<(usize, usize)>,
+    /// Flows that stall, each with the bytes that still pass.
+    stalls: BTreeMap<Flow, usize>,
     /// The process id of each node.
     processes: Vec<Option<u32>>,
     streams: Vec<TcpStream>,
@@ -69,9 +74,16 @@ impl Proxies {
         self.shared.state.lock().unwrap().cut.insert((a.min(b), a.max(b)));
     }
 
+    /// Holds back the data of one direction of a connection, after `passing` bytes.
+    pub(crate) fn stall(&self, dialler: SocketAddr, direction: Direction, passing: usize) {
+        self.shared.state.lock().unwrap().stalls.insert((dialler, direction), passing);
+    }
+
     /// Restores all connections.
     pub fn heal(&self) {
-        self.shared.state.lock().unwrap().cut.clear();
+        let mut state = self.shared.state.lock().unwrap();
+        state.cut.clear();
+        state.stalls.clear();
         self.shared.changed.notify_all();
     }
 }
@@ -109,6 +121,7 @@ impl Shared {
     fn relay(self: Arc<Self>, near: TcpStream, to: usize, target: &str) {
         // No cut would apply to the connection of an unknown caller, so it is closed. A node then dials again.
         let Some(from) = self.caller(&near) else { return };
+        let Ok(dialler) = near.peer_addr() else { return };
         let pair = (from.min(to), from.max(to));
         if !self.wait_until_open(pair) {
             return;
@@ -122,21 +135,37 @@ impl Shared {
         }
         self.state.lock().unwrap().streams.extend([near_kept, far_kept]);
         let back = Arc::clone(&self);
-        thread::spawn(move || back.pump(far_in, near, pair));
-        self.pump(near_in, far, pair);
+        thread::spawn(move || back.pump(far_in, near, pair, (dialler, Direction::ToDialler)));
+        self.pump(near_in, far, pair, (dialler, Direction::FromDialler));
     }
 
-    fn pump(&self, mut from: TcpStream, mut to: TcpStream, pair: (usize, usize)) {
+    fn pump(&self, mut from: TcpStream, mut to: TcpStream, pair: (usize, usize), flow: Flow) {
         let mut chunk = vec![0; 1 << 16];
         loop {
             let read = from.read(&mut chunk).unwrap_or(0);
             // The end of a connection is held back as well.
-            if !self.wait_until_open(pair) || read == 0 || to.write_all(&chunk[..read]).is_err() {
+            if !self.wait_until_open(pair)
+                || self.forward(&chunk[..read], &mut to, flow).is_err()
+                || read == 0
+            {
                 break;
             }
         }
         drop(to.shutdown(Shutdown::Write));
         drop(from.shutdown(Shutdown::Read));
+    }
+
+    fn forward(&self, bytes: &[u8], to: &mut TcpStream, flow: Flow) -> std::io::Result<()> {
+        let mut passing = bytes.len();
+        if let Some(left) = self.state.lock().unwrap().stalls.get_mut(&flow) {
+            passing = passing.min(*left);
+            *left -= passing;
+        }
+        to.write_all(&bytes[..passing])?;
+
+        let is_stalled = |state: &mut State| !state.ended && state.stalls.get(&flow) == Some(&0);
+        drop(self.changed.wait_while(self.state.lock().unwrap(), is_stalled).unwrap());
+        to.write_all(&bytes[passing..])
     }
 
     /// Waits until the pair is connected. Returns `false` if the proxies have ended.

@@ -25,6 +25,7 @@ mod crash_proof;
 mod crashing_code;
 mod damage_storm;
 mod damaged_start;
+mod dead_connections;
 mod doctor;
 mod durability;
 mod entity_requests;

@@ -7,6 +7,7 @@ mod full_nodes;
 mod hung_disks;
 mod large_data;
 mod lease;
+mod partial;
 mod size;
 mod slow_links;
 mod writer;

@@ -1,0 +1,95 @@
+//! The connections of one session, and the bytes that have passed each of them.
+
+use tumen_core::cluster::transport::progress::Sample;
+
+use super::handshake::Lane;
+use super::socket::Socket;
+
+/// The number of each connection, with the bytes that a node has written to it.
+pub(super) type Report = Vec<(u64, u64)>;
+
+/// The open connections of a session.
+pub(super) struct Connections {
+    open: Vec<Entry>,
+    /// Bytes that were read from the connections that have ended.
+    read_before: u64,
+}
+
+struct Entry {
+    /// Both nodes use the same one.
+    number: u64,
+    lane: Lane,
+    socket: Socket,
+}
+
+impl Connections {
+    pub(super) fn new(control: Socket) -> Self {
+        let mut connections = Self { open: Vec::new(), read_before: 0 };
+        connections.add(0, Lane::Control, control);
+        connections
+    }
+
+    pub(super) fn add(&mut self, number: u64, lane: Lane, socket: Socket) {
+        if let Ok((local, remote)) = socket.addresses() {
+            tracing::debug!(?lane, %remote, %local, "connection opened");
+        }
+        self.remove_unused();
+        self.open.push(Entry { number, lane, socket });
+    }
+
+    /// Returns the report for the peer. A connection that is no longer in use appears for the last time.
+    pub(super) fn report(&mut self) -> Report {
+        let report = self.open.iter().map(|entry| (entry.number, entry.socket.bytes_written())).collect();
+        self.remove_unused();
+        report
+    }
+
+    fn remove_unused(&mut self) {
+        self.open.retain(|entry| {
+            let is_used = entry.socket.in_use();
+            if !is_used {
+                self.read_before += entry.socket.bytes_read();
+            }
+            is_used
+        });
+    }
+
+    /// Compares the peer's report with what has arrived.
+    pub(super) fn samples(&self, report: &Report) -> Vec<Sample> {
+        let mut samples = Vec::new();
+        for Entry { number, lane, socket } in &self.open {
+            let written = report.iter().find(|(reported, _)| reported == number).map(|(_, bytes)| *bytes);
+            // Only a transfer ends before its session.
+            if written.is_none() && *lane != Lane::Bulk {
+                continue;
+            }
+            // In this order, bytes that are read meanwhile don't look missing.
+            let has_unread = socket.has_unread();
+            samples.push(Sample { connection: *number, written, read: socket.bytes_read(), has_unread });
+        }
+        samples
+    }
+
+    pub(super) fn lane(&self, number: u64) -> Option<Lane> {
+        self.open.iter().find(|entry| entry.number == number).map(|entry| entry.lane)
+    }
+
+    /// Returns the bytes that the whole session has read.
+    pub(super) fn bytes_read(&self) -> u64 {
+        self.read_before + self.open.iter().map(|entry| entry.socket.bytes_read()).sum::<u64>()
+    }
+
+    pub(super) fn shut(&mut self, number: u64) {
+        let Some(at) = self.open.iter().position(|entry| entry.number == number) else { return };
+        let socket = self.open.remove(at).socket;
+        self.read_before += socket.bytes_read();
+        socket.shut();
+    }
+
+    pub(super) fn shut_all(&mut self) {
+        self.read_before = self.bytes_read();
+        for entry in self.open.drain(..) {
+            entry.socket.shut();
+        }
+    }
+}
