@@ -37,7 +37,7 @@ mod exports;
 mod handler;
 mod host;
 mod in_place;
-mod index;
+pub(crate) mod index;
 mod kind;
 mod object;
 mod oversight;

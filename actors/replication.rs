@@ -26,7 +26,6 @@ mod completeness;
 mod damage;
 mod driver;
 mod leadership;
-mod legacy;
 mod local_node;
 mod peers;
 mod perform;
@@ -37,7 +36,7 @@ mod replica;
 mod replica_table;
 mod stalled_disks;
 mod state_parts;
-mod store;
+pub(crate) mod store;
 pub(crate) mod transfer;
 
 use std::sync::Arc;

@@ -85,7 +85,7 @@ pub mod restore;
 pub mod seed_refusals;
 pub mod settings;
 pub mod sides;
-mod silence;
+pub(crate) mod silence;
 pub mod slow_disks;
 pub mod snapshot;
 pub mod store_rollback;

@@ -3,4 +3,16 @@
 //! It translates at the edge, where a value is sent, received, stored or loaded. `actors/tests/runtime/layers.rs` names the
 //! files that may use it. A new fact gets a tagged field, and no spelling here.
 
+pub(crate) mod arguments;
 pub mod call_header;
+pub(crate) mod effect_progress;
+pub(crate) mod format_switch;
+pub(crate) mod formats;
+mod greeting_modes;
+pub(crate) mod lease;
+mod message_forms;
+pub(crate) mod names;
+pub(crate) mod numbering;
+mod programs;
+pub(crate) mod services;
+pub(crate) mod shard_sets;

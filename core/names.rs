@@ -15,7 +15,6 @@
 //! declaration         the record of a builder's singleton, and its rename
 //! shards              the record of a set of shards, and its resize
 //! records             what these records have in common
-//! arguments           the stored form of a child's arguments
 //! era                 the time between two losses of a directory
 //! fences              fencing tokens that keep rising through such losses
 //! kept                what the arbiter keeps of a directory, and its restore
@@ -47,7 +46,6 @@ use crate::cluster::snapshot::{GroupSpec, Mode};
 use crate::ids::{GroupId, PartitionId};
 use crate::partitioner::Partitioner;
 
-pub mod arguments;
 pub mod claim;
 pub mod cluster_copy;
 pub mod commands;
@@ -80,6 +78,7 @@ pub use directory::Directory;
 pub use meta::Meta;
 
 pub use crate::cluster::directory_replicas::DIRECTORY_REPLICAS;
+pub use crate::compat::arguments::Arguments;
 pub use crate::ids::name::{self, Name, NameLenError};
 
 /// Number of partitions for names, the same in every cluster. Each partition has a directory of its own. Each one also

@@ -30,7 +30,7 @@ mod entity_records;
 pub(crate) mod events;
 pub(crate) mod health;
 pub(crate) mod http_discovery;
-mod index_client;
+pub(crate) mod index_client;
 mod inquiries;
 pub(crate) mod knowledge;
 pub(crate) mod letters;

@@ -9,16 +9,15 @@
 //!
 //! | Switch | Files | A change is on disk once |
 //! |---|---|---|
-//! | before | [`legacy`], as in format 2 | it is copied into `copies.redb` |
+//! | before | [`run_files`], as in format 2 | it is copied into `copies.redb` |
 //! | after | [`segments`], which [`replay`] reads | its segment is fsynced |
 
 pub mod end_mark;
-pub mod legacy;
 pub mod records;
 pub mod replay;
 pub mod segments;
 #[cfg(test)]
-mod test_replica;
+pub(crate) mod test_replica;
 mod versions;
 
 use std::io;
@@ -36,6 +35,7 @@ use tumen_core::storage::Writes;
 use self::end_mark::EndMark;
 use self::records::{RECORD_HEADER_LEN, RecordBuffer};
 use self::segments::Segments;
+use crate::compat::run_files;
 use crate::store::activity::Activity;
 use crate::store::{DataDir, DataFile, StoreError};
 
@@ -59,10 +59,10 @@ pub trait Journaled: Send + Sync + 'static {
 pub struct Journal<R> {
     /// The directory of its files.
     pub dir: DataDir,
-    run: Boot,
+    pub(crate) run: Boot,
     /// Boot id of the machine. Empty if it is unknown; a killed process then counts as a power cut.
     pub machine_boot: String,
-    writer: Mutex<JournalWriter<R>>,
+    pub(crate) writer: Mutex<JournalWriter<R>>,
     /// Held during an fsync. It is taken before `writer`. A second caller must not return while the first one still syncs the
     /// former segment.
     sync_lock: Mutex<()>,
@@ -71,27 +71,27 @@ pub struct Journal<R> {
     activity: Activity,
 }
 
-struct JournalWriter<R> {
-    file: Arc<DataFile>,
-    number: u64,
+pub(crate) struct JournalWriter<R> {
+    pub(crate) file: Arc<DataFile>,
+    pub(crate) number: u64,
     /// Number of bytes in the present file.
-    len: u64,
+    pub(crate) len: u64,
     /// A write or an fsync failed. No further records are written, because the next run could not read them.
     is_broken: bool,
     /// Number of records in all files.
-    count: u64,
+    pub(crate) count: u64,
     /// Number of records in all files before the present one.
-    records_before: u64,
+    pub(crate) records_before: u64,
     buffer: RecordBuffer,
     /// Replicas with changes that a run file has and the store lacks.
-    ahead_of_store: Vec<Arc<R>>,
+    pub(crate) ahead_of_store: Vec<Arc<R>>,
     /// `None` before the switch of formats.
     segments: Option<Segments>,
     end_mark: EndMark,
 }
 
 impl<R: Journaled> Journal<R> {
-    fn new(dir: DataDir, run: Boot, writer: JournalWriter<R>) -> Self {
+    pub(crate) fn new(dir: DataDir, run: Boot, writer: JournalWriter<R>) -> Self {
         let machine_boot = dir.machine_boot().unwrap_or_default();
         let writer = Mutex::new(writer);
         Self {
@@ -160,7 +160,7 @@ impl<R: Journaled> Journal<R> {
 
 impl<R: Journaled> JournalWriter<R> {
     /// Continues in a file with `len` bytes.
-    fn new(file: DataFile, len: u64) -> Self {
+    pub(crate) fn new(file: DataFile, len: u64) -> Self {
         Self {
             file: Arc::new(file),
             number: 0,
@@ -175,7 +175,11 @@ impl<R: Journaled> JournalWriter<R> {
         }
     }
 
-    fn add_changes<'a>(&mut self, replicas: impl IntoIterator<Item = &'a Arc<R>>, is_saved_next: bool) {
+    pub(crate) fn add_changes<'a>(
+        &mut self,
+        replicas: impl IntoIterator<Item = &'a Arc<R>>,
+        is_saved_next: bool,
+    ) {
         for replica in replicas {
             if replica.write_to_journal(&mut self.buffer, is_saved_next) {
                 self.ahead_of_store.push(Arc::clone(replica));
@@ -183,7 +187,7 @@ impl<R: Journaled> JournalWriter<R> {
         }
     }
 
-    fn write(&mut self) -> io::Result<()> {
+    pub(crate) fn write(&mut self) -> io::Result<()> {
         if self.is_broken {
             return Err(io::Error::other("an earlier write of the replica journal failed"));
         }
@@ -196,7 +200,7 @@ impl<R: Journaled> JournalWriter<R> {
             Some(segments) => {
                 write_checksums(&mut bytes, self.count, |number, it| segments.checksum(number, it));
             }
-            None => write_checksums(&mut bytes, self.count, legacy::checksum),
+            None => write_checksums(&mut bytes, self.count, run_files::checksum),
         }
         let result = self.append(&bytes);
         bytes.clear();
@@ -214,7 +218,7 @@ impl<R: Journaled> JournalWriter<R> {
 }
 
 /// Writes the checksum into each record. `number` is that of the record before the first one.
-fn write_checksums(mut records: &mut [u8], mut number: u64, checksum: impl Fn(u64, &[u8]) -> u64) {
+pub(crate) fn write_checksums(mut records: &mut [u8], mut number: u64, checksum: impl Fn(u64, &[u8]) -> u64) {
     while let Some((head, rest)) = records.split_at_mut_checked(RECORD_HEADER_LEN) {
         let len = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
         let (record, rest) = rest.split_at_mut(len);
@@ -225,7 +229,7 @@ fn write_checksums(mut records: &mut [u8], mut number: u64, checksum: impl Fn(u6
 }
 
 /// Returns `None` if no further file can be opened now. The journal then continues in its present file.
-fn unless_out_of_files<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn unless_out_of_files<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
             tracing::warn!(target: LOG_TARGET, %error, "journal continues in its present file, raise the limit of open files");

@@ -33,7 +33,7 @@ use tumen_core::storage::{StoreMark, Writes};
 use tumen_core::table::ranges::successor;
 
 pub(crate) mod activity;
-mod boot_marks;
+pub(crate) mod boot_marks;
 mod commit_mark;
 mod data_dir;
 mod disk;

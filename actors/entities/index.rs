@@ -94,7 +94,7 @@ impl Index {
     }
 
     /// Its meaning in the table with this stamp.
-    pub(super) fn meaning_in(&self, stamp: &Stamp) -> u32 {
+    pub(crate) fn meaning_in(&self, stamp: &Stamp) -> u32 {
         stamp.meanings.get(&self.info().unversioned()).copied().unwrap_or(0)
     }
 
@@ -162,6 +162,6 @@ impl Index {
     }
 }
 
-pub(super) fn stamp_of(table: &Table) -> Option<Stamp> {
+pub(crate) fn stamp_of(table: &Table) -> Option<Stamp> {
     Stamp::decode(&table.item(MARKS, STAMP).ok()??)
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::child_kinds_of;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
-use tumen_core::names::arguments::Arguments;
+use tumen_core::names::Arguments;
 use tumen_core::names::commands::{fitting_hosts, missing_labels};
 use tumen_core::names::request::Request;
 use tumen_core::names::restart_limit::is_same_child;

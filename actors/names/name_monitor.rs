@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::names::claim::NO_HOLDER;
+use tumen_core::names::claim::Blameless;
 use tumen_core::names::{Name, Reason, directory_of};
 
 use super::directory_client::DirectoryClient;
@@ -65,7 +65,7 @@ impl NameMonitor {
                 }
                 None if is_free && is_confirmed => {
                     self.is_over = true;
-                    let reason = Reason::Crashed(NO_HOLDER.to_owned());
+                    let reason = Reason::from(Blameless::NoHolder);
                     return Some(HolderEnd { reason, will_restart: false });
                 }
                 // Another node may have registered the name a moment ago.

@@ -10,7 +10,7 @@ use tumen_core::ids::NodeBoot;
 use super::events::Event;
 use super::parts::NodeParts;
 use super::{
-    arbitration, callers, cluster_config, founding, lease_setting, legacy, raft_events, recovering,
+    arbitration, callers, cluster_config, founding, lease_setting, older_nodes, raft_events, recovering,
     side_changes,
 };
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
@@ -167,7 +167,7 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
 
             raft_events::announce_leadership_to(parts, &node.node);
             parts.view.events.publish(Event::NodeUp { node });
-            legacy::disconnect_if_older(parts, &peer);
+            older_nodes::disconnect_if_older(parts, &peer);
         }
         Session::SessionDown { peer, reason, .. } => {
             tracing::info!(node = %peer, %reason, "node disconnected");

@@ -16,7 +16,9 @@ use tumen_core::ids::Version;
 use super::events::Event;
 use super::parts::NodeParts;
 use super::raft_events::{SnapshotFrame, assignments_topic};
-use super::{arbitration, leader_requests, lease_setting, legacy, lost_members, recovering, side_changes};
+use super::{
+    arbitration, leader_requests, lease_setting, lost_members, older_nodes, recovering, side_changes,
+};
 use crate::cluster::config_store::ConfigStore;
 use crate::cluster::health_monitor::Health;
 use crate::cluster::pubsub::TopicEvent;
@@ -122,7 +124,7 @@ pub(super) async fn follow_snapshots(parts: Arc<Opaque<NodeParts>>, mut snapshot
             continue;
         }
 
-        legacy::handle_snapshot(&parts, previous.as_deref(), &snapshot);
+        older_nodes::handle_snapshot(&parts, previous.as_deref(), &snapshot);
         lease_setting::handle_snapshot(&parts, previous.as_deref(), &snapshot);
         if snapshot.servers().count() > 1 {
             parts.identity.record_other_members();

@@ -15,11 +15,10 @@
 
 mod actor;
 mod attempt;
-mod call;
+pub(crate) mod call;
 mod casts;
 mod client_session;
 mod keyed_call;
-mod legacy;
 mod options;
 mod receiving;
 mod restores;
@@ -305,6 +304,12 @@ impl Router {
 
     fn now(&self) -> Moment {
         self.shared.lease_guard.now()
+    }
+
+    /// Returns whether all members know movable ids.
+    #[inline]
+    pub fn is_without_old_nodes(&self) -> bool {
+        self.shared.is_without_old_nodes.load(Ordering::SeqCst)
     }
 }
 

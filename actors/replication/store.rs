@@ -8,18 +8,19 @@
 //! ```
 //!
 //! [`records`] has the format, [`journal`] the files, and [`trimming`] frees them. [`states`] writes state
-//! snapshots, and [`tables`] decides about checkpoints and merges. Before the switch of formats, [`legacy`] takes the place
+//! snapshots, and [`tables`] decides about checkpoints and merges. Before the switch of formats, [`Disk::take_batch`] takes the place
 //! of the fsync. [`loading`] reads both formats when the node starts.
 //! [`writer`] runs the writes, and [`storage`] answers the rest of the node.
 //! After damage loading uses [`setting_aside`], [`rebuilding`] and [`remnants`].
 
-mod lag;
-mod legacy;
+pub(crate) mod lag;
 pub(super) mod loading;
 pub mod offline;
 pub(super) mod purging;
 mod rebuilding;
 mod remnants;
+#[cfg(test)]
+mod run_files_tests;
 mod scrubbing;
 mod setting_aside;
 mod snapshot;
@@ -57,15 +58,15 @@ use crate::store::{Batch, Store, StoreError};
 use crate::table::TableFiles;
 
 type Journal = journal::Journal<LocalReplica>;
-type SyncedWrites = journal::segments::SyncedWrites<LocalReplica>;
+pub(crate) type SyncedWrites = journal::segments::SyncedWrites<LocalReplica>;
 
 /// Maximum delay of changes for which no answer waits, so that they share a batch.
 const LINGER: Duration = Duration::from_millis(50);
 
 /// Writes to this node's store for replicas.
 pub(crate) struct Disk {
-    store: Store,
-    journal: Arc<Journal>,
+    pub(crate) store: Store,
+    pub(crate) journal: Arc<Journal>,
     pub(super) files: Arc<TableFiles>,
     named_files: NamedFiles,
     /// Signals that the journal has grown, and that a table has another run.
@@ -98,13 +99,13 @@ pub(crate) struct Disk {
 }
 
 #[derive(Default)]
-struct Queue {
+pub(crate) struct Queue {
     /// Replicas with changes.
-    dirty: VecDeque<Arc<LocalReplica>>,
+    pub(crate) dirty: VecDeque<Arc<LocalReplica>>,
     /// Time of the first of these changes.
-    since: Option<Unsynced>,
+    pub(crate) since: Option<Unsynced>,
     /// The states of deleted replicas, by their numbers.
-    deleted: Vec<(PartitionId, RangeInclusive<u64>)>,
+    pub(crate) deleted: Vec<(PartitionId, RangeInclusive<u64>)>,
     /// Cluster of the replicas, if the store doesn't have it yet.
     cluster: Option<ClusterId>,
     /// The newest snapshot, if the store doesn't have it yet.
@@ -117,7 +118,7 @@ struct Queue {
 
 impl Queue {
     /// Adds what the queue has about the cluster to a batch.
-    fn put_cluster(&self, mut batch: Batch) -> Batch {
+    pub(crate) fn put_cluster(&self, mut batch: Batch) -> Batch {
         if let Some(cluster) = self.cluster {
             batch = records::put_cluster(cluster, batch);
         }
@@ -170,12 +171,12 @@ impl Disk {
         }
     }
 
-    fn with_queue<T>(&self, act: impl FnOnce(&mut Queue) -> T) -> T {
+    pub(crate) fn with_queue<T>(&self, act: impl FnOnce(&mut Queue) -> T) -> T {
         act(&mut self.queue.lock())
     }
 
     /// Queues a replica with changes. `is_urgent`: an answer waits for them.
-    pub(super) fn queue_write(&self, replica: &Arc<LocalReplica>, is_urgent: bool) {
+    pub(crate) fn queue_write(&self, replica: &Arc<LocalReplica>, is_urgent: bool) {
         let becomes_urgent = self.with_queue(|queue| {
             queue.dirty.push_back(Arc::clone(replica));
             queue.since.get_or_insert_with(|| self.lag.begin_batch());

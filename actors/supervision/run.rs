@@ -17,7 +17,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, Sleep};
 use tumen_core::crashes::Work;
-use tumen_core::names::running_children::LEASE_LOST;
+use tumen_core::names::claim::Blameless;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{Activity, Supervision, shortened};
 
@@ -48,7 +48,7 @@ pub enum Interrupted {
     #[error("it was killed, because it did not stop in time")]
     Killed,
     /// It could not pause any longer. The actor is not at fault.
-    #[error("{}", LEASE_LOST)]
+    #[error("{}", Blameless::LeaseLost)]
     LeaseLost,
 }
 

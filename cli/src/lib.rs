@@ -4,6 +4,7 @@
 
 mod authority;
 mod commands;
+mod compat;
 
 #[doc(hidden)]
 pub use commands::main;

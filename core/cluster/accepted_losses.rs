@@ -14,15 +14,15 @@ pub(super) const LOSSES_MAX: usize = 4096;
 
 /// The accepted losses of a cluster, the newest last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct AcceptedLosses(pub(super) Vec<Loss>);
+pub struct AcceptedLosses(pub(crate) Vec<Loss>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Loss {
-    pub(super) partition: PartitionId,
+pub(crate) struct Loss {
+    pub(crate) partition: PartitionId,
     /// The last entry of the survivors.
-    pub(super) kept: LogPosition,
+    pub(crate) kept: LogPosition,
     /// The first epoch after the loss.
-    pub(super) epoch: Epoch,
+    pub(crate) epoch: Epoch,
 }
 
 /// A part of a log that was given up. A later one is greater.

@@ -8,20 +8,16 @@
 //! The stage in between keeps an older node from becoming the leader that commits the last step: it would not keep the
 //! record. Each snapshot records the stage.
 
-mod legacy;
-
 use std::fmt;
 
-pub use self::legacy::{needs_upgrade, older_members};
 use super::feature::Feature;
 use super::snapshot::Snapshot;
+use crate::compat::formats::format_of;
+pub use crate::compat::formats::{needs_upgrade, older_members};
 use crate::ids::NodeName;
 
 /// The command that commits the switch.
 pub const UPGRADE_COMMAND: &str = "tumen cluster upgrade";
-
-/// Entry among a greeting's modes by which a node refuses older ones. Older versions ignore it.
-pub(super) const GREETING_ENTRY: &str = "tumen.format:3";
 
 /// Format of a cluster's log entries, state snapshots and files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -79,7 +75,7 @@ impl Snapshot {
 
     /// The format that the cluster writes.
     pub fn format(&self) -> Format {
-        if self.has_tables() { Format::Tables } else { legacy::format_of(self) }
+        if self.has_tables() { Format::Tables } else { format_of(self) }
     }
 
     /// The members that lack a feature, whatever their status.

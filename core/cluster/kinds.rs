@@ -8,27 +8,19 @@
 //! The [`Numbering`] of a cluster never changes, and every snapshot records it. Older versions recorded none, so
 //! [`KnownKinds`] derives it from what their nodes announced.
 
-mod legacy;
-
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-pub use self::legacy::UnknownNumbering;
-use super::format::GREETING_ENTRY;
 use super::greeting::Greeting;
 use super::mark::Mark;
 use super::member::Member;
 use super::snapshot::{Mode, Snapshot};
-use super::store_rollback::MARK_PREFIX;
 use crate::SortedMap;
+use crate::compat::numbering::NEEDS_KIND_NAMES;
+pub use crate::compat::numbering::UnknownNumbering;
 use crate::ids::{ClusterId, GroupId, Kind, KindId, KindIndex, NodeBoot, PartitionId};
 use crate::table::entities::WORKER_KIND;
-
-/// Prefix of the entries among a greeting's modes that carry the numbering. Older versions ignore them.
-const GREETING_PREFIX: &str = "tumen.kinds:";
-/// Number of bytes of a numbering in one such entry, which has the length limit of a kind.
-const GREETING_PART_LEN: usize = 96;
 
 /// The kinds that log entries and state snapshots of one cluster name by a number.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,43 +69,14 @@ impl fmt::Display for Numbering {
     }
 }
 
-impl Greeting {
-    /// Adds the numbering of the sender's cluster.
-    #[must_use]
-    pub fn with_numbering(mut self, cluster: ClusterId, numbering: &Numbering) -> Self {
-        let text = format!("{:x}:{}", cluster.0, numbering.encode());
-        let parts = text.as_bytes().chunks(GREETING_PART_LEN).map(String::from_utf8_lossy);
-        let entries = parts.filter_map(|part| Kind::new(&format!("{GREETING_PREFIX}{part}")).ok());
-        self.modes.extend(entries.map(|entry| (entry, None)));
-        self
-    }
-
-    /// The sender's cluster and its numbering, if the sender knows them.
-    pub fn numbering(&self) -> Option<Adopted> {
-        let text: String =
-            self.modes.iter().filter_map(|(kind, _)| kind.as_str().strip_prefix(GREETING_PREFIX)).collect();
-        let (cluster, kinds) = text.split_once(':')?;
-        let cluster = ClusterId(u64::from_str_radix(cluster, 16).ok()?);
-        Some(Adopted { cluster, numbering: Numbering::decode(kinds)? })
-    }
-
-    /// The replicated kinds of the sender's program.
-    pub fn replicated_kinds(&self) -> Numbering {
-        let is_kind = |kind: &Kind| {
-            ![GREETING_PREFIX, MARK_PREFIX, GREETING_ENTRY].iter().any(|p| kind.as_str().starts_with(p))
-        };
-        Numbering::new(self.modes.iter().map(|(kind, _)| kind.clone()).filter(is_kind))
-    }
-}
-
 /// What one node knows about the kinds of its own program, of its peers and of its cluster.
 #[derive(Clone, Debug, Default)]
 pub struct KnownKinds {
-    own: Program,
-    peers: SortedMap<NodeBoot, PeerKinds>,
+    pub(crate) own: Program,
+    pub(crate) peers: SortedMap<NodeBoot, PeerKinds>,
     /// The snapshot that this node found on its disk, if it records no numbering.
-    stored: Option<Arc<Snapshot>>,
-    adopted: Option<Adopted>,
+    pub(crate) stored: Option<Arc<Snapshot>>,
+    pub(crate) adopted: Option<Adopted>,
 }
 
 /// The numbering with which a node reads its replicas.
@@ -126,15 +89,15 @@ pub struct Adopted {
 }
 
 /// The kinds of workers in one program. `true`: the kind is replicated.
-type Program = SortedMap<Kind, bool>;
+pub(crate) type Program = SortedMap<Kind, bool>;
 
 /// The kinds in the greeting of a connected node.
 #[derive(Clone, Debug)]
-struct PeerKinds {
+pub(crate) struct PeerKinds {
     /// `None` for a witness.
-    program: Option<Program>,
-    replicated: Numbering,
-    adopted: Option<Adopted>,
+    pub(crate) program: Option<Program>,
+    pub(crate) replicated: Numbering,
+    pub(crate) adopted: Option<Adopted>,
 }
 
 impl KnownKinds {
@@ -228,7 +191,7 @@ impl Snapshot {
             KindId::Name(_) => spec.replicated && self.reads_kind_names(),
         };
         if !is_allowed {
-            return Some(legacy::NEEDS_KIND_NAMES);
+            return Some(NEEDS_KIND_NAMES);
         }
         // A replica waits for its disk only if a kind of its own program demands that.
         let lacks_kind = |member: &Member| {

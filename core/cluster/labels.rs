@@ -8,7 +8,7 @@ use crate::ids::NodeName;
 
 /// The labels of a node, sorted and without repetitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Labels(pub(super) Vec<String>);
+pub struct Labels(pub(crate) Vec<String>);
 
 /// Why labels are refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

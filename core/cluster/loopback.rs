@@ -14,7 +14,7 @@ use crate::wire::stable_hash;
 
 /// One loopback interface: that of one network namespace, until the machine restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Loopback(pub(super) u64);
+pub struct Loopback(pub(crate) u64);
 
 impl Loopback {
     /// Identifies the interface by the system's id of the network `namespace`, and the id of the `machine`'s present run.

@@ -1,11 +1,9 @@
 //! A node's description of itself, and the member entry that the cluster commits for it.
 
-mod wire;
-
 use serde::{Deserialize, Serialize};
 
-pub use self::wire::{Announcement, child_kinds_of, workers_of};
 pub use crate::assignment::weights::{WEIGHT_DEFAULT, WEIGHT_MAX};
+pub use crate::compat::services::{Announcement, child_kinds_of, workers_of};
 pub use crate::ids::Zone;
 use crate::ids::{Boot, NodeBoot, NodeName};
 

@@ -2,8 +2,6 @@
 //!
 //! Only members with a weight above 0 are compared, because the others run no partition.
 
-mod legacy;
-
 use super::mark::Mark;
 use super::member::{Member, NodeInfo, workers_of};
 use super::snapshot::{Mode, Snapshot};

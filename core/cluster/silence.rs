@@ -15,7 +15,7 @@ use super::snapshot::Snapshot;
 
 /// Whether a member takes part in the cluster. The leader decides that, and each snapshot records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Presence {
+pub(crate) enum Presence {
     /// It may hold a lease.
     Present,
     /// It is in its grace.

@@ -9,18 +9,12 @@
 //! lacks the votes and acknowledgements that its node gave since, and other nodes rely on those. The boot id alone does not
 //! reveal this: a snapshot of a running node has the present one.
 
-use super::greeting::Greeting;
 use crate::SortedMap;
-use crate::ids::{Boot, Kind, Life};
-use crate::sorting::SharedSort;
+use crate::ids::{Boot, Life};
 use crate::storage::StoreMark;
 
 /// Maximum number of stores that a node remembers. It keeps those whose nodes started last.
 const STORES_MAX: usize = 1024;
-/// Maximum number of stores that a greeting lists.
-const GREETING_MARKS_MAX: usize = 400;
-/// Prefix of a store's mark among the kinds of a greeting. A node that knows no marks ignores such an entry.
-pub(super) const MARK_PREFIX: &str = "tumen:store";
 
 /// The greatest mark received for each store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,30 +46,6 @@ impl KnownStores {
 /// node opened it. Marks of this boot itself prove nothing.
 pub fn is_rolled_back(found: StoreMark, boot: Boot, remembered: StoreMark) -> bool {
     remembered.store_id == found.store_id && remembered.boot != boot && remembered > found
-}
-
-impl Greeting {
-    /// Adds the marks that the sender remembers of other nodes' stores to the greeting, newest first.
-    #[must_use]
-    pub fn with_store_marks(mut self, memory: &KnownStores) -> Self {
-        let mut marks: Vec<StoreMark> = memory.marks().collect();
-        marks.shared_sort_by_key(|mark| std::cmp::Reverse((mark.boot, mark.store_id)));
-        let entries = marks.into_iter().take(GREETING_MARKS_MAX).filter_map(|mark| {
-            let StoreMark { store_id, boot, writes } = mark;
-            Kind::new(&format!("{MARK_PREFIX}:{:x}:{:x}:{writes:x}", store_id.0, boot.0)).ok()
-        });
-        self.modes.extend(entries.map(|entry| (entry, None)));
-        self
-    }
-
-    /// The marks that the sender remembers of other nodes' stores.
-    pub fn store_marks(&self) -> impl Iterator<Item = StoreMark> {
-        self.modes.iter().filter_map(|(kind, _)| {
-            let mut numbers = kind.as_str().strip_prefix(MARK_PREFIX)?.strip_prefix(':')?.split(':');
-            let mut next = || u64::from_str_radix(numbers.next()?, 16).ok();
-            Some(StoreMark { store_id: Life(next()?), boot: Boot(next()?), writes: next()? })
-        })
-    }
 }
 
 #[cfg(test)]

@@ -15,8 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Kind, NodeBoot};
 use crate::names::placement::PlacementStrategy;
-use crate::names::running_children::{LEASE_LOST, RESTARTED};
-use crate::names::tree::SIBLING_FAILED;
 use crate::supervision::Restart;
 use crate::time::UnixMillis;
 
@@ -180,8 +178,18 @@ impl Claim {
     }
 }
 
-/// The failure that a monitor of a free name reports.
-pub const NO_HOLDER: &str = "the name has no holder";
+/// An end for which the actor is not at fault. It converts to a [`Reason`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blameless {
+    /// An operator restarted the instance.
+    Restarted,
+    /// Its node dropped it without a lease.
+    LeaseLost,
+    /// It restarts together with a sibling that failed.
+    SiblingFailed,
+    /// A monitor found the name free.
+    NoHolder,
+}
 
 /// Reason why a name became free, or its holder changed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -213,12 +221,7 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Normal => f.write_str("normal"),
-            // These ends are no crashes, but nodes of older versions can read no further variant.
-            Self::Crashed(why)
-                if [RESTARTED, LEASE_LOST, SIBLING_FAILED, NO_HOLDER].contains(&why.as_str()) =>
-            {
-                f.write_str(why)
-            }
+            Self::Crashed(why) if self.blameless().is_some() => f.write_str(why),
             Self::Crashed(why) => write!(f, "crashed: {why}"),
             Self::NodeDown => f.write_str("node down"),
             Self::Moved => f.write_str("moved"),

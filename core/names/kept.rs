@@ -14,6 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::recovery::Lineage;
+pub use crate::compat::names::RESTORE_MARK_PREFIX as MARK_PREFIX;
 use crate::ids::{NodeBoot, PartitionId};
 use crate::names::directory::{Change, restarts_without_node};
 use crate::names::saved::{self, Saved};
@@ -22,8 +23,6 @@ use crate::names::{
     ChildStatus, Claim, Directory, FencingToken, Meta, Name, Reason, Spec, ending, era, fences, records,
 };
 
-/// Prefix of the mark's key. It begins as that of the era does, which older versions leave out of lists and backups too.
-pub const MARK_PREFIX: &str = "tumen:era/restoring/";
 /// Maximum number of children and keys in one part.
 const PART_ITEMS_MAX: usize = 256;
 /// Number of bytes after which a part takes nothing more.

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use crate::names::arguments::Arguments;
+use crate::names::Arguments;
 use crate::names::claim::Spec;
 
 /// Nanoseconds beyond whole microseconds in the window of a child that keeps its state.

@@ -166,27 +166,6 @@ pub enum NodeReport {
     },
 }
 
-impl NodeReport {
-    /// Returns the report for a primary without `Feature::Supervision`, if it needs one.
-    pub fn for_older_primary(self) -> Option<Self> {
-        match self {
-            Self::Restarted { name, number, handed } => {
-                let exit = Some(Exit::Failed(RESTARTED.to_owned()));
-                Some(Self::Ended { name, number, exit, handed: Some(handed) })
-            }
-            Self::Pauses { .. } => None,
-            other => Some(other),
-        }
-    }
-}
-
-/// Reason of the end of an instance that an operator has restarted.
-pub(super) const RESTARTED: &str = "an operator restarted it";
-
-/// The failure of an instance that its node has dropped without a lease. It is a text, because older primaries can read no
-/// further report. They count it as a crash.
-pub const LEASE_LOST: &str = "it was dropped, because its node had no lease";
-
 /// Reason why an instance did not start.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
 pub enum ChildStartError {

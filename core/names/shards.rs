@@ -7,21 +7,18 @@
 //! An instance reads the count from the record when it starts. The count changes only while no shard has a node, so instances
 //! with different counts never run together.
 
-mod guard;
 mod mapping;
 mod orders;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use self::guard::{add_guard, is_guard};
 pub use self::mapping::{Layout, Mapping, Target, index_of_hash};
 pub use self::orders::{Order, Step, next_steps, validate_order, validate_request};
 use crate::cluster::feature::Feature;
 use crate::cluster::snapshot::Snapshot;
-use crate::encoding;
+pub use crate::compat::shard_sets::{add_guard, is_guard};
 use crate::ids::NodeName;
 use crate::names::ending::Register;
 use crate::names::restart_limit::is_same_child;
@@ -57,21 +54,13 @@ pub struct Record {
     pub mapping: Mapping,
 }
 
-/// The stored form of a set with another mapping than [`Mapping::Ranges`]. Older nodes [must fail](guard) to decode it.
-#[derive(Serialize, Deserialize)]
-struct Mapped {
-    mapping: Mapping,
-    set: Record,
-}
-
 impl Record {
     /// Reads an entry of the metadata, if it is such a record.
     pub fn decode(key: &Name, value: &[u8]) -> Option<Self> {
         if !is_key(key) {
             return None;
         }
-        let mapped = |_| encoding::decode(value).map(|Mapped { mapping, set }| Self { mapping, ..set });
-        let record: Self = encoding::decode(value).or_else(mapped).ok()?;
+        let record = Self::decode_value(value)?;
         (record.wanted.max(record.count) <= COUNT_MAX && key_of(&record.name) == *key).then_some(record)
     }
 
@@ -122,15 +111,6 @@ impl Record {
 
     const fn next_count(&self) -> u32 {
         if self.awaits_upgrade { 0 } else { self.wanted }
-    }
-
-    fn encode(&self) -> Bytes {
-        let encoded = if self.mapping == Mapping::Ranges {
-            encoding::encode(self)
-        } else {
-            encoding::encode(&Mapped { mapping: self.mapping, set: self.clone() })
-        };
-        encoded.expect("plain data").into()
     }
 }
 

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 pub use self::forest::{Entry, Forest, NoteEntry, Plan, Stage};
 use crate::encoding;
 use crate::ids::PartitionId;
+use crate::names::claim::Blameless;
 use crate::names::ending::Cause;
 use crate::names::{FencingToken, Name, directory_of, directory_of_bytes};
 use crate::wire::stable_hash;
@@ -29,9 +30,6 @@ pub const KEY_PREFIX: &str = "tumen:tree/";
 
 /// Maximum number of owners above a child.
 pub const DEPTH_MAX: u32 = 16;
-
-/// The failure of a child that restarts with its siblings.
-pub(crate) const SIBLING_FAILED: &str = "a sibling failed";
 
 /// The place of a child in a tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -163,7 +161,7 @@ impl Phase {
     /// The failure with which a stopping instance ends. `None`: it moves or was terminated.
     pub fn into_failure(self) -> Option<String> {
         match self {
-            Self::Held => Some(SIBLING_FAILED.to_owned()),
+            Self::Held => Some(Blameless::SiblingFailed.to_string()),
             Self::Failing(why) => Some(why),
             Self::Active | Self::Failed | Self::GivenUp | Self::Escalated(_) => None,
         }

@@ -2,13 +2,12 @@
 //!
 //! ```text
 //!  message ─ serde ─▶ Content ─┬─ digest ─▶ one hash for each field: compared with the digest that is stored with the key
-//!                              └─ legacy ─▶ the bytes that an earlier attempt may have had, if its key has no digest
+//!                              └─ compat ─▶ the bytes that an earlier attempt may have had, if its key has no digest
 //! ```
 //!
 //! Bytes can't decide it. A `HashMap` has another order in each process, and a deploy adds fields.
 
 mod digest;
-mod legacy;
 mod serializer;
 #[cfg(test)]
 mod tests;
@@ -21,7 +20,7 @@ use crate::encoding;
 
 /// A message without its Rust type.
 #[derive(Debug)]
-pub struct Content(Value);
+pub struct Content(pub(crate) Value);
 
 impl Content {
     /// Reads the content of a message.
@@ -34,7 +33,7 @@ impl Content {
 }
 
 #[derive(Debug)]
-enum Value {
+pub(crate) enum Value {
     Unit,
     None,
     /// A field that `skip_serializing_if` left out.
@@ -54,16 +53,16 @@ enum Value {
 }
 
 #[derive(Debug)]
-struct Seq {
-    kind: SeqKind,
-    has_len: bool,
+pub(crate) struct Seq {
+    pub(crate) kind: SeqKind,
+    pub(crate) has_len: bool,
     /// The first elements of a list, as long as they are numbers below 256. A `Vec<u8>` thus takes one byte for each.
-    small: Vec<u8>,
-    rest: Vec<Value>,
+    pub(crate) small: Vec<u8>,
+    pub(crate) rest: Vec<Value>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SeqKind {
+pub(crate) enum SeqKind {
     List,
     /// The order of the elements has no meaning.
     Set,
@@ -72,9 +71,9 @@ enum SeqKind {
 }
 
 #[derive(Debug)]
-struct Map {
-    has_len: bool,
+pub(crate) struct Map {
+    pub(crate) has_len: bool,
     /// Fields of a struct that serde writes as a map, because of `flatten`.
-    fields: Vec<(Value, Value)>,
-    entries: Vec<(Value, Value)>,
+    pub(crate) fields: Vec<(Value, Value)>,
+    pub(crate) entries: Vec<(Value, Value)>,
 }

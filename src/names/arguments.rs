@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_core::encoding::{self, Encoding};
-use tumen_core::names::arguments::Arguments;
+use tumen_core::names::Arguments;
 use tumen_core::names::{Name, Spec};
 
 use super::Child;

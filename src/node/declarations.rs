@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tumen_actors::crashes::program_id;
 use tumen_core::NodeBoot;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::names::arguments::Arguments;
+use tumen_core::names::Arguments;
 use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::{Name, Spec, shards};
 use tumen_core::wire::{StableHasher, stable_hash};

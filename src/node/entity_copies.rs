@@ -1,7 +1,5 @@
 //! Reads entities with the items of their collections, for exports and backups.
 
-mod legacy;
-
 use bytes::Bytes;
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
@@ -23,7 +21,7 @@ const UNREADABLE: &str =
 /// The part of a node that reads whole entities. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct EntityCopies {
-    partitions: PartitionClient,
+    pub(crate) partitions: PartitionClient,
 }
 
 impl EntityCopies {
@@ -130,6 +128,6 @@ pub(super) fn read_part(bytes: &[u8]) -> Result<ExportPart<'_>> {
     ExportPart::decode(bytes).ok_or_else(|| Error::refused(UNREADABLE))
 }
 
-pub(super) fn read_record(bytes: &[u8]) -> Result<EntityRecord> {
+pub(crate) fn read_record(bytes: &[u8]) -> Result<EntityRecord> {
     EntityRecord::decode(bytes).ok_or_else(|| Error::refused(UNREADABLE))
 }

@@ -5,7 +5,7 @@
 //!               └─ no answer ─▶ the caller asks these partitions itself, and so follows their failover
 //! ```
 
-mod agreements;
+pub(crate) mod agreements;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,9 +1,8 @@
 //! Chooses the id under which this node sends a message type. [`tumen_core::partitions::message_names`] describes the ids.
 //!
-//! That is the movable id, unless a member is too old to know it. [`legacy`] has what the node sends then.
+//! That is the movable id, unless a member is too old to know it. [`Paths`] has what the node sends then.
 
 mod keyed_calls;
-mod legacy;
 
 use std::collections::BTreeSet;
 
@@ -19,6 +18,7 @@ use tumen_core::partitions::message_names::short_name;
 use tumen_core::partitions::refusal::{BEFORE_ID, Refusal};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
+use crate::compat::message_paths::Paths;
 use crate::error::{Error, Result};
 use crate::message::KeyedContent;
 
@@ -26,7 +26,7 @@ use crate::message::KeyedContent;
 pub(crate) struct MessageNames {
     /// The id to send, by path id.
     ids: foldhash::HashMap<MessageId, MessageId>,
-    paths: legacy::Paths,
+    pub(crate) paths: Paths,
 }
 
 /// The id of a message in one encoding.
@@ -53,10 +53,10 @@ pub(crate) struct Forms {
 
 /// What all forms of one call have in common.
 #[derive(Clone, Copy)]
-struct Call<'a> {
-    target: Target<'a>,
-    keyed: Option<&'a KeyedContent>,
-    options: CallOptions,
+pub(crate) struct Call<'a> {
+    pub(crate) target: Target<'a>,
+    pub(crate) keyed: Option<&'a KeyedContent>,
+    pub(crate) options: CallOptions,
     position: &'a Mutex<LogPosition>,
 }
 
@@ -85,7 +85,7 @@ impl MessageNames {
         let id =
             |name| if ambiguous.contains(name) { MessageId::exact(name) } else { MessageId::movable(name) };
         let ids = receivers.iter().flatten().map(|name| (MessageId::of(name), id(*name))).collect();
-        Ok(Self { ids, paths: legacy::Paths::new(ambiguous, always_sends_paths) })
+        Ok(Self { ids, paths: Paths::new(ambiguous, always_sends_paths) })
     }
 }
 
@@ -99,7 +99,7 @@ impl Forms {
 /// The part of a node that sends a message in the form that its receiver knows.
 pub(crate) struct MessageSender {
     runtime: Runtime,
-    names: MessageNames,
+    pub(crate) names: MessageNames,
 }
 
 impl MessageSender {
@@ -107,7 +107,7 @@ impl MessageSender {
         Self { runtime, names }
     }
 
-    pub(super) const fn runtime(&self) -> &Runtime {
+    pub(crate) const fn runtime(&self) -> &Runtime {
         &self.runtime
     }
 
@@ -143,7 +143,12 @@ impl MessageSender {
     }
 
     /// Sends a request under one id. `path` is the name that the id stands for, if it may differ from the message's own.
-    async fn call_once(&self, call: Call<'_>, payload: Payload, path: Option<&str>) -> (Reply, Encoding) {
+    pub(crate) async fn call_once(
+        &self,
+        call: Call<'_>,
+        payload: Payload,
+        path: Option<&str>,
+    ) -> (Reply, Encoding) {
         let Call { target, keyed, options, position } = call;
         if let Some(keyed) = keyed {
             return self.call_keyed(target, payload, keyed, path, options, position).await;

@@ -49,7 +49,7 @@ impl PartitionClient {
         &self.runtime
     }
 
-    pub(super) fn snapshot(&self) -> Option<Arc<Snapshot>> {
+    pub(crate) fn snapshot(&self) -> Option<Arc<Snapshot>> {
         self.runtime.snapshots().newest()
     }
 
@@ -97,7 +97,7 @@ impl PartitionClient {
 
     /// Repeats a request until the partition has a primary that answers. The request must do no harm if it is repeated.
     /// Returns the reply with its position.
-    pub(super) async fn call_until_served(
+    pub(crate) async fn call_until_served(
         &self,
         kind: &str,
         partition: PartitionId,

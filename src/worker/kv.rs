@@ -1,6 +1,5 @@
 //! The built-in worker [`kv`](crate::kv). It lies here because the runtime of replicated workers knows its table.
 
-mod legacy;
 pub(super) mod values;
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use tumen_core::table::values::ValueRow;
 pub(crate) use self::values::Values;
 use self::values::kept_in;
 use super::{Backup, Context, Handle, Query, Replicated, Worker, WorkerHandlers};
+use crate::compat;
 use crate::error::{Error, Result};
 use crate::message::{Message, check_key};
 
@@ -215,7 +215,7 @@ impl Kv {
     fn replace(&mut self, former: Option<&Row>, row: Row, cx: &mut Context<Self>) -> Result<()> {
         let changes = cx.prepare_value(former, row.clone(), self.values.room())?;
         if !cx.has_tables() {
-            return legacy::commit(self, &row, cx);
+            return compat::kv::commit(self, &row, cx);
         }
         cx.commit_rows(changes)?;
         self.values.write(row);

@@ -12,8 +12,6 @@
 //! that record and all later ones. So a log is truncated by the next record, or by the end that the replica's record
 //! names.
 
-mod legacy;
-
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
 
@@ -29,8 +27,8 @@ use tumen_core::partitions::replication::{
 use tumen_core::table::ranges::successor;
 use tumen_core::wire::PutNumber;
 
-use self::legacy::BARRIER;
-pub use self::legacy::{OlderVersions, put_older_versions};
+use crate::compat::barrier::BARRIER;
+pub use crate::compat::barrier::{OlderVersions, put_older_versions};
 use crate::store::{Batch, KEY_MAX, Space, Store, StoreError};
 
 const LOG_TARGET: &str = "tumen_actors::replication::store::records";
@@ -639,7 +637,7 @@ fn stale_states(
 /// Length of a partition in a key.
 pub const KEY_LEN: usize = 5;
 
-fn replica_key(partition: PartitionId) -> [u8; KEY_LEN] {
+pub(crate) fn replica_key(partition: PartitionId) -> [u8; KEY_LEN] {
     let group = match partition.group {
         GroupId::Users => 0,
         GroupId::Names => 1,

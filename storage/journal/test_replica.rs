@@ -16,17 +16,17 @@ use tumen_core::partitions::replication::{
 use super::Journaled;
 use super::records::{self, RecordBuffer};
 
-pub(super) fn name() -> NodeName {
+pub(crate) fn name() -> NodeName {
     NodeName::new("n1").unwrap()
 }
 
-pub(super) struct TestReplica {
+pub(crate) struct TestReplica {
     partition: PartitionId,
     log: Mutex<ReplicaLog<Bytes>>,
 }
 
 impl TestReplica {
-    pub(super) fn with_one_entry(partition: PartitionId) -> Arc<Self> {
+    pub(crate) fn with_one_entry(partition: PartitionId) -> Arc<Self> {
         let store_id = Life(1);
         let epoch = Epoch(1);
         let mut log =

@@ -3,8 +3,6 @@
 //! Each boot gives the file a greater mark than any that peers remember. Without this record, a restored data directory would
 //! pass for current after one boot that didn't meet the peer that remembers more (V7).
 
-mod legacy;
-
 use serde::{Deserialize, Serialize};
 use tumen_base::codec;
 use tumen_core::cluster::store_rollback::is_rolled_back;
@@ -12,31 +10,32 @@ use tumen_core::ids::Boot;
 use tumen_core::storage::StoreMark;
 
 use super::{Backing, Batch, Space, Store, StoreError};
+use crate::compat::boot_mark;
 
 const KEY: &[u8] = b"boot-marks";
 /// The most marks that are kept of boots with a lease. As many are kept of the others, so a crash loop displaces none.
 pub(super) const MARKS_MAX: usize = 64;
 /// Largest length of the record in bytes.
-const LEN_MAX: usize = 16 << 10;
+pub(crate) const LEN_MAX: usize = 16 << 10;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct BootMarks {
+pub(crate) struct BootMarks {
     /// The oldest comes first.
-    marks: Vec<FoundMark>,
+    pub(crate) marks: Vec<FoundMark>,
     /// The last boot. An older program doesn't update the record, and may have handled a rollback, so the marks end with it.
-    opened: Boot,
+    pub(crate) opened: Boot,
     /// True once that boot has had a lease.
-    has_served: bool,
+    pub(crate) has_served: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct FoundMark {
-    found: StoreMark,
-    found_by: Boot,
+pub(crate) struct FoundMark {
+    pub(crate) found: StoreMark,
+    pub(crate) found_by: Boot,
     /// True once `found` includes the records of the journal beside the store.
-    has_records: bool,
+    pub(crate) has_records: bool,
     /// True if the boot that left the mark had a lease, or may have had one.
-    has_served: bool,
+    pub(crate) has_served: bool,
 }
 
 impl BootMarks {
@@ -49,7 +48,7 @@ impl BootMarks {
     pub(super) fn at_open(file: &Backing, found: StoreMark, boot: Boot) -> Result<Self, StoreError> {
         let stored =
             file.read(Space::Node, KEY)?.and_then(|bytes| codec::decode::<Self>(&bytes, LEN_MAX).ok());
-        let former = legacy::read(file)?;
+        let former = file.read(Space::Node, boot_mark::KEY)?.and_then(|bytes| boot_mark::decode(&bytes));
         let last = stored.into_iter().chain(former).find(|record| record.opened == found.boot);
         let Self { mut marks, has_served, .. } = last.unwrap_or_else(|| Self::new(found.boot));
 

@@ -8,7 +8,6 @@
 //!
 //! The methods that log must run while no handler has ended without being logged, because they read the table.
 
-mod legacy;
 mod maintained;
 mod opening;
 
@@ -31,6 +30,7 @@ use super::partition::Partition;
 use super::reads::Reads;
 use crate::alarm::Alarm;
 use crate::calls::delivery::{Answer, Delivery};
+use crate::compat::indexes::serves_older_caller;
 use crate::entities::index::changes::IndexChanges;
 use crate::entities::index::{Distrusted, Index};
 use crate::entities::store::{encode_reply, malformed};
@@ -245,7 +245,9 @@ impl Indexes {
 
     fn place_of(&self, partition: &Partition, address: u64) -> Option<usize> {
         let present = self.all.iter().position(|it| address_of(it.index.info().fingerprint) == address);
-        present.or_else(|| self.place_for_older_caller(partition, address))
+        present.or_else(|| {
+            self.all.iter().position(|it| serves_older_caller(&it.index, partition.records.table(), address))
+        })
     }
 
     #[inline]

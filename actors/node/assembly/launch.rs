@@ -15,7 +15,7 @@ use crate::node::parts::NodeParts;
 use crate::node::settings::Settings;
 use crate::node::supervision::{self, ActorSettings};
 use crate::node::{
-    arbitration, cluster_config, crashes, environment, founding, legacy, members_store, periodic_checks,
+    arbitration, cluster_config, crashes, environment, founding, members_store, older_nodes, periodic_checks,
     raft_events, restores, sessions, side_changes, snapshot_distribution, uncounted_replicas, votes_scrub,
 };
 use crate::opaque::Opaque;
@@ -107,7 +107,7 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
 
     if parts.identity.each_side_serves() {
         lifecycle.spawn_until_stopping(side_changes::follow(Arc::clone(parts)));
-        lifecycle.spawn_until_stopping(legacy::repeat_on_other_sides(Arc::clone(parts)));
+        lifecycle.spawn_until_stopping(older_nodes::repeat_on_other_sides(Arc::clone(parts)));
         lifecycle.spawn_until_stopping(runtime.names.clone().follow_conflicts());
     }
 

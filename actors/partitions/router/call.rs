@@ -36,7 +36,7 @@ use crate::trace::{self, Outcome, Step};
 use crate::transport::Deadline;
 
 /// One call, as its sender requested it.
-pub(super) struct Call<'a> {
+pub(crate) struct Call<'a> {
     pub(super) target: Target<'a>,
     pub(super) message: MessageId,
     pub(super) body: Bytes,
@@ -47,7 +47,7 @@ pub(super) struct Call<'a> {
     /// Number in its [id](crate::caller), once a call of the application has begun.
     pub(super) number: Option<NonZeroU64>,
     /// True if the message may have a movable id. See [`Call::is_too_new_for`].
-    pub(super) began_without_old_nodes: bool,
+    pub(crate) began_without_old_nodes: bool,
 }
 
 impl Call<'_> {
@@ -59,7 +59,7 @@ impl Call<'_> {
     }
 
     #[inline]
-    pub(super) fn is_from_application(&self) -> bool {
+    pub(crate) fn is_from_application(&self) -> bool {
         match self.target {
             Target::Key(_) | Target::SentKey(_) | Target::Cast(_) => self.message != DESCRIBE,
             Target::Partition(partition) => partition.group == GroupId::Users && !is_built_in(self.message),

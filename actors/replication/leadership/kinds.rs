@@ -12,7 +12,7 @@ use tumen_core::partitions::request::MessageId;
 use crate::calls::ClusterKinds;
 use crate::calls::state_machine::StateMachineFactory;
 use crate::calls::worker::{Kinds, KindsByGroup, WorkerFactory};
-use crate::replication::legacy::CommonEncoding;
+use crate::compat::encoding::CommonEncoding;
 
 /// The replicated kinds of one group in this program.
 #[derive(Clone)]

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 const AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The time of the oldest change in a batch. The batch counts as missing from the disk until this is dropped.
-pub(super) type Unsynced = Arc<Instant>;
+pub(crate) type Unsynced = Arc<Instant>;
 
 /// The batches that the disk lacks.
 #[derive(Default)]

@@ -20,8 +20,8 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{AckPolicy, Config, ReplicaLog};
 use tumen_core::storage::MemoryBudget;
 use tumen_core::time::Moment;
+use tumen_storage::compat::run_files::{self, MissingWrites};
 
-use super::journal::legacy::{self, MissingWrites};
 use super::journal::replay::{self, Found, Replayed};
 use super::journal::segments::{self, Manifest};
 use super::records::{self, DISTRUSTED_KEY, Damage, ReadError, StoredContents, StoredReplica};
@@ -391,8 +391,8 @@ impl Reader {
         }
 
         // An error of the disk must end the start, because files that can't be used are removed.
-        legacy::files(&self.dir).values().try_for_each(|file| self.dir.read(file).map(drop))?;
-        match legacy::recover(&self.dir, &self.store) {
+        run_files::files(&self.dir).values().try_for_each(|file| self.dir.read(file).map(drop))?;
+        match run_files::recover(&self.dir, &self.store) {
             Ok(mut missing) if self.is_whole => {
                 missing.retain(|partition, _| !self.segments.replicas.contains_key(partition));
                 self.store.write_blocking(&missing_changes(&self.store, missing)?)?;
@@ -405,7 +405,7 @@ impl Reader {
             // The next start no longer sees the torn commit, and this one may end before it has new store ids (K2).
             self.store.write_blocking(&records::put_distrusted(Batch::new()))?;
         }
-        if !self.is_whole && !legacy::files(&self.dir).is_empty() {
+        if !self.is_whole && !run_files::files(&self.dir).is_empty() {
             self.set_aside("the journal of the last run cannot be used, and may have further changes")?;
         }
         Ok(())
@@ -598,7 +598,7 @@ impl Reader {
         self.store.write_blocking(&self.store.put_journal_position(Some(followed), batch))?;
         confirm_writes(writes);
         // The former run's files go last, because a start after a crash needs them until the store names this run.
-        legacy::remove_except(&self.dir, Some(run));
+        run_files::remove_except(&self.dir, Some(run));
         Ok(journal)
     }
 }

@@ -8,7 +8,6 @@
 //!
 //! States and logs are in memory, as on a node. The tables' files are read as streams.
 
-mod legacy;
 mod logs;
 mod lost_rows;
 mod rebuilding;
@@ -42,7 +41,8 @@ use super::snapshot;
 use crate::calls::export_parts::all_parts;
 use crate::cluster::consensus::read_stored_state;
 use crate::codec;
-use crate::replication::leadership::state::detached::{DetachedState, VALUES_KIND};
+use crate::replication::leadership::state::detached::DetachedState;
+pub(crate) use crate::replication::leadership::state::detached::VALUES_KIND;
 pub use crate::replication::leadership::state::detached::{LoadValues, load_worker};
 use crate::store::{DataDir, FILE_NAME, REPLICAS_FILE_NAME, Space, Store, StoreCopy};
 use crate::table::{Table, TableFiles, UnnamedFiles};

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tumen_core::ids::PartitionId;
 use tumen_core::table::KeyRange;
+use tumen_storage::compat::run_files;
 
-use super::journal::{end_mark, legacy, segments};
+use super::journal::{end_mark, segments};
 use super::records::{self, RecordBuffer, StateRecord};
 use super::states::STATE_CHUNK_LEN;
 use super::{Disk, snapshot};
@@ -71,7 +72,7 @@ pub(super) fn keep_all_files(path: &Path, why: &str) -> io::Result<PathBuf> {
         for name in last.into_iter().chain(mark).chain([REPLICAS_FILE_NAME.to_owned()]) {
             set_aside::copy(&path.join(&name), &to.join(&name))?;
         }
-        for name in numbers.into_iter().map(segments::file_name).chain(legacy::files(&dir).into_values()) {
+        for name in numbers.into_iter().map(segments::file_name).chain(run_files::files(&dir).into_values()) {
             set_aside::link(&path.join(&name), &to.join(&name))?;
         }
 

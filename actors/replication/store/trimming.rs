@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::journal::legacy;
 use super::journal::segments::Manifest;
 use super::{Disk, records};
 use crate::replication::replica::{DiskState, LocalReplica};
 use crate::replication::replica_table::ReplicaTable;
 use crate::store::{Batch, StoreError};
 use crate::{clock, upkeep};
+use tumen_storage::compat::run_files;
 
 /// Interval between two rounds, unless a segment is full earlier.
 const TRIM_EVERY: Duration = Duration::from_secs(1);
@@ -174,7 +174,7 @@ impl Disk {
         // Files go only after the manifest has dropped them. Otherwise a start after a crash finds a gap (K1).
         let freeing = self.journal.run(move |journal| {
             journal.free_before(first);
-            legacy::remove_except(&journal.dir, None);
+            run_files::remove_except(&journal.dir, None);
             Ok(())
         });
         freeing.await

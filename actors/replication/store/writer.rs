@@ -1,13 +1,11 @@
 //! The task that brings the queued changes of all replicas to the disk, and what must not run beside it.
 
-mod legacy;
-
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::sync::Semaphore;
-use tumen_storage::journal;
+use tumen_storage::compat::run_files;
 
 use super::storage::ReplicaStorage;
 use super::{Disk, SyncedWrites};
@@ -150,7 +148,7 @@ impl DiskWriter {
         disk.files.close();
 
         match closed {
-            Ok(()) => journal::legacy::remove_except(&disk.journal.dir, None),
+            Ok(()) => run_files::remove_except(&disk.journal.dir, None),
             // The next run sees a crash, and that is correct.
             Err(error) => {
                 tracing::warn!(
@@ -159,5 +157,28 @@ impl DiskWriter {
                 );
             }
         }
+    }
+
+    /// Before the switch of formats: submits the queued changes to the store, and returns before the disk has them.
+    async fn begin_copy(self: &Arc<Self>, disk: &Arc<Disk>) -> Result<(), StoreError> {
+        let permit = Arc::clone(&self.batches).acquire_owned().await;
+        let (batch, copy) = disk.take_batch()?;
+        if batch.is_empty() {
+            return Ok(());
+        }
+
+        let written = disk.store.submit(batch).await;
+        let this = Arc::clone(self);
+        let disk = Arc::clone(disk);
+        self.local.spawn(async move {
+            let result = written.done().await;
+            // The permit covers the write itself, because `submit` only queues it.
+            drop(permit);
+            match result {
+                Ok(()) => this.handle_written(disk.finish_copy(copy)),
+                Err(error) => this.storage.handle_disk_failed(&disk, &error),
+            }
+        });
+        Ok(())
     }
 }

@@ -87,7 +87,7 @@ pub(super) enum AddressError {
 
 /// Reason why a request failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CliError {
+pub(crate) enum CliError {
     /// The client could not connect to the node.
     #[error("cannot reach {url}: {why}; choose another node with --http or TUMEN_HTTP")]
     Unreachable { url: String, why: String },
@@ -136,11 +136,11 @@ impl CliError {
 }
 
 /// A response, raw and parsed.
-pub(super) struct ParsedResponse<T> {
+pub(crate) struct ParsedResponse<T> {
     /// The JSON as sent by the node.
     pub(super) raw: String,
     /// The parsed JSON.
-    pub(super) value: T,
+    pub(crate) value: T,
     /// The reason why the node's answer may be incomplete or outdated, for people.
     pub(super) caveat: Option<&'static str>,
 }
@@ -180,7 +180,7 @@ pub(super) struct Header<'a> {
 
 /// Sends requests to one node.
 #[derive(Clone)]
-pub(super) struct Client {
+pub(crate) struct Client {
     agent: Agent,
     base: String,
     token: Option<String>,
@@ -271,7 +271,7 @@ impl Client {
     }
 
     /// Sends a GET request.
-    pub(super) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<ParsedResponse<T>, CliError> {
+    pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<ParsedResponse<T>, CliError> {
         let request = self.prepare(self.agent.get(self.url(path)).header("accept", "application/json"));
         self.parse_response(request.call(), false)
     }

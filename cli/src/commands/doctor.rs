@@ -221,7 +221,7 @@ fn unreached_seeds(client: &Client) -> Result<Vec<UnreachedSeed>, CliError> {
 }
 
 /// Queries `GET /ready`. Returns `None` if the contacted node is ready, otherwise the reason.
-pub(super) fn not_ready_reason(client: &Client) -> Result<Option<String>, CliError> {
+pub(crate) fn not_ready_reason(client: &Client) -> Result<Option<String>, CliError> {
     match client.get::<Ready>("/ready") {
         Ok(_) => Ok(None),
         Err(CliError::Rejected(why)) if why.code == "not_ready" => Ok(Some(why.message)),
@@ -230,7 +230,7 @@ pub(super) fn not_ready_reason(client: &Client) -> Result<Option<String>, CliErr
 }
 
 /// The invariant violations that the contacted node has detected. Nodes of older versions do not report them.
-pub(super) fn violations(client: &Client) -> Result<Invariants, CliError> {
+pub(crate) fn violations(client: &Client) -> Result<Invariants, CliError> {
     match client.get::<Invariants>("/invariants") {
         Ok(seen) => Ok(seen.value),
         Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(Invariants::default()),

@@ -37,9 +37,9 @@ pub enum Departure {
 
 /// The leader's observations of one node.
 #[derive(Clone, Debug)]
-pub(super) struct KnownNode {
+pub(crate) struct KnownNode {
     /// The node's description of itself, from its newest boot.
-    pub(super) info: NodeInfo,
+    pub(crate) info: NodeInfo,
     /// True if a session with that boot is open.
     pub(super) connected: bool,
     /// Time at which its last session was closed, or zero if it had none. `None`: the session is open, or fell silent.
@@ -75,7 +75,7 @@ impl KnownNode {
 
 /// All nodes that the leader knows.
 #[derive(Clone, Debug, Default)]
-pub(super) struct KnownNodes {
+pub(crate) struct KnownNodes {
     nodes: SortedMap<NodeName, KnownNode>,
 }
 
@@ -140,12 +140,12 @@ impl KnownNodes {
     }
 
     /// Connected nodes that are not marked as dead, sorted by name.
-    pub(super) fn present(&self) -> impl Iterator<Item = &KnownNode> {
+    pub(crate) fn present(&self) -> impl Iterator<Item = &KnownNode> {
         self.nodes.values().filter(|seen| seen.connected && !seen.is_dead(seen.info.boot()))
     }
 
     /// Returns whether every serving member has applied the snapshot `id` or a later one.
-    pub(super) fn all_applied(&self, snapshot: &Snapshot, id: SnapshotId) -> bool {
+    pub(crate) fn all_applied(&self, snapshot: &Snapshot, id: SnapshotId) -> bool {
         snapshot
             .members
             .iter()

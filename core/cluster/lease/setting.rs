@@ -7,13 +7,11 @@
 //!
 //! Leaders grant `length`, and their successors wait for `bound`. Each step is a snapshot, so a late one can't commit.
 
-mod legacy;
-
 use std::time::Duration;
 
-pub use self::legacy::FORMER_DEFAULT;
 use crate::cluster::feature::Feature;
 use crate::cluster::snapshot::Snapshot;
+pub use crate::compat::lease::FORMER_DEFAULT;
 
 /// The shortest automatic lease. A new cluster begins with it.
 pub const AUTOMATIC_MIN: Duration = Duration::from_millis(600);

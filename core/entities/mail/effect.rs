@@ -9,7 +9,6 @@
 
 mod cancellation;
 mod ledger;
-mod progress;
 mod requests;
 mod turns;
 
@@ -17,10 +16,10 @@ use std::time::Duration;
 
 pub use self::cancellation::Cancellation;
 pub use self::ledger::{Effect, Ledger};
-pub use self::progress::{History, Progress};
 pub use self::requests::{AttemptId, EMIT, Emission, REPORT, STARTER_DELETED};
 pub use self::turns::Rank;
 use crate::backoff::Backoff;
+pub use crate::compat::effect_progress::{History, Progress};
 
 /// Beginning of the receiver of each effect.
 pub const PREFIX: &str = "tumen.effect:";

@@ -5,11 +5,11 @@ use bytes::Bytes;
 use super::history::Failure;
 use super::{Effect, StartCommands};
 use crate::ids::NodeBoot;
-use crate::names::claim::{ActorAddress, Child, ChildStatus, FencingToken, Reason};
+use crate::names::claim::{ActorAddress, Blameless, Child, ChildStatus, FencingToken, Reason};
 use crate::names::directory::{Change, Directory};
 use crate::names::name::Name;
-use crate::names::running_children::{ChildCommand, ChildStartError, LEASE_LOST, NodeReport, RESTARTED};
-use crate::names::tree::{Phase, SIBLING_FAILED};
+use crate::names::running_children::{ChildCommand, ChildStartError, NodeReport};
+use crate::names::tree::Phase;
 use crate::supervision::{Exit, Restart, Supervision};
 use crate::time::Moment;
 
@@ -141,7 +141,7 @@ impl StartCommands {
             (ChildStatus::Starting { .. } | ChildStatus::Running { .. }, end)
                 if end.is_lease_lost() && child.spec.restart != Restart::Temporary =>
             {
-                unassigned(Reason::Crashed(LEASE_LOST.to_owned()))
+                unassigned(Blameless::LeaseLost.into())
             }
             // The child is not at fault, and another node may be able to run it.
             (_, End::NotStarted(why @ (ChildStartError::NoSuchKind | ChildStartError::Full))) => {
@@ -165,7 +165,7 @@ impl StartCommands {
                     }
                     Some(Phase::Held) if child.spec.restart == Restart::Temporary => released(Reason::Normal),
                     // The failure of a sibling doesn't count against this child's limit.
-                    Some(Phase::Held) => unassigned(Reason::Crashed(SIBLING_FAILED.to_owned())),
+                    Some(Phase::Held) => unassigned(Blameless::SiblingFailed.into()),
                     _ => {
                         self.histories.entry(name.clone()).or_default().handle_moved(from);
                         unassigned(Reason::Moved)
@@ -175,7 +175,7 @@ impl StartCommands {
             (_, End::NotStarted(why)) => {
                 self.change_after_failure(now, child, &name, failure(why.to_string()), handed)
             }
-            (_, End::Restarted { .. }) => unassigned(Reason::Crashed(RESTARTED.to_owned())),
+            (_, End::Restarted { .. }) => unassigned(Blameless::Restarted.into()),
             (_, End::Exited { exit, .. }) => {
                 let exit = exit.unwrap_or_else(|| Exit::Failed("its node no longer has it".into()));
                 match (exit, child.spec.restart) {
@@ -214,9 +214,9 @@ enum End {
 impl End {
     fn is_lease_lost(&self) -> bool {
         match self {
-            Self::NotStarted(ChildStartError::Failed(why))
-            | Self::Exited { exit: Some(Exit::Failed(why)), .. } => why == LEASE_LOST,
-            Self::NotStarted(_) | Self::Exited { .. } | Self::Restarted { .. } => false,
+            Self::NotStarted(why) => why.blameless() == Some(Blameless::LeaseLost),
+            Self::Exited { exit: Some(exit), .. } => exit.blameless() == Some(Blameless::LeaseLost),
+            Self::Exited { .. } | Self::Restarted { .. } => false,
         }
     }
 

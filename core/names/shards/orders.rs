@@ -6,10 +6,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    COUNT_MAX, Mapping, Record, guard, index_in_key, is_key, key_of, name_of, set_of, shards_in,
-    state_prefixes,
+    COUNT_MAX, Mapping, Record, index_in_key, is_key, key_of, name_of, set_of, shards_in, state_prefixes,
 };
-use crate::ids::Kind;
+use crate::compat::shard_sets::{guard_removal, is_guard, parked};
 use crate::names::directory::{Change, Refused};
 use crate::names::ending::{self, Cause};
 use crate::names::request::Request;
@@ -21,8 +20,6 @@ use crate::sorting::SharedSort;
 const ENTRY_LEN_MAX: usize = 512 << 10;
 /// Bytes that a shard takes in the log, apart from its arguments and its handed state.
 const SHARD_LEN: usize = 1024;
-/// A kind that no node can start.
-const PARKED: &str = "tumen.parked-shard";
 
 /// An order for a set. Each is idempotent, and is followed by the set's [next steps](next_steps).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,7 +106,7 @@ pub fn validate_order(
         Order::Remove if record.wanted == 0 && record.count == 0 => {
             let mut changes = purge(directory, &record);
             changes.push(directory.validate_remove_meta(&key_of(set))?);
-            changes.extend(guard::removal(directory, set));
+            changes.extend(guard_removal(directory, set));
             return Ok(changes);
         }
         Order::Advance | Order::Declare { .. } | Order::Create { .. } | Order::Remove => {}
@@ -137,7 +134,7 @@ pub fn validate_request(directory: &Directory, request: &Request) -> Option<Resu
 
             // After a loss the nodes bring back what they knew. The record decides which shards there are.
             if let Request::KeepRunning { spec, .. } = request
-                && (set.is_some() || guard::is_guard(spec))
+                && (set.is_some() || is_guard(spec))
             {
                 return Some(Ok(Vec::new()));
             }
@@ -178,9 +175,10 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
         let Some(child) = claim.child() else { continue };
         if next.awaits_upgrade && directory.tree_record(name).is_some() {
             // The older member would delete the state of children without an owner. So the shard keeps its name, but can't run.
-            if child.spec.kind.as_str() != PARKED && has_room(child.handed.len()) {
-                let kind = Kind::new(PARKED).expect("a short name");
-                steps.push(Step::Replace(name.clone(), Arc::new(Spec { kind, ..Spec::clone(&child.spec) })));
+            if let Some(parked) = parked(&child.spec)
+                && has_room(child.handed.len())
+            {
+                steps.push(Step::Replace(name.clone(), Arc::new(parked)));
             }
         } else if *index >= next.count {
             let released =
@@ -210,7 +208,7 @@ fn new_record(
     mapping: Mapping,
 ) -> Result<Record, Refused> {
     // After a loss the guard may return before the record.
-    let is_own_guard = mapping != Mapping::Ranges && guard::removal(directory, set).is_some();
+    let is_own_guard = mapping != Mapping::Ranges && guard_removal(directory, set).is_some();
     if let Some(claim) = directory.get(set)
         && !is_own_guard
     {

@@ -6,6 +6,7 @@ use tumen_core::names::Name;
 use tumen_core::names::schedules::Times;
 use tumen_core::wire::stable_hash;
 
+use crate::compat;
 #[cfg(feature = "cron")]
 use crate::timers::cron::{CronTimes, InvalidCron};
 use crate::timers::log::{RUNS_SHOWN, Remark, show_wait};
@@ -13,8 +14,6 @@ use crate::timers::log::{RUNS_SHOWN, Remark, show_wait};
 /// Shortest period and lateness. Each run costs two replicated writes.
 const PERIOD_MIN: Duration = Duration::from_millis(100);
 const EXPRESSION_LEN_MAX: usize = 200;
-/// Ends the stored text of an expression that older nodes read otherwise, so that each version computes the next run anew.
-const CHANGED_MARK: &str = " (as of 0.1.8)";
 
 /// The times at which a child's [durable schedule](crate::ChildContext::schedule_message) runs. A `Duration` converts to
 /// a period, and a `&str` to a cron expression.
@@ -101,7 +100,7 @@ impl Schedule {
                     return Err(why.into());
                 }
                 if matches!(cron.remark(), Some(Remark::Changed(_))) {
-                    text.push_str(CHANGED_MARK);
+                    compat::cron::mark_changed(&mut text);
                 }
                 Ok(CheckedTimes { text, rule: Rule::Cron(Box::new(cron)), lateness_max })
             }
@@ -164,7 +163,7 @@ enum Rule {
 impl CheckedTimes {
     /// Returns the times as the program wrote them.
     pub(super) fn as_written(&self) -> &str {
-        self.text.strip_suffix(CHANGED_MARK).unwrap_or(&self.text)
+        compat::cron::as_written(&self.text)
     }
 
     pub(super) fn remark(&self) -> Option<&Remark> {

@@ -3,8 +3,6 @@
 //! A fingerprint misses a changed helper or a reordered enum, and each primary's rows agree with its own program. So a caller
 //! compares a sample of each boot's rows with its own function, before it returns the first answer of that boot.
 
-mod legacy;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,14 +47,14 @@ const SAMPLE_WITHIN: Duration = Duration::from_secs(30);
 const REPORTED_FOR: Duration = Duration::from_secs(10);
 
 /// The samples that one node has taken of the others.
-pub(super) struct Agreements {
-    partitions: PartitionClient,
+pub(crate) struct Agreements {
+    pub(crate) partitions: PartitionClient,
     own_name: NodeName,
-    all: Vec<Agreement>,
+    pub(crate) all: Vec<Agreement>,
 }
 
-struct Agreement {
-    index: Index,
+pub(crate) struct Agreement {
+    pub(crate) index: Index,
     verdicts: Mutex<SortedMap<NodeBoot, Verdict>>,
     /// Locked during samples, so that concurrent lookups share them.
     turn: Arc<tokio::sync::Mutex<()>>,
@@ -95,7 +93,7 @@ impl Agreements {
 
     /// Returns the reason if a primary of this snapshot has other values than this program. A node that doesn't register the
     /// index can't tell.
-    pub(super) async fn difference(
+    pub(crate) async fn difference(
         self: &Arc<Self>,
         fingerprint: u64,
         snapshot: &Arc<Snapshot>,
@@ -139,7 +137,7 @@ impl Agreements {
         result
     }
 
-    fn find(&self, fingerprint: u64) -> Option<&Agreement> {
+    pub(crate) fn find(&self, fingerprint: u64) -> Option<&Agreement> {
         self.all.iter().find(|agreement| agreement.index.info().fingerprint == fingerprint)
     }
 

@@ -1,7 +1,5 @@
 //! Calls with an idempotency key. A digest of the message's content tells a retry from another request with the same key.
 
-mod legacy;
-
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tumen_actors::partitions::router::{CallOptions, KeyedMessage, Target};
@@ -11,15 +9,16 @@ use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::keys::KeyConflict;
 
 use super::{MessageSender, Payload};
+use crate::compat::keyed_calls::{RefusedCall, fingerprint};
 use crate::message::KeyedContent;
 
 impl KeyedContent {
-    fn message(&self, path: &str, id: MessageId, body: Bytes, encoding: Encoding) -> KeyedMessage {
+    pub(crate) fn message(&self, path: &str, id: MessageId, body: Bytes, encoding: Encoding) -> KeyedMessage {
         let mut digest = self.content.digest(self.name, encoding);
         if let Some(source) = &self.source {
             digest = digest.with_source(source);
         }
-        KeyedMessage { fingerprint: legacy::fingerprint(path, id, &body, encoding), id, body, digest }
+        KeyedMessage { fingerprint: fingerprint(path, id, &body, encoding), id, body, digest }
     }
 }
 
@@ -41,7 +40,7 @@ impl MessageSender {
         let reply = send(message.clone()).await;
         let Some(conflict) = KeyConflict::of(&reply) else { return (reply, encoding) };
 
-        let refused = legacy::RefusedCall { keyed, path, message, encoding, conflict };
+        let refused = RefusedCall { keyed, path, message, encoding, conflict };
         self.call_in_former_forms(refused, send).await.unwrap_or((reply, encoding))
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::TryFutureExt;
 use tumen_actors::names::child::{ChildFactory, ChildStartInfo, FactoryError};
 use tumen_core::Kind;
-use tumen_core::names::arguments::Arguments;
+use tumen_core::names::Arguments;
 use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::shards::{self, COUNT_MAX, Mapping, Order};
 use tumen_core::names::{Name, Spec};

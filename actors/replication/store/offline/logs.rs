@@ -10,8 +10,8 @@ use bytes::Bytes;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{AckPolicy, DiskWrite, Entry};
+use tumen_storage::compat::run_files;
 
-use super::super::journal::legacy;
 use super::super::journal::replay::{self, Found};
 use super::super::journal::segments::{self, MANIFEST_KEY, Manifest};
 use super::super::records::{self, KEY_LEN, RECORD_HEADER_LEN, StateRecord};
@@ -66,7 +66,8 @@ impl Logs {
     /// Reads logs in the format before the switch.
     fn read_store(&mut self, dir: &DataDir, copy: &StoreCopy) -> io::Result<()> {
         let has_crashed = copy.store.previous() != PreviousExit::Clean;
-        let newer = if has_crashed { legacy::recover(dir, &copy.store).ok() } else { Some(BTreeMap::new()) };
+        let newer =
+            if has_crashed { run_files::recover(dir, &copy.store).ok() } else { Some(BTreeMap::new()) };
         self.has_gap = copy.damage.is_some();
         for partition in records::partitions(&copy.store).map_err(io::Error::other)? {
             let is_own = |key: &[u8]| records::partition_of(key) == Some(partition);

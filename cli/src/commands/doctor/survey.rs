@@ -5,16 +5,14 @@
 //!     └───HTTP─▶ each remaining member, in parallel: /health without the token, then its view
 //! ```
 
-mod legacy;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::Duration;
 
 use tumen::http::shapes::{Cluster, Health, Node, NodeView, NodeViews};
 
-use self::legacy::view_of_older;
 use super::{CliError, Client};
+use crate::compat::view_of_older;
 
 /// Maximum wait for a response of a node other than the contacted one.
 const MEMBER_WITHIN: Duration = Duration::from_secs(3);

@@ -1,0 +1,81 @@
+//! The facts that travel among [`Greeting::modes`], as kinds that no program has. A node ignores those that it doesn't know.
+
+use crate::cluster::greeting::Greeting;
+use crate::cluster::kinds::{Adopted, Numbering};
+use crate::cluster::store_rollback::KnownStores;
+use crate::ids::{Boot, ClusterId, Kind, Life};
+use crate::sorting::SharedSort;
+use crate::storage::StoreMark;
+
+/// The entry by which a node refuses those that can't read format 3.
+const FORMAT_ENTRY: &str = "tumen.format:3";
+/// Prefix of the entries that carry the numbering.
+const NUMBERING_PREFIX: &str = "tumen.kinds:";
+/// Number of bytes of a numbering in one entry, which has the length limit of a kind.
+const NUMBERING_PART_LEN: usize = 96;
+/// Prefix of a store's mark.
+const MARK_PREFIX: &str = "tumen:store";
+/// Maximum number of stores that a greeting lists.
+const MARKS_MAX: usize = 400;
+
+impl Greeting {
+    /// Adds the numbering of the sender's cluster.
+    #[must_use]
+    pub fn with_numbering(mut self, cluster: ClusterId, numbering: &Numbering) -> Self {
+        let text = format!("{:x}:{}", cluster.0, numbering.encode());
+        let parts = text.as_bytes().chunks(NUMBERING_PART_LEN).map(String::from_utf8_lossy);
+        let entries = parts.filter_map(|part| Kind::new(&format!("{NUMBERING_PREFIX}{part}")).ok());
+        self.modes.extend(entries.map(|entry| (entry, None)));
+        self
+    }
+
+    /// The sender's cluster and its numbering, if the sender knows them.
+    pub fn numbering(&self) -> Option<Adopted> {
+        let text: String =
+            self.modes.iter().filter_map(|(kind, _)| kind.as_str().strip_prefix(NUMBERING_PREFIX)).collect();
+        let (cluster, kinds) = text.split_once(':')?;
+        let cluster = ClusterId(u64::from_str_radix(cluster, 16).ok()?);
+        Some(Adopted { cluster, numbering: Numbering::decode(kinds)? })
+    }
+
+    /// The replicated kinds of the sender's program.
+    pub fn replicated_kinds(&self) -> Numbering {
+        let is_kind = |kind: &Kind| {
+            ![NUMBERING_PREFIX, MARK_PREFIX, FORMAT_ENTRY].iter().any(|p| kind.as_str().starts_with(p))
+        };
+        Numbering::new(self.modes.iter().map(|(kind, _)| kind.clone()).filter(is_kind))
+    }
+
+    /// Adds the marks that the sender remembers of other nodes' stores to the greeting, newest first.
+    #[must_use]
+    pub fn with_store_marks(mut self, memory: &KnownStores) -> Self {
+        let mut marks: Vec<StoreMark> = memory.marks().collect();
+        marks.shared_sort_by_key(|mark| std::cmp::Reverse((mark.boot, mark.store_id)));
+        let entries = marks.into_iter().take(MARKS_MAX).filter_map(|mark| {
+            let StoreMark { store_id, boot, writes } = mark;
+            Kind::new(&format!("{MARK_PREFIX}:{:x}:{:x}:{writes:x}", store_id.0, boot.0)).ok()
+        });
+        self.modes.extend(entries.map(|entry| (entry, None)));
+        self
+    }
+
+    /// The marks that the sender remembers of other nodes' stores.
+    pub fn store_marks(&self) -> impl Iterator<Item = StoreMark> {
+        self.modes.iter().filter_map(|(kind, _)| {
+            let mut numbers = kind.as_str().strip_prefix(MARK_PREFIX)?.strip_prefix(':')?.split(':');
+            let mut next = || u64::from_str_radix(numbers.next()?, 16).ok();
+            Some(StoreMark { store_id: Life(next()?), boot: Boot(next()?), writes: next()? })
+        })
+    }
+
+    /// Makes the sender refuse nodes without `Feature::Tables`.
+    #[must_use]
+    pub fn refusing_older_nodes(mut self) -> Self {
+        self.modes.extend(Kind::new(FORMAT_ENTRY).map(|entry| (entry, None)));
+        self
+    }
+
+    pub(super) fn refuses_older_nodes(&self) -> bool {
+        self.modes.iter().any(|(kind, _)| kind.as_str() == FORMAT_ENTRY)
+    }
+}

@@ -1,0 +1,76 @@
+//! The spellings of a directory's facts for which released versions have no variant and no key.
+//!
+//! A [`Blameless`] end is sent and stored as a crash with a fixed text.
+
+use std::fmt;
+
+use crate::names::claim::{Blameless, Reason};
+use crate::names::running_children::{ChildStartError, NodeReport};
+use crate::supervision::Exit;
+
+/// Prefix of the key that marks an unfinished restore. It begins as that of the era does, which older versions leave out of
+/// lists and backups too.
+pub const RESTORE_MARK_PREFIX: &str = "tumen:era/restoring/";
+
+impl Blameless {
+    fn read(text: &str) -> Option<Self> {
+        let all = [Self::Restarted, Self::LeaseLost, Self::SiblingFailed, Self::NoHolder];
+        all.into_iter().find(|end| end.text() == text)
+    }
+
+    const fn text(self) -> &'static str {
+        match self {
+            Self::Restarted => "an operator restarted it",
+            Self::LeaseLost => "it was dropped, because its node had no lease",
+            Self::SiblingFailed => "a sibling failed",
+            Self::NoHolder => "the name has no holder",
+        }
+    }
+}
+
+impl fmt::Display for Blameless {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.text())
+    }
+}
+
+impl From<Blameless> for Reason {
+    fn from(end: Blameless) -> Self {
+        Self::Crashed(end.to_string())
+    }
+}
+
+impl Reason {
+    pub(crate) fn blameless(&self) -> Option<Blameless> {
+        let Self::Crashed(why) = self else { return None };
+        Blameless::read(why)
+    }
+}
+
+impl Exit {
+    pub(crate) fn blameless(&self) -> Option<Blameless> {
+        let Self::Failed(why) = self else { return None };
+        Blameless::read(why)
+    }
+}
+
+impl ChildStartError {
+    pub(crate) fn blameless(&self) -> Option<Blameless> {
+        let Self::Failed(why) = self else { return None };
+        Blameless::read(why)
+    }
+}
+
+impl NodeReport {
+    /// Returns the report for a primary without `Feature::Supervision`, if it needs one.
+    pub fn for_older_primary(self) -> Option<Self> {
+        match self {
+            Self::Restarted { name, number, handed } => {
+                let exit = Some(Exit::Failed(Blameless::Restarted.to_string()));
+                Some(Self::Ended { name, number, exit, handed: Some(handed) })
+            }
+            Self::Pauses { .. } => None,
+            other => Some(other),
+        }
+    }
+}

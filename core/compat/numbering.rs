@@ -1,0 +1,170 @@
+//! The numbering beside versions before 0.1.2, which number the kinds of their own program and record nothing.
+
+use crate::cluster::feature::Feature;
+use crate::cluster::kinds::{KnownKinds, Numbering, Program};
+use crate::cluster::member::{Member, NodeInfo, workers_of};
+use crate::cluster::snapshot::Snapshot;
+use crate::ids::{Kind, NodeName};
+use crate::table::entities::WORKER_KIND;
+
+/// Why a kind without a number can't run yet.
+pub(crate) const NEEDS_KIND_NAMES: &str =
+    "it is new in this cluster, and needs tumen 0.1.2 or later on all nodes";
+
+/// Reason why the kinds in a cluster's data can't be told apart.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UnknownNumbering {
+    /// The former program had a kind that this one lacks. If it was replicated, it shifted the numbers of the others.
+    #[error(
+        "tumen 0.1.1 or older stored this cluster's data without the names of its kinds, and {node} then had the \
+         worker `{kind}`, which this program lacks; nothing changed; deploy a program that still has `{kind}`, and \
+         remove it in the next deploy"
+    )]
+    Removed {
+        /// A node that ran the former program.
+        node: NodeName,
+        /// The kind.
+        kind: String,
+    },
+    /// Nodes of an older version have different replicated kinds.
+    #[error(
+        "nodes of tumen 0.1.1 or older have different replicated workers, {} on {} and {} on {}, and read each \
+         other's data as other kinds; nothing changed; run the program that wrote the data on all nodes, then upgrade",
+        .0.1, .0.0, .1.1, .1.0
+    )]
+    Differ((NodeName, Numbering), (NodeName, Numbering)),
+    /// No node is known that wrote the data.
+    #[error(
+        "tumen 0.1.1 or older stored this cluster's data without the names of its kinds, and no node that wrote it is \
+         known here; nothing changed; start a node with the former program or with its data directory"
+    )]
+    NoWriter,
+    /// This node read its replicas with another numbering than the cluster records.
+    #[error(
+        "this node took the first replicated workers of its cluster for {ours}, but the cluster records {recorded}; \
+         restart it with an empty data directory"
+    )]
+    Contradicted {
+        /// The numbering that this node used.
+        ours: Numbering,
+        /// The cluster's.
+        recorded: Numbering,
+    },
+}
+
+impl Snapshot {
+    /// Returns whether every member takes the numbers of kinds from its cluster, and reads kinds by name.
+    pub fn reads_kind_names(&self) -> bool {
+        self.all_have(Feature::KindNames)
+    }
+}
+
+impl Numbering {
+    /// Returns whether a node with these replicated kinds would read the numbers as other kinds. Before 0.1.2 a node
+    /// numbers its own kinds. A witness holds no data.
+    pub fn is_misread_by(&self, node: &NodeInfo, replicated: &Self) -> bool {
+        !node.has(Feature::KindNames) && node.weight > 0 && self != replicated
+    }
+}
+
+impl KnownKinds {
+    /// The numbering that a version before 0.1.2 would use for this program.
+    pub fn own_numbering(&self) -> Numbering {
+        Numbering::new(
+            self.own.iter().filter(|(_, is_replicated)| **is_replicated).map(|(kind, _)| kind.clone()),
+        )
+    }
+
+    /// Returns the numbering for a new cluster of these members. Nodes of older versions can't adapt, so theirs comes first.
+    pub fn first_numbering(&self, members: &[Member]) -> Numbering {
+        let holders = members.iter().map(|member| &member.info).filter(|info| info.weight > 0);
+        let first = holders.min_by_key(|info| info.has(Feature::KindNames));
+        let greeted = first.and_then(|info| self.peers.get(&info.id));
+        greeted.map_or_else(|| self.own_numbering(), |peer| peer.replicated.clone())
+    }
+
+    /// Returns the numbering of a snapshot's cluster.
+    ///
+    /// # Errors
+    /// None is recorded, and the data may have been written with different ones.
+    pub fn numbering_of(&self, snapshot: &Snapshot) -> Result<Numbering, UnknownNumbering> {
+        let mut adopted = self.adopted.iter().chain(self.peers.values().flat_map(|peer| &peer.adopted));
+        let adopted = || Some(adopted.find(|it| it.cluster == snapshot.cluster)?.numbering.clone());
+        if let Some(numbering) = Numbering::recorded_in(snapshot).or_else(adopted) {
+            return Ok(numbering);
+        }
+
+        let mut writers = older_holders(snapshot);
+        if let Some(stored) = &self.stored
+            && writers.is_empty()
+            && stored.cluster == snapshot.cluster
+        {
+            writers = older_holders(stored);
+        }
+
+        let has_data = snapshot.users().assignments.iter().any(|assignment| !assignment.members.is_empty());
+        let greeted =
+            |info: &&NodeInfo| Some((info.name().clone(), self.peers.get(&info.id)?.replicated.clone()));
+        let mut found: Vec<_> = writers.iter().filter_map(greeted).collect();
+        if found.is_empty() {
+            let infer = |info: &&NodeInfo| Ok((info.name().clone(), self.infer_numbering(info, has_data)?));
+            found = writers.iter().map(infer).collect::<Result<_, _>>()?;
+        }
+
+        let Some(first) = found.first() else {
+            return if has_data { Err(UnknownNumbering::NoWriter) } else { Ok(self.own_numbering()) };
+        };
+        match found.iter().find(|(_, numbering)| *numbering != first.1) {
+            Some(other) => Err(UnknownNumbering::Differ(first.clone(), other.clone())),
+            None => Ok(first.1.clone()),
+        }
+    }
+
+    /// Returns whether a node may become a member: it reads the data of this snapshot's cluster as the right kinds.
+    pub fn admits(&self, snapshot: &Snapshot, node: &NodeInfo) -> bool {
+        let Some(peer) = self.peers.get(&node.id) else { return true };
+        if node.has(Feature::KindNames) {
+            return true;
+        }
+        !self.numbering_of(snapshot).is_ok_and(|numbering| numbering.is_misread_by(node, &peer.replicated))
+    }
+
+    /// Derives the numbering of a node that no longer runs, by this program or else by that of a peer. This node may be a
+    /// witness, which needs none of the application's kinds.
+    fn infer_numbering(&self, node: &NodeInfo, has_data: bool) -> Result<Numbering, UnknownNumbering> {
+        infer_numbering(node, &self.own, has_data).or_else(|why| {
+            let mut programs = self.peers.values().flat_map(|peer| &peer.program);
+            programs.find_map(|program| infer_numbering(node, program, has_data).ok()).ok_or(why)
+        })
+    }
+}
+
+/// A snapshot lists the workers of a node, but not which of them are replicated. These are taken to be the same as in
+/// `program`.
+fn infer_numbering(
+    node: &NodeInfo,
+    program: &Program,
+    has_data: bool,
+) -> Result<Numbering, UnknownNumbering> {
+    let mut replicated = Vec::new();
+    for name in node.hosted().filter(|name| *name != WORKER_KIND) {
+        match Kind::new(name).ok().and_then(|kind| program.get_key_value(&kind)) {
+            Some((kind, true)) => replicated.push(kind.clone()),
+            None if has_data && workers_of(node).any(|worker| worker == name) => {
+                return Err(UnknownNumbering::Removed { node: node.name().clone(), kind: name.clone() });
+            }
+            Some((_, false)) | None => {}
+        }
+    }
+    Ok(Numbering::new(replicated))
+}
+
+/// The members that hold data and run a version before 0.1.2: those that may serve, if there are any.
+fn older_holders(snapshot: &Snapshot) -> Vec<&NodeInfo> {
+    let older = || {
+        let members = snapshot.members.iter();
+        members.filter(|member| member.info.weight > 0 && !member.info.has(Feature::KindNames))
+    };
+    let any_serves = older().any(|member| member.status.may_serve());
+    older().filter(|member| member.status.may_serve() == any_serves).map(|member| &member.info).collect()
+}

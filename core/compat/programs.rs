@@ -1,0 +1,14 @@
+//! Members of older versions whose programs lack entities.
+
+use crate::cluster::feature::Feature;
+use crate::cluster::member::NodeInfo;
+use crate::cluster::programs::PartitionKind;
+use crate::table::entities::WORKER_KIND;
+
+impl NodeInfo {
+    /// Returns whether the node has no entities and could still become their primary, as a leader without
+    /// [`Feature::Supervision`] decides.
+    pub fn blocks_entities(&self) -> bool {
+        self.weight > 0 && !self.has(Feature::Supervision) && !self.runs(PartitionKind::Worker(WORKER_KIND))
+    }
+}
