@@ -69,7 +69,7 @@ use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
 use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::placement_registry::PlacementRegistry;
 use tumen_core::names::request::Request;
-use tumen_core::names::{ActorAddress, Claim, FencingToken, Meta, Name, Reason, Spec};
+use tumen_core::names::{ActorAddress, Claim, FencingToken, Meta, Name, Reason, Specification};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::ActorName;
 
@@ -822,7 +822,7 @@ impl Names {
     pub fn start<'a>(
         &'a self,
         name: &'a Name,
-        spec: Spec,
+        spec: Specification,
         value: Bytes,
         within: Duration,
     ) -> BoxFuture<'a, Result<NameHolder, NameFailure>> {
@@ -838,7 +838,7 @@ impl Names {
     pub fn start_with_timeouts<'a>(
         &'a self,
         name: &'a Name,
-        spec: Spec,
+        spec: Specification,
         value: Bytes,
         request_within: Duration,
         within: Duration,
@@ -853,7 +853,7 @@ impl Names {
     pub fn keep_running<'a>(
         &'a self,
         name: &'a Name,
-        spec: Spec,
+        spec: Specification,
         within: Duration,
     ) -> BoxFuture<'a, Result<(), NameFailure>> {
         Box::pin(self.parts.children.keep_running(name, spec, within))
@@ -891,7 +891,7 @@ impl Names {
     pub fn respecify<'a>(
         &'a self,
         name: &'a Name,
-        spec: &'a Spec,
+        spec: &'a Specification,
         within: Duration,
     ) -> BoxFuture<'a, Result<(), NameFailure>> {
         Box::pin(self.parts.children.respecify(name, spec, Deadline::after(within).instant()))
@@ -928,12 +928,12 @@ impl Names {
     }
 
     /// The members that accept a child, have its required labels, and meet most of its preferences.
-    pub fn fitting_hosts(&self, spec: &Spec) -> Vec<NodeName> {
+    pub fn fitting_hosts(&self, spec: &Specification) -> Vec<NodeName> {
         self.parts.children.fitting_hosts(spec)
     }
 
     /// Says for people which node a child waits for, if it requires labels and no member accepts it.
-    pub fn missing_labels(&self, spec: &Spec) -> Option<String> {
+    pub fn missing_labels(&self, spec: &Specification) -> Option<String> {
         self.parts.children.missing_labels(spec)
     }
 
@@ -941,7 +941,7 @@ impl Names {
     ///
     /// # Errors
     /// It has some, and a member's version knows none.
-    pub fn check_needs(&self, spec: &Spec) -> Result<(), NameFailure> {
+    pub fn check_needs(&self, spec: &Specification) -> Result<(), NameFailure> {
         self.parts.children.check_needs(spec)
     }
 }

@@ -16,3 +16,4 @@ pub(crate) mod numbering;
 mod programs;
 pub(crate) mod services;
 pub(crate) mod shard_sets;
+pub mod spec;

@@ -7,8 +7,8 @@
 //! directory           replicated state of one partition of names, and the rules for claims in it
 //! commands            commands from the directory's primary to the nodes, repeated until the nodes match the directory
 //! running_children    children that one node runs for all directories: starts, stops and reports
-//! restart_limit       the limit of restarts that a user has set
-//! given_up            the record of a child that exceeded it
+//! specification       how a child is started, restarted and placed
+//! given_up            the record of a child that exceeded its limit of restarts
 //! schedules           the record of a child's schedules, and when their runs begin
 //! saved               the record of a child's saved state
 //! ending              the one rule for when saved state and schedules end
@@ -66,16 +66,17 @@ pub mod planner;
 pub mod queue;
 pub mod records;
 pub mod request;
-pub mod restart_limit;
 pub mod running_children;
 pub mod saved;
 pub mod schedules;
 pub mod shards;
+pub mod specification;
 pub mod tree;
 
-pub use claim::{ActorAddress, Child, ChildStatus, Claim, FencingToken, Owner, Reason, Spec};
+pub use claim::{ActorAddress, Child, ChildStatus, Claim, FencingToken, Owner, Reason};
 pub use directory::Directory;
 pub use meta::Meta;
+pub use specification::Specification;
 
 pub use crate::cluster::directory_replicas::DIRECTORY_REPLICAS;
 pub use crate::compat::arguments::Arguments;

@@ -4,6 +4,7 @@
 //! files that may use it. A new fact gets a tagged field, and no spelling here.
 
 pub(crate) mod cron;
+pub(crate) mod declarations;
 mod entity_pages;
 mod indexes;
 pub(crate) mod keyed_calls;

@@ -51,6 +51,7 @@ pub use tumen_actors::names::conflicts::NameLost;
 /// Maximum number of messages that wait on one node for all names together, and the maximum number of their bytes.
 pub use tumen_actors::names::{WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
 pub use tumen_core::cluster::labels::NodeTraits;
+pub use tumen_core::compat::spec::Spec;
 pub use tumen_core::names::conflict::{Claimant, Conflict, ConflictPolicy, Resolution};
 pub use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
 pub use tumen_core::names::name::NAME_LEN_MAX;
@@ -58,7 +59,7 @@ pub use tumen_core::names::needs::Needs;
 pub use tumen_core::names::placement::{Candidate, Placement, PlacementRequest, PlacementStrategy};
 pub use tumen_core::names::queue::{WAITING_BYTES_MAX, WAITING_MAX};
 pub use tumen_core::names::tree::DEPTH_MAX;
-pub use tumen_core::names::{ActorAddress, ChildStatus, FencingToken, Name, NameLenError, Reason, Spec};
+pub use tumen_core::names::{ActorAddress, ChildStatus, FencingToken, Name, NameLenError, Reason};
 pub use tumen_core::supervision::Restart;
 
 #[doc(inline)]

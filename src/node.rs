@@ -92,6 +92,7 @@ pub(crate) use events::NotStored;
 pub(crate) use handle::HttpRouters;
 pub use handle::Node;
 pub(crate) use message_names::{Address, Forms, Payload, is_unknown_type, with_message_name};
+pub(crate) use name_client::KnownChild;
 pub(crate) use partition_client::PartitionClient;
 /// Supervisor that a node can be started under. See [`Builder::under`].
 #[doc(no_inline)]

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_core::ids::{Kind, NodeBoot};
-use tumen_core::names::{FencingToken, Name, Spec};
+use tumen_core::names::{FencingToken, Name, Specification};
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::supervision::{ActorName, Restart, Supervision};
 
@@ -29,7 +29,7 @@ pub const START_WITHIN: Duration = Supervision::new().start_limit();
 pub const STOP_WITHIN: Duration = Supervision::new().stop_limit();
 
 /// Name of a child in logs, metrics and health. A singleton is a child that is always restarted.
-pub fn actor_name(name: &Name, spec: &Spec) -> ActorName {
+pub fn actor_name(name: &Name, spec: &Specification) -> ActorName {
     match spec.restart {
         Restart::Permanent => ActorName::singleton(&spec.kind, name),
         Restart::Transient | Restart::Temporary => ActorName::child(&spec.kind, name),

@@ -11,9 +11,9 @@ use tumen_core::ids::{Kind, NodeBoot, NodeName};
 use tumen_core::names::Arguments;
 use tumen_core::names::commands::{fitting_hosts, missing_labels};
 use tumen_core::names::request::Request;
-use tumen_core::names::restart_limit::is_same_child;
+use tumen_core::names::specification::is_same_child;
 use tumen_core::names::tree::Record;
-use tumen_core::names::{Name, Reason, Spec, given_up};
+use tumen_core::names::{Name, Reason, Specification, given_up};
 
 use super::child::ChildKinds;
 use super::departing_children::has_children_for_others;
@@ -45,7 +45,7 @@ impl Children {
     pub(super) async fn start(
         &self,
         name: &Name,
-        spec: Spec,
+        spec: Specification,
         value: Bytes,
         record: Option<Box<Record>>,
         request_within: Duration,
@@ -113,7 +113,7 @@ impl Children {
     pub(super) async fn keep_running(
         &self,
         name: &Name,
-        spec: Spec,
+        spec: Specification,
         within: Duration,
     ) -> Result<(), NameFailure> {
         let request = keep_running_request(
@@ -130,7 +130,7 @@ impl Children {
     pub(super) async fn respecify(
         &self,
         name: &Name,
-        spec: &Spec,
+        spec: &Specification,
         deadline: Instant,
     ) -> Result<(), NameFailure> {
         self.check_needs(spec)?;
@@ -157,7 +157,7 @@ impl Children {
     }
 
     /// An older node recognises a child only by the bytes that it would write itself.
-    fn for_all_members(&self, mut spec: Spec) -> Result<Arc<Spec>, NameFailure> {
+    fn for_all_members(&self, mut spec: Specification) -> Result<Arc<Specification>, NameFailure> {
         self.check_needs(&spec)?;
         if !self.is_upgraded() {
             spec.args = Bytes::copy_from_slice(Arguments::read(&spec.args).positional);
@@ -166,7 +166,7 @@ impl Children {
     }
 
     /// Refuses labels and zones beside an older node, which would ignore them as a directory's primary.
-    pub(super) fn check_needs(&self, spec: &Spec) -> Result<(), NameFailure> {
+    pub(super) fn check_needs(&self, spec: &Specification) -> Result<(), NameFailure> {
         if spec.needs().is_empty() {
             return Ok(());
         }
@@ -182,7 +182,7 @@ impl Children {
     }
 
     /// Says for people which node a child waits for, if it requires labels and no member accepts it.
-    pub(super) fn missing_labels(&self, spec: &Spec) -> Option<String> {
+    pub(super) fn missing_labels(&self, spec: &Specification) -> Option<String> {
         if spec.needs().requires.is_empty() {
             return None;
         }
@@ -191,7 +191,7 @@ impl Children {
     }
 
     /// The members that suit a child best.
-    pub(super) fn fitting_hosts(&self, spec: &Spec) -> Vec<NodeName> {
+    pub(super) fn fitting_hosts(&self, spec: &Specification) -> Vec<NodeName> {
         let Some(snapshot) = self.snapshots.newest() else { return Vec::new() };
         let members = member_facts(&snapshot);
         fitting_hosts(&members, spec).into_iter().map(|member| member.node.node.clone()).collect()
@@ -263,7 +263,7 @@ pub(super) fn keep_running_request(
     snapshots: &Snapshots,
     from: NodeBoot,
     name: Name,
-    spec: Arc<Spec>,
+    spec: Arc<Specification>,
     value: Bytes,
 ) -> Request {
     if snapshots.newest().is_some_and(|snapshot| snapshot.all_have(Feature::Supervision)) {

@@ -21,9 +21,9 @@ use tumen_core::names::directory::{Change, Refused, TransferCheck};
 use tumen_core::names::ending::{self, Register};
 use tumen_core::names::kept::Part;
 use tumen_core::names::request::{DirectoryReply, EntryState, Request, TransferredClaim};
-use tumen_core::names::restart_limit::is_same_child;
+use tumen_core::names::specification::is_same_child;
 use tumen_core::names::{
-    Directory, FencingToken, Name, Reason, Spec, declaration, era, fences, saved, schedules,
+    Directory, FencingToken, Name, Reason, Specification, declaration, era, fences, saved, schedules,
 };
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -254,7 +254,7 @@ struct Primary {
 /// The specification that a child gets when its instance with this number has ended.
 struct NextSpec {
     number: FencingToken,
-    spec: Arc<Spec>,
+    spec: Arc<Specification>,
     from: NodeBoot,
 }
 

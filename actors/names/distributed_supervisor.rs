@@ -27,7 +27,7 @@ use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::names::running_children::{
     ChildCommand, ChildStartError, CommandBatch, Effect, InstanceId, NodeReport, RunningChildren,
 };
-use tumen_core::names::{Name, Reason, Spec, directory_of};
+use tumen_core::names::{Name, Reason, Specification, directory_of};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::supervision::Exit;
 
@@ -275,7 +275,7 @@ impl DistributedSupervisor {
         myself: &Myself,
         state: &mut DistributedSupervisorState,
         instance: InstanceId,
-        spec: &Spec,
+        spec: &Specification,
         start_info: ChildStartInfo,
         factory: ChildFactory,
     ) {

@@ -30,7 +30,7 @@ use tumen_core::names::era::Era;
 use tumen_core::names::request::{self, EntryState, Request};
 use tumen_core::names::tree::{Link, Record};
 use tumen_core::names::{
-    ActorAddress, Claim, FencingToken, Name, Owner, Reason, Spec, directories, directory_of,
+    ActorAddress, Claim, FencingToken, Name, Owner, Reason, Specification, directories, directory_of,
 };
 use tumen_core::partitions::request::CallError;
 
@@ -85,7 +85,7 @@ enum ReclaimKind {
         actor: u64,
     },
     Child {
-        spec: Arc<Spec>,
+        spec: Arc<Specification>,
         ran_on: Option<NodeBoot>,
         /// False if the caller of its first start still waits for the result.
         has_run: bool,

@@ -13,9 +13,9 @@ use tumen_core::ids::NodeName;
 use tumen_core::names::directory::Refused;
 use tumen_core::names::ending::{self, Cause};
 use tumen_core::names::request::Request;
-use tumen_core::names::restart_limit::{is_same_child, keeps_state};
+use tumen_core::names::specification::is_same_child;
 use tumen_core::names::tree::{Action, DEPTH_MAX, Link, Order, Phase, Record, Rules, Stage};
-use tumen_core::names::{Claim, Name, Spec, directory_of};
+use tumen_core::names::{Claim, Name, Specification, directory_of};
 
 use super::child::ChildStartInfo;
 use super::children::Children;
@@ -44,7 +44,7 @@ pub struct WantedChild {
     /// Its name.
     pub name: Name,
     /// Its specification.
-    pub spec: Spec,
+    pub spec: Specification,
     /// Its public value.
     pub value: Bytes,
 }
@@ -88,7 +88,7 @@ impl Trees {
         let link = self.link_to(owner, rules, deadline).await?;
 
         if self.table.claim(name).is_none() {
-            if keeps_state(&wanted.spec)
+            if wanted.spec.keeps_state
                 && let Some(older) = self.older_member()
             {
                 return Err(TreeFailure::OlderNodes(vec![older]));

@@ -14,7 +14,7 @@ use crate::ids::{Kind, NodeBoot};
 use crate::names::directory::Change;
 use crate::names::placement::PlacementStrategy;
 use crate::names::shards::{Mapping, Record};
-use crate::names::{Directory, Name, Reason, Spec};
+use crate::names::{Directory, Name, Reason, Specification};
 
 /// Older nodes show this kind to their operators.
 const KIND: &str = "tumen.set-needs-0.1.9";
@@ -45,7 +45,7 @@ impl Record {
 }
 
 /// Returns whether a child is a guard.
-pub fn is_guard(spec: &Spec) -> bool {
+pub fn is_guard(spec: &Specification) -> bool {
     spec.kind.as_str() == KIND
 }
 
@@ -56,8 +56,13 @@ pub fn add_guard(directory: &Directory, record: &Record, from: &NodeBoot) -> Vec
     }
 
     let kind = Kind::new(KIND).expect("a short name");
-    let spec =
-        Spec { kind, args: Bytes::new(), placing: PlacementStrategy::Uniform, ..Spec::clone(&record.spec) };
+    let spec = Specification {
+        kind,
+        args: Bytes::new(),
+        strategy: PlacementStrategy::Uniform,
+        needs: None,
+        ..Specification::clone(&record.spec)
+    };
     // A full directory has no room for the shards either.
     directory.validate_keep_running(&record.name, &Arc::new(spec), &Bytes::new(), from).unwrap_or_default()
 }
@@ -70,7 +75,7 @@ pub(crate) fn guard_removal(directory: &Directory, set: &Name) -> Option<Change>
 }
 
 /// Returns the specification with which a shard keeps its name, but runs on no version. `None`: it has that already.
-pub(crate) fn parked(spec: &Spec) -> Option<Spec> {
+pub(crate) fn parked(spec: &Specification) -> Option<Specification> {
     let kind = Kind::new(PARKED).expect("a short name");
-    (spec.kind != kind).then(|| Spec { kind, ..spec.clone() })
+    (spec.kind != kind).then(|| Specification { kind, ..spec.clone() })
 }

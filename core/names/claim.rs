@@ -8,14 +8,12 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Kind, NodeBoot};
-use crate::names::placement::PlacementStrategy;
-use crate::supervision::Restart;
+use crate::names::specification::Specification;
 use crate::time::UnixMillis;
 
 /// A number that rises with each holder of a name, and with each primary of a partition. An external system can reject writes
@@ -43,26 +41,6 @@ impl fmt::Display for ActorAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.node, self.actor)
     }
-}
-
-/// Specification of a child that is to run under a name.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Spec {
-    /// Kind by which a node finds the registered factory.
-    pub kind: Kind,
-    /// Arguments for the factory.
-    pub args: Bytes,
-    /// Restart policy after the child ended.
-    pub restart: Restart,
-    /// Maximum number of restarts within `window`, counted over all nodes. The directory releases the name at the next
-    /// failure. Exactly 5 in 30 s is stored if the user set nothing, and means no limit. If the user set these values, the
-    /// window is one nanosecond longer.
-    pub restarts_max: u32,
-    /// Time window for `restarts_max`. Default 30 s.
-    pub window: Duration,
-    /// Placement that selects the child's node. It also holds the child's labels: read it with [`Self::strategy`] and
-    /// [`Self::needs`].
-    pub placing: PlacementStrategy,
 }
 
 /// Stage of a supervised child.
@@ -112,7 +90,7 @@ impl ChildStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Child {
     /// Specification of the child.
-    pub spec: Arc<Spec>,
+    pub spec: Arc<Specification>,
     /// Current stage.
     pub status: ChildStatus,
     /// Number of starts after the first one.

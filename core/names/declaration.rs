@@ -17,7 +17,7 @@ use crate::names::directory::{Change, Refused};
 use crate::names::ending::{self, Cause};
 use crate::names::saved::Saved;
 use crate::names::tree::Stage;
-use crate::names::{Claim, Directory, FencingToken, Meta, Name, Spec, records, schedules};
+use crate::names::{Claim, Directory, FencingToken, Meta, Name, Specification, records, schedules};
 
 /// Prefix of the records' keys.
 pub const KEY_PREFIX: &str = "tumen:declared/";
@@ -37,7 +37,7 @@ pub struct Heir {
     /// The new name.
     pub name: Name,
     /// Its specification.
-    pub spec: Arc<Spec>,
+    pub spec: Arc<Specification>,
     /// The requesting node.
     pub from: NodeBoot,
     /// Number of this name's record before the former names were retired. Of two opposite renames, only one finds it unchanged.

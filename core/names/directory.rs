@@ -23,10 +23,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Kind, NodeBoot};
-use crate::names::claim::{ActorAddress, Child, ChildStatus, Claim, FencingToken, Owner, Reason, Spec};
+use crate::names::claim::{ActorAddress, Child, ChildStatus, Claim, FencingToken, Owner, Reason};
 use crate::names::meta::Meta;
 use crate::names::name::Name;
 use crate::names::request::TransferredClaim;
+use crate::names::specification::Specification;
 use crate::time::UnixMillis;
 use crate::{check, mark};
 
@@ -76,7 +77,7 @@ pub enum Change {
         /// The name.
         name: Name,
         /// Specification of the child.
-        spec: Arc<Spec>,
+        spec: Arc<Specification>,
         /// Value that is published for the child.
         value: Bytes,
     },

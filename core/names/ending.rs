@@ -19,7 +19,6 @@ use crate::cluster::snapshot::Snapshot;
 use crate::ids::NodeName;
 use crate::names::directory::{Change, restarts_without_node};
 use crate::names::request::Request;
-use crate::names::restart_limit::keeps_state;
 use crate::names::tree::{self, Phase, Stage};
 use crate::names::{
     Child, Claim, Directory, FencingToken, Meta, Name, Reason, declaration, given_up, records, saved,
@@ -170,8 +169,8 @@ fn cause_of_release(directory: &Directory, name: &Name, child: &Child, reason: &
         }
         (_, Reason::StartFailed(_)) => Cause::StartFailed,
         (_, Reason::GivenUp(_)) => Cause::GivenUp,
-        (_, Reason::Crashed(_) | Reason::NodeDown) if keeps_state(&child.spec) => Cause::GivenUp,
-        (_, Reason::Normal) if keeps_state(&child.spec) && is_held() => Cause::Suspended,
+        (_, Reason::Crashed(_) | Reason::NodeDown) if child.spec.keeps_state => Cause::GivenUp,
+        (_, Reason::Normal) if child.spec.keeps_state && is_held() => Cause::Suspended,
         (_, Reason::Normal | Reason::Crashed(_) | Reason::NodeDown | Reason::Ignored) => Cause::Finished,
         (_, Reason::Moved | Reason::Dropped | Reason::Conflict(_)) => Cause::Suspended,
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::encoding;
 use crate::names::directory::VALUE_LEN_MAX;
-use crate::names::{Name, Spec, directory_of, tree};
+use crate::names::{Name, Specification, directory_of, tree};
 use crate::wire::stable_hash;
 
 /// Prefix of the records' keys.
@@ -24,7 +24,7 @@ pub struct GivenUp {
     /// Name of the child.
     pub name: Name,
     /// Its specification.
-    pub spec: Arc<Spec>,
+    pub spec: Arc<Specification>,
     /// Its public value.
     pub value: Bytes,
     /// Its last failure.
@@ -40,7 +40,7 @@ impl GivenUp {
         if whole.len() <= VALUE_LEN_MAX {
             return Some(whole.into());
         }
-        let spec = Arc::new(Spec { args: Bytes::new(), ..Spec::clone(&self.spec) });
+        let spec = Arc::new(Specification { args: Bytes::new(), ..Specification::clone(&self.spec) });
         let short = Self { spec, value: Bytes::new(), is_complete: false, ..self.clone() };
         encoding::encode(&short).ok().map(Bytes::from)
     }

@@ -20,7 +20,8 @@ use crate::names::directory::{Change, restarts_without_node};
 use crate::names::saved::{self, Saved};
 use crate::names::tree::{self, Phase};
 use crate::names::{
-    ChildStatus, Claim, Directory, FencingToken, Meta, Name, Reason, Spec, ending, era, fences, records,
+    ChildStatus, Claim, Directory, FencingToken, Meta, Name, Reason, Specification, ending, era, fences,
+    records,
 };
 
 /// Maximum number of children and keys in one part.
@@ -38,7 +39,7 @@ pub struct Contents {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct KeptChild {
     name: Name,
-    spec: Arc<Spec>,
+    spec: Arc<Specification>,
     value: Bytes,
     /// False during its first start, whose failure frees the name.
     has_run: bool,

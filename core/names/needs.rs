@@ -1,27 +1,12 @@
-//! The labels and the zone that a child asks of its node, and their form in a [`Spec`].
-//!
-//! A specification can't gain a field. So its placement holds them, as the name of a user's placement that nobody has. Every
-//! version stores, copies and compares that name. A primary that knows no labels places such a child by its name.
-//!
-//! ```text
-//!  tumen:on @r3:gpu @p3:ssd @z4:eu-1 @s12:least_loaded      without spaces; each part has a tag and a length
-//! ```
+//! The labels and the zone that a child asks of its node.
 
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::labels::{InvalidLabels, Labels, NodeTraits};
-use crate::ids::{NAME_LEN_MAX, NodeName, PlacementName};
-use crate::names::claim::Spec;
-use crate::names::placement::PlacementStrategy;
-
-const PREFIX: &str = "tumen:on";
-const REQUIRED: char = 'r';
-const PREFERRED: char = 'p';
-const ZONE: char = 'z';
-const STRATEGY: char = 's';
+use crate::ids::NodeName;
 
 /// The labels and the zone that a child asks of its node. They are also fields of a child in the HTTP interface.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Needs {
     /// The child runs only on a node with all these labels.
@@ -58,6 +43,17 @@ impl Needs {
         *self == Self::NONE
     }
 
+    /// Checks the labels and the zone, and sorts the labels.
+    pub(crate) fn checked(self) -> Result<Self, InvalidNeeds> {
+        let requires = Labels::new(self.requires)?.as_slice().to_vec();
+        let prefers = Labels::new(self.prefers)?.as_slice().to_vec();
+        match self.prefers_zone {
+            // Zones follow the rules of node names.
+            Some(zone) if NodeName::new(&zone).is_err() => Err(InvalidNeeds::Zone(zone)),
+            prefers_zone => Ok(Self { requires, prefers, prefers_zone }),
+        }
+    }
+
     /// Returns whether a node has all required labels.
     pub(crate) fn allows(&self, node: &NodeTraits) -> bool {
         self.requires.iter().all(|label| node.labels.contains(label))
@@ -67,69 +63,5 @@ impl Needs {
     pub(crate) fn score(&self, node: &NodeTraits) -> usize {
         let labels = self.prefers.iter().filter(|label| node.labels.contains(label)).count();
         labels + usize::from(self.prefers_zone.as_ref().is_some_and(|zone| node.is_in(zone)))
-    }
-}
-
-/// Returns the placement that a specification stores. The order of the labels has no effect on it.
-///
-/// # Errors
-/// A label or the zone is invalid, or all are too long together.
-pub fn stored_placing(needs: Needs, strategy: PlacementStrategy) -> Result<PlacementStrategy, InvalidNeeds> {
-    if needs.is_empty() {
-        return Ok(strategy);
-    }
-
-    let mut word = PREFIX.to_owned();
-    let mut add = |tag: char, text: &str| word.push_str(&format!("@{tag}{}:{text}", text.len()));
-    for (tag, labels) in [(REQUIRED, needs.requires), (PREFERRED, needs.prefers)] {
-        for label in Labels::new(labels)?.as_slice() {
-            add(tag, label);
-        }
-    }
-    if let Some(zone) = needs.prefers_zone {
-        // Zones follow the rules of node names.
-        if NodeName::new(&zone).is_err() {
-            return Err(InvalidNeeds::Zone(zone));
-        }
-        add(ZONE, &zone);
-    }
-    if strategy != PlacementStrategy::Uniform {
-        add(STRATEGY, strategy.as_str());
-    }
-
-    let name = PlacementName::new(&word);
-    name.map(PlacementStrategy::Own)
-        .map_err(|_| InvalidNeeds::TooLong(word.len().saturating_sub(NAME_LEN_MAX)))
-}
-
-/// Reverses [`stored_placing`]. `None`: the placement holds no needs.
-fn read(placing: &PlacementStrategy) -> Option<(Needs, PlacementStrategy)> {
-    let mut rest = placing.as_str().strip_prefix(PREFIX)?;
-    let mut needs = Needs::NONE;
-    let mut strategy = PlacementStrategy::Uniform;
-    while !rest.is_empty() {
-        let (head, tail) = rest.strip_prefix('@')?.split_once(':')?;
-        let (text, next) = tail.split_at_checked(head.get(1..)?.parse().ok()?)?;
-        match head.chars().next()? {
-            REQUIRED => needs.requires.push(text.to_owned()),
-            PREFERRED => needs.prefers.push(text.to_owned()),
-            ZONE => needs.prefers_zone = Some(text.to_owned()),
-            STRATEGY => strategy = text.parse().ok()?,
-            _ => return None,
-        }
-        rest = next;
-    }
-    (!needs.is_empty()).then_some((needs, strategy))
-}
-
-impl Spec {
-    /// The labels and the zone that the child asks of its node.
-    pub fn needs(&self) -> Needs {
-        read(&self.placing).map_or(Needs::NONE, |(needs, _)| needs)
-    }
-
-    /// The placement that selects among the nodes that fit the child's [needs](Self::needs).
-    pub fn strategy(&self) -> PlacementStrategy {
-        read(&self.placing).map_or_else(|| self.placing.clone(), |(_, strategy)| strategy)
     }
 }

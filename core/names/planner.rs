@@ -20,7 +20,7 @@ use crate::SortedMap;
 use crate::ids::{Kind, NodeBoot};
 use crate::names::commands::{MemberFacts, fitting_hosts};
 use crate::names::placement::{Candidate, Placement, PlacementRequest, PlacementStrategy};
-use crate::names::{Child, ChildStatus, FencingToken, Name, Spec, shards};
+use crate::names::{Child, ChildStatus, FencingToken, Name, Specification, shards};
 use crate::sorting::SharedSort;
 use crate::supervision::Restart;
 use crate::wire::stable_hash;
@@ -33,7 +33,7 @@ pub struct ChildFacts {
     /// Number of its instance.
     pub number: FencingToken,
     /// Its specification.
-    pub spec: Arc<Spec>,
+    pub spec: Arc<Specification>,
     /// The node on which it runs or starts.
     pub node: Option<NodeBoot>,
     /// Its part of that node's load. Zero counts as 1.
@@ -148,13 +148,15 @@ impl<'a> Group<'a> {
         let mut alike: SortedMap<_, Vec<&ChildFacts>> = SortedMap::new();
         for child in children {
             let set = shards::parse(&child.name).map(|(set, _)| set);
-            alike.entry((set, &child.spec.kind, &child.spec.placing)).or_default().push(child);
+            alike
+                .entry((set, &child.spec.kind, child.spec.needs(), child.spec.strategy()))
+                .or_default()
+                .push(child);
         }
 
         let mut groups: SortedMap<_, Vec<Draft<'a>>> = SortedMap::new();
-        for ((set, kind, _), children) in alike {
+        for ((set, kind, _, strategy), children) in alike {
             let hosts = hosts_of(members, &children[0].spec);
-            let strategy = children[0].spec.strategy();
             let chooses_node =
                 matches!(strategy, PlacementStrategy::Own(_) | PlacementStrategy::UniformActive);
             let stays = (chooses_node && set.is_none())
@@ -193,7 +195,7 @@ impl<'a> Group<'a> {
         for draft in &mut self.drafts {
             let Some(present) = draft.present else { continue };
             let strategy = draft.child.spec.strategy();
-            let is_active = strategy == PlacementStrategy::UniformActive;
+            let is_active = *strategy == PlacementStrategy::UniformActive;
             let is_misplaced = goal == Goal::Even && !draft.is_pinned && !self.hosts.contains(&present);
             if members[present].accepts_children && !is_active && !is_misplaced {
                 continue;
@@ -201,7 +203,7 @@ impl<'a> Group<'a> {
 
             let next = if matches!(strategy, PlacementStrategy::Own(_)) {
                 None
-            } else if strategy == PlacementStrategy::LeastLoaded || (goal == Goal::Even && !is_active) {
+            } else if *strategy == PlacementStrategy::LeastLoaded || (goal == Goal::Even && !is_active) {
                 loads.emptiest(self.hosts.iter().copied())
             } else {
                 // The directory checks the quorum.
@@ -312,7 +314,7 @@ impl Loads<'_> {
     }
 }
 
-fn hosts_of(members: &[MemberFacts], spec: &Spec) -> Vec<usize> {
+fn hosts_of(members: &[MemberFacts], spec: &Specification) -> Vec<usize> {
     let mut hosts = fitting_hosts(members, spec);
     hosts.shared_sort_by_key(|host| Reverse(host.node.boot));
     hosts.into_iter().filter_map(|host| index_of(members, &host.node)).collect()

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeBoot;
-use crate::names::claim::{ActorAddress, FencingToken, Reason, Spec};
+use crate::names::claim::{ActorAddress, FencingToken, Reason};
 use crate::names::declaration::Heir;
 use crate::names::directory::Refused;
 use crate::names::era::Era;
@@ -14,6 +14,7 @@ use crate::names::kept::Part;
 use crate::names::name::Name;
 use crate::names::saved::Saved;
 use crate::names::shards;
+use crate::names::specification::Specification;
 use crate::names::tree::{Order, Record};
 use crate::time::UnixMillis;
 
@@ -27,7 +28,7 @@ pub struct TransferredClaim {
     /// Value that the holder publishes.
     pub value: Bytes,
     /// Specification, if the holder is a child.
-    pub spec: Option<Arc<Spec>>,
+    pub spec: Option<Arc<Specification>>,
     /// Time since which it holds the name.
     pub since: UnixMillis,
 }
@@ -67,7 +68,7 @@ pub enum Request {
         /// The name.
         name: Name,
         /// Specification of the child.
-        spec: Arc<Spec>,
+        spec: Arc<Specification>,
         /// Value that is published for the child.
         value: Bytes,
     },
@@ -109,7 +110,7 @@ pub enum Request {
         /// The name.
         name: Name,
         /// Specification of the child.
-        spec: Arc<Spec>,
+        spec: Arc<Specification>,
         /// Value that is published for the child.
         value: Bytes,
         /// The requesting node.
@@ -146,7 +147,7 @@ pub enum Request {
         /// The name.
         name: Name,
         /// The new specification.
-        spec: Arc<Spec>,
+        spec: Arc<Specification>,
         /// The requesting node.
         from: NodeBoot,
     },

@@ -27,9 +27,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::SortedMap;
 use crate::ids::{Epoch, Kind, PartitionId, Version};
-use crate::names::claim::{FencingToken, Spec};
+use crate::names::claim::FencingToken;
 use crate::names::era::Era;
 use crate::names::name::Name;
+use crate::names::specification::Specification;
 use crate::supervision::{Exit, Restart};
 
 use self::orphans::{ORPHANED, Orphan};
@@ -66,7 +67,7 @@ pub enum ChildCommand {
         /// Number of the start.
         number: FencingToken,
         /// Specification of the child.
-        spec: Arc<Spec>,
+        spec: Arc<Specification>,
         /// State from the previous instance.
         handed: Bytes,
     },
@@ -197,7 +198,7 @@ pub enum Effect {
         /// The name.
         name: Name,
         /// Specification of the child.
-        spec: Arc<Spec>,
+        spec: Arc<Specification>,
         /// State from the previous instance.
         handed: Bytes,
     },
@@ -388,7 +389,13 @@ impl RunningChildren {
         effects
     }
 
-    fn start(&mut self, id: InstanceId, name: Name, spec: Arc<Spec>, handed: Bytes) -> Option<Effect> {
+    fn start(
+        &mut self,
+        id: InstanceId,
+        name: Name,
+        spec: Arc<Specification>,
+        handed: Bytes,
+    ) -> Option<Effect> {
         let directory = id.directory;
         let number = id.number;
         let send = |report| Some(Effect::Report { directory, report });

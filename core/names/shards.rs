@@ -21,8 +21,10 @@ use crate::cluster::snapshot::Snapshot;
 pub use crate::compat::shard_sets::{add_guard, is_guard};
 use crate::ids::NodeName;
 use crate::names::ending::Register;
-use crate::names::restart_limit::is_same_child;
-use crate::names::{Claim, Directory, Name, Spec, directory_of_bytes, records, saved, schedules, tree};
+use crate::names::specification::is_same_child;
+use crate::names::{
+    Claim, Directory, Name, Specification, directory_of_bytes, records, saved, schedules, tree,
+};
 
 /// Prefix of the records' keys.
 pub const KEY_PREFIX: &str = "tumen:shards/";
@@ -37,7 +39,7 @@ pub struct Record {
     /// Name of the set.
     pub name: Name,
     /// Specification of each shard.
-    pub spec: Arc<Spec>,
+    pub spec: Arc<Specification>,
     /// The count on which the builders have agreed last.
     pub declared: u32,
     /// The count of the last deploy or command.
@@ -91,7 +93,7 @@ impl Record {
     }
 
     /// Returns whether a shard with this specification has to end, and may not start.
-    pub fn bars(&self, index: u32, spec: &Spec) -> bool {
+    pub fn bars(&self, index: u32, spec: &Specification) -> bool {
         self.is_resizing() || index >= self.count || !is_same_child(spec, &self.spec)
     }
 

@@ -13,8 +13,8 @@ use serde_json::value::RawValue;
 use tumen_actors::names::NameFailure;
 use tumen_core::Kind;
 use tumen_core::names::needs::Needs;
-use tumen_core::names::restart_limit::RestartLimit;
-use tumen_core::names::{ChildStatus, Name, Spec};
+use tumen_core::names::specification::RestartLimit;
+use tumen_core::names::{ChildStatus, Name, Specification};
 use tumen_core::supervision::Restart;
 
 use super::app::AppState;
@@ -25,7 +25,7 @@ use super::{json_body, kv, shapes};
 use crate::error::Error;
 use crate::names::echo::Say;
 use crate::names::{ChildBalance, ChildSpec};
-use crate::node::{ChildInfo, Registration, knowledge};
+use crate::node::{KnownChild, Registration, knowledge};
 use crate::text::text_of;
 
 /// Maximum length, in bytes, of a text that is sent to an echo.
@@ -76,7 +76,7 @@ fn respond_with_list(
     app: &AppState,
     uri: &Uri,
     headers: &HeaderMap,
-    is_wanted: fn(&Spec) -> bool,
+    is_wanted: fn(&Specification) -> bool,
 ) -> Result<Response, ErrorResponse> {
     let (prefix, limit) = list_query(uri)?;
     let found = app.node.name_client().children_where(&prefix, limit + 1, is_wanted);
@@ -185,7 +185,7 @@ async fn start_child(
 }
 
 /// Reads the specification of a child and its public value.
-fn spec(app: &AppState, request: StartRequest) -> Result<(Spec, String), ErrorResponse> {
+fn spec(app: &AppState, request: StartRequest) -> Result<(Specification, String), ErrorResponse> {
     let shapes::StartChild { kind, restart, restarts_max, window_ms, placing, value, .. } = request.child;
     let kind = Kind::new(&kind)
         .map_err(|why| ErrorResponse::bad_request(format!("the kind {kind:?} is invalid: {why}")))?;
@@ -258,8 +258,8 @@ pub(super) async fn echo(
     Ok(Json(app.node.call_name(name.as_bytes(), Say { text }).await?))
 }
 
-fn child_shape(child: &ChildInfo) -> ChildResponse {
-    let ChildInfo { name, fence, stage, spec, restarts, value } = child;
+fn child_shape(child: &KnownChild) -> ChildResponse {
+    let KnownChild { name, fence, stage, spec, restarts, value } = child;
     let state = match stage {
         ChildStatus::Waiting => "waiting",
         ChildStatus::Starting { .. } => "starting",
@@ -276,12 +276,13 @@ fn child_shape(child: &ChildInfo) -> ChildResponse {
         fence: fence.0,
         restarts: *restarts,
         restart: spec.restart,
-        restarts_max: RestartLimit::of(spec).map_or(u32::MAX, |limit| limit.restarts_max),
-        window_ms: u64::try_from(spec.window.as_millis()).unwrap_or(u64::MAX),
-        placing: spec.strategy(),
+        restarts_max: spec.restart_limit().map_or(u32::MAX, |limit| limit.restarts_max),
+        window_ms: u64::try_from(spec.limit.unwrap_or(RestartLimit::DEFAULT).window.as_millis())
+            .unwrap_or(u64::MAX),
+        placing: spec.strategy().clone(),
         value: text_of(value),
     };
-    ChildResponse { child, needs: spec.needs() }
+    ChildResponse { child, needs: spec.needs().clone() }
 }
 
 fn no_child(name: &Name) -> ErrorResponse {

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::names::Arguments;
-use tumen_core::names::{Name, Spec};
+use tumen_core::names::{Name, Specification};
 
 use super::Child;
 use crate::json::ArgsError;
@@ -111,7 +111,7 @@ pub(crate) type RewriteArgs = fn(&[u8]) -> Result<Bytes, ArgsError>;
 
 /// Takes the stored arguments of an existing child if they read as the wanted ones. Another version of the program may have
 /// written them, and a repeated start has to find the same child.
-pub(crate) fn keep_stored_args(node: &Node, name: &Name, wanted: &mut Spec, rewrite: RewriteArgs) {
+pub(crate) fn keep_stored_args(node: &Node, name: &Name, wanted: &mut Specification, rewrite: RewriteArgs) {
     if let Some(child) = node.name_client().child_info(name)
         && child.spec.kind == wanted.kind
         && child.spec.args != wanted.args

@@ -5,12 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tumen_core::Kind;
 use tumen_core::ids::NameError;
-use tumen_core::names::Spec;
+use tumen_core::names::Specification;
 use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
-use tumen_core::names::needs::{Needs, stored_placing};
+use tumen_core::names::needs::Needs;
 use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::restart_limit::{RestartLimit, stored_window};
 use tumen_core::names::shards::Mapping;
+use tumen_core::names::specification::RestartLimit;
 use tumen_core::names::tree::Rules;
 use tumen_core::supervision::Restart;
 
@@ -53,9 +53,9 @@ impl Default for ChildSpec {
 
 impl ChildSpec {
     /// Maximum number of restarts if only a window is set.
-    pub const RESTARTS_MAX: u32 = RestartLimit::UNSET.restarts_max;
+    pub const RESTARTS_MAX: u32 = RestartLimit::DEFAULT.restarts_max;
     /// Window if only a maximum number of restarts is set.
-    pub const WINDOW: Duration = RestartLimit::UNSET.window;
+    pub const WINDOW: Duration = RestartLimit::DEFAULT.window;
 
     /// Creates the default specification: the child is always restarted, on the node that its name determines.
     pub const fn new() -> Self {
@@ -229,7 +229,7 @@ impl ChildSpec {
     }
 
     /// Returns the runtime's specification with a kind and its arguments, and the public value.
-    pub(crate) fn of(self, kind: Kind, args: Bytes) -> Result<(Spec, Bytes)> {
+    pub(crate) fn of(self, kind: Kind, args: Bytes) -> Result<(Specification, Bytes)> {
         let Self { restart, restarts_max, window, placing, needs, value, rules, keeps_state, mapping } = self;
         if mapping != Mapping::Ranges {
             return Err(Error::invalid(
@@ -241,22 +241,25 @@ impl ChildSpec {
                 "`escalate` and `all_for_one` need an owner; nothing changed; start the child with `cx.start_child_with`",
             ));
         }
-        let RestartLimit { restarts_max, window } = RestartLimit::stored(restarts_max, window);
-        let window = stored_window(window, keeps_state);
         let placing =
             placing.map_err(|why| Error::refused(format!("the child's placement is invalid: {why}")))?;
-        let placing = stored_placing(needs, placing)
+
+        let mut spec = Specification::new(kind, args, restart);
+        spec.limit = RestartLimit::of(restarts_max, window);
+        spec.keeps_state = keeps_state;
+        let spec = spec
+            .placed(needs, placing)
             .map_err(|why| Error::invalid(format!("the child's needs are invalid: {why}")))?;
-        for len in [args.len(), value.len()] {
+        for len in [spec.args.len(), value.len()] {
             if len > VALUE_LEN_MAX {
                 return Err(Error::Name(Refused::TooLong(len).into()));
             }
         }
-        Ok((Spec { kind, args, restart, restarts_max, window, placing }, value))
+        Ok((spec, value))
     }
 
     /// Returns the same for the kind `C` with these arguments.
-    pub(crate) fn of_child<C: Child>(self, args: &C::Args) -> Result<(Spec, Bytes)> {
+    pub(crate) fn of_child<C: Child>(self, args: &C::Args) -> Result<(Specification, Bytes)> {
         let kind = kind_of::<C>().map_err(Error::refused)?;
         let args = arguments::write::<C>(args)
             .map_err(|why| Error::refused(format!("the child's arguments {why}")))?;

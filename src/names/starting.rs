@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_actors::names::NameFailure;
 use tumen_core::names::directory::Refused;
-use tumen_core::names::{ChildStatus, Name, Owner, Spec};
+use tumen_core::names::{ChildStatus, Name, Owner, Specification};
 
 use super::arguments::{keep_stored_args, rewrite};
 use super::{Child, ChildRef, ChildSpec};
@@ -86,7 +86,7 @@ impl Node {
         Ok(ChildRef::of(name))
     }
 
-    async fn get_or_start(&self, name: &Name, spec: Spec) -> Result<()> {
+    async fn get_or_start(&self, name: &Name, spec: Specification) -> Result<()> {
         let deadline = Instant::now() + self.config().start_deadline;
         loop {
             let spec = match self.name_client().child_info(name).filter(|child| child.spec.kind == spec.kind)
@@ -96,7 +96,7 @@ impl Node {
                 }
                 // A start with the child's own specification waits until it runs.
                 Some(child) if !matches!(child.stage, ChildStatus::Stopping { moves: false, .. }) => {
-                    Spec::clone(&child.spec)
+                    Specification::clone(&child.spec)
                 }
                 _ => spec.clone(),
             };

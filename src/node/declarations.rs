@@ -10,14 +10,12 @@ use tokio::time::Instant;
 use tumen_actors::crashes::program_id;
 use tumen_core::NodeBoot;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::names::Arguments;
-use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::{Name, Spec, shards};
-use tumen_core::wire::{StableHasher, stable_hash};
+use tumen_core::names::{Name, Specification, shards};
 
 use super::cluster_client::ClusterClient;
 use super::question::Question;
 use super::shards::DeclaredSet;
+use crate::compat::declarations::{hash_of, hash_of_set};
 use crate::error::{Error, Result};
 
 /// Maximum wait of a ready node for the names of its singletons.
@@ -30,7 +28,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(crate) struct Singleton {
     pub(crate) name: Name,
-    pub(crate) spec: Spec,
+    pub(crate) spec: Specification,
     /// Its names in earlier versions of the program.
     pub(crate) former_names: Vec<Name>,
 }
@@ -71,7 +69,7 @@ impl Declarations {
         let unrequested = Mutex::new(singletons.iter().map(|it| it.name.clone()).collect());
         let singletons = singletons.iter().map(|it| (it.name.clone(), hash_of(&it.spec)));
         // A set goes by the key of its record, so that it is no singleton for any version.
-        let sets = sets.iter().map(|it| (shards::key_of(&it.name), hash_of_set(it)));
+        let sets = sets.iter().map(|it| (shards::key_of(&it.name), hash_of_set(&it.spec, it.count)));
         let singletons = singletons.chain(sets).collect();
         let build = format!("{:016x}", program_id());
         let own = Arc::new(Declared { by, singletons, build, held_back: Vec::new() });
@@ -184,27 +182,6 @@ impl Declarations {
         }
         self.others.lock().get(boot).cloned()
     }
-}
-
-fn hash_of(spec: &Spec) -> u64 {
-    let args = Arguments::read(&spec.args);
-    let mut hash = StableHasher::new();
-    hash.write_str(spec.kind.as_str());
-    hash.write_u64(args.fingerprint.unwrap_or_else(|| stable_hash(args.positional)));
-    // Older nodes declare only the default, and must have the same hash for it.
-    if spec.placing != PlacementStrategy::Uniform {
-        hash.write_str(spec.placing.as_str());
-    }
-    hash.finish()
-}
-
-fn hash_of_set(set: &DeclaredSet) -> u64 {
-    let mut hash = StableHasher::new();
-    hash.write_u64(hash_of(&set.spec));
-    hash.write_u64(set.count.into());
-    hash.write_u64(set.spec.restarts_max.into());
-    hash.write_u64(set.spec.window.as_nanos() as u64);
-    hash.finish()
 }
 
 /// Refuses a name that the builder uses twice.

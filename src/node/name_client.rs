@@ -17,7 +17,8 @@ use tumen_actors::task::boxed_in_place;
 use tumen_actors::trace::{self, Step};
 use tumen_actors::transport::Deadline;
 use tumen_core::call_chain::child_label;
-use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Spec, shards};
+use tumen_core::compat::spec::Spec;
+use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Specification, shards};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Case, Role, Trouble};
 use tumen_core::{Kind, NodeBoot};
@@ -67,7 +68,18 @@ pub struct ChildInfo {
     pub value: Bytes,
 }
 
-impl ChildInfo {
+/// A [`ChildInfo`] with the runtime's specification.
+#[derive(Clone, Debug)]
+pub(crate) struct KnownChild {
+    pub(crate) name: Name,
+    pub(crate) fence: FencingToken,
+    pub(crate) stage: ChildStatus,
+    pub(crate) spec: Arc<Specification>,
+    pub(crate) restarts: u32,
+    pub(crate) value: Bytes,
+}
+
+impl KnownChild {
     /// Converts the claim of a name, if a child holds it.
     pub(crate) fn of(names: &Names, name: Name, claim: Claim) -> Option<Self> {
         let Owner::Child(child) = claim.owner else { return None };
@@ -80,6 +92,11 @@ impl ChildInfo {
         let restarts = child.restarts;
         let fence = names.table().token(&name, claim.number);
         Some(Self { name, fence, stage, spec, restarts, value: claim.value })
+    }
+
+    pub(crate) fn into_public(self) -> ChildInfo {
+        let Self { name, fence, stage, spec, restarts, value } = self;
+        ChildInfo { name, fence, stage, spec: Arc::new(spec.to_released()), restarts, value }
     }
 }
 
@@ -108,7 +125,7 @@ impl NameClient {
         self.read_args.get(kind).copied()
     }
 
-    pub(crate) async fn start(&self, name: &Name, spec: Spec, value: Bytes) -> Result<Registration> {
+    pub(crate) async fn start(&self, name: &Name, spec: Specification, value: Bytes) -> Result<Registration> {
         let call_within = self.config.call_deadline;
         let start_within = self.config.start_deadline;
         let started = self.names().start_with_timeouts(name, spec, value, call_within, start_within).await;
@@ -133,20 +150,20 @@ impl NameClient {
     }
 
     /// Returns the child with this name.
-    pub(crate) fn child_info(&self, name: &Name) -> Option<ChildInfo> {
-        ChildInfo::of(self.names(), name.clone(), self.names().table().claim(name)?)
+    pub(crate) fn child_info(&self, name: &Name) -> Option<KnownChild> {
+        KnownChild::of(self.names(), name.clone(), self.names().table().claim(name)?)
     }
 
     pub(crate) fn children_where(
         &self,
         prefix: &[u8],
         limit: usize,
-        wanted: impl Fn(&Spec) -> bool,
-    ) -> Vec<ChildInfo> {
+        wanted: impl Fn(&Specification) -> bool,
+    ) -> Vec<KnownChild> {
         let wanted =
             |_: &Name, standing: &NameEntry| standing.child().is_some_and(|child| wanted(&child.spec));
         let found = self.names().table().select(prefix, limit, wanted);
-        found.into_iter().filter_map(|(name, claim)| ChildInfo::of(self.names(), name, claim)).collect()
+        found.into_iter().filter_map(|(name, claim)| KnownChild::of(self.names(), name, claim)).collect()
     }
 
     pub(crate) fn children_of(&self, owner: impl AsRef<[u8]>) -> Vec<Name> {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tumen_actors::supervision::Reported;
 use tumen_actors::upkeep;
 use tumen_core::names::shards::{self, Order};
-use tumen_core::names::{FencingToken, Name, Spec, directory_of};
+use tumen_core::names::{FencingToken, Name, Specification, directory_of};
 use tumen_core::supervision::{ActorName, Trouble};
 use tumen_core::{SortedMap, Version};
 
@@ -130,7 +130,7 @@ impl<'a> Keeper<'a> {
         }
     }
 
-    fn report(&mut self, spec: &Spec, trouble: Trouble, detail: String) {
+    fn report(&mut self, spec: &Specification, trouble: Trouble, detail: String) {
         if self.reported.as_ref().is_some_and(|(known, _)| *known == detail) {
             return;
         }

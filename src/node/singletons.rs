@@ -23,8 +23,8 @@ use tumen_actors::names::child::{ChildFactory, ChildStartInfo, actor_name};
 use tumen_actors::upkeep;
 use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::era::Era;
-use tumen_core::names::restart_limit::is_same_child;
-use tumen_core::names::{ChildStatus, FencingToken, Name, Reason, Spec, directory_of};
+use tumen_core::names::specification::is_same_child;
+use tumen_core::names::{ChildStatus, FencingToken, Name, Reason, Specification, directory_of};
 use tumen_core::supervision::{Supervision, Trouble};
 
 use self::deploys::Deploys;
@@ -150,7 +150,7 @@ async fn request_start(node: &Node, singleton: &Singleton) {
 }
 
 /// Makes the directory keep the singleton, and returns the number of its claim. It may not run yet.
-async fn request(node: &Node, name: &Name, spec: &Spec) -> Result<FencingToken, Error> {
+async fn request(node: &Node, name: &Name, spec: &Specification) -> Result<FencingToken, Error> {
     let is_declared = || node.names().table().declaration(name).is_some();
     let present = || {
         let child = node.name_client().child_info(name)?;

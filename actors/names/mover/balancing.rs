@@ -75,7 +75,7 @@ impl Mover {
     }
 
     async fn move_active_children(&self, members: &[MemberFacts]) -> Outcome {
-        let children = self.table.child_facts(|spec| spec.strategy() == PlacementStrategy::UniformActive);
+        let children = self.table.child_facts(|spec| *spec.strategy() == PlacementStrategy::UniformActive);
         let mut moves = self.plan(members, &children, Goal::Placed);
         moves.retain(|planned| !planned.is_forced && shards::parse(&planned.order.name).is_none());
         self.carry_out(moves).await

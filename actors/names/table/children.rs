@@ -1,7 +1,7 @@
 //! Reads the children for the mover.
 
 use tumen_core::names::planner::ChildFacts;
-use tumen_core::names::{ChildStatus, FencingToken, Name, Spec, directory_of, shards};
+use tumen_core::names::{ChildStatus, FencingToken, Name, Specification, directory_of, shards};
 
 use super::{NameEntry, NameTable};
 
@@ -15,7 +15,7 @@ impl NameTable {
     }
 
     /// Returns the wanted children, in no order.
-    pub(in crate::names) fn child_facts(&self, is_wanted: fn(&Spec) -> bool) -> Vec<ChildFacts> {
+    pub(in crate::names) fn child_facts(&self, is_wanted: fn(&Specification) -> bool) -> Vec<ChildFacts> {
         let mut found = Vec::new();
         for shard in &self.shared.shards {
             for (name, entry) in &shard.inner.read().entries {

@@ -16,7 +16,7 @@ use tumen_core::cluster::requests::ClusterRequest;
 use tumen_core::names::directory::{DirectoryEvent, Refused};
 use tumen_core::names::placement::{Placement, PlacementRequest, PlacementStrategy};
 use tumen_core::names::placement_registry::PlacementRegistry;
-use tumen_core::names::{FencingToken, Name, Reason, Spec, directory_of};
+use tumen_core::names::{FencingToken, Name, Reason, Specification, directory_of};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Restart;
 use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
@@ -152,7 +152,7 @@ async fn a_factory_that_refuses_fails_panics_or_never_returns_leaves_nothing() {
         assert!(nodes[0].names().table().claim(&name(args)).is_none());
     }
     let none = spec("", Restart::Permanent);
-    let none = Spec { kind: tumen_core::ids::Kind::new("none").unwrap(), ..none };
+    let none = Specification::new(tumen_core::ids::Kind::new("none").unwrap(), none.args, none.restart);
     let unknown = nodes[0].names().start(&name("u"), none, Bytes::new(), WITHIN).await.unwrap_err();
     assert!(matches!(&unknown, NameFailure::NoSuchKind { known, .. } if known.len() == 1), "{unknown}");
     assert!(unknown.to_string().ends_with("known kinds: counting"), "{unknown}");
@@ -292,7 +292,7 @@ async fn on_a_join_children_with_a_new_owner_move_and_passive_ones_stay() {
     for n in 0..40 {
         let text = format!("child/{n}");
         let placing = if n % 2 == 0 { PlacementStrategy::UniformActive } else { PlacementStrategy::Uniform };
-        let spec = Spec { placing, ..spec("", Restart::Permanent) };
+        let spec = spec("", Restart::Permanent).placed(Default::default(), placing).unwrap();
         let found = nodes[0].names().start(&name(&text), spec, Bytes::new(), WITHIN).await.unwrap();
         before.insert(text, (n % 2 == 0, found));
     }
@@ -354,7 +354,7 @@ async fn a_users_placement_runs_on_the_directorys_primary_and_starts_nothing_if_
         nodes.push(Runtime::start(settings, crate::nodes::kinds()).await.unwrap());
     }
     crate::nodes::all_ready(&nodes).await;
-    let own = || Spec { placing: "last".parse().unwrap(), ..spec("", Restart::Permanent) };
+    let own = || spec("", Restart::Permanent).placed(Default::default(), "last".parse().unwrap()).unwrap();
     let snapshot = nodes[0].snapshots().newest().unwrap();
     let leads = |text: &str| snapshot.primary_of(directory_of(&name(text))).unwrap().0.clone();
     let mut ran = 0;
@@ -409,7 +409,7 @@ async fn without_a_node_that_takes_children_a_start_is_refused_and_nothing_is_tr
     let drain = ClusterRequest::Depart { node: nodes[2].id().node.clone(), departure };
     nodes[0].request_leader(drain, WITHIN).await.unwrap();
     for placing in PlacementStrategy::BUILT_IN {
-        let spec = Spec { placing: placing.clone(), ..spec("", Restart::Permanent) };
+        let spec = spec("", Restart::Permanent).placed(Default::default(), placing.clone()).unwrap();
         let failed = nodes[0].names().start(&name("one"), spec, Bytes::new(), WITHIN).await;
         let Err(NameFailure::StartFailed(why)) = failed else { panic!("{placing}: {failed:?}") };
         assert!(why.contains("no member with a factory for counting accepts children"), "{placing}: {why}");

@@ -17,6 +17,7 @@ use tumen_actors::names::child::{ChildHost, ChildKinds, ChildStartInfo, FactoryE
 use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::names::queue::WAITING_MAX;
+use tumen_core::names::specification::RestartLimit;
 use tumen_core::names::{FencingToken, Name};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Restart;
@@ -270,7 +271,7 @@ async fn waiting_messages_fail_once_the_name_is_free_for_good() {
     let world = SimulatedNetwork::new(713, NetworkConditions::default());
     let (nodes, log) = cluster(&world, 2).await;
     let mut limited = spec("once", Restart::Permanent);
-    limited.restarts_max = 6;
+    limited.limit = RestartLimit::of(Some(6), None);
     nodes[0].names().start(&name("one"), limited, Bytes::new(), WITHIN).await.unwrap();
     send_panic(&nodes[0], "one").await;
     until("nobody answers", || nodes[1].names().lookup(&name("one")).is_none()).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::ids::NodeBoot;
 use crate::names::claim::FencingToken;
-use crate::names::restart_limit::RestartLimit;
+use crate::names::specification::RestartLimit;
 use crate::supervision::Supervision;
 use crate::time::Moment;
 

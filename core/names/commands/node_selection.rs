@@ -11,11 +11,12 @@
 
 use super::{Effect, MemberFacts, StartCommands, Task};
 use crate::ids::{Kind, NodeBoot};
-use crate::names::claim::{Child, Reason, Spec};
+use crate::names::claim::{Child, Reason};
 use crate::names::directory::{Change, Directory};
 use crate::names::name::Name;
 use crate::names::placement::{Candidate, PlacementRequest, PlacementStrategy};
 use crate::names::placement_registry::PlacementError;
+use crate::names::specification::Specification;
 use crate::time::Moment;
 
 /// Result of the selection.
@@ -31,7 +32,7 @@ enum Selection {
 
 /// Returns the members that accept a child: they have its kind and its required labels. Those of weight 0 do so only if no
 /// other member has both, so that a restart of the other nodes leaves no children on a witness.
-pub fn allowed_hosts<'a>(members: &'a [MemberFacts], spec: &Spec) -> Vec<&'a MemberFacts> {
+pub fn allowed_hosts<'a>(members: &'a [MemberFacts], spec: &Specification) -> Vec<&'a MemberFacts> {
     let needs = spec.needs();
     let mut hosts: Vec<_> =
         members.iter().filter(|member| member.has_kind(&spec.kind) && needs.allows(&member.traits)).collect();
@@ -41,15 +42,15 @@ pub fn allowed_hosts<'a>(members: &'a [MemberFacts], spec: &Spec) -> Vec<&'a Mem
 }
 
 /// Returns those of the [`allowed_hosts`] that meet most of the child's preferences.
-pub fn fitting_hosts<'a>(members: &'a [MemberFacts], spec: &Spec) -> Vec<&'a MemberFacts> {
+pub fn fitting_hosts<'a>(members: &'a [MemberFacts], spec: &Specification) -> Vec<&'a MemberFacts> {
     let mut hosts = allowed_hosts(members, spec);
     keep_preferred(&mut hosts, spec);
     hosts
 }
 
 /// Says for people which node a child waits for, if it requires labels and no member accepts it.
-pub fn missing_labels(members: &[MemberFacts], spec: &Spec) -> Option<String> {
-    let required = spec.needs().requires;
+pub fn missing_labels(members: &[MemberFacts], spec: &Specification) -> Option<String> {
+    let required = &spec.needs().requires;
     if required.is_empty() || !allowed_hosts(members, spec).is_empty() {
         return None;
     }
@@ -61,7 +62,7 @@ pub fn missing_labels(members: &[MemberFacts], spec: &Spec) -> Option<String> {
     ))
 }
 
-fn keep_preferred(hosts: &mut Vec<&MemberFacts>, spec: &Spec) {
+fn keep_preferred(hosts: &mut Vec<&MemberFacts>, spec: &Specification) {
     let needs = spec.needs();
     let best = hosts.iter().map(|host| needs.score(&host.traits)).max();
     hosts.retain(|host| Some(needs.score(&host.traits)) == best);
@@ -96,7 +97,7 @@ impl StartCommands {
         };
 
         let is_first = self.is_first_start(name, child);
-        match self.pick_node(directory, name, child, &child.spec.strategy()) {
+        match self.pick_node(directory, name, child, child.spec.strategy()) {
             Selection::Node(node) => Ok(assigned(node)),
             // The caller still waits for the first start. It receives the error, and the name becomes free.
             Selection::PlacementFailed(fault) if is_first => Ok(refused(fault.to_string())),
@@ -132,7 +133,7 @@ impl StartCommands {
             return (None, Vec::new());
         };
 
-        match self.pick_node(directory, name, child, &child.spec.strategy()) {
+        match self.pick_node(directory, name, child, child.spec.strategy()) {
             Selection::Node(node) => (Some(node), Vec::new()),
             Selection::NoNode(_) => (None, Vec::new()),
             Selection::PlacementFailed(why) => {
@@ -148,7 +149,7 @@ impl StartCommands {
 
     /// Returns why no node is selected for a child.
     pub(super) fn why_unplaced(&self, directory: &Directory, name: &Name, child: &Child) -> Option<String> {
-        match self.pick_node(directory, name, child, &child.spec.strategy()) {
+        match self.pick_node(directory, name, child, child.spec.strategy()) {
             Selection::Node(_) => None,
             Selection::NoNode(why) => Some(why),
             Selection::PlacementFailed(fault) => Some(fault.to_string()),
@@ -241,7 +242,7 @@ impl StartCommands {
     }
 
     /// True if this member lacks a label that the child requires.
-    pub(super) fn lacks_labels(&self, node: &NodeBoot, spec: &Spec) -> bool {
+    pub(super) fn lacks_labels(&self, node: &NodeBoot, spec: &Specification) -> bool {
         let needs = spec.needs();
         !needs.requires.is_empty()
             && self.serves(node)

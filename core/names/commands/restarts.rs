@@ -13,12 +13,12 @@ use bytes::Bytes;
 
 use super::history::Failure;
 use super::{Effect, StartCommands, missing_labels};
-use crate::names::claim::{Child, ChildStatus, Reason, Spec};
+use crate::names::claim::{Child, ChildStatus, Reason};
 use crate::names::directory::{Change, Directory};
 use crate::names::given_up::GivenUp;
 use crate::names::name::Name;
-use crate::names::restart_limit::RestartLimit;
 use crate::names::shards;
+use crate::names::specification::{RestartLimit, Specification};
 use crate::supervision::{Supervision, Trouble};
 use crate::time::Moment;
 use crate::wire::{StableHasher, stable_hash};
@@ -35,7 +35,7 @@ const REPORT_FROM_FAILURES: u32 = 3;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChildTrouble {
     /// Specification of the child.
-    pub spec: Arc<Spec>,
+    pub spec: Arc<Specification>,
     /// Class of the reason.
     pub trouble: Trouble,
     /// The node and its error, for people.
@@ -142,11 +142,8 @@ impl StartCommands {
         handed: Option<Bytes>,
     ) -> Change {
         let Failure { number, node, why, .. } = failure.clone();
-        let limit = if failure.is_start && self.could_have_stayed(name) {
-            None
-        } else {
-            RestartLimit::of(&child.spec)
-        };
+        let limit =
+            if failure.is_start && self.could_have_stayed(name) { None } else { child.spec.restart_limit() };
         let policy = self.policy_of(child);
         let history = self.histories.entry(name.clone()).or_default();
         history.handle_failed(now, failure, limit);

@@ -16,7 +16,7 @@ use crate::ids::NodeBoot;
 use crate::names::directory::{Change, Directory};
 use crate::names::planner::spread;
 use crate::names::shards::{self, Record};
-use crate::names::{ChildStatus, Claim, Name, Reason, Spec};
+use crate::names::{ChildStatus, Claim, Name, Reason, Specification};
 use crate::sorting::SharedSort;
 use crate::time::Moment;
 use crate::wire::stable_hash;
@@ -98,7 +98,7 @@ impl StartCommands {
         now: Moment,
         directory: &Directory,
         name: &Name,
-        spec: &Spec,
+        spec: &Specification,
     ) -> bool {
         if shards::is_guard(spec) {
             return true;
@@ -209,7 +209,7 @@ impl StartCommands {
     }
 
     /// Returns the nodes for a set with their weights, the youngest first.
-    fn hosts_of(&self, spec: &Spec) -> Vec<(NodeBoot, u32)> {
+    fn hosts_of(&self, spec: &Specification) -> Vec<(NodeBoot, u32)> {
         let hosts = fitting_hosts(&self.members, spec).into_iter().filter(|it| self.serves(&it.node));
         let mut hosts: Vec<_> = hosts.map(|it| (it.node.clone(), it.weight.max(1))).collect();
         hosts.shared_sort_by_key(|(node, _)| Reverse(node.boot));

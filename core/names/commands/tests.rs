@@ -7,9 +7,10 @@ use bytes::Bytes;
 
 use super::*;
 use crate::ids::{Boot, GroupId, NodeName, PlacementName};
-use crate::names::claim::{ActorAddress, Claim, Reason, Spec};
+use crate::names::claim::{ActorAddress, Claim, Reason};
 use crate::names::placement::{Placement, PlacementRequest};
 use crate::names::running_children::NodeReport;
+use crate::names::specification::Specification;
 use crate::supervision::{Exit, Restart};
 
 const DIRECTORY: PartitionId = PartitionId { group: GroupId::Names, index: 0 };
@@ -96,14 +97,9 @@ impl TestPrimary {
     }
 
     fn start(&mut self, now: Moment, placing: &str) {
-        let spec = Spec {
-            kind: Kind::new("child").unwrap(),
-            args: Bytes::new(),
-            restart: Restart::Permanent,
-            restarts_max: 5,
-            window: Duration::from_secs(30),
-            placing: placing.parse().unwrap(),
-        };
+        let spec = Specification::new(Kind::new("child").unwrap(), Bytes::new(), Restart::Permanent)
+            .placed(Default::default(), placing.parse().unwrap())
+            .unwrap();
         let change = self.directory.validate_start(&name(), &Arc::new(spec), &Bytes::new()).unwrap().unwrap();
         self.perform(now, vec![Effect::Commit(change)]);
     }

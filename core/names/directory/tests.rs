@@ -1,10 +1,7 @@
-use std::time::Duration;
-
 use proptest::prelude::*;
 
 use super::*;
 use crate::ids::{Boot, Kind, NodeName};
-use crate::names::placement::PlacementStrategy;
 use crate::supervision::Restart;
 
 fn name(text: &str) -> Name {
@@ -19,15 +16,8 @@ fn holder(on: u64, actor: u64) -> ActorAddress {
     ActorAddress { node: node(on), actor }
 }
 
-fn spec(restart: Restart) -> Arc<Spec> {
-    Arc::new(Spec {
-        kind: Kind::new("child").unwrap(),
-        args: Bytes::new(),
-        restart,
-        restarts_max: 5,
-        window: Duration::from_secs(30),
-        placing: PlacementStrategy::Uniform,
-    })
+fn spec(restart: Restart) -> Arc<Specification> {
+    Arc::new(Specification::new(Kind::new("child").unwrap(), Bytes::new(), restart))
 }
 
 fn claim(

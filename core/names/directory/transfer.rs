@@ -155,7 +155,7 @@ impl Directory {
 }
 
 fn running_child(
-    spec: &Arc<crate::names::claim::Spec>,
+    spec: &Arc<crate::names::specification::Specification>,
     holder: &ActorAddress,
     former: Option<&Claim>,
 ) -> Child {
@@ -178,9 +178,8 @@ mod tests {
 
     use super::*;
     use crate::ids::{Boot, Kind, NodeName};
-    use crate::names::claim::Spec;
     use crate::names::name::Name;
-    use crate::names::placement::PlacementStrategy;
+    use crate::names::specification::Specification;
     use crate::supervision::Restart;
 
     fn node(number: u64) -> NodeBoot {
@@ -191,18 +190,15 @@ mod tests {
         ActorAddress { node: node(on), actor }
     }
 
-    fn spec(kind: &str) -> Arc<Spec> {
-        Arc::new(Spec {
-            kind: Kind::new(kind).unwrap(),
-            args: Bytes::new(),
-            restart: Restart::Permanent,
-            restarts_max: 5,
-            window: std::time::Duration::from_secs(30),
-            placing: PlacementStrategy::Uniform,
-        })
+    fn spec(kind: &str) -> Arc<Specification> {
+        Arc::new(Specification::new(Kind::new(kind).unwrap(), Bytes::new(), Restart::Permanent))
     }
 
-    fn transferred_claim(holder: ActorAddress, spec: Option<Arc<Spec>>, since: u64) -> TransferredClaim {
+    fn transferred_claim(
+        holder: ActorAddress,
+        spec: Option<Arc<Specification>>,
+        since: u64,
+    ) -> TransferredClaim {
         let name = Name::new("a").unwrap();
         let value = Bytes::from_static(b"said");
         TransferredClaim { name, holder, value, spec, since: UnixMillis(since) }

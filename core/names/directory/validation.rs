@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Change, Directory, NAMES_MAX};
 use crate::ids::NodeBoot;
-use crate::names::claim::{ActorAddress, ChildStatus, Claim, FencingToken, Owner, Reason, Spec};
+use crate::names::claim::{ActorAddress, ChildStatus, Claim, FencingToken, Owner, Reason};
 use crate::names::meta::META_MAX;
 use crate::names::name::Name;
-use crate::names::restart_limit::is_same_child;
+use crate::names::specification::{Specification, is_same_child};
 
 /// Maximum length in bytes of a claim's value, of a child's arguments, and of the state for its next instance.
 pub const VALUE_LEN_MAX: usize = 16 << 10;
@@ -133,7 +133,7 @@ impl Directory {
     pub fn validate_start(
         &self,
         name: &Name,
-        spec: &Arc<Spec>,
+        spec: &Arc<Specification>,
         value: &Bytes,
     ) -> Result<Option<Change>, Refused> {
         match self.get(name) {
@@ -167,7 +167,7 @@ impl Directory {
     pub fn validate_keep_running(
         &self,
         name: &Name,
-        spec: &Arc<Spec>,
+        spec: &Arc<Specification>,
         value: &Bytes,
         from: &NodeBoot,
     ) -> Result<Vec<Change>, Refused> {
@@ -177,7 +177,12 @@ impl Directory {
     }
 
     /// Returns the changes that give a waiting child another specification. Replicas of every version can apply them.
-    pub fn replacement(&self, name: &Name, spec: &Arc<Spec>, from: &NodeBoot) -> Option<[Change; 4]> {
+    pub fn replacement(
+        &self,
+        name: &Name,
+        spec: &Arc<Specification>,
+        from: &NodeBoot,
+    ) -> Option<[Change; 4]> {
         let claim = self.get(name)?;
         let child = claim.child().filter(|child| child.status == ChildStatus::Waiting)?;
 

@@ -6,7 +6,6 @@ use super::{child_in, has_state};
 use crate::encoding;
 use crate::ids::Kind;
 use crate::names::directory::Change;
-use crate::names::restart_limit::keeps_state;
 use crate::names::{Directory, Name, records};
 
 /// The reason why a child ends. It decides whether its saved state and schedules stay.
@@ -135,7 +134,7 @@ impl Note {
             owner: directory.tree_record(name).and_then(|record| Some(record.link?.owner)),
             cause,
             has_state: false,
-            outlasts_escalation: spec.is_some_and(|spec| keeps_state(spec)),
+            outlasts_escalation: spec.is_some_and(|spec| spec.keeps_state),
         });
 
         note.has_state = has_state(directory, name);

@@ -1,8 +1,5 @@
-use std::time::Duration;
-
 use super::*;
 use crate::ids::{GroupId, Kind};
-use crate::names::placement::PlacementStrategy;
 use crate::supervision::Restart;
 
 const DIRECTORY: PartitionId = PartitionId { group: GroupId::Names, index: 3 };
@@ -21,14 +18,7 @@ fn batch(epoch: u64, number: u64, version: u64, commands: Vec<ChildCommand>) -> 
 }
 
 fn start(number: u64) -> ChildCommand {
-    let spec = Arc::new(Spec {
-        kind: Kind::new("child").unwrap(),
-        args: Bytes::new(),
-        restart: Restart::Permanent,
-        restarts_max: 5,
-        window: Duration::from_secs(30),
-        placing: PlacementStrategy::Uniform,
-    });
+    let spec = Arc::new(Specification::new(Kind::new("child").unwrap(), Bytes::new(), Restart::Permanent));
     ChildCommand::Start { name: name(), number: FencingToken(number), spec, handed: Bytes::new() }
 }
 

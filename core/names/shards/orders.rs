@@ -12,8 +12,8 @@ use crate::compat::shard_sets::{guard_removal, is_guard, parked};
 use crate::names::directory::{Change, Refused};
 use crate::names::ending::{self, Cause};
 use crate::names::request::Request;
-use crate::names::restart_limit::is_same_child;
-use crate::names::{Child, Directory, Name, Reason, Spec, given_up};
+use crate::names::specification::is_same_child;
+use crate::names::{Child, Directory, Name, Reason, Specification, given_up};
 use crate::sorting::SharedSort;
 
 /// Approximate number of bytes after which one log entry takes no further shard.
@@ -29,7 +29,7 @@ pub enum Order {
     /// A builder declares the set.
     Declare {
         /// Specification of each shard.
-        spec: Arc<Spec>,
+        spec: Arc<Specification>,
         /// Number of shards.
         count: u32,
         /// True if no member declares it in another way. Otherwise an existing set stays as it is.
@@ -44,7 +44,7 @@ pub enum Order {
     /// As a [`Self::Declare`] that is not agreed, with a mapping. Needs `Feature::ShardMappings`.
     Create {
         /// Specification of each shard.
-        spec: Arc<Spec>,
+        spec: Arc<Specification>,
         /// Number of shards.
         count: u32,
         /// The rule for keys.
@@ -60,7 +60,7 @@ pub enum Step {
     /// Add the shard with this name.
     Add(Name),
     /// Give the waiting shard with this name this specification.
-    Replace(Name, Arc<Spec>),
+    Replace(Name, Arc<Specification>),
 }
 
 /// Returns the changes of an order. `awaits_upgrade` becomes that field of the record.
@@ -203,7 +203,7 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
 fn new_record(
     directory: &Directory,
     set: &Name,
-    spec: &Arc<Spec>,
+    spec: &Arc<Specification>,
     count: u32,
     mapping: Mapping,
 ) -> Result<Record, Refused> {

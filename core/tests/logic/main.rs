@@ -14,4 +14,5 @@ mod parked_shards;
 mod partitioner_hash;
 mod planner;
 mod sessions;
+mod stored_specs;
 mod storms;

@@ -5,14 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tumen_core::Kind;
 use tumen_core::names::directory::Change;
-use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::restart_limit::RestartLimit;
 use tumen_core::names::shards::{Record, Step, name_of, next_steps};
-use tumen_core::names::{Directory, Name, Spec, tree};
+use tumen_core::names::{Directory, Name, Specification, tree};
 use tumen_core::supervision::Restart;
 
 /// Returns a directory whose only shard waits, and owns children.
-fn with_owner(name: &Name, spec: &Arc<Spec>) -> Directory {
+fn with_owner(name: &Name, spec: &Arc<Specification>) -> Directory {
     let mut directory = Directory::default();
     directory.apply(&Change::ChildAdded { name: name.clone(), spec: Arc::clone(spec), value: Bytes::new() });
     let value = tree::Record::new(name.clone(), 1, None).encode();
@@ -22,15 +20,7 @@ fn with_owner(name: &Name, spec: &Arc<Spec>) -> Directory {
 
 #[test]
 fn a_shard_that_owns_children_keeps_its_name() {
-    let RestartLimit { restarts_max, window } = RestartLimit::UNSET;
-    let spec = Arc::new(Spec {
-        kind: Kind::new("consumer").unwrap(),
-        args: Bytes::new(),
-        restart: Restart::Permanent,
-        restarts_max,
-        window,
-        placing: PlacementStrategy::Uniform,
-    });
+    let spec = Arc::new(Specification::new(Kind::new("consumer").unwrap(), Bytes::new(), Restart::Permanent));
     let name = Name::new("orders").unwrap();
     let shard = name_of(&name, 0);
     let mut set = Record {

@@ -2,15 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tumen_core::Moment;
 use tumen_core::ids::{Boot, Kind, NodeBoot, NodeName};
 use tumen_core::names::commands::MemberFacts;
 use tumen_core::names::pace::Pace;
-use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::planner::{ChildFacts, Goal, Move, plan};
-use tumen_core::names::{ActorAddress, ChildStatus, FencingToken, Name, Spec};
+use tumen_core::names::{ActorAddress, ChildStatus, FencingToken, Name, Specification};
 use tumen_core::supervision::Restart;
 
 fn node(number: u64) -> NodeBoot {
@@ -31,14 +29,7 @@ fn member(number: u64, weight: u32, kinds: &[&str]) -> MemberFacts {
 }
 
 fn children(kind: &str, count: usize, host: u64, cost: u32) -> Vec<ChildFacts> {
-    let spec = Arc::new(Spec {
-        kind: Kind::new(kind).unwrap(),
-        args: Default::default(),
-        restart: Restart::Permanent,
-        restarts_max: 5,
-        window: Duration::from_secs(30),
-        placing: PlacementStrategy::Uniform,
-    });
+    let spec = Arc::new(Specification::new(Kind::new(kind).unwrap(), Default::default(), Restart::Permanent));
     let children = (0..count).map(|number| ChildFacts {
         name: Name::new(format!("{kind}/{host}/{number}")).unwrap(),
         number: FencingToken(1),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::tree::{Link, Record, Rules};
-use tumen_core::names::{ChildStatus, Claim, Name, Owner, Spec, shards};
+use tumen_core::names::{ChildStatus, Claim, Name, Owner, Specification, shards};
 use tumen_core::supervision::Restart;
 use tumen_core::{GroupId, Kind, PartitionId};
 
@@ -14,6 +14,7 @@ use super::text::TextBytes;
 use crate::error::{Error, Result};
 use crate::http::shapes::MissingData;
 use crate::message::backup::{Part, Parts};
+use crate::names::Spec;
 use crate::node::Node;
 
 /// Approximate number of bytes of changes in one page. A page is small so that it does not keep a runtime thread or a worker
@@ -106,15 +107,15 @@ impl ChildRecord {
         {
             return None;
         }
-        let Spec { kind, args, restart, restarts_max, window, placing } = &*child.spec;
+        let Spec { kind, args, restart, restarts_max, window, placing } = child.spec.to_released();
         Some(Self {
             name: text(name.as_bytes()),
-            kind: kind.clone(),
-            args: TextBytes(args.clone()),
-            restart: *restart,
-            restarts_max: *restarts_max,
-            window: *window,
-            placing: placing.clone(),
+            kind,
+            args: TextBytes(args),
+            restart,
+            restarts_max,
+            window,
+            placing,
             value: TextBytes(claim.value.clone()),
             owner: in_tree.and_then(|record| record.link).map(|link| OwnerRecord {
                 name: text(link.owner.as_bytes()),
@@ -129,9 +130,12 @@ impl ChildRecord {
         Ok(Some(Link { owner: Name::new(&name.0)?, owner_id: None, depth: *depth, rules: *rules }))
     }
 
-    pub(super) fn spec(self) -> (Spec, Bytes) {
+    pub(super) fn spec(self) -> (Specification, Bytes) {
         let Self { kind, args, restart, restarts_max, window, placing, value, .. } = self;
-        (Spec { kind, args: args.0, restart, restarts_max, window, placing }, value.0)
+        (
+            Specification::from_released(Spec { kind, args: args.0, restart, restarts_max, window, placing }),
+            value.0,
+        )
     }
 }
 

@@ -8,8 +8,8 @@ use tumen_actors::names::trees::WantedChild;
 use tumen_core::cluster::configuration::{ExpectedVersion, Json};
 use tumen_core::names::ending::Register;
 use tumen_core::names::records::is_internal;
-use tumen_core::names::restart_limit::is_same_child;
 use tumen_core::names::saved::{self, Saved};
+use tumen_core::names::specification::is_same_child;
 use tumen_core::names::{Name, directory_of, schedules, shards};
 
 use super::super::shapes::Restored;

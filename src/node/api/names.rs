@@ -15,7 +15,7 @@ use crate::message::Message;
 use crate::node::child_states::ChildState;
 use crate::node::handle::Node;
 use crate::node::knowledge::Explained;
-use crate::node::name_client::{ChildInfo, Registration, registration};
+use crate::node::name_client::{ChildInfo, KnownChild, Registration, registration};
 
 /// Number of children in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,7 +48,8 @@ impl Node {
     /// Returns at most `limit` children whose names have this prefix, ordered by name. This is a local read: see
     /// [`Node::informed`].
     pub fn which_children(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Vec<ChildInfo> {
-        self.name_client().children_where(prefix.as_ref(), limit, |_| true)
+        let children = self.name_client().children_where(prefix.as_ref(), limit, |_| true);
+        children.into_iter().map(KnownChild::into_public).collect()
     }
 
     /// Returns the number of children in the cluster. This is a local read: see [`Node::informed`].

@@ -8,9 +8,9 @@ use tumen_actors::names::child::actor_name;
 use tumen_actors::upkeep;
 use tumen_core::SortedMap;
 use tumen_core::names::given_up::{self, GivenUp};
-use tumen_core::names::restart_limit::is_same_child;
 use tumen_core::names::shards::{self, Order};
-use tumen_core::names::{Name, Spec};
+use tumen_core::names::specification::is_same_child;
+use tumen_core::names::{Name, Specification};
 
 use crate::error::Result;
 use crate::node::declarations::Singleton;
@@ -39,7 +39,7 @@ pub(crate) struct Subject {
 /// What a deploy can change. The counts of a singleton are 1.
 #[derive(Clone)]
 pub(super) struct Version {
-    pub(super) spec: Arc<Spec>,
+    pub(super) spec: Arc<Specification>,
     /// The declared number of children.
     pub(super) count: u32,
     /// Their number after an operator's resize.
@@ -47,7 +47,7 @@ pub(super) struct Version {
 }
 
 impl Version {
-    const fn new(spec: Arc<Spec>, count: u32) -> Self {
+    const fn new(spec: Arc<Specification>, count: u32) -> Self {
         Self { spec, count, wanted: count }
     }
 

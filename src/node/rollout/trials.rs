@@ -19,14 +19,13 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::Member;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::restart_limit::RestartLimit;
-use tumen_core::names::{Child, Claim, Name, Spec};
+use tumen_core::names::{Child, Claim, Name, Specification};
 use tumen_core::supervision::{Restart, Supervision};
 use tumen_core::wire::stable_hash;
 
 use super::own_failures;
 use crate::node::handle::Node;
-use crate::node::name_client::ChildInfo;
+use crate::node::name_client::KnownChild;
 use crate::node::obstacles::{Obstacle, STEADY_FOR, eldest, up_members};
 
 /// Pauses between the moves of one trial. Each move interrupts a child that works.
@@ -151,7 +150,12 @@ impl Trial {
     }
 
     /// Returns the child that has to start on this node, if its family has several and none has started here.
-    fn pick_own(&self, node: &Node, snapshot: &Snapshot, fits: impl Fn(&Child) -> bool) -> Option<ChildInfo> {
+    fn pick_own(
+        &self,
+        node: &Node,
+        snapshot: &Snapshot,
+        fits: impl Fn(&Child) -> bool,
+    ) -> Option<KnownChild> {
         let Subject::Family(family) = &self.subject else { return None };
         let can_arrive = snapshot.all_have(Feature::Mover) && self.moves <= MISSED_MOVES_MAX;
         match node.runtime().lease_guard().overseer().own_starts().of(family) {
@@ -175,7 +179,7 @@ impl Trial {
         node.name_client().child_info(&running[choice as usize])
     }
 
-    async fn move_here(&mut self, node: &Node, child: &ChildInfo, from: &NodeBoot) -> Obstacle {
+    async fn move_here(&mut self, node: &Node, child: &KnownChild, from: &NodeBoot) -> Obstacle {
         let actor = actor_name(&child.name, &child.spec);
         let family = Family::of(&child.spec.kind, &child.name);
         let overseer = node.runtime().lease_guard().overseer();
@@ -209,13 +213,13 @@ impl Trial {
 
 impl Subject {
     /// Returns the node of a child, if that is known to have an earlier release and the child can be moved here.
-    async fn old_host_of(node: &Node, snapshot: &Snapshot, child: &ChildInfo) -> Option<NodeBoot> {
+    async fn old_host_of(node: &Node, snapshot: &Snapshot, child: &KnownChild) -> Option<NodeBoot> {
         let host = &child.stage.holder()?.node;
         let may_be_old = host.boot < node.id().boot && snapshot.all_have(Feature::Mover);
         (may_be_old && node.inquiries().declarations.has_other_release(host).await).then(|| host.clone())
     }
 
-    fn find(&self, node: &Node, is_wanted: impl Fn(&Child) -> bool) -> Option<ChildInfo> {
+    fn find(&self, node: &Node, is_wanted: impl Fn(&Child) -> bool) -> Option<KnownChild> {
         let (name, claim) = match self {
             Self::Singleton(name) => {
                 let name = node.names().aliases().get(name).unwrap_or_else(|| name.clone());
@@ -225,7 +229,7 @@ impl Subject {
             }
             Self::Family(family) => select(node, family, 1, &is_wanted).pop()?,
         };
-        ChildInfo::of(node.names(), name, claim)
+        KnownChild::of(node.names(), name, claim)
     }
 }
 
@@ -257,14 +261,14 @@ fn select(
 
 /// A failed trial must not end a child for good, and a placement of the user may keep it on its node. An older primary counts
 /// the failure against the child's limit.
-fn can_be_tried(snapshot: &Snapshot, spec: &Spec) -> bool {
+fn can_be_tried(snapshot: &Snapshot, spec: &Specification) -> bool {
     spec.restart != Restart::Temporary
-        && (RestartLimit::of(spec).is_none() || snapshot.all_have(Feature::Mover))
+        && (spec.restart_limit().is_none() || snapshot.all_have(Feature::Mover))
         && !matches!(spec.strategy(), PlacementStrategy::Own(_))
 }
 
 /// Returns the members that suit a child. Those of weight 0 do so only if no other does.
-fn hosts_of<'a>(node: &Node, snapshot: &'a Snapshot, spec: &Spec) -> Vec<&'a Member> {
+fn hosts_of<'a>(node: &Node, snapshot: &'a Snapshot, spec: &Specification) -> Vec<&'a Member> {
     let names = node.names();
     let suitable =
         if spec.needs().is_empty() { names.hosts_of(&spec.kind) } else { names.fitting_hosts(spec) };

@@ -9,7 +9,7 @@ use tumen_core::Kind;
 use tumen_core::names::Arguments;
 use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::shards::{self, COUNT_MAX, Mapping, Order};
-use tumen_core::names::{Name, Spec};
+use tumen_core::names::{Name, Specification};
 use tumen_core::supervision::Restart;
 
 use crate::error::{Error, Result};
@@ -24,7 +24,7 @@ pub(crate) struct DeclaredSet {
     pub(crate) name: Name,
     pub(crate) count: u32,
     pub(crate) mapping: Mapping,
-    pub(crate) spec: Arc<Spec>,
+    pub(crate) spec: Arc<Specification>,
 }
 
 impl DeclaredSet {
@@ -33,7 +33,7 @@ impl DeclaredSet {
         name: &str,
         count: u32,
         mapping: Mapping,
-        child: Result<(Spec, Bytes)>,
+        child: Result<(Specification, Bytes)>,
     ) -> Result<Self> {
         let refusal = |why: String| Error::Registration(format!("the set of shards {name:?} {why}"));
         let (mut spec, value) = child?;
@@ -42,7 +42,7 @@ impl DeclaredSet {
             return Err(refusal(format!("has the count {count}, and the limit is {COUNT_MAX}")));
         }
         if spec.restart != Restart::Permanent
-            || spec.strategy() != PlacementStrategy::Uniform
+            || *spec.strategy() != PlacementStrategy::Uniform
             || !value.is_empty()
         {
             return Err(refusal(

@@ -10,7 +10,7 @@ use tumen_actors::names::{NameFailure, NameTable};
 use tumen_actors::upkeep;
 use tumen_core::names::declaration::{self, Heir};
 use tumen_core::names::request::Request;
-use tumen_core::names::restart_limit::is_same_child;
+use tumen_core::names::specification::is_same_child;
 use tumen_core::names::{Name, directory_of, schedules};
 
 use super::REVIEW_EVERY;

@@ -16,7 +16,7 @@ use tumen_core::supervision::{ActorName, Case, Finding, Role, Trouble};
 
 use crate::error::Result;
 use crate::node::cluster_client::ClusterClient;
-use crate::node::name_client::{ChildInfo, NameClient};
+use crate::node::name_client::{KnownChild, NameClient};
 use crate::node::question::Question;
 
 /// Maximum wait for one of several nodes, so that a frozen one does not hide the others for a second.
@@ -134,7 +134,7 @@ impl Trees {
         entry.below.iter_mut().for_each(|entry| self.add_directory_facts(entry));
     }
 
-    fn child_named(&self, role: Role, escaped: &str) -> Option<ChildInfo> {
+    fn child_named(&self, role: Role, escaped: &str) -> Option<KnownChild> {
         if !matches!(role, Role::Child | Role::Singleton) {
             return None;
         }

@@ -10,8 +10,7 @@ use tumen_actors::names::child::{ChildHost, ChildKinds, ChildStartInfo, FactoryE
 use tumen_actors::supervision::Failure;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::ids::{GroupId, Kind};
-use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::{self, Spec};
+use tumen_core::names::{self, Specification};
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::supervision::Restart;
 
@@ -84,15 +83,8 @@ pub fn kind() -> Kind {
     Kind::new("counting").expect("valid")
 }
 
-pub fn spec(args: &str, restart: Restart) -> Spec {
-    Spec {
-        kind: kind(),
-        args: Bytes::copy_from_slice(args.as_bytes()),
-        restart,
-        restarts_max: 5,
-        window: Duration::from_secs(30),
-        placing: PlacementStrategy::Uniform,
-    }
+pub fn spec(args: &str, restart: Restart) -> Specification {
+    Specification::new(kind(), Bytes::copy_from_slice(args.as_bytes()), restart)
 }
 
 /// Settings of a node with names and children.

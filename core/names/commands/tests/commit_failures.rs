@@ -2,8 +2,8 @@
 
 use super::super::*;
 use crate::ids::{Boot, GroupId, NodeName};
-use crate::names::claim::{ActorAddress, Spec};
-use crate::names::placement::PlacementStrategy;
+use crate::names::claim::ActorAddress;
+use crate::names::specification::Specification;
 use crate::supervision::Restart;
 use std::sync::Arc;
 
@@ -72,14 +72,7 @@ fn a_change_that_was_not_logged_is_retried_after_a_pause() {
 fn a_move_away_from_a_leaving_node_that_was_not_logged_is_retried() {
     let mut directory = Directory::default().indexed();
     let name = Name::new("one").unwrap();
-    let spec = Arc::new(Spec {
-        kind: Kind::new("echo").unwrap(),
-        args: Bytes::new(),
-        restart: Restart::Permanent,
-        restarts_max: 5,
-        window: Duration::from_secs(30),
-        placing: PlacementStrategy::Uniform,
-    });
+    let spec = Arc::new(Specification::new(Kind::new("echo").unwrap(), Bytes::new(), Restart::Permanent));
     directory.apply(&Change::ChildAdded { name: name.clone(), spec, value: Bytes::new() });
     directory.apply(&Change::Assigned { name: name.clone(), number: FencingToken(1), node: node(2) });
     let number = FencingToken(2);

@@ -14,11 +14,11 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tumen_core::Moment;
 use tumen_core::ids::{Boot, Epoch, GroupId, Kind, NodeBoot, NodeName, PartitionId, Version};
-use tumen_core::names::claim::Spec;
 use tumen_core::names::commands::Config;
 use tumen_core::names::directory::{Change, Directory};
 use tumen_core::names::name::Name;
 use tumen_core::names::running_children::RunningChildren;
+use tumen_core::names::specification::Specification;
 
 use network::Message;
 use nodes::Node;
@@ -77,7 +77,7 @@ pub(crate) struct World {
     boots: u64,
     snapshots: Vec<BTreeMap<NodeBoot, bool>>,
     network: Vec<Message>,
-    wanted: BTreeMap<Name, Arc<Spec>>,
+    wanted: BTreeMap<Name, Arc<Specification>>,
     seen: Seen,
 }
 

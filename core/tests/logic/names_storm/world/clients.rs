@@ -1,12 +1,12 @@
 //! Requests to the directory.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use rand::Rng;
-use tumen_core::names::claim::{ActorAddress, Spec};
+use tumen_core::names::claim::ActorAddress;
 use tumen_core::names::placement::PlacementStrategy;
+use tumen_core::names::specification::{RestartLimit, Specification};
 use tumen_core::supervision::Restart;
 
 use super::network::Message;
@@ -27,14 +27,9 @@ impl World {
                     PlacementStrategy::UniformActive,
                 ];
                 let placing = all[asked % 4].clone();
-                let spec = Arc::new(Spec {
-                    kind: kind(),
-                    args: Bytes::new(),
-                    restart,
-                    restarts_max: 1_000,
-                    window: Duration::from_secs(30),
-                    placing,
-                });
+                let mut spec = Specification::new(kind(), Bytes::new(), restart);
+                spec.limit = RestartLimit::of(Some(1_000), None);
+                let spec = Arc::new(spec.placed(Default::default(), placing).unwrap());
                 if let Ok(Some(change)) = self.working.validate_start(&child, &spec, &Bytes::new()) {
                     self.append(change);
                     self.wanted.insert(child, spec);
