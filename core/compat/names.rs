@@ -13,6 +13,11 @@ use crate::supervision::Exit;
 pub const RESTORE_MARK_PREFIX: &str = "tumen:era/restoring/";
 
 impl Blameless {
+    /// Returns an application's text so that no node takes it for such an end.
+    pub fn escape(text: String) -> String {
+        if Self::read(&text).is_some() { format!("{text:?}") } else { text }
+    }
+
     fn read(text: &str) -> Option<Self> {
         let all = [Self::Restarted, Self::LeaseLost, Self::SiblingFailed, Self::NoHolder];
         all.into_iter().find(|end| end.text() == text)

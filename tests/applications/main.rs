@@ -22,6 +22,7 @@ mod effects;
 mod entities;
 mod entity_supervision;
 mod existing_entities;
+mod exit_texts;
 mod foreign_errors;
 mod http_bodies;
 mod http_client;

@@ -21,6 +21,7 @@ use tumen_core::admission::CastPace;
 use tumen_core::call_chain::{ActorLabel, CallChain, child_label};
 use tumen_core::ids::{Epoch, Kind};
 use tumen_core::names::Name;
+use tumen_core::names::claim::Blameless;
 use tumen_core::names::directory::VALUE_LEN_MAX;
 use tumen_core::names::running_children::ChildStartError;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -246,7 +247,7 @@ impl ChildActor {
             Next::Exit(Err(Failure(why))) => {
                 self.end_tasks().await;
                 watched.overseer().record_failure(watched.actor(), &why);
-                Err(why.into())
+                Err(Blameless::escape(why).into())
             }
             Next::Interrupted(why) => {
                 self.end_tasks().await;
@@ -306,10 +307,10 @@ impl ChildActor {
             Ok(Err(FactoryError::Ignored)) => return Err(ChildStartError::Ignored),
             // A start that gives way to a stop has no fault.
             Ok(Err(FactoryError::Failed(why))) if self.control.is_stopping() => {
-                return Err(ChildStartError::Failed(why));
+                return Err(ChildStartError::Failed(Blameless::escape(why)));
             }
             Ok(Err(FactoryError::Failed(why))) | Err(Interrupted::Failed(why)) => {
-                ChildStartError::Failed(why)
+                ChildStartError::Failed(Blameless::escape(why))
             }
             Err(Interrupted::TimedOut(_)) => ChildStartError::TimedOut,
             Err(why) => {
@@ -425,7 +426,7 @@ impl ChildActor {
     fn end_with(&self, why: &Interrupted) -> ActorProcessingErr {
         self.control.outcome.lock().is_restarted = *why == Interrupted::Restarted;
         match why {
-            Interrupted::Panicked(text) => text.clone().into(),
+            Interrupted::Panicked(text) => Blameless::escape(text.clone()).into(),
             other => other.to_string().into(),
         }
     }
