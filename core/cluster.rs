@@ -24,6 +24,7 @@
 //! store_rollback     detects data directories that went back in time
 //! lease              which nodes may serve, and until when
 //! silence            members without a lease that keep their memory for a grace
+//! requirements       the features without which a node would misread the data, and can't join
 //! requests           requests to the leader and to primaries
 //! frames             the messages of the lease and of the coordinator
 //! coordinator        when to make a new snapshot, and what must be released first
@@ -80,6 +81,7 @@ pub mod recovery;
 pub mod release;
 pub mod replica_set;
 pub mod requests;
+pub mod requirements;
 pub mod reserved_keys;
 pub mod restore;
 pub mod seed_refusals;

@@ -860,6 +860,14 @@ impl<C> Builder<C> {
         self
     }
 
+    /// Announces all features but this one, as an older node does, for tumen's own tests.
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    pub const fn hide_feature(mut self, feature: tumen_core::cluster::feature::Feature) -> Self {
+        self.application.hidden_feature = Some(feature);
+        self
+    }
+
     /// Calls a function as [`Self::on_cluster_event`] does, with the event in the form of `GET /events`.
     #[doc(hidden)]
     #[deprecated(note = "use `on_cluster_event`, whose events have ids in place of text")]

@@ -31,6 +31,7 @@ use tumen_core::cluster::lease::{self, Release, Reply};
 use tumen_core::cluster::member::{Member, NodeInfo};
 use tumen_core::cluster::proposed_snapshot::ProposedSnapshot;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest, RequestResult};
+use tumen_core::cluster::requirements::Requirement;
 use tumen_core::cluster::snapshot::{GroupSpec, Snapshot};
 use tumen_core::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Term, Version};
 use tumen_core::partitions::replication::{LossNotAccepted, SealProgress};
@@ -137,6 +138,8 @@ pub enum AssignmentCoordinatorMsg {
     ControlStateChanged(Arc<ControlState>),
     /// The complete list of replicas that their nodes' programs cannot read.
     Unreadable(UnreadableReplicas),
+    /// All that the cluster's data requires of a node that joins.
+    Requirements(Vec<Requirement>),
     /// The complete list of nodes that should lead nothing, because their disk is stalled.
     StalledDisks(BTreeSet<NodeName>),
     /// The complete list of nodes that should lead nothing, because they are full.
@@ -212,6 +215,7 @@ impl fmt::Debug for AssignmentCoordinatorMsg {
             Self::QuorumAck { .. } => "QuorumAck",
             Self::ControlStateChanged(_) => "ControlStateChanged",
             Self::Unreadable(_) => "Unreadable",
+            Self::Requirements(_) => "Requirements",
             Self::StalledDisks(_) => "StalledDisks",
             Self::FullNodes(_) => "FullNodes",
             Self::Lagging(_) => "Lagging",
@@ -752,6 +756,7 @@ impl Actor for AssignmentCoordinator {
             AssignmentCoordinatorMsg::Unreadable(unreadable) => {
                 coordinator.handle_unreadable(now, unreadable)
             }
+            AssignmentCoordinatorMsg::Requirements(all) => coordinator.handle_requirements(now, all),
             AssignmentCoordinatorMsg::Lagging(reports) => coordinator.handle_lagging(now, reports),
             AssignmentCoordinatorMsg::FailedStarts(reports) => coordinator.handle_failed_starts(now, reports),
             AssignmentCoordinatorMsg::ChildrenMoved(members) => {

@@ -32,7 +32,7 @@ pub(super) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
         children: children.iter().cloned().collect(),
         unbalanced: children.iter().filter(|kind| !children.policy(kind).is_rebalanced()).cloned().collect(),
         entities: crate::entities::kinds_in(kinds).all.iter().map(|kind| kind.name).collect(),
-        features: Feature::ALL.to_vec(),
+        features: Feature::ALL.into_iter().filter(|it| Some(*it) != settings.hidden_feature).collect(),
         marks: marks.into_iter().filter(|(_, holds)| *holds).map(|(mark, _)| mark).collect(),
         labels: settings.labels.clone(),
         own_lease: settings.own_lease,

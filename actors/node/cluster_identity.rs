@@ -44,6 +44,7 @@ impl Greeter {
             modes: self.modes.clone(),
             lease: self.lease,
             consistency: self.identity.consistency,
+            requirements: self.identity.switch_stage.requirements(),
         };
         self.identity.lease.add_to(&mut greeting);
         if self.identity.switch_stage.refuses_older_nodes() {

@@ -1,7 +1,8 @@
-//! The stage of the [switch of formats](tumen_core::cluster::format) as this node knows it.
+//! The stage of the [switch of formats](tumen_core::cluster::format) and the data's requirements, as this node knows them.
 
 use parking_lot::Mutex;
 use tumen_core::cluster::format::SwitchStage;
+use tumen_core::cluster::requirements::Requirements;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Version};
 
@@ -13,6 +14,8 @@ pub(super) struct KnownStage(Mutex<Inner>);
 struct Inner {
     /// The stage in the newest snapshot, which may be the one on this node's disk.
     newest: Option<SeenStage>,
+    /// The requirements of that snapshot.
+    requirements: Option<Requirements>,
     /// True if this boot saw an operator's switch. A cluster that began with the new format doesn't count: a node may
     /// found one for a moment during a rolling upgrade.
     has_seen_switch: bool,
@@ -37,11 +40,18 @@ impl KnownStage {
             None => {}
         }
         inner.newest = Some(SeenStage { cluster: snapshot.cluster, version: snapshot.version, stage });
+        inner.requirements = Some(Requirements::of(snapshot));
     }
 
     /// This node left its cluster.
     pub(super) fn handle_left(&self) {
-        self.0.lock().newest = None;
+        let mut inner = self.0.lock();
+        inner.newest = None;
+        inner.requirements = None;
+    }
+
+    pub(super) fn requirements(&self) -> Option<Requirements> {
+        self.0.lock().requirements.clone()
     }
 
     pub(super) fn refuses_older_nodes(&self) -> bool {

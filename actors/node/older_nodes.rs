@@ -1,5 +1,5 @@
-//! A node's part of the [switch of formats](tumen_core::cluster::format): it refuses older nodes, and repeats the switch
-//! on a side that has missed it.
+//! Ends the sessions with nodes that would misread the cluster's [format](tumen_core::cluster::format) or
+//! [data](tumen_core::cluster::requirements), and repeats the switch of formats on a side that has missed it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::greeting::Greeting;
 use tumen_core::cluster::requests::ClusterRequest;
+use tumen_core::cluster::requirements::Requirement;
 use tumen_core::cluster::snapshot::Snapshot;
 
 use super::parts::NodeParts;
@@ -25,7 +26,8 @@ pub(super) fn handle_snapshot(parts: &NodeParts, previous: Option<&Snapshot>, sn
     let known = &parts.identity.switch_stage;
     let refused_before = known.refuses_older_nodes();
     known.handle_snapshot(snapshot);
-    if !refused_before && known.refuses_older_nodes() {
+    let begins_switch = !refused_before && known.refuses_older_nodes();
+    if begins_switch || !Requirement::recorded_in(snapshot).is_empty() {
         for peer in parts.members.sessions().up() {
             disconnect_if_older(parts, &peer);
         }
@@ -35,14 +37,14 @@ pub(super) fn handle_snapshot(parts: &NodeParts, previous: Option<&Snapshot>, sn
     }
 }
 
-/// Ends the session with an older node that was greeted before the switch. The next greeting has the reason.
+/// Ends the session with an older node that was greeted before it was refused. The next greeting has the reason.
 pub(super) fn disconnect_if_older(parts: &NodeParts, peer: &Greeting) {
     let is_of_other_cluster =
         || peer.member_of.as_ref().is_some_and(|theirs| parts.identity.cluster_id() != Some(theirs.id));
-    if !peer.info.has(Feature::Tables)
-        && parts.identity.switch_stage.refuses_older_nodes()
-        && !is_of_other_cluster()
-    {
+    let known = &parts.identity.switch_stage;
+    let misreads_format = !peer.info.has(Feature::Tables) && known.refuses_older_nodes();
+    let misreads_data = known.requirements().is_some_and(|it| it.unmet_by_peer(peer).is_some());
+    if (misreads_format || misreads_data) && !is_of_other_cluster() {
         parts.transport.disconnect(&peer.info.id);
     }
 }

@@ -4,6 +4,7 @@ mod arbiter;
 mod knowledge;
 mod readiness;
 mod records;
+mod requirements;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -84,7 +85,11 @@ impl Runtime {
     /// See [`StartError`]; after an error nothing runs.
     pub fn start(settings: Settings, kinds: Kinds) -> BoxFuture<'static, Result<Self, StartError>> {
         crate::self_checks::listen();
-        Box::pin(async move { Ok(Self { parts: assembly::start(settings, kinds).await? }) })
+        Box::pin(async move {
+            let runtime = Self { parts: assembly::start(settings, kinds).await? };
+            runtime.parts.lifecycle.spawn_until_stopping(runtime.clone().record_requirements());
+            Ok(runtime)
+        })
     }
 
     /// Returns the name and boot id of this node.

@@ -9,6 +9,7 @@ use ractor::ActorCell;
 use tumen_core::ClusterName;
 use tumen_core::assignment::Strategy;
 use tumen_core::cluster::coordinator;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::health;
 use tumen_core::cluster::labels::Labels;
 use tumen_core::cluster::loopback::Loopback;
@@ -73,6 +74,8 @@ pub struct Settings {
     pub weight: u32,
     /// True if the node only calls. It then ignores the settings for data, founding and children.
     pub is_caller: bool,
+    /// A feature that the node doesn't announce, so that it stands for an older one in a test.
+    pub hidden_feature: Option<Feature>,
     /// Parent of the node's own supervisor, if the node is part of a larger supervision tree. It is notified when the node
     /// ends.
     pub supervisor: Option<ActorCell>,

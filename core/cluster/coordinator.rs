@@ -91,6 +91,7 @@ use crate::cluster::health::PausedFailback;
 use crate::cluster::kinds::{KnownKinds, UnknownNumbering};
 use crate::cluster::lease::{self, Grantor, Release, SnapshotId};
 use crate::cluster::member::NodeInfo;
+use crate::cluster::requirements::Requirement;
 use crate::cluster::snapshot::Snapshot;
 use crate::cluster::voters::VOTERS_MAX;
 use crate::cluster::weights::Weights;
@@ -175,6 +176,8 @@ pub struct Coordinator {
     lease_change: LeaseChange,
     format_switch: FormatSwitch,
     kinds: KindRecords,
+    /// The requirements for the next snapshot, if they have changed.
+    next_requirements: Option<Vec<Requirement>>,
     creation_requested: bool,
     rebalance_requested: bool,
     /// Planning for balance pauses until then, after a strategy failed or releases did not arrive.
@@ -217,6 +220,7 @@ impl Coordinator {
             lease_change,
             format_switch: FormatSwitch::default(),
             kinds: KindRecords::default(),
+            next_requirements: None,
             creation_requested: false,
             rebalance_requested: false,
             planning_paused_until: Moment::ZERO,
@@ -258,6 +262,14 @@ impl Coordinator {
             self.follow_up.repeat(now, self.config.rebalance == RebalancePolicy::Auto);
         }
         self.voters = voters;
+    }
+
+    /// The cluster's data has these requirements. The node repeats this until a snapshot records them.
+    pub fn handle_requirements(&mut self, now: Now, requirements: Vec<Requirement>) -> Vec<Effect> {
+        let recorded = self.control.snapshot.as_deref().map(Requirement::recorded_in);
+        let is_due = self.leadership.ready_term().is_some() && recorded.as_ref() != Some(&requirements);
+        self.next_requirements = is_due.then_some(requirements);
+        self.decide(now)
     }
 
     /// A session with a boot of a node opened.

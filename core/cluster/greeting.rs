@@ -9,6 +9,7 @@ use crate::cluster::lease;
 use crate::cluster::mark::Mark;
 use crate::cluster::member::NodeInfo;
 use crate::cluster::release::Release;
+use crate::cluster::requirements::Requirements;
 use crate::cluster::sides::SplitPolicy;
 use crate::cluster::snapshot::{GroupSpec, Mode};
 use crate::ids::{ClusterId, ClusterName, Generation, Kind, NodeName, Version};
@@ -35,6 +36,9 @@ pub struct Greeting {
     pub lease: lease::Config,
     /// The sender's priority, consistency or availability, while nodes cannot reach each other.
     pub consistency: SplitPolicy,
+    /// What the sender's data requires of its peers. It is not sent, because each node checks its own.
+    #[serde(skip)]
+    pub requirements: Option<Requirements>,
 }
 
 /// A founded cluster, as one of its nodes describes it.
@@ -200,6 +204,15 @@ impl Greeting {
         }
     }
 
+    /// Returns whether the peer would get the sender's data. Otherwise the sender gives up its cluster, or both clusters stay,
+    /// which is another refusal.
+    pub(crate) fn would_be_joined_by(&self, theirs: &Self) -> bool {
+        let (Some(ours), Some(others)) = (&self.member_of, &theirs.member_of) else { return true };
+        let outcome =
+            if self.consistency.is_available() { ours.meet_as_side(others) } else { ours.meet(others) };
+        matches!(outcome, MeetingOutcome::Compatible | MeetingOutcome::TheyYield)
+    }
+
     /// Returns whether one of the two, as a leader, would wait for its own lease instead of a committed one.
     fn needs_same_lease(&self, theirs: &Self) -> bool {
         let either_shows = |mark| self.info.shows(mark) || theirs.info.shows(mark);
@@ -269,6 +282,7 @@ impl Greeting {
         }
 
         found.extend(self.format_mismatch(theirs));
+        found.extend(self.unmet_requirement(theirs));
         found
     }
 }

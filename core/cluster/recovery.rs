@@ -25,6 +25,7 @@ use crate::cluster::lease;
 use crate::cluster::mark::Mark;
 use crate::cluster::member::{Member, NodeInfo, Status};
 use crate::cluster::replica_set::{Record, ReplicaId};
+use crate::cluster::requirements::Requirement;
 use crate::cluster::sides;
 use crate::cluster::snapshot::{Assignment, GroupPlan, Snapshot};
 use crate::ids::{
@@ -243,6 +244,7 @@ impl ControlState {
 
         let mut members = vec![Member { info: survivor.clone(), status: Status::Up }];
         former_snapshot.switch_stage().record_in(&mut members);
+        Requirement::record_in(&Requirement::recorded_in(former_snapshot), &mut members);
         if let Some(lease) = lease::Setting::recorded_in(former_snapshot) {
             lease.record_in(&mut members);
         }

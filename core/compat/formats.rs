@@ -2,7 +2,7 @@
 
 use crate::cluster::feature::Feature;
 use crate::cluster::format::{Format, UPGRADE_COMMAND};
-use crate::cluster::greeting::{Greeting, MeetingOutcome, SettingMismatch};
+use crate::cluster::greeting::{Greeting, SettingMismatch};
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::NodeName;
 
@@ -29,16 +29,9 @@ impl Greeting {
     /// Returns the reason why the sender refuses a peer that can't read its format. It is a mismatch of settings, because
     /// every version reads and logs those.
     pub fn format_mismatch(&self, theirs: &Self) -> Option<SettingMismatch> {
-        if theirs.info.has(Feature::Tables) || !self.refuses_older_nodes() {
+        if theirs.info.has(Feature::Tables) || !self.refuses_older_nodes() || !self.would_be_joined_by(theirs)
+        {
             return None;
-        }
-        // A node that gives up its cluster takes the other's format. Two clusters that both stay have another refusal.
-        if let Some((ours, others)) = self.member_of.as_ref().zip(theirs.member_of.as_ref()) {
-            let is_available = self.consistency.is_available();
-            let outcome = if is_available { ours.meet_as_side(others) } else { ours.meet(others) };
-            if matches!(outcome, MeetingOutcome::Yield | MeetingOutcome::Conflict) {
-                return None;
-            }
         }
         let readable = if theirs.info.has(Feature::NamedFields) { Format::Named } else { Format::Positional };
         Some(SettingMismatch {

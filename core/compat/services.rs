@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  a node announces     kv   child:mail   +tables   +caller   +entities=cart/user   +labels=gpu,ssd   +own-lease=…   +loopback=…
-//!  the leader records   +silent   +lease=…  on each member    +format=3   +kinds=2:kv   +losses=…  on the first member
+//!  the leader records   +silent   +lease=…  on each member    +format=3   +kinds=2:kv   +losses=…   +requires=…  on the first member
 //! ```
 //!
 //! Only this file knows these spellings, and they never change. Every version stores and forwards entries that it doesn't
@@ -19,6 +19,7 @@ use crate::cluster::lease::{Origin, Setting};
 use crate::cluster::loopback::Loopback;
 use crate::cluster::mark::Mark;
 use crate::cluster::member::{Member, NodeInfo, Status};
+use crate::cluster::requirements::Requirement;
 use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{Epoch, GroupId, Kind, LogPosition, PartitionId};
@@ -36,6 +37,7 @@ const LEASE: &str = "+lease=";
 const FORMAT: &str = "+format=";
 const KINDS: &str = "+kinds=";
 const LOSSES: &str = "+losses=";
+const REQUIRES: &str = "+requires=";
 
 /// The entities are left out if the entries would exceed this many bytes, because gossip limits a node's description.
 const SERVICES_LEN_MAX: usize = 3072;
@@ -355,6 +357,21 @@ impl Numbering {
             text = rest;
         }
         Some(Self::new(kinds))
+    }
+}
+
+impl Requirement {
+    /// Reads the requirements that a snapshot records, in the order of [`Self::ALL`].
+    pub fn recorded_in(snapshot: &Snapshot) -> Vec<Self> {
+        let record = find_record(snapshot, REQUIRES).unwrap_or_default();
+        Self::ALL.into_iter().filter(|it| record.split(',').any(|name| name == it.feature.name())).collect()
+    }
+
+    /// Records these requirements on the first member, and removes any other record.
+    pub fn record_in(requirements: &[Self], members: &mut [Member]) {
+        let names: Vec<&str> = requirements.iter().map(|it| it.feature.name()).collect();
+        let record = (!names.is_empty()).then(|| names.join(","));
+        record_on_first(members.iter_mut().map(|member| &mut member.info), REQUIRES, record.as_deref());
     }
 }
 

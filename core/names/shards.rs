@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 pub use self::mapping::{Layout, Mapping, Target, index_of_hash};
 pub use self::orders::{Order, Step, next_steps, validate_order, validate_request};
 use crate::cluster::feature::Feature;
+use crate::cluster::requirements::Requirement;
 use crate::cluster::snapshot::Snapshot;
 pub use crate::compat::shard_sets::{add_guard, is_guard};
 use crate::ids::NodeName;
@@ -74,6 +75,11 @@ impl Record {
         }
         let key = key_of(set);
         Self::decode(&key, &directory.meta(&key)?.value)
+    }
+
+    /// Returns what the set requires of a node that joins.
+    pub fn requirement(&self) -> Option<Requirement> {
+        (self.mapping == Mapping::Consistent).then_some(Requirement::CONSISTENT_MAPPING)
     }
 
     /// Returns whether the instances are to get another count.

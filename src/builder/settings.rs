@@ -149,6 +149,7 @@ pub(super) fn settings(
         labels: config.labels.clone(),
         weight: config.weight,
         is_caller: config.caller,
+        hidden_feature: None,
         supervisor,
         groups: groups(config, founds, replicated),
         seeds: config.join.iter().map(Value::show).collect(),

@@ -139,8 +139,9 @@ async fn start_node(
     let replicated = kinds.iter().any(WorkerKind::is_replicated);
     let resolver = children.resolver.unwrap_or_else(|| config.conflicts.into());
     let hosted_code = HostedCode { replicated, children: child_kinds, placements, resolver };
-    let settings =
+    let mut settings =
         adapt(settings(&config, addresses, hooks, connect, secrets.cookies(), strategies, hosted_code));
+    settings.hidden_feature = application.hidden_feature;
 
     let replicated_kinds = backup::replicated_kinds(&kinds);
     let runtime = Runtime::start(settings, kinds).await?;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use tokio::sync::SetOnce;
 use tumen_actors::entities::EntityKind;
 use tumen_actors::opaque::Opaque;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::partitions::request::MessageId;
 
 use super::handle::{Inner, Node};
@@ -25,6 +26,7 @@ pub(crate) struct Application {
     pub(crate) ending_methods: Vec<MessageId>,
     /// True if the node sends messages as it does beside members without movable ids, for a test.
     pub(crate) always_sends_paths: bool,
+    pub(crate) hidden_feature: Option<Feature>,
     pub(crate) providers: Providers,
     /// See [`Hosting::runs_twice`](tumen_actors::entities::Hosting::runs_twice).
     pub(crate) runs_handlers_twice: bool,
@@ -50,6 +52,7 @@ impl Application {
             message_names: Vec::new(),
             ending_methods: Vec::new(),
             always_sends_paths: false,
+            hidden_feature: None,
             providers: Providers::new(),
             runs_handlers_twice: false,
             problems: Vec::new(),

@@ -18,6 +18,7 @@ use crate::cluster::draft::Draft;
 use crate::cluster::feature::Feature;
 use crate::cluster::lease::{Setting, SnapshotId};
 use crate::cluster::member::{Member, Status};
+use crate::cluster::requirements::Requirement;
 use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{NodeBoot, Term, Version};
@@ -193,6 +194,7 @@ impl Coordinator {
             && !self.kinds.are_missing_in(snapshot)
             && !switches
             && !changes_lease
+            && self.next_requirements.is_none()
         {
             return Vec::new();
         }
@@ -434,6 +436,9 @@ impl Coordinator {
             self.lease_change.next(now.moment, &self.grantor, snapshot, &next.members, &self.known_nodes);
         lease.record_in(&mut next.members);
         AcceptedLosses::recorded_in(snapshot).record_in(&mut next.members);
+        let requirements =
+            self.next_requirements.take().unwrap_or_else(|| Requirement::recorded_in(snapshot));
+        Requirement::record_in(&requirements, &mut next.members);
 
         let Some(outline) = self.proposals.begin(now.moment, &mut self.grantor, snapshot, next.sealed())
         else {

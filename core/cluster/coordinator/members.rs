@@ -10,6 +10,7 @@ use super::known_nodes::{Departure, KnownNode, KnownNodes};
 use crate::cluster::configuration::Key;
 use crate::cluster::feature::Feature;
 use crate::cluster::member::{Member, NodeInfo, Status};
+use crate::cluster::requirements::Requirements;
 use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::Snapshot;
 use crate::cluster::weights::{self, Weights};
@@ -84,6 +85,7 @@ pub(super) fn joining_nodes(
     let joining = nodes.present().filter(should_join).map(|seen| seen.info.clone());
     joining
         .filter(|info| reads_format(snapshot.switch_stage(), info) && kinds.admits(snapshot, info))
+        .filter(|info| Requirements::of(snapshot).unmet_by(info).is_none())
         .filter(|info| !info.is_caller() || snapshot.all_have(Feature::Supervision))
         .collect()
 }

@@ -37,6 +37,7 @@ fn peer(node: &str, marks: &[Mark]) -> Greeting {
         modes: Vec::new(),
         lease: lease::Config::default(),
         consistency: SplitPolicy::Majority,
+        requirements: None,
     }
 }
 

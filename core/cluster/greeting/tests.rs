@@ -31,6 +31,7 @@ fn greeting(node: &str, boot: u64) -> Greeting {
         modes: vec![(Kind::new("cart").unwrap(), Some(Mode::Sync)), (Kind::new("stock").unwrap(), None)],
         lease: lease::Config::default(),
         consistency: SplitPolicy::Majority,
+        requirements: None,
     }
 }
 

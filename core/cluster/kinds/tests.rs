@@ -41,6 +41,7 @@ fn greeting(snapshot: &Snapshot, member: usize, replicated: &[&str]) -> Greeting
         modes: replicated.iter().map(|name| (kind(name), None)).collect(),
         lease: lease::Config::default(),
         consistency: SplitPolicy::Majority,
+        requirements: None,
     }
 }
 

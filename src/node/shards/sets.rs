@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tumen_actors::names::NameTable;
 use tumen_actors::node::Runtime;
 use tumen_core::SortedMap;
+use tumen_core::cluster::requirements::Requirement;
 use tumen_core::names::request::Request;
 use tumen_core::names::shards::{self, Mapping, Order, Record};
 use tumen_core::names::{ChildStatus, Claim, Meta, Name, directory_of, given_up};
@@ -119,12 +120,13 @@ impl Sets {
     pub(in crate::node) fn obstacle(&self, set: &Name) -> Option<String> {
         let snapshot = self.runtime.snapshots().newest()?;
         let mapping = self.mapping_of(set).unwrap_or_default();
+        if mapping == Mapping::Consistent
+            && let Some(why) = Requirement::CONSISTENT_MAPPING.obstacle(&snapshot.members)
+        {
+            return Some(why);
+        }
         if let Some(older) = shards::older_member(&snapshot, mapping) {
-            return Some(if mapping == Mapping::Ranges {
-                format!("sets of shards need tumen 0.1.8 on all nodes; upgrade {older} first")
-            } else {
-                format!("the mapping `{mapping}` needs tumen 0.1.9 on all nodes; upgrade {older} first")
-            });
+            return Some(format!("sets of shards need tumen 0.1.8 on all nodes; upgrade {older} first"));
         }
 
         let claim = self.table().claim(set)?;

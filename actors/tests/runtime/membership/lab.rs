@@ -69,6 +69,7 @@ impl Lab {
             groups: vec![],
             lease: tumen_core::cluster::lease::Config::default(),
             consistency: tumen_core::cluster::sides::SplitPolicy::Majority,
+            requirements: None,
         };
         let greet = Arc::new(move || greeting.clone());
         let transport = self.world.node(greet, Cookie::none(), Settings::default());

@@ -101,6 +101,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         labels: Default::default(),
         weight: 100,
         is_caller: false,
+        hidden_feature: None,
         supervisor: None,
         groups: vec![(GroupId::Users, spec)],
         seeds: seeds.iter().map(|n| format!("127.0.0.1:{}", 7000 + n)).collect(),

@@ -28,6 +28,7 @@ fn greeting(node: &NodeName) -> Greeting {
         modes: Vec::new(),
         lease: lease::Config::default(),
         consistency: SplitPolicy::default(),
+        requirements: None,
     }
 }
 

@@ -1,0 +1,42 @@
+//! On the leader, finds the [requirements](tumen_core::cluster::requirements) of the cluster's data.
+
+use std::time::Duration;
+
+use tumen_core::cluster::requirements::Requirement;
+use tumen_core::names::directories;
+use tumen_core::names::shards::{self, Record};
+
+use super::Runtime;
+use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
+use crate::upkeep;
+
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+
+impl Runtime {
+    /// Keeps the snapshots' record equal to the data, whether a deploy, a command or a restore has changed that.
+    pub(super) async fn record_requirements(self) {
+        let directories: Vec<_> = directories().collect();
+        loop {
+            upkeep::pause(CHECK_EVERY).await;
+            if self.parts.view.leader().as_ref() != Some(&self.id().node) {
+                continue;
+            }
+            let Some(snapshot) = self.snapshots().newest() else { continue };
+
+            let recorded = Requirement::recorded_in(&snapshot);
+            // A table that is still loading doesn't prove that the data is gone.
+            let keeps_recorded = !recorded.is_empty() && self.check_directories(&directories).is_err();
+            let found = self.requirements_of_data();
+            let mut wanted = Requirement::ALL.to_vec();
+            wanted.retain(|it| found.contains(it) || (keeps_recorded && recorded.contains(it)));
+            if wanted != recorded {
+                self.parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::Requirements(wanted));
+            }
+        }
+    }
+
+    fn requirements_of_data(&self) -> Vec<Requirement> {
+        let sets = self.names().table().select_meta(shards::KEY_PREFIX.as_bytes(), usize::MAX);
+        sets.iter().filter_map(|(key, meta)| Record::decode(key, &meta.value)?.requirement()).collect()
+    }
+}
