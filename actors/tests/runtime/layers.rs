@@ -24,13 +24,26 @@ const SRC_ORDER: &str = "text https address error audit arbiter config telemetry
 
 /// For each crate: the files that may import a `compat`, also that of another crate. They send, receive, store or load values.
 const EDGES: [(&str, &str); 4] = [
-    ("core", ""),
-    ("storage", ""),
+    (
+        "core",
+        "cluster/coordinator.rs cluster/coordinator/members.rs cluster/format.rs cluster/kinds.rs \
+         cluster/lease/setting.rs cluster/member.rs entities/mail/effect.rs names.rs names/kept.rs names/shards.rs \
+         names/shards/orders.rs",
+    ),
+    ("storage", "journal.rs journal/records.rs store/boot_marks.rs"),
     (
         "actors",
-        "calls/delivery.rs names/messenger.rs partitions/router/attempt.rs partitions/router/casts/batch.rs",
+        "calls/delivery.rs entities/host/indexes.rs names/messenger.rs partitions/router/attempt.rs \
+         partitions/router/casts/batch.rs replication/leadership/kinds.rs replication/store/loading.rs \
+         replication/store/offline/logs.rs replication/store/setting_aside.rs replication/store/trimming.rs \
+         replication/store/writer.rs",
     ),
-    ("src", "node/cluster_client.rs node/index_client.rs node/inquiries.rs node/topic_traces.rs"),
+    (
+        "src",
+        "names.rs names/schedules/times.rs node/cluster_client.rs node/declarations.rs node/index_client.rs \
+         node/inquiries.rs node/message_names.rs node/message_names/keyed_calls.rs node/name_client.rs \
+         node/topic_traces.rs worker/kv.rs",
+    ),
 ];
 
 #[test]
