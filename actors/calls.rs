@@ -15,6 +15,7 @@ pub mod kept_reply;
 pub(crate) mod local_reply;
 pub(crate) mod mailbox;
 pub mod merging;
+pub mod outcomes;
 pub mod request_counters;
 pub mod state_machine;
 pub mod worker;

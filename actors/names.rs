@@ -235,7 +235,7 @@ impl Names {
             table.clone(),
             actors.clone(),
             Arc::clone(&reclaims),
-            transport.clone(),
+            Arc::clone(router.outcomes()),
             lease_guard.clone(),
             clock,
         );

@@ -29,6 +29,7 @@ mod arbiter_copy;
 mod arbiter_state;
 mod arbitration;
 mod assembly;
+mod call_reports;
 mod callers;
 mod capacity;
 mod cluster_config;

@@ -74,6 +74,7 @@ pub mod loopback;
 pub mod mark;
 pub mod member;
 pub mod membership;
+pub mod outcomes;
 pub mod power_cuts;
 pub mod programs;
 pub mod proposed_snapshot;

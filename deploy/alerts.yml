@@ -57,6 +57,11 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "More than 1 % of the calls fail." }
+      - alert: TumenCallsKeepFailing
+        expr: tumen_calls_failing_ratio > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "Calls to the kind {{ $labels.kind }} on {{ $labels.peer }} keep failing. Run tumen doctor." }
       - alert: TumenMessagesStuck
         expr: tumen_messages_oldest_seconds > 300 or tumen_messages_dead > 0
         for: 1m

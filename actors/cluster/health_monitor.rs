@@ -83,6 +83,8 @@ struct HealthParts {
     certificate: Mutex<Option<Reason>>,
     /// Set while the node's HTTP port refuses requests.
     http: Mutex<Option<Reason>>,
+    /// Set while the calls of some member keep failing.
+    calls: Mutex<Option<Reason>>,
     /// What this node knows about its arbiter.
     arbiter: Mutex<Vec<Reason>>,
     /// Set while the arbiter pauses this node.
@@ -124,6 +126,7 @@ impl Health {
                 power_cut: Mutex::default(),
                 certificate,
                 http: Mutex::default(),
+                calls: Mutex::default(),
                 arbiter: Mutex::default(),
                 pause: Mutex::default(),
                 disks,
@@ -179,6 +182,15 @@ impl Health {
     pub fn report_http(&self, problem: Option<Reason>) {
         *self.shared.http.lock() = problem;
         self.request_check();
+    }
+
+    /// Sets the reason about failing calls, and requests a check if it begins or ends.
+    pub fn report_calls(&self, reason: Option<Reason>) {
+        let mut present = self.shared.calls.lock();
+        if present.is_some() != reason.is_some() {
+            self.request_check();
+        }
+        *present = reason;
     }
 
     /// Sets the members that are short of room, and requests a check if more than their numbers has changed.
@@ -242,6 +254,7 @@ impl Health {
         reported.extend(self.shared.power_cut.lock().clone());
         reported.extend(self.shared.certificate.lock().clone());
         reported.extend(self.shared.http.lock().clone());
+        reported.extend(self.shared.calls.lock().clone());
         reported.extend_from_slice(&self.shared.arbiter.lock());
         reported.extend(self.shared.pause.lock().clone());
         reported.extend_from_slice(&self.shared.disks.lock());

@@ -11,6 +11,7 @@
 
 mod arrivals;
 mod cast_batch;
+mod counting;
 mod direct_casts;
 pub(super) mod dropped;
 mod frames;
@@ -58,6 +59,7 @@ use crate::caller::CallId;
 use crate::calls::call_ids::CallIds;
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::calls::local_reply::{LocalReply, SharedTimer};
+use crate::calls::outcomes::{CallOutcomes, is_fault};
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::opaque::Opaque;
@@ -108,6 +110,7 @@ struct MessengerParts {
     arrivals: Arrivals,
     timer: SharedTimer,
     call_ids: CallIds,
+    outcomes: Arc<CallOutcomes>,
     queue_usage: Arc<QueueUsage>,
     /// Notified about each new snapshot. `true`: this node stops, so nothing waits for a name any longer.
     wakeups: watch::Sender<bool>,
@@ -121,10 +124,11 @@ impl Messenger {
         table: NameTable,
         actors: LocalActors,
         reclaims: Arc<PendingReclaims>,
-        transport: Transport,
+        outcomes: Arc<CallOutcomes>,
         lease_guard: LeaseGuard,
         clock: Clock,
     ) -> Self {
+        let transport = supervision.transport.clone();
         let shared = MessengerParts {
             links: Links::new(transport.clone(), clock),
             arrivals: Arrivals::new(table.clone(), actors.clone(), lease_guard.clone()),
@@ -135,6 +139,7 @@ impl Messenger {
             table,
             actors,
             reclaims,
+            outcomes,
             transport,
             lease_guard,
             clock,
@@ -205,7 +210,9 @@ impl Messenger {
         let deadline = Deadline::after(options.within);
         check_len(&body)?;
 
-        let waiting = match self.route(to) {
+        let route = self.route(to);
+        let counted = self.count(route.as_ref(), deadline);
+        let waiting = match route {
             Some(MessageRoute::Direct(in_flight, holder)) => {
                 let call = self.shared.call_ids.open(Some(&holder.node));
                 let timer = Some(&self.shared.timer);
@@ -216,6 +223,7 @@ impl Messenger {
                     Ok(retry) => Waiting::Returned(in_flight, retry),
                     Err(reply) => {
                         in_flight.complete(&reply);
+                        counted.end(reply.as_ref().is_err_and(is_fault));
                         return Ok(reply?);
                     }
                 }
@@ -226,7 +234,10 @@ impl Messenger {
         };
 
         // The box keeps the future of all other calls small.
-        Box::pin(self.call_next_holder(to, waiting, message, body, deadline.instant(), &options)).await
+        let reply =
+            Box::pin(self.call_next_holder(to, waiting, message, body, deadline.instant(), &options)).await;
+        counted.end(reply.as_ref().is_err_and(counting::is_name_fault));
+        reply
     }
 
     async fn call_next_holder(
@@ -301,9 +312,13 @@ impl Messenger {
 
     /// Returns the receiver of a queue's messages, as health and metrics name it.
     fn receiver_of(&self, queue: &NameQueue) -> Arc<ActorName> {
+        Arc::clone(self.receiver_in(queue))
+    }
+
+    fn receiver_in<'a>(&self, queue: &'a NameQueue) -> &'a Arc<ActorName> {
         let table = &self.shared.table;
         let name = &queue.name;
-        Arc::clone(queue.receiver(|| {
+        queue.receiver(|| {
             let spec = match &queue.set {
                 Some((set, _)) => table.set_record(set).map(|record| Arc::clone(&record.spec)),
                 None => {
@@ -311,7 +326,7 @@ impl Messenger {
                 }
             };
             spec.map_or_else(|| hosted_receiver(name), |spec| actor_name(name, &spec))
-        }))
+        })
     }
 
     /// Returns the way to a receiver. `None`: there is no such name, set or index.
@@ -412,7 +427,10 @@ impl Messenger {
         body: Bytes,
         deadline: Deadline,
     ) -> Reply {
-        self.try_call(holder, None, message, body, deadline, None).await
+        let counted = self.count_hosted(Some(&holder.node.node), deadline);
+        let reply = self.try_call(holder, None, message, body, deadline, None).await;
+        counted.end(reply.as_ref().is_err_and(|why| is_fault(why) && !self.has_ended(holder, why)));
+        reply
     }
 
     /// Only a call whose deadline has just been set may pass the shared timer.

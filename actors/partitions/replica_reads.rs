@@ -11,14 +11,17 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
+use tumen_core::cluster::outcomes::is_hopeless;
 use tumen_core::ids::{Epoch, GroupId, NodeName, PartitionId};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId};
 
+use super::router::Router;
+use crate::calls::outcomes::is_fault;
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
 use crate::replication::Replication;
-use crate::transport::{IncomingRequest, Serve, Service, Transport};
+use crate::transport::{Deadline, IncomingRequest, Serve, Service, Transport};
 
 /// A replica's reply, with its position and age.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +38,7 @@ pub struct ReplicaReply {
 #[derive(Clone, Debug)]
 pub struct ReplicaReads {
     replication: Replication,
+    router: Router,
     snapshots: Snapshots,
     transport: Transport,
     waiting_reads: Arc<Semaphore>,
@@ -49,9 +53,14 @@ const HEADER_LEN: usize = 13;
 
 impl ReplicaReads {
     /// Creates the reader, which serves reads of other nodes immediately.
-    pub fn new(replication: Replication, snapshots: Snapshots, transport: Transport) -> Self {
-        let reads =
-            Self { replication, snapshots, transport, waiting_reads: Arc::new(Semaphore::new(WAITING_MAX)) };
+    pub fn new(replication: Replication, router: Router, snapshots: Snapshots, transport: Transport) -> Self {
+        let reads = Self {
+            replication,
+            router,
+            snapshots,
+            transport,
+            waiting_reads: Arc::new(Semaphore::new(WAITING_MAX)),
+        };
         reads.transport.serve(Service::Replica, Arc::new(reads.clone()));
         reads
     }
@@ -68,7 +77,22 @@ impl ReplicaReads {
         max_age: Duration,
         within: Duration,
     ) -> Result<ReplicaReply, CallError> {
-        let deadline = Instant::now() + within;
+        let deadline = Deadline::after(within);
+        let counted = self.router.count(None, message, &body, deadline);
+        let reply = self.read_any(key, message, body, max_age, deadline.instant()).await;
+        // The caller may ask for fresher data than any replica can have.
+        counted.end(!is_hopeless(max_age) && reply.as_ref().is_err_and(is_fault));
+        reply
+    }
+
+    async fn read_any(
+        &self,
+        key: &[u8],
+        message: MessageId,
+        body: Bytes,
+        max_age: Duration,
+        deadline: Instant,
+    ) -> Result<ReplicaReply, CallError> {
         let (partition, nodes) = self.replica_nodes(key)?;
         let me = self.transport.local().node.clone();
 

@@ -18,6 +18,7 @@ mod attempt;
 pub(crate) mod call;
 mod casts;
 mod client_session;
+mod counting;
 mod keyed_call;
 mod options;
 mod receiving;
@@ -59,6 +60,7 @@ use super::worker_table::WorkerTable;
 use crate::calls::call_durations::CallDurations;
 use crate::calls::call_ids::CallIds;
 use crate::calls::local_reply::SharedTimer;
+use crate::calls::outcomes::CallOutcomes;
 use crate::calls::worker::{Kinds, KindsByGroup};
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::opaque::Opaque;
@@ -99,6 +101,7 @@ struct RouterParts {
     state_transfers: StateTransfers,
     casts: Casts,
     durations: CallDurations,
+    outcomes: Arc<CallOutcomes>,
     timer: SharedTimer,
     call_ids: CallIds,
     unregistered: Unregistered,
@@ -130,6 +133,7 @@ impl Router {
             state_transfers: StateTransfers::default(),
             casts: Casts::new(),
             durations: CallDurations::default(),
+            outcomes: Arc::new(CallOutcomes::new()),
             unregistered: Unregistered::new(built_in),
         };
         let router = Self { shared: Arc::new(shared) };
@@ -284,6 +288,11 @@ impl Router {
     /// Durations of the calls that the application has made on this node.
     pub fn durations(&self) -> &CallDurations {
         &self.shared.durations
+    }
+
+    /// Outcomes of the calls that the application has made on this node, also those to children and hosted actors.
+    pub fn outcomes(&self) -> &Arc<CallOutcomes> {
+        &self.shared.outcomes
     }
 
     /// Asks a partition's primary for its running workers. Returns their epoch and kinds.

@@ -118,7 +118,7 @@ pub struct NodeHealth {
 pub struct Assessment {
     /// Status of the worst reason.
     pub status: Status,
-    /// The reasons that count. An outage of the arbiter comes first, and the others are sorted by kind.
+    /// The reasons that count. An outage of the arbiter comes first, failing calls come last, and the others are sorted by kind.
     pub reasons: Vec<Reason>,
     /// Version of the checked snapshot. Zero if none is known.
     pub version: Version,
@@ -236,6 +236,10 @@ impl Monitor {
         let raised = self.findings.values().filter(|one| one.is_raised).map(|one| one.reason.clone());
         let (mut reasons, others): (Vec<Reason>, Vec<Reason>) = raised.partition(Reason::is_first_cause);
         reasons.extend(others);
+        if let Some(at) = reasons.iter().position(|it| matches!(it, Reason::CallsFailing { .. })) {
+            // Any other reason may be its cause.
+            reasons[at..].rotate_left(1);
+        }
 
         let assessment = Arc::new(Assessment {
             status: reasons.iter().map(Reason::status).max().unwrap_or_default(),

@@ -40,7 +40,7 @@ pub use crate::reports::losses::{FoundReplica, LossPreview, LossState};
 pub use crate::reports::purge::{ClusterPurge, NodePurge};
 pub use crate::reports::set_aside::{SetAside, SetAsideList};
 pub use crate::reports::storage::{ClusterStorage, NodeStorage, ResourceRoom};
-pub use crate::reports::views::{NodeView, NodeViews};
+pub use crate::reports::views::{NodeView, NodeViews, RecentCalls};
 pub use actors::{ActorRestarted, TroubledActors};
 pub use backup::{
     BackupContents, BackupCut, BackupKind, BeginRestore, Cleared, EndOfRecords, KeptByKind, RestoreStage,

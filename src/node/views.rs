@@ -7,7 +7,7 @@ use super::cluster_client::ClusterClient;
 use super::health::{reason_shape, two_clusters};
 use super::question::Question;
 use super::readiness::Readiness;
-use crate::reports::views::NodeView;
+use crate::reports::views::{NodeView, RecentCalls};
 
 use tumen_actors::task;
 
@@ -65,6 +65,19 @@ impl Views {
             violations: self.cluster.runtime().invariants().violations,
             reasons: rival.into_iter().chain(reasons).collect(),
             lacks_crash_record: self.is_findable && !self.cluster.runtime().records_crashes(),
+            calls: self.recent_calls(),
         }
+    }
+
+    fn recent_calls(&self) -> Vec<RecentCalls> {
+        let receivers = self.cluster.runtime().router().outcomes().verdict().receivers;
+        let shapes = receivers.into_iter().map(|it| RecentCalls {
+            node: it.receiver.node.map(|node| node.to_string()),
+            role: it.receiver.role.to_owned(),
+            kind: it.receiver.kind,
+            calls: it.calls,
+            failed: it.failed,
+        });
+        shapes.collect()
     }
 }

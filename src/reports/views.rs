@@ -39,4 +39,23 @@ pub struct NodeView {
     /// `true` if it has no writable directory for the record by which it finds code that crashes it.
     #[serde(default)]
     pub lacks_crash_record: bool,
+    /// Its own calls of the last 15 s, by receiver.
+    #[serde(default)]
+    pub calls: Vec<RecentCalls>,
+}
+
+/// The recent calls of one node to the actors of one kind on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RecentCalls {
+    /// The receiving node. `null` if none was chosen when the calls began.
+    pub node: Option<String>,
+    /// Role of the actors, such as `entity`.
+    pub role: String,
+    /// Kind of the actors.
+    pub kind: String,
+    /// Number of calls. If they fail, it counts from the beginning of the failures.
+    pub calls: u64,
+    /// Number of them that failed, or are about to. 0 if that is less than 5 %.
+    pub failed: u64,
 }

@@ -23,6 +23,7 @@ mod entities;
 mod entity_supervision;
 mod existing_entities;
 mod exit_texts;
+mod failing_calls;
 mod foreign_errors;
 mod http_bodies;
 mod http_client;

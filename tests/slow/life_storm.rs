@@ -12,6 +12,7 @@
 mod application;
 mod backup;
 mod clients;
+mod health;
 mod long_effects;
 mod model;
 mod plan;
@@ -61,6 +62,7 @@ struct Life {
     orders: RefCell<Orders>,
     backup: RefCell<Option<Backup>>,
     dump: RefCell<Option<Dump>>,
+    failures: RefCell<health::Failures>,
 }
 
 #[test]
@@ -94,6 +96,7 @@ impl Life {
         for step in life.draw_plan() {
             life.live_through(step).await;
         }
+        life.live_through_unknown_fault().await;
         life.wait_for_schedules().await;
         eprintln!("seed {seed} has passed after {:.3?}", life.begun.elapsed());
     }
@@ -112,6 +115,7 @@ impl Life {
             orders: RefCell::new(Orders { release, shards: release.shards, has_job: false }),
             backup: RefCell::default(),
             dump: RefCell::default(),
+            failures: RefCell::default(),
         };
         life.start_job().await;
         life.come_to_rest("the start").await;
@@ -142,6 +146,9 @@ impl Life {
             panic!("after {step:?}: {why}");
         }
         if let Err(why) = self.check_speaker(speaker, terms).await {
+            panic!("after {step:?}: {why}");
+        }
+        if let Err(why) = self.health_returns().await {
             panic!("after {step:?}: {why}");
         }
         self.cluster.assert_invariants();

@@ -153,6 +153,9 @@ fn spawn_checks(parts: &Arc<Opaque<NodeParts>>, settings: &Settings, has_disk: b
 
     let watchdog = Box::pin(reports::actors(parts).follow(settings.coordinator.silence_grace));
     lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watchdog);
+
+    let calls = Box::pin(reports::calls(parts).follow());
+    lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), calls);
 }
 
 /// Dials the former members. The node also asks its arbiter if it has one, or else founds a cluster if it may.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::calls::KindsByGroup;
 use crate::node::actor_troubles::ActorTroubles;
+use crate::node::call_reports::CallReports;
 use crate::node::capacity::CapacityReports;
 use crate::node::disk_stalls::DiskStalls;
 use crate::node::link_reports::LinkReports;
@@ -30,6 +31,15 @@ pub(super) fn actors(parts: &NodeParts) -> ActorTroubles {
         hub: parts.hub.clone(),
         view: Arc::clone(&parts.view),
         overseer: parts.runtime.lease_guard.overseer().clone(),
+    }
+}
+
+pub(super) fn calls(parts: &NodeParts) -> CallReports {
+    CallReports {
+        id: parts.id.clone(),
+        hub: parts.hub.clone(),
+        view: Arc::clone(&parts.view),
+        counts: Arc::clone(parts.runtime.router.outcomes()),
     }
 }
 

@@ -233,7 +233,8 @@ fn local_runtime(
 
     let replication = replication(settings, common, network, replicas, &invariant_monitor);
     let router = router(common, transport, &worker_table);
-    let replica_reads = ReplicaReads::new(replication.clone(), snapshots.clone(), transport.clone());
+    let replica_reads =
+        ReplicaReads::new(replication.clone(), router.clone(), snapshots.clone(), transport.clone());
 
     let keeper = ports.lease_keeper.clone();
     let on_applied: AppliedCallback =

@@ -35,6 +35,18 @@ impl Router {
         identity: Option<RequestIdentity>,
         deadline: Deadline,
     ) -> (Version, Result<PendingReply, CallError>) {
+        self.send_attempt_with(call, identity, deadline, |_| {})
+    }
+
+    /// As [`Self::send_attempt`], and passes the primary to `on_routed`.
+    #[inline(always)]
+    pub(super) fn send_attempt_with(
+        &self,
+        call: &Call<'_>,
+        identity: Option<RequestIdentity>,
+        deadline: Deadline,
+        on_routed: impl FnOnce(&NodeName),
+    ) -> (Version, Result<PendingReply, CallError>) {
         let table = self.shared.routing_table.load();
         let partition = match call.target {
             Target::Key(key) | Target::SentKey(key) => table.partition_of(GroupId::Users, key),
@@ -50,6 +62,7 @@ impl Router {
                 }
                 Err(error) => return (table.version(), Err(CallError::NoPartition(error.to_string()))),
             };
+        on_routed(&primary.node);
 
         if call.is_too_new_for(primary, &table) {
             return (table.version(), Err(CallError::Overloaded));

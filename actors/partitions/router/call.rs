@@ -14,7 +14,7 @@ use tumen_core::entities::events::WATCH;
 use tumen_core::entities::index::requests::FIND;
 use tumen_core::entities::mail::effect::REPORT;
 use tumen_core::entities::mail::requests::DELIVER;
-use tumen_core::ids::{GroupId, PartitionId, Version};
+use tumen_core::ids::{GroupId, NodeName, PartitionId, Version};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
 use tumen_core::partitions::refusal::{Refusal, refused};
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply, after_doubt};
@@ -31,6 +31,7 @@ use super::retry::RetryPolicy;
 use super::unregistered::DESCRIBE;
 use crate::call_chain;
 use crate::calls::delivery::AttemptOutcome;
+use crate::calls::outcomes::{CallEntry, CountedCall, is_fault};
 use crate::calls::worker::DuplicateHandling;
 use crate::trace::{self, Outcome, Step};
 use crate::transport::Deadline;
@@ -104,7 +105,8 @@ struct RunningCall<'a> {
     call: &'a Call<'a>,
     deadline: Deadline,
     progress: CallProgress<'a>,
-    has_ended: bool,
+    /// Set until a call of the application ends.
+    counted: Option<CallEntry>,
 }
 
 impl Future for RunningCall<'_> {
@@ -113,16 +115,19 @@ impl Future for RunningCall<'_> {
     #[inline]
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Reply> {
         let this = self.get_mut();
-        let reply = this.router.poll_call(this.call, this.deadline, &mut this.progress, cx);
-        this.has_ended = reply.is_ready();
-        reply
+        let reply = ready!(this.router.poll_call(this.call, this.deadline, &mut this.progress, cx));
+        if let Some(entry) = this.counted.take() {
+            this.router.outcomes().resume(entry, this.deadline).end(reply.as_ref().is_err_and(is_fault));
+        }
+        Poll::Ready(reply)
     }
 }
 
 impl Drop for RunningCall<'_> {
     #[inline]
     fn drop(&mut self) {
-        if !self.has_ended {
+        if let Some(entry) = self.counted {
+            drop(self.router.outcomes().resume(entry, self.deadline));
             self.router.report_dropped(self.call);
         }
     }
@@ -180,13 +185,14 @@ impl Router {
 
         let call = &*call;
         let deadline = Deadline::after(call.options.within);
-        RunningCall {
-            router: self,
-            call,
-            deadline,
-            progress: self.begin_call(call, deadline),
-            has_ended: false,
+        let mut counted = None;
+        let progress = self.begin_call(call, deadline, |primary| {
+            counted = call.number.map(|_| self.count(Some(primary), call.message, &call.body, deadline));
+        });
+        if counted.is_none() && call.number.is_some() {
+            counted = Some(self.count_unsent(call, deadline));
         }
+        RunningCall { router: self, call, deadline, progress, counted: counted.map(CountedCall::into_entry) }
     }
 
     #[cold]
@@ -199,7 +205,12 @@ impl Router {
     }
 
     /// Sends the first try, unless the call has to wait for something.
-    fn begin_call<'a>(&'a self, call: &'a Call<'a>, deadline: Deadline) -> CallProgress<'a> {
+    fn begin_call<'a>(
+        &'a self,
+        call: &'a Call<'a>,
+        deadline: Deadline,
+        on_routed: impl FnOnce(&NodeName),
+    ) -> CallProgress<'a> {
         let rejected = |error| CallProgress::Other(Box::pin(std::future::ready(Err(error))));
         let len = call.body.len();
         if len > BODY_LEN_MAX {
@@ -221,7 +232,7 @@ impl Router {
         };
 
         let identity = numbered.as_ref().map(|(_, numbered)| RequestIdentity::Numbered(*numbered));
-        match self.send_attempt(call, identity, deadline) {
+        match self.send_attempt_with(call, identity, deadline, on_routed) {
             (version, Ok(pending)) => CallProgress::FirstTry { version, pending, numbered },
             (version, Err(failure)) => {
                 self.continue_call(call, deadline, numbered, version, AttemptOutcome::Reply(Err(failure)))

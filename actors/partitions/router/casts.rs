@@ -23,7 +23,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tumen_core::backoff::Backoff;
 use tumen_core::call_chain::CallChain;
@@ -41,6 +41,7 @@ use super::{Call, CallOptions, Router, Target};
 use crate::call_chain;
 use crate::calls::drop_reason::DropReason;
 use crate::calls::inbox::{RELEASE_AT, release_receiver};
+use crate::transport::Deadline;
 
 /// Limit of the bytes in all lines.
 const NODE_BYTES_MAX: usize = 256 << 20;
@@ -246,13 +247,16 @@ impl Router {
     pub(super) fn run_call_behind_casts<'a>(&'a self, mut call: Call<'a>) -> BoxFuture<'a, Reply> {
         Box::pin(async move {
             if let Some(partition) = self.partition_of_target(&call.target) {
-                let begun = Instant::now();
+                let deadline = Deadline::after(call.options.within);
+                let counted = self.count_unsent(&call, deadline);
                 let line = self.line_of(partition, call.message);
                 if let Err(refusal) = self.shared.casts.wait_for(line, call.options.within).await {
                     self.shared.lease_guard.overseer().record_overload(&self.receiver_of(line));
+                    counted.end(true);
                     return Err(refusal);
                 }
-                call.options.within = call.options.within.saturating_sub(begun.elapsed());
+                counted.pass_on();
+                call.options.within = call.options.within.saturating_sub(deadline.elapsed());
             }
             self.run_call_now(call).await
         })

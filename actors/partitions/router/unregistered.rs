@@ -69,6 +69,11 @@ impl Unregistered {
         }
     }
 
+    /// The descriptions that primaries have given.
+    pub(super) fn learned(&self) -> arc_swap::Guard<Arc<SortedMap<MessageId, Description>>> {
+        self.learned.load()
+    }
+
     /// Effect of handling a message twice. `None`: a primary has to describe its type.
     fn handling(&self, message: MessageId) -> Option<DuplicateHandling> {
         match message {

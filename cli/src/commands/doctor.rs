@@ -2,6 +2,7 @@
 
 mod actors;
 pub(super) mod arbiter;
+mod calls;
 mod comparison;
 mod damage;
 mod messages;
@@ -103,6 +104,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     found.splice(..0, shortages(&survey));
     found.splice(..0, damage::findings(&survey));
     found.extend(actors::findings(&survey));
+    found.extend(calls::findings(&survey));
     if let Some(what) = super::child_balance::unevenness(client)? {
         found.push(Finding::new("children_uneven", what, "Once all nodes are back, run `tumen rebalance`. With --rebalance-children-after the cluster does that itself."));
     }

@@ -348,6 +348,15 @@ pub enum Reason {
         /// Number of connections that it allows.
         limit: u64,
     },
+    /// A lasting share of some node's calls fails, whatever the cause.
+    CallsFailing {
+        /// Number of recent calls that failed, or are about to.
+        failed: u64,
+        /// Number of recent calls to the same kinds on the same nodes.
+        calls: u64,
+        /// Caller and receiver with the most failures, for people.
+        worst: String,
+    },
 }
 
 impl Reason {
@@ -400,6 +409,7 @@ impl Reason {
             Self::CertificateExpires { .. } => "certificate_expires",
             Self::CertificateExpired { .. } => "certificate_expired",
             Self::HttpConnectionsFull { .. } => "http_connections_full",
+            Self::CallsFailing { .. } => "calls_failing",
         }
     }
 
@@ -433,6 +443,7 @@ impl Reason {
             | Self::NodeAway { .. }
             | Self::CertificateExpires { .. }
             | Self::HttpConnectionsFull { .. }
+            | Self::CallsFailing { .. }
             | Self::DiskStalled { .. }
             | Self::ShortOfRoom { .. }
             | Self::FullAndLeftOut { .. }
@@ -553,6 +564,7 @@ impl Reason {
             Self::ShortOfRoom { room, limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", *room)],
             Self::ActorsTroubled { actors, seconds, .. } => vec![("actors", *actors), ("seconds", *seconds)],
             Self::DeadLetters { letters } => vec![("letters", *letters)],
+            Self::CallsFailing { failed, calls, .. } => vec![("calls", *calls), ("failed", *failed)],
             Self::HttpConnectionsFull { limit } => vec![("limit", *limit)],
             Self::CertificateExpires { expires_at, .. } | Self::CertificateExpired { expires_at, .. } => {
                 vec![("expires_at", *expires_at)]
@@ -725,6 +737,10 @@ impl fmt::Display for Reason {
             Self::RestoreUnfinished { stage, source } => {
                 write!(f, "the restore of {source} is unfinished: {}; {}", stage.effect(), restore::ADVICE)
             }
+            Self::CallsFailing { failed, calls, worst } => write!(
+                f,
+                "calls keep failing ({failed} of the last {calls} to the same receivers), most often {worst}"
+            ),
             Self::HttpConnectionsFull { limit } => write!(
                 f,
                 "this node refuses HTTP streams or requests at its limit of {limit} connections; raise http_connections, or add nodes"

@@ -10,6 +10,7 @@ mod assignment_strategies;
 mod coordinator;
 mod fields;
 mod names_storm;
+mod outcomes;
 mod parked_shards;
 mod partitioner_hash;
 mod planner;

@@ -12,6 +12,7 @@ pub(super) fn put(page: &mut Page, node: &Node) {
     put_counts(page, &overseer.counts());
     put_mailboxes(page, &overseer.mailboxes());
     put_waiting_casts(page, node);
+    put_failing_calls(page, node);
     put_troubles(page, &node.runtime().health().actor_reports().remove(node.name()).unwrap_or_default());
 }
 
@@ -71,6 +72,21 @@ fn put_waiting_casts(page: &mut Page, node: &Node) {
     );
     for ((role, kind), casts) in &by_kind {
         page.sample(&[("role", role.as_str()), ("kind", kind)], casts);
+    }
+}
+
+fn put_failing_calls(page: &mut Page, node: &Node) {
+    let help = "Share of this node's recent calls to a kind on a node that failed, while such failures last.";
+    page.family("tumen_calls_failing_ratio", Kind::Gauge, help);
+    let verdict = node.runtime().router().outcomes().verdict();
+    if verdict.failures.is_none() {
+        return;
+    }
+
+    for it in verdict.receivers.iter().filter(|it| it.failed > 0) {
+        let peer = it.receiver.node.as_ref().map_or("", |node| node.as_str());
+        let labels = [("peer", peer), ("role", it.receiver.role), ("kind", &it.receiver.kind)];
+        page.sample(&labels, it.failed as f64 / it.calls as f64);
     }
 }
 

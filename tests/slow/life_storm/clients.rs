@@ -55,6 +55,8 @@ impl Life {
             model.events.absences.handle_wait(&format!("{target:?}"), self.begun.elapsed() - sent_at);
         });
 
+        self.check_health(node, target, sent_at, &sent);
+
         let Err(why) = sent else { return };
         let failure = format!("{target:?} through {} at {sent_at:.3?}: {why}", node.name());
         tracing::info!(failure);

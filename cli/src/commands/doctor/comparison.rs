@@ -10,8 +10,8 @@ use super::survey::Survey;
 /// Maximum number of listed links.
 const LINKS_NAMED_MAX: usize = 16;
 
-const REJOINS: &str =
-    "Do not restart it, and do not recover the cluster. Restore its connections; it then rejoins by itself.";
+const REJOINS: &str = "Do not recover the cluster. Restore the node's connections; it then rejoins by itself within seconds. If the \
+                       network works and the node stays cut off, restart that node.";
 
 /// Differences between the views. `version` is a snapshot that every node should know by now.
 pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> Vec<Finding> {

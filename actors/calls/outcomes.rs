@@ -1,0 +1,312 @@
+//! Counts how this node's calls end, by receiving node and kind. [`tumen_core::cluster::outcomes`] judges the counts.
+//!
+//! A successful call adds twice to one counter of its thread. It takes no lock, and the number of the round stands for the clock.
+
+use std::hash::BuildHasher;
+use std::mem::ManuallyDrop;
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+
+use foldhash::fast::FixedState;
+use parking_lot::Mutex;
+use tumen_core::cluster::outcomes::{
+    KEPT_ROUNDS, LATE_DEADLINE_MAX, LATE_ROUNDS, Outcomes, Receiver, Tally, Verdict, has_given_up,
+    is_hopeless,
+};
+use tumen_core::ids::NodeName;
+use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::request::CallError;
+use tumen_core::supervision::Role;
+
+use crate::striped::{STRIPES, Striped, own_stripe};
+use crate::transport::Deadline;
+
+/// Number of receivers that are kept apart. Each takes 2 KiB from its first call on.
+const PLACES: usize = 2048;
+/// Number of places that one receiver may use. If all are taken, it counts as [`OTHERS`].
+const PROBES: usize = 8;
+/// The place after the others.
+const OTHERS: usize = PLACES;
+/// The key of a free place.
+const FREE: u64 = 0;
+
+/// Calls that can become late use the counter of the round in which they began. They end before it is used again.
+const RING: u32 = 15;
+/// The counter of all other calls.
+const NEVER_LATE: u32 = RING;
+/// A counter has the open calls in its lower half, and the answered ones in its upper half.
+const ONE_ANSWERED: u64 = 1 << 32;
+
+/// The outcomes of the calls that the application makes on one node.
+pub struct CallOutcomes {
+    round: AtomicU32,
+    places: Box<[Place]>,
+    /// The places in use. A key changes only under this lock.
+    tenants: Mutex<Vec<Tenant>>,
+    verdict: Mutex<Verdict>,
+}
+
+#[derive(Default)]
+struct Place {
+    /// Hash of its receiver.
+    key: AtomicU64,
+    counters: OnceLock<Box<Counters>>,
+}
+
+#[derive(Default)]
+struct Counters {
+    calls: Striped<[AtomicU64; RING as usize + 1]>,
+    failed: AtomicU32,
+    waited_rounds: AtomicU32,
+    has_late_answer: AtomicBool,
+}
+
+struct Tenant {
+    place: usize,
+    receiver: Receiver,
+    idle_rounds: usize,
+}
+
+/// A call that has begun. If this is dropped before [`Self::end`], its caller has dropped the call.
+pub(crate) struct CountedCall<'a> {
+    outcomes: &'a CallOutcomes,
+    deadline: Deadline,
+    entry: CallEntry,
+}
+
+/// A [`CountedCall`] for a future that has the other parts already, and must stay small.
+#[derive(Clone, Copy)]
+pub(crate) struct CallEntry {
+    round: u32,
+    place: u16,
+    stripe: u8,
+    may_be_late: bool,
+}
+
+/// Returns whether an error counts against health. An application's rejection and a caller's mistake don't.
+#[cold]
+pub(crate) fn is_fault(error: &CallError) -> bool {
+    use Refusal::{BacklogFull, KeysFull, NodeFull, NotRunning};
+    match error {
+        CallError::NoPartition(_) => false,
+        CallError::Rejected(_) => {
+            matches!(Refusal::of(error), Some(NodeFull | BacklogFull | NotRunning | KeysFull))
+        }
+        _ => true,
+    }
+}
+
+impl CallOutcomes {
+    pub(crate) fn new() -> Self {
+        let others = Receiver { node: None, role: "actor", kind: "(other)".into() };
+        Self {
+            round: AtomicU32::new(0),
+            places: (0..=OTHERS).map(|_| Place::default()).collect(),
+            tenants: Mutex::new(vec![Tenant { place: OTHERS, receiver: others, idle_rounds: 0 }]),
+            verdict: Mutex::default(),
+        }
+    }
+
+    /// The state after the last round.
+    pub fn verdict(&self) -> Verdict {
+        self.verdict.lock().clone()
+    }
+
+    #[inline]
+    pub(crate) fn begin(
+        &self,
+        node: Option<&NodeName>,
+        role: Role,
+        kind: &[u8],
+        deadline: Deadline,
+    ) -> CountedCall<'_> {
+        let key =
+            FixedState::default().hash_one((node.map(NodeName::as_str), role as u8, kind)).max(FREE + 1);
+        let place = self.find(key, key).unwrap_or_else(|| self.take_place(key, node, role, kind));
+
+        let entry = CallEntry {
+            round: self.round.load(Relaxed),
+            place: place as u16,
+            stripe: own_stripe() as u8,
+            may_be_late: deadline.within() <= LATE_DEADLINE_MAX,
+        };
+        let call = self.resume(entry, deadline);
+        call.counter().fetch_add(1, Relaxed);
+        call
+    }
+
+    /// Reverses [`CountedCall::into_entry`].
+    #[inline]
+    pub(crate) const fn resume(&self, entry: CallEntry, deadline: Deadline) -> CountedCall<'_> {
+        CountedCall { outcomes: self, deadline, entry }
+    }
+
+    /// Passes the counts since the last round to `outcomes`, and frees the places of receivers that nobody calls any more.
+    pub(crate) fn end_round(&self, outcomes: &mut Outcomes) -> Verdict {
+        let round = self.round.fetch_add(1, Relaxed) + 1;
+        let mut tallies = Vec::new();
+        self.tenants.lock().retain_mut(|tenant| {
+            let place = &self.places[tenant.place];
+            let tally = place.counters.get().and_then(|counters| counters.take(round));
+            tenant.idle_rounds = if tally.is_some() { 0 } else { tenant.idle_rounds + 1 };
+            if tenant.idle_rounds < KEPT_ROUNDS {
+                tallies.push((tenant.receiver.clone(), tally.unwrap_or_default()));
+                return true;
+            }
+
+            // A call that has just found this place counts for its next receiver. One call changes no verdict.
+            place.key.store(FREE, Relaxed);
+            tenant.place == OTHERS
+        });
+
+        let verdict = outcomes.handle_round(tallies);
+        self.verdict.lock().clone_from(&verdict);
+        verdict
+    }
+
+    /// Returns the first of the places for `key` that holds `wanted`.
+    #[inline]
+    fn find(&self, key: u64, wanted: u64) -> Option<usize> {
+        let first = key as usize % (PLACES - PROBES);
+        (first..first + PROBES).find(|at| self.places[*at].key.load(Relaxed) == wanted)
+    }
+
+    #[cold]
+    fn take_place(&self, key: u64, node: Option<&NodeName>, role: Role, kind: &[u8]) -> usize {
+        // Each call to a receiver without a place comes here, so it must not need the lock.
+        if self.find(key, FREE).is_none() {
+            return OTHERS;
+        }
+
+        let mut tenants = self.tenants.lock();
+        if let Some(place) = self.find(key, key) {
+            return place;
+        }
+        let Some(place) = self.find(key, FREE) else { return OTHERS };
+
+        let kind = String::from_utf8_lossy(kind).into_owned();
+        let receiver = Receiver { node: node.cloned(), role: role.as_str(), kind };
+        tenants.push(Tenant { place, receiver, idle_rounds: 0 });
+        self.places[place].key.store(key, Relaxed);
+        place
+    }
+}
+
+impl Counters {
+    /// Returns the counts before `round`, and resets them. `None`: no call has ended, and none is open.
+    fn take(&self, round: u32) -> Option<Tally> {
+        let mut tally = Tally {
+            failed: self.failed.swap(0, Relaxed),
+            waited_rounds: self.waited_rounds.swap(0, Relaxed),
+            has_late_answer: self.has_late_answer.swap(false, Relaxed),
+            ..Tally::default()
+        };
+
+        let mut is_used = tally.failed > 0;
+        for stripe in 0..STRIPES {
+            for (at, counter) in (0..).zip(self.calls.get(stripe)) {
+                if counter.load(Relaxed) == 0 {
+                    continue;
+                }
+                is_used = true;
+
+                let counts = counter.fetch_and(ONE_ANSWERED - 1, Relaxed);
+                tally.answered = tally.answered.saturating_add((counts / ONE_ANSWERED) as u32);
+                if at != NEVER_LATE && (round + RING - at) % RING >= LATE_ROUNDS {
+                    tally.late += counts as u32;
+                }
+            }
+        }
+        is_used.then_some(tally)
+    }
+}
+
+impl CountedCall<'_> {
+    /// The call has its result. [`is_fault`] decides whether an error is a failure.
+    #[inline]
+    pub(crate) fn end(self, has_failed: bool) {
+        if has_failed {
+            self.counter().fetch_sub(1, Relaxed);
+            self.count_failure();
+        } else {
+            self.counter().fetch_add(ONE_ANSWERED - 1, Relaxed);
+            if self.waited_rounds() >= LATE_ROUNDS && self.entry.may_be_late {
+                self.counters().has_late_answer.store(true, Relaxed);
+            }
+        }
+        std::mem::forget(self);
+    }
+
+    /// The call stays open. The result must be passed to [`CallOutcomes::resume`] once.
+    #[inline]
+    pub(crate) fn into_entry(self) -> CallEntry {
+        ManuallyDrop::new(self).entry
+    }
+
+    /// The call continues with a step that counts it again.
+    pub(crate) fn pass_on(self) {
+        self.counter().fetch_sub(1, Relaxed);
+        std::mem::forget(self);
+    }
+
+    #[cold]
+    fn count_failure(&self) {
+        if !is_hopeless(self.deadline.within()) {
+            self.counters().waited_rounds.fetch_max(self.waited_rounds(), Relaxed);
+            self.counters().failed.fetch_add(1, Relaxed);
+        }
+    }
+
+    #[inline]
+    fn waited_rounds(&self) -> u32 {
+        self.outcomes.round.load(Relaxed).saturating_sub(self.entry.round)
+    }
+
+    #[inline]
+    fn counters(&self) -> &Counters {
+        self.outcomes.places[usize::from(self.entry.place)].counters.get_or_init(Box::default)
+    }
+
+    #[inline]
+    fn counter(&self) -> &AtomicU64 {
+        let at = if self.entry.may_be_late { self.entry.round % RING } else { NEVER_LATE };
+        &self.counters().calls.get(self.entry.stripe.into())[at as usize]
+    }
+}
+
+impl Drop for CountedCall<'_> {
+    fn drop(&mut self) {
+        self.counter().fetch_sub(1, Relaxed);
+        if has_given_up(self.deadline.elapsed(), self.deadline.within()) {
+            self.count_failure();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn receivers_beyond_the_limit_still_count_and_idle_ones_free_their_places() {
+        let counts = CallOutcomes::new();
+        let mut outcomes = Outcomes::default();
+        let deadline = Deadline::after(LATE_DEADLINE_MAX);
+        for kind in 0..3 * PLACES {
+            counts.begin(None, Role::Child, kind.to_string().as_bytes(), deadline).end(true);
+        }
+
+        let receivers = counts.end_round(&mut outcomes).receivers;
+        assert!(receivers.len() <= PLACES);
+        assert_eq!(receivers.iter().map(|it| it.failed).sum::<u64>(), 3 * PLACES as u64);
+
+        for _ in 0..KEPT_ROUNDS {
+            counts.end_round(&mut outcomes);
+        }
+        counts.begin(None, Role::Child, b"new", deadline).end(false);
+        let receivers = counts.end_round(&mut outcomes).receivers;
+        assert_eq!(receivers.len(), 1);
+        assert_eq!(receivers[0].receiver.kind, "new");
+    }
+}

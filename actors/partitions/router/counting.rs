@@ -1,0 +1,44 @@
+//! Finds the node and the kind for which the [outcome](crate::calls::outcomes) of a call counts.
+
+use tumen_core::entities::requests::{CALL, Envelope, QUERY};
+use tumen_core::ids::{MessageId, NodeName};
+use tumen_core::supervision::Role;
+
+use super::Router;
+use super::call::Call;
+use crate::calls::outcomes::CountedCall;
+use crate::transport::Deadline;
+
+impl Router {
+    /// Begins to count a call of the application to a worker or an entity on this node.
+    #[inline]
+    pub(crate) fn count(
+        &self,
+        node: Option<&NodeName>,
+        message: MessageId,
+        body: &[u8],
+        deadline: Deadline,
+    ) -> CountedCall<'_> {
+        let outcomes = &self.shared.outcomes;
+        if message == CALL || message == QUERY {
+            let kind = Envelope::peek_id(body).and_then(|id| id.split(|byte| *byte == b'/').next());
+            return outcomes.begin(node, Role::Entity, kind.unwrap_or_default(), deadline);
+        }
+
+        let kinds = &self.shared.kinds.users;
+        if let Some(kind) = kinds.index_for(message).and_then(|at| kinds.iter().nth(at)) {
+            return outcomes.begin(node, Role::Worker, kind.name.as_str().as_bytes(), deadline);
+        }
+
+        let learned = self.shared.unregistered.learned();
+        let kind = learned.get(&message).map_or("unknown", |it| it.kind.as_str());
+        outcomes.begin(node, Role::Worker, kind.as_bytes(), deadline)
+    }
+
+    /// As [`Self::count`], for a call that has not looked up its primary.
+    pub(super) fn count_unsent(&self, call: &Call<'_>, deadline: Deadline) -> CountedCall<'_> {
+        let table = self.routing_table();
+        let route = self.partition_of_target(&call.target).and_then(|it| table.primary_of(it).ok());
+        self.count(route.map(|it| &it.primary.node), call.message, &call.body, deadline)
+    }
+}

@@ -1,0 +1,174 @@
+//! Compares the calls of all nodes, to find the link, the node or the kind that explains their failures.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use tumen::http::shapes::RecentCalls;
+
+use super::Finding;
+use super::survey::Survey;
+
+const CODE: &str = "calls_failing";
+/// Maximum number of findings.
+const FINDINGS_MAX: usize = 8;
+
+/// The calls from one node to one kind on one node.
+#[derive(Clone, Copy)]
+struct Path<'a> {
+    from: &'a str,
+    calls: &'a RecentCalls,
+}
+
+/// What several paths have in common. Of two that explain the failures equally well, the first is named.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Suspect<'a> {
+    Kind { role: &'a str, kind: &'a str },
+    Node(&'a str),
+    Link { from: &'a str, to: &'a str },
+    KindOnNode { role: &'a str, kind: &'a str, node: &'a str },
+    LinksOf(&'a str),
+}
+
+/// Explains the reason `calls_failing`, if a node has it.
+pub(super) fn findings(survey: &Survey) -> Vec<Finding> {
+    let views = || survey.views.values();
+    if views().flat_map(|view| &view.reasons).all(|reason| reason.code != CODE) {
+        return Vec::new();
+    }
+    let mut paths: Vec<Path<'_>> =
+        views().flat_map(|view| view.calls.iter().map(|calls| Path { from: &view.name, calls })).collect();
+
+    let mut found = Vec::new();
+    while found.len() < FINDINGS_MAX {
+        let best = best_suspects(&paths);
+        let Some((first, others)) = best.split_first() else { break };
+        let explained: Vec<_> =
+            paths.extract_if(.., |it| it.fails() && it.suspects().contains(first)).collect();
+        found.push(finding(*first, others, &explained));
+    }
+    found
+}
+
+/// Returns the suspects with the best score: each failing path speaks against its suspects, and each other one for them.
+fn best_suspects<'a>(paths: &[Path<'a>]) -> Vec<Suspect<'a>> {
+    let mut scores: BTreeMap<Suspect<'a>, i64> = BTreeMap::new();
+    for suspect in paths.iter().filter(|path| path.fails()).flat_map(Path::suspects) {
+        *scores.entry(suspect).or_default() += 1;
+    }
+    for suspect in paths.iter().filter(|path| !path.fails()).flat_map(Path::suspects) {
+        scores.entry(suspect).and_modify(|score| *score -= 1);
+    }
+
+    let best = scores.values().max().copied();
+    scores.into_iter().filter(|(_, score)| Some(*score) == best).map(|(suspect, _)| suspect).collect()
+}
+
+fn finding(first: Suspect<'_>, others: &[Suspect<'_>], explained: &[Path<'_>]) -> Finding {
+    let mut names = vec![first.to_string()];
+    for other in others {
+        let is_special = matches!(other, Suspect::KindOnNode { .. } | Suspect::LinksOf(_));
+        if !is_special && explained.iter().all(|path| path.suspects().contains(other)) {
+            names.push(other.to_string());
+        }
+    }
+
+    let failed: u64 = explained.iter().map(|path| path.calls.failed).sum();
+    let calls: u64 = explained.iter().map(|path| path.calls.calls).sum();
+    let what = format!(
+        "Calls keep failing ({failed} of the last {calls}). The fault lies with {}.",
+        names.join(", or ")
+    );
+    let advice = match first {
+        _ if names.len() > 1 => {
+            "No other calls tell these apart. Read the callers' errors and `tumen actors`, or send the same calls through \
+             another node."
+        }
+        Suspect::Kind { .. } | Suspect::KindOnNode { .. } => {
+            "Check what its handlers and its start wait for, such as a pool or another service, and its last deploy. Read the \
+             callers' errors and `tumen actors`."
+        }
+        Suspect::Node(_) => {
+            "Check its load, its log and the services that it uses. `tumen drain NODE` moves its actors away."
+        }
+        Suspect::Link { .. } | Suspect::LinksOf(_) => {
+            "Check the network, the firewalls and the proxies between the cluster ports (`tumen nodes`), and the caller's load."
+        }
+    };
+    Finding::new(CODE, what, advice)
+}
+
+impl<'a> Path<'a> {
+    const fn fails(&self) -> bool {
+        self.calls.failed > 0
+    }
+
+    fn suspects(&self) -> Vec<Suspect<'a>> {
+        let RecentCalls { node, role, kind, .. } = self.calls;
+        let mut suspects = vec![Suspect::Kind { role, kind }];
+        let Some(node) = node else { return suspects };
+
+        suspects.extend([Suspect::Node(node), Suspect::KindOnNode { role, kind, node }]);
+        if node != self.from {
+            let link = Suspect::Link { from: self.from, to: node };
+            suspects.extend([link, Suspect::LinksOf(self.from), Suspect::LinksOf(node)]);
+        }
+        suspects
+    }
+}
+
+impl fmt::Display for Suspect<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Kind { role, kind } => write!(f, "the {role} kind {kind}"),
+            Self::Node(node) => write!(f, "the node {node}"),
+            Self::Link { from, to } => write!(f, "the link from {from} to {to}"),
+            Self::KindOnNode { role, kind, node } => write!(f, "the {role} kind {kind} on {node}"),
+            Self::LinksOf(node) => write!(f, "the links of {node}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    /// Returns the faults that are named if these nodes call two kinds on three nodes. `fails` gets caller, receiver and kind.
+    fn faults(callers: &[&str], fails: fn(&str, &str, &str) -> bool) -> Vec<String> {
+        let mut survey = Survey::default();
+        for from in callers {
+            let view = survey.views.entry((*from).to_owned()).or_default();
+            view.name = (*from).to_owned();
+            view.reasons =
+                from_value(json!([{ "code": CODE, "status": "degraded", "message": "", "numbers": {} }]))
+                    .unwrap();
+            for (to, kind) in ["a", "b", "c"].into_iter().flat_map(|to| [(to, "cart"), (to, "user")]) {
+                let failed = u64::from(fails(from, to, kind));
+                let calls =
+                    json!({ "node": to, "role": "entity", "kind": kind, "calls": 4, "failed": failed });
+                view.calls.push(from_value(calls).unwrap());
+            }
+        }
+        findings(&survey).iter().map(|it| it.what.split_once("lies with ").unwrap().1.to_owned()).collect()
+    }
+
+    #[test]
+    fn the_common_part_of_the_failures_is_named() {
+        let all = ["a", "b", "c"];
+        assert_eq!(faults(&all, |from, to, _| from == "a" && to == "b"), ["the link from a to b."]);
+        assert_eq!(faults(&all, |from, to, _| (from == "b") != (to == "b")), ["the links of b."]);
+        assert_eq!(faults(&all, |_, to, _| to == "b"), ["the node b."]);
+        assert_eq!(faults(&all, |_, _, kind| kind == "cart"), ["the entity kind cart."]);
+        assert_eq!(faults(&all, |_, to, kind| to == "b" && kind == "cart"), ["the entity kind cart on b."]);
+        assert_eq!(
+            faults(&all, |_, to, kind| to == "b" || kind == "cart"),
+            ["the entity kind cart.", "the node b."]
+        );
+    }
+
+    #[test]
+    fn one_caller_cannot_tell_a_node_from_a_link() {
+        assert_eq!(faults(&["a"], |_, to, _| to == "b"), ["the node b, or the link from a to b."]);
+    }
+}
