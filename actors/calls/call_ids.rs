@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::runtime::Handle;
 use tumen_core::ids::{Boot, NodeBoot};
+use tumen_core::partitions::refusal::{BEFORE_ID, Refusal};
 use tumen_core::partitions::request::{CallError, MessageId};
 
 use crate::caller::CallId;
@@ -141,7 +142,12 @@ pub(crate) fn unwrap(body: &mut Bytes) -> Option<(CallId, MessageId)> {
 /// In a rollback, an older node may receive an id before the sender's snapshot shows that node. The call is then repeated.
 pub(crate) fn retry_if_unread(failure: CallError) -> CallError {
     match failure {
-        CallError::Rejected(why) if why.ends_with(&WITH_ID.to_string()) => CallError::NotReady,
+        CallError::Rejected(why)
+            if Refusal::split_at_unknown_id(&why).is_some()
+                && why.ends_with(&format!("{BEFORE_ID}{WITH_ID}")) =>
+        {
+            CallError::NotReady
+        }
         other => other,
     }
 }
