@@ -3,20 +3,26 @@
 //! Each call of the application has a [`CallId`]. A caller that drops its call sends that id to the receiver's node, whose
 //! [`Callers`] keep it. So a call that ends normally leaves no record anywhere.
 
+pub mod changes;
+
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::num::NonZeroU64;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use arc_swap::ArcSwap;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tumen_core::Boot;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::partitions::request::MessageId;
 
+use self::changes::HandlerChanges;
 use crate::striped::{STRIPES, Striped, own_stripe};
 
 /// Number of dropped calls that a node remembers. An older one counts as gone only at its deadline.
@@ -51,6 +57,8 @@ pub struct Callers {
     /// Number of ids that each stripe has created.
     counts: Striped<AtomicU64>,
     all_read_ids: AtomicBool,
+    /// The members with `Feature::TaggedFields`.
+    readers_of_fields: ArcSwap<BTreeSet<Boot>>,
     /// The methods that end with their callers.
     ending_methods: OnceLock<BTreeSet<MessageId>>,
     gone: Mutex<Gone>,
@@ -82,14 +90,16 @@ pub fn current() -> Option<Caller> {
     CURRENT.get()
 }
 
-/// Runs a handler for this caller.
+/// Runs a handler for this caller, and notes its changes.
 #[inline]
 pub(crate) fn scope<F: Future + Unpin>(
     caller: Option<Caller>,
+    changes: &mut HandlerChanges,
     mut handler: F,
 ) -> impl Future<Output = F::Output> + Unpin {
     poll_fn(move |cx| {
         let _restore = Restore(CURRENT.replace(caller));
+        let _entered = changes.enter();
         handler.poll_unpin(cx)
     })
 }
@@ -142,6 +152,16 @@ impl Callers {
 
     pub(crate) fn set_all_read_ids(&self, all_read_ids: bool) {
         self.all_read_ids.store(all_read_ids, Ordering::Release);
+    }
+
+    /// Returns whether this caller reads failures as tagged fields.
+    pub(crate) fn reads_fields(&self, boot: Boot) -> bool {
+        self.readers_of_fields.load().contains(&boot)
+    }
+
+    pub(crate) fn set_members(&self, snapshot: &Snapshot) {
+        let readers = snapshot.members.iter().filter(|member| member.info.has(Feature::TaggedFields));
+        self.readers_of_fields.store(Arc::new(readers.map(|member| member.info.boot()).collect()));
     }
 
     /// The caller has dropped this call, which may still be on its way here.

@@ -36,6 +36,7 @@ use tumen_core::names::Name;
 
 pub use self::group_watch::GroupWatch;
 pub use self::groups::GroupInfo;
+use crate::caller::changes;
 use crate::clock::Clock;
 use crate::cluster::membership;
 use crate::opaque::Opaque;
@@ -218,6 +219,7 @@ impl Exchange {
         self.wait_for_room(topic).await;
         self.with_inner(|inner, deferred| {
             let (published, effects) = inner.logic.handle_publish(topic, retain, body, None)?;
+            changes::add();
             self.perform(inner, effects, deferred);
             Ok(published)
         })
@@ -242,6 +244,7 @@ impl Exchange {
             let count_request = inner.last_count_request;
             let listeners = inner.logic.subscribed_nodes(topic);
             let (published, effects) = inner.logic.handle_publish(topic, false, body, Some(count_request))?;
+            changes::add();
             inner.count_requests.insert(count_request, to);
             self.perform(inner, effects, deferred);
             Ok((count_request, published.local, listeners))
@@ -273,6 +276,7 @@ impl Exchange {
     pub fn publish_local(&self, topic: &Topic, body: Bytes) -> Result<usize, PublishError> {
         self.with_inner(|inner, deferred| {
             let (count, effects) = inner.logic.handle_publish_local(topic, body)?;
+            changes::add();
             self.perform(inner, effects, deferred);
             Ok(count)
         })

@@ -101,6 +101,7 @@ use self::supervision_link::{DistributedSupervisorMsg, SupervisionLink};
 pub use self::table::{NameEntry, NameHolder, NameTable};
 use self::trees::Trees;
 use crate::actor_port::ActorPort;
+use crate::caller::changes;
 use crate::calls::delivery::Delivery;
 use crate::calls::invariant_monitor::InvariantMonitor;
 use crate::clock::Clock;
@@ -691,10 +692,11 @@ impl Names {
         body: Bytes,
         options: CallOptions,
     ) -> BoxFuture<'a, Result<Bytes, NameFailure>> {
-        self.call_to(name.into(), message, body, options)
+        let call = self.call_to(name.into(), message, body, options);
+        Box::pin(async move { Ok(call.await??) })
     }
 
-    /// As [`Self::call_with`], also for a shard.
+    /// As [`Self::call_with`], also for a shard. The receiver's own error stays in the reply, with all its details.
     ///
     /// # Errors
     /// As [`Self::call_with`].
@@ -704,7 +706,7 @@ impl Names {
         message: MessageId,
         body: Bytes,
         options: CallOptions,
-    ) -> BoxFuture<'a, Result<Bytes, NameFailure>> {
+    ) -> BoxFuture<'a, Result<Reply, NameFailure>> {
         let Some(former) = self.parts.aliases.get(to.name) else {
             return boxed_in_place(|| self.parts.messenger.call(to, message, body, options));
         };
@@ -794,7 +796,7 @@ impl Names {
         body: Bytes,
         within: Duration,
     ) -> Result<(), CallError> {
-        self.parts.messenger.cast_actor(holder, message, body, within)
+        self.parts.messenger.cast_actor(holder, message, body, within).inspect(|()| changes::add())
     }
 
     /// Lets messages wait for a set of shards that this node is going to declare.

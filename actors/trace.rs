@@ -11,6 +11,7 @@ use std::sync::OnceLock;
 use tracing::field::Empty;
 use tracing::{Level, Span};
 use tumen_core::ids::NodeName;
+use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::CallError;
 use tumen_core::trace_context::TraceContext;
 
@@ -47,6 +48,10 @@ impl Outcome {
     pub const fn of(error: Option<&CallError>) -> Self {
         match error {
             None => Self::Ok,
+            Some(CallError::Rejected(failure)) if failure.has_failed_halfway() => Self::Failed,
+            Some(CallError::Rejected(failure)) if matches!(failure.refusal(), Some(Refusal::Unavailable)) => {
+                Self::Unavailable
+            }
             Some(CallError::Rejected(_)) => Self::Rejected,
             Some(CallError::Timeout { .. }) => Self::Timeout,
             Some(CallError::WorkerFailed(_)) => Self::Failed,

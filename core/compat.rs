@@ -6,6 +6,7 @@
 pub(crate) mod arguments;
 pub mod call_header;
 pub(crate) mod effect_progress;
+mod failure;
 pub(crate) mod format_switch;
 pub(crate) mod formats;
 mod greeting_modes;

@@ -21,10 +21,12 @@
 pub mod content;
 pub mod damage;
 pub mod entry;
+pub mod failure;
 pub mod fence;
 pub mod identity;
 pub mod invariants;
 pub mod message_names;
+pub mod public_error;
 pub mod reconcile;
 pub mod refusal;
 pub mod replica_check;

@@ -81,7 +81,15 @@ fn expand_enum(name: Option<LitStr>, mut item: ItemEnum, mistakes: &mut Mistakes
             }
         }
 
-        impl ::std::error::Error for #ident {}
+        impl ::std::error::Error for #ident {
+            fn source(&self) -> ::core::option::Option<&(dyn ::std::error::Error + 'static)> {
+                #[allow(unreachable_patterns)]
+                match self {
+                    Self::Tumen(error) => ::std::error::Error::source(error),
+                    _ => ::core::option::Option::None,
+                }
+            }
+        }
 
         impl ::tumen::axum::response::IntoResponse for #ident {
             fn into_response(self) -> ::tumen::axum::response::Response {

@@ -1,6 +1,7 @@
 //! The error type of this crate. Each error says what happened, whether anything changed, and what to do next.
 
 pub(crate) mod config;
+mod handler;
 mod typed;
 
 use std::fmt::{self, Display};
@@ -19,11 +20,14 @@ use tumen_core::ids::NameError;
 use tumen_core::names::NameLenError;
 use tumen_core::names::directory::Refused;
 use tumen_core::names::placement_registry::NameTaken;
+use tumen_core::partitions::failure::{Cause, Failure};
+use tumen_core::partitions::public_error::CallError;
 use tumen_core::partitions::refusal::{self, Refusal};
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::request;
 use tumen_core::partitions::routing::{KEY_LEN_MAX, RouteError};
 
 use self::config::ConfigErrors;
+pub use self::handler::{ErrorCause, HandlerError};
 pub use self::typed::TypedError;
 
 /// Result with [`Error`] as its default error.
@@ -36,9 +40,12 @@ pub enum Error {
     /// A call got no reply.
     #[error(transparent)]
     Call(CallError),
-    /// The handler rejected the message with an error of the application's own type. Nothing changed.
+    /// The handler rejected the message with an error of the application's own type.
     #[error("{0}")]
     Typed(Box<TypedError>),
+    /// The handler passed on an error of tumen, or was rejected after it may have changed something, such as another actor.
+    #[error(transparent)]
+    Handler(Box<HandlerError>),
     /// The key is empty or too long. Nothing was sent.
     #[error("the key has {len} bytes, but a key must have 1 to {KEY_LEN_MAX}; nothing was changed")]
     Key {
@@ -238,7 +245,7 @@ impl fmt::Debug for Error {
 
 impl Error {
     /// Creates an error for handlers that reject a message without having changed anything. The caller receives it as
-    /// [`CallError::Rejected`].
+    /// [`CallError::Rejected`], or as [`Error::Handler`] if the handler may have changed another actor.
     ///
     /// ```
     /// # use tumen::prelude::*;
@@ -248,38 +255,53 @@ impl Error {
     /// assert!(parse("seven").is_err());
     /// ```
     pub fn rejected(why: impl Display) -> Self {
-        Self::Call(CallError::Rejected(refusal::escape(why.to_string())))
+        Self::Call(request::CallError::Rejected(why.to_string().into()).into())
     }
 
     /// Creates a refusal of the runtime. Callers see it as a rejection, but a handler that passes it on has rejected nothing.
     #[cold]
     pub(crate) fn refused(why: impl Display) -> Self {
-        Self::Call(refusal::refused(why.to_string()))
+        Self::Call(refusal::refused(why.to_string()).into())
     }
 
     /// As [`Self::refused`], for a value that is invalid or exceeds a fixed limit. A sent message doesn't wait for a cure.
     #[cold]
     pub(crate) fn invalid(why: impl Display) -> Self {
-        Self::Call(refusal::invalid(why.to_string()))
+        Self::Call(refusal::invalid(why.to_string()).into())
     }
 
     /// As [`Self::refused`], for a fault of the node. Callers see it as a failure.
     pub(crate) fn unable(why: impl Display) -> Self {
-        Self::Call(CallError::WorkerFailed(refusal::mark(why.to_string())))
+        let failure = Failure::new(Cause::Refused(Refusal::Other), why.to_string());
+        Self::Call(request::CallError::WorkerFailed(failure).into())
+    }
+
+    /// Converts the error of a later step of an operation. `done` says what the earlier steps have changed.
+    pub(crate) fn after(self, done: &str) -> Self {
+        let error = self.into_call_error();
+        let why = error.failure().map_or_else(|| error.code(), Failure::reason);
+        Self::failed(format!("{done}, but then: {why}"))
     }
 
     /// True if an application's handler has rejected its message, so that another try would be useless.
     pub(crate) fn is_rejection(&self) -> bool {
-        matches!(self, Self::Typed(_) | Self::Call(CallError::Rejected(_))) && !self.is_refusal()
+        let is_rejected = match self {
+            Self::Handler(handler) => matches!(handler.error, request::CallError::Rejected(_)),
+            other => matches!(other, Self::Typed(_) | Self::Call(CallError::Rejected(_))),
+        };
+        is_rejected && !self.is_refusal()
     }
 
-    /// True if the runtime has refused something, and nothing changed. A handler that returns this error counts as not run:
+    /// True if the runtime has refused something. A handler that returns this error counts as not run:
     /// its idempotency key stays unused, and its sent message waits unless it is [invalid](Self::invalid).
     pub(crate) fn is_refusal(&self) -> bool {
         match self {
             Self::Typed(_) => false,
             Self::Call(failure @ (CallError::Rejected(_) | CallError::WorkerFailed(_))) => {
-                Refusal::of(failure).is_some()
+                Refusal::of(&failure.clone().into()).is_some()
+            }
+            Self::Handler(handler) => {
+                handler.error.failure().is_none_or(|failure| failure.refusal().is_some())
             }
             other => other.changed() == Some(false),
         }
@@ -295,7 +317,7 @@ impl Error {
     /// # Ok(()) }
     /// ```
     pub fn failed(why: impl Display) -> Self {
-        Self::Call(CallError::WorkerFailed(refusal::escape(why.to_string())))
+        Self::Call(request::CallError::WorkerFailed(why.to_string().into()).into())
     }
 
     /// Creates an error for [`Child::start`](crate::Child::start) if the child is not to run. Its name becomes free again.
@@ -312,7 +334,8 @@ impl Error {
         Self::Ignore
     }
 
-    /// Returns whether the failed request changed anything, or `None` if this node cannot know.
+    /// Returns whether the failed request changed anything, or `None` if this node cannot know. That includes the calls and
+    /// casts of its handler.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -331,6 +354,8 @@ impl Error {
             {
                 None
             }
+            Self::Typed(typed) if typed.maybe_changed => None,
+            Self::Handler(handler) if handler.error.maybe_changed() => None,
             Self::StreamCut(_) | Self::StreamClosed => None,
             Self::NoAnswer | Self::NotRecovered(NotRecovered::Failed(_)) => None,
             Self::NotRecovered(NotRecovered::Slow) | Self::ChildWaits(_) => Some(true),
@@ -357,6 +382,7 @@ impl Error {
                 );
                 waits || failure.is_safe_to_retry()
             }
+            Self::Handler(handler) => handler.is_unavailable(),
             Self::Route(why) => matches!(why, RouteError::NoPlan | RouteError::NoPrimary(_)),
             Self::NoLeader
             | Self::ArbiterAway { .. }
@@ -385,6 +411,7 @@ impl Error {
             | Self::Name(NameFailure::Call(failure))
             | Self::ClusterConfig(ConfigFailure::Call(failure)) => failure.code(),
             Self::Typed(_) => "rejected",
+            Self::Handler(handler) => handler.code,
             Self::ClusterConfig(ConfigFailure::Invalid(
                 Invalid::KeyLen(_) | Invalid::KeyCharacter(_) | Invalid::Reserved(_),
             )) => "bad_key",
@@ -458,56 +485,6 @@ impl Error {
             Self::Bind { .. } => "bind",
             Self::Start(_) => "start",
             Self::System { .. } => "system",
-        }
-    }
-
-    /// Converts a refusal of the runtime.
-    pub(crate) fn from_refusal(refusal: CallError) -> Self {
-        match refusal {
-            CallError::Rejected(why) if Refusal::parse(&why) == Some(Refusal::BacklogFull) => {
-                Self::BacklogFull(why)
-            }
-            CallError::Rejected(why) if Refusal::parse(&why) == Some(Refusal::NodeFull) => {
-                Self::NodeFull(why)
-            }
-            other => other.into(),
-        }
-    }
-
-    /// Converts a handler's error into the failure that its caller receives.
-    ///
-    /// A failure of a call that the handler made becomes text. If the runtime received `NotReady` from the handler, it would
-    /// send the outer message again, although the handler has carried out a part of it.
-    pub(crate) fn into_call_error(self) -> CallError {
-        match self {
-            Self::Typed(typed) => CallError::Rejected(typed.encode()),
-            Self::Call(CallError::Rejected(why)) => match Refusal::parse(&why) {
-                None => CallError::Rejected(typed::escape(why)),
-                Some(Refusal::BacklogFull | Refusal::NodeFull | Refusal::NotRunning) => {
-                    CallError::Rejected(why)
-                }
-                Some(_) => refusal::refused(why),
-            },
-            // The text about a child would pass for the application's final answer.
-            Self::NotRunning(why) if Refusal::parse(&why) != Some(Refusal::NotRunning) => {
-                refusal::refused(why)
-            }
-            Self::BacklogFull(why) | Self::NodeFull(why) | Self::NotRunning(why) => {
-                CallError::Rejected(typed::escape(why))
-            }
-            Self::Storage(CallError::WorkerFailed(why)) => CallError::WorkerFailed(refusal::mark(why)),
-            Self::Storage(failure) | Self::Call(failure @ CallError::WorkerFailed(_)) => failure,
-            Self::ReplyLater => CallError::WorkerFailed(self.to_string()),
-            Self::Key { .. }
-            | Self::EntityKey { .. }
-            | Self::NoSuchEntity
-            | Self::BadName(_)
-            | Self::BadLookup(_)
-            | Self::ClusterConfig(ConfigFailure::Invalid(
-                Invalid::KeyLen(_) | Invalid::KeyCharacter(_) | Invalid::Reserved(_) | Invalid::ValueLen(_),
-            )) => refusal::invalid(self.to_string()),
-            other if other.changed() == Some(false) => refusal::refused(other.to_string()),
-            other => CallError::WorkerFailed(other.to_string()),
         }
     }
 }
@@ -594,13 +571,15 @@ mod tests {
 
     #[test]
     fn a_handlers_own_calls_do_not_pass_for_the_handler() {
-        let inner = |failure: CallError| Error::Call(failure).into_call_error();
+        use request::CallError;
+
+        let inner = |failure: CallError| Error::from(failure).into_call_error();
         assert!(matches!(inner(CallError::NotReady), CallError::Rejected(_)));
         assert!(matches!(inner(CallError::Timeout { maybe_applied: true }), CallError::WorkerFailed(_)));
         assert!(matches!(Error::NoAnswer.into_call_error(), CallError::WorkerFailed(_)));
         assert_eq!(
-            Error::NotRunning("child a waits".into()).into_call_error(),
-            refusal::refused("child a waits")
+            Refusal::of(&Error::NotRunning("child a waits".into()).into_call_error()),
+            Some(Refusal::Unavailable)
         );
         assert_eq!(Error::rejected("no").into_call_error(), CallError::Rejected("no".into()));
         assert_eq!(Error::failed("half").into_call_error(), CallError::WorkerFailed("half".into()));

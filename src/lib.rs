@@ -129,7 +129,7 @@ pub use tumen_core::assignment;
 /// Result of [`Node::health`].
 pub use tumen_core::cluster::health;
 pub use tumen_core::cluster::snapshot::Mode;
-pub use tumen_core::partitions::request::CallError;
+pub use tumen_core::partitions::public_error::CallError;
 #[doc = include_str!("names/macro.md")]
 pub use tumen_macros::child;
 #[doc = include_str!("entity/macro.md")]

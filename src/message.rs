@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use tumen_actors::codec;
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::partitions::content::Content;
+use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Reply};
 use tumen_core::partitions::routing::KEY_LEN_MAX;
 
@@ -253,12 +254,12 @@ pub(crate) fn decode_message<M: Message>(body: &[u8], encoding: Encoding) -> Res
 /// The answer to a message that its receiver can't decode.
 #[cold]
 pub(crate) fn unreadable_message(name: &str, why: &encoding::Error) -> CallError {
-    CallError::Rejected(format!("the message {name:?} cannot be read: {why}"))
+    Refusal::UnreadableMessage.error(format!("the message {name:?} cannot be read: {why}"))
 }
 
 /// Returns the encoded result of a handler as the reply to the message with this name. The handler has already carried out the
 /// message, so a result that cannot be encoded is not a rejection.
 #[inline]
 pub(crate) fn reply_to(name: &str, encoded: Result<Bytes, EncodeError>) -> Reply {
-    encoded.map_err(|why| CallError::WorkerFailed(format!("the reply to {name:?} {why}")))
+    encoded.map_err(|why| CallError::WorkerFailed(format!("the reply to {name:?} {why}").into()))
 }

@@ -38,9 +38,9 @@ pub use tumen_core::names::placement::PlacementStrategy as Placing;
 #[doc(hidden)]
 pub use tumen_core::names::{ChildStatus as Stage, FencingToken as ClaimNumber};
 #[doc(hidden)]
-pub use tumen_core::partitions::replica_check as equality;
+pub use tumen_core::partitions::public_error::CallError as Failure;
 #[doc(hidden)]
-pub use tumen_core::partitions::request::CallError as Failure;
+pub use tumen_core::partitions::replica_check as equality;
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `PlacementRequest`")]

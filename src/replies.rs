@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Serialize;
+use tumen_actors::caller::{self, changes};
 use tumen_actors::calls::kept_reply::{KeptReplies, KeptReply};
 use tumen_core::encoding::Encoding;
-use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::request::{CallError, PublicCallError, Reply};
 
 use crate::error::{Error, Result};
 use crate::message::{encode, reply_to};
@@ -49,14 +50,15 @@ impl<R> ReplyTo<R> {
     where
         R: Serialize,
     {
-        let reply =
-            encode(&value, self.encoding).map_err(|why| CallError::WorkerFailed(format!("the reply {why}")));
+        let reply = encode(&value, self.encoding)
+            .map_err(|why| CallError::WorkerFailed(format!("the reply {why}").into()));
         drop(value);
         let is_encoded = reply.is_ok();
         self.kept.send(reply) && is_encoded
     }
 
     /// Answers with an error, as if the handler had returned it. The result is that of [`Self::send`].
+    /// If a task or a timer answers, the error's [`changed`](Error::changed) is `None`.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -65,7 +67,10 @@ impl<R> ReplyTo<R> {
     /// # Ok(()) }
     /// ```
     pub fn fail(self, error: impl Into<Error>) -> bool {
-        self.kept.send(Err(error.into().into_call_error()))
+        let error = error.into().into_call_error();
+        // Nothing records what a task has done for this call.
+        let maybe_changed = changes::has_any() != Some(false) || is_passed_on(&error);
+        self.kept.send(Err(if maybe_changed { error.after_change() } else { error }))
     }
 
     /// Returns whether nobody waits: the call's deadline has passed, the instance has ended, or the message was a cast or a
@@ -153,18 +158,20 @@ impl Replies {
         let keeping = &mut self.keeping.get_or_insert_default().0;
         keeping.present = keeping.all.keep();
         keeping.is_refused = keeping.present.is_none();
-        let kept = keeping.present.clone().ok_or(Error::Call(CallError::Overloaded))?;
+        let kept = keeping.present.clone().ok_or(Error::Call(PublicCallError::Overloaded))?;
         self.expected = None;
         Ok(ReplyTo { kept, encoding, reply: PhantomData })
     }
 
     /// The handler of the message with this name has returned. After an error the runtime calls [`Self::take_present`].
+    /// `has_memory`: the actor has a state whose changes no log records and no failure undoes.
     #[inline]
     pub(crate) fn finish<R: Serialize>(
         &mut self,
         name: &str,
         result: Result<R>,
         encoding: Encoding,
+        has_memory: bool,
     ) -> Reply {
         if let Some(reply) = self.overrule(result.as_ref().err()) {
             return reply;
@@ -172,7 +179,7 @@ impl Replies {
         match result {
             Ok(_) if self.is_for_cast => Ok(Bytes::new()),
             Ok(value) => reply_to(name, encode(&value, encoding)),
-            Err(why) => Err(why.into_call_error()),
+            Err(why) => Err(for_caller(why, has_memory)),
         }
     }
 
@@ -200,7 +207,9 @@ impl Replies {
 impl Keeping {
     /// Returns the answer that takes the place of the handler's result.
     fn overrule(&mut self, error: Option<&Error>) -> Option<Reply> {
-        if std::mem::take(&mut self.is_refused) && matches!(error, Some(Error::Call(CallError::Overloaded))) {
+        if std::mem::take(&mut self.is_refused)
+            && matches!(error, Some(Error::Call(PublicCallError::Overloaded)))
+        {
             return Some(Err(CallError::Overloaded));
         }
         if matches!(error, Some(Error::ReplyLater)) {
@@ -208,6 +217,21 @@ impl Keeping {
         }
         self.present.take()?.withdraw()
     }
+}
+
+/// With a rejection a handler declares that it has not changed its memory. With `?` on a failed call it doesn't.
+#[cold]
+fn for_caller(error: Error, has_memory: bool) -> CallError {
+    let error = error.into_call_error();
+    if has_memory && caller::current().is_some() && is_passed_on(&error) {
+        error.after_change()
+    } else {
+        error
+    }
+}
+
+fn is_passed_on(error: &CallError) -> bool {
+    error.failure().is_some_and(|failure| failure.source.is_some())
 }
 
 /// Returns the error of a handler, if it has failed.

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::runtime::Handle;
+use tumen_core::call_header::WITH_HEADER;
 use tumen_core::ids::{Boot, NodeBoot};
-use tumen_core::partitions::refusal::{BEFORE_ID, Refusal};
+use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, MessageId};
 
 use crate::caller::CallId;
@@ -139,16 +140,12 @@ pub(crate) fn unwrap(body: &mut Bytes) -> Option<(CallId, MessageId)> {
     Some((decode(body)?, MessageId(body.try_get_u64_le().ok()?)))
 }
 
-/// In a rollback, an older node may receive an id before the sender's snapshot shows that node. The call is then repeated.
+/// In a rollback, an older node may receive an id or a header before the sender's snapshot shows that node. The call is then repeated.
 pub(crate) fn retry_if_unread(failure: CallError) -> CallError {
-    match failure {
-        CallError::Rejected(why)
-            if Refusal::split_at_unknown_id(&why).is_some()
-                && why.ends_with(&format!("{BEFORE_ID}{WITH_ID}")) =>
-        {
-            CallError::NotReady
-        }
-        other => other,
+    if matches!(Refusal::unknown_type(&failure), Some(WITH_ID | WITH_HEADER)) {
+        CallError::NotReady
+    } else {
+        failure
     }
 }
 

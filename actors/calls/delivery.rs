@@ -147,6 +147,10 @@ pub struct Delivery {
     run: Option<Box<CastRun>>,
     /// True if the runtime refused the message. An idempotency key stays unused then.
     pub(crate) is_refused: bool,
+    /// True if its handler may have [changed something elsewhere](crate::caller::changes).
+    pub(crate) has_changed_others: bool,
+    /// True if it comes from another node that reads failures as tagged fields.
+    pub(crate) reads_fields: bool,
     /// Its place in the mailbox of a child or a hosted actor, until its handler begins.
     pub(crate) place: Option<MailboxPlace>,
     /// Set while it counts in the backlog of an actor with slow handlers.
@@ -208,6 +212,8 @@ impl Delivery {
             batch_place: None,
             run: None,
             is_refused: false,
+            has_changed_others: false,
+            reads_fields: false,
             place: None,
             turn: None,
             call_id: None,
@@ -437,7 +443,21 @@ impl Delivery {
         self.send_once(outcome);
     }
 
+    /// Makes the error of a call include what its handler has changed elsewhere.
+    #[cold]
+    pub(crate) fn add_changes_to(&self, error: &mut CallError) {
+        if self.has_changed_others && !self.is_cast {
+            *error = error.clone().after_change();
+        }
+    }
+
     fn send_once(&mut self, mut outcome: AttemptOutcome) {
+        if let AttemptOutcome::Reply(Err(error)) | AttemptOutcome::Final(error) = &mut outcome {
+            self.add_changes_to(error);
+            if matches!(self.reply_target, Some(ReplyTarget::Remote(_))) {
+                *error = error.clone().for_peer(self.reads_fields);
+            }
+        }
         if let Some(run) = self.run.take() {
             outcome = AttemptOutcome::Reply(Ok(run.report(outcome.into_reply())));
         }

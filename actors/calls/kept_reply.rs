@@ -194,7 +194,9 @@ impl WaitingCall {
         } else if is_stopping || self.delivery.is_abandoned() {
             CallError::Timeout { maybe_applied: true }
         } else {
-            CallError::WorkerFailed(format!("{actor} kept the reply for later, and then dropped it or ended"))
+            CallError::WorkerFailed(
+                format!("{actor} kept the reply for later, and then dropped it or ended").into(),
+            )
         };
         self.delivery.reply(Err(failure));
     }

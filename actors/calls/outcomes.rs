@@ -87,11 +87,11 @@ pub(crate) struct CallEntry {
 /// Returns whether an error counts against health. An application's rejection and a caller's mistake don't.
 #[cold]
 pub(crate) fn is_fault(error: &CallError) -> bool {
-    use Refusal::{BacklogFull, KeysFull, NodeFull, NotRunning};
+    use Refusal::{BacklogFull, KeysFull, NodeFull, NotRunning, Unavailable};
     match error {
         CallError::NoPartition(_) => false,
         CallError::Rejected(_) => {
-            matches!(Refusal::of(error), Some(NodeFull | BacklogFull | NotRunning | KeysFull))
+            matches!(Refusal::of(error), Some(NodeFull | BacklogFull | NotRunning | KeysFull | Unavailable))
         }
         _ => true,
     }

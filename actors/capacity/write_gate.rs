@@ -7,6 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tumen_core::cluster::capacity::{CHECK_EVERY, WriteLimits};
 use tumen_core::ids::{GroupId, PartitionId};
+use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::CallError;
 use tumen_core::storage::Pressure;
 
@@ -57,7 +58,7 @@ impl WriteGate {
         if self.has_limits.load(Ordering::Relaxed)
             && let Some(Some(refusal)) = self.limits.load().partitions.get(&partition)
         {
-            return Err(CallError::Rejected(refusal.to_string()));
+            return Err(Refusal::NodeFull.error(refusal.to_string()));
         }
         Ok(())
     }

@@ -94,7 +94,7 @@ impl Exports {
                     "the large entity {:?} was not read to its end, because its partition moved or too many are read at \
                      once; nothing changed; repeat the command",
                     after.id
-                ))
+                ).into())
             })?;
 
             self.keep(mark, now + if has_more { KEPT_FOR } else { KEPT_AFTER_END }, pages);

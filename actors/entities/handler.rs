@@ -28,6 +28,7 @@ use super::object::Object;
 use super::oversight::{Ending, Failure, Oversight};
 use super::post::{Produced, drop_cancelled_results};
 use crate::call_chain;
+use crate::caller::changes::HandlerChanges;
 use crate::caller::{self, Caller};
 use crate::calls::call_durations::Outcome;
 use crate::calls::worker::panic_text;
@@ -67,6 +68,8 @@ pub(super) struct HandlerResult {
     /// The object, unless it must be loaded again.
     pub(super) entity: Option<Object>,
     pub(super) ending: Ending,
+    /// True if it may have [changed something elsewhere](crate::caller::changes).
+    pub(super) has_changed_others: bool,
 }
 
 /// The changes of one handler.
@@ -88,13 +91,18 @@ impl HandlerRun {
         callers: CallChain,
         caller: Option<Caller>,
     ) -> (T, HandlerResult) {
+        let mut changes = HandlerChanges::default();
         let handler = pin!(self.activate_and_handle(&oversight));
-        let handler = call_chain::scope(Arc::clone(&oversight.id), callers, caller::scope(caller, handler));
+        let handler = call_chain::scope(
+            Arc::clone(&oversight.id),
+            callers,
+            caller::scope(caller, &mut changes, handler),
+        );
         let span = handler.span().clone();
 
         // The overseer catches the panics of polls. This is for the destructors of an interrupted handler.
         let ended = AssertUnwindSafe(handler).catch_unwind().await;
-        let result = ended
+        let mut result = ended
             .unwrap_or_else(|panic| {
                 Err(Failure::rolled_back(&format!("it panicked: {}", panic_text(&*panic))))
             })
@@ -103,7 +111,9 @@ impl HandlerRun {
                 update: None,
                 entity: None,
                 ending,
+                has_changed_others: false,
             });
+        result.has_changed_others = changes.has_any();
 
         trace::end(&span, Step::Handle, Outcome::of(result.reply.as_ref().err()));
         (tag, result)
@@ -197,7 +207,13 @@ async fn handle(
     let mut update = match (next_update(&oversight.kind, &mut *entity, stored.as_ref(), appended), &reply) {
         (Ok(update), Ok(_)) | (Ok(update @ None), Err(_)) => update,
         (_, Err(_)) => {
-            return Ok(HandlerResult { reply, update: None, entity: None, ending });
+            return Ok(HandlerResult {
+                reply,
+                update: None,
+                entity: None,
+                ending,
+                has_changed_others: false,
+            });
         }
         (Err(why), Ok(_)) => return Err(why),
     };
@@ -211,7 +227,7 @@ async fn handle(
     }
 
     let stays = !is_last && (reply.is_ok() || !needs_success) && !entity.scope().is_deleted;
-    Ok(HandlerResult { reply, update, entity: stays.then_some(entity), ending })
+    Ok(HandlerResult { reply, update, entity: stays.then_some(entity), ending, has_changed_others: false })
 }
 
 /// Runs a handler on another object and drops the result, as a primary does that fails before its entry is replicated.

@@ -134,10 +134,10 @@ impl Oversight {
             Interrupted::LeaseLost => return Failure { error: why.call_error(), ending: Ending::Abandoned },
             Interrupted::Failed(why) if activity == Activity::Start => {
                 self.record_failed_start(&why);
-                return CallError::Rejected(why).into();
+                return CallError::Rejected(why.into()).into();
             }
             Interrupted::Failed(why) => {
-                return Failure { error: CallError::Rejected(why), ending: Ending::Handled };
+                return Failure { error: CallError::Rejected(why.into()), ending: Ending::Handled };
             }
             Interrupted::TimedOut(_) => format!("{why} ({})", self.limit_of(activity).name),
             Interrupted::Panicked(_) | Interrupted::Restarted => why.to_string(),
@@ -149,7 +149,7 @@ impl Oversight {
 impl Failure {
     /// The application's handler has begun, and has not returned.
     pub(super) fn rolled_back(why: &str) -> Self {
-        let error = CallError::WorkerFailed(format!("{why}; the entity's own state is unchanged"));
+        let error = CallError::WorkerFailed(format!("{why}; the entity's own state is unchanged").into());
         Self { error, ending: Ending::Handled }
     }
 }

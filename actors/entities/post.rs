@@ -16,7 +16,7 @@ use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::mail::{
     DelayedShares, Fill, Letter, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, Tray,
 };
-use tumen_core::partitions::refusal::{BACKLOG_FULL, invalid, refused};
+use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal, invalid, refused};
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::CollectionId;
 use tumen_core::trace_context::TraceContext;
@@ -67,7 +67,7 @@ impl SharedMail {
         if self.delayed().has_room(entity, len, used) {
             return Ok(());
         }
-        Err(CallError::Rejected(format!(
+        Err(Refusal::BacklogFull.error(format!(
             "{BACKLOG_FULL}: {entity:?} has used up its share of the delayed ones; nothing changed; retry later, and see `tumen messages delayed`"
         )))
     }
@@ -226,7 +226,7 @@ pub(super) fn after(now: UnixMillis, delay: Duration) -> UnixMillis {
 }
 
 pub(super) fn backlog_full(to: &str) -> CallError {
-    CallError::Rejected(format!(
+    Refusal::BacklogFull.error(format!(
         "{BACKLOG_FULL}: too many wait for {to:?} or for its partition; nothing changed; retry later, and see `tumen messages failing`"
     ))
 }

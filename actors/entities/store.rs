@@ -114,7 +114,7 @@ impl EntityStore {
         let answered =
             match overseer.and_then(Overseer::injector).and_then(|inject| inject(&entity(), activity)) {
                 Some(Fault::Panic(why)) => Err(Panic(why)),
-                Some(Fault::Fail(why)) => Ok(Err(CallError::Rejected(why))),
+                Some(Fault::Fail(why)) => Ok(Err(CallError::Rejected(why.into()))),
                 // A synchronous query can't wait.
                 Some(Fault::Wait(_)) | None => catch_panic(noted),
             };
@@ -125,7 +125,7 @@ impl EntityStore {
                 overseer.count(&entity(), Count::Panic);
                 overseer.record_failure(&entity(), &format!("in {}, {why}", overseer.describe(activity)));
             }
-            Err(CallError::WorkerFailed(why))
+            Err(CallError::WorkerFailed(why.into()))
         })
     }
 

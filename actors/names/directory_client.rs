@@ -67,7 +67,7 @@ impl DirectoryClient {
             };
 
             let outcome: DirectoryReply = codec::decode_body(&reply).map_err(|why| {
-                CallError::WorkerFailed(format!("the directory sent a malformed answer: {why}"))
+                CallError::WorkerFailed(format!("the directory sent a malformed answer: {why}").into())
             })?;
             match outcome {
                 Ok(done) => {

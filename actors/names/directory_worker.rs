@@ -26,6 +26,7 @@ use tumen_core::names::{
     Directory, FencingToken, Name, Reason, Specification, declaration, era, fences, saved, schedules,
 };
 use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Supervision;
 
@@ -225,7 +226,8 @@ impl StateMachine for DirectoryWorker {
     }
 
     fn query(&self, message: MessageId, _: Bytes) -> Reply {
-        Err(CallError::Rejected(format!("a directory replica does not handle messages of type {message}")))
+        Err(Refusal::UnknownMessage(message)
+            .error(format!("a directory replica does not handle messages of type {message}")))
     }
 
     fn into_worker(self: Box<Self>, info: WorkerInfo, change_buffer: ChangeBuffer) -> Box<dyn RunningWorker> {
@@ -261,7 +263,7 @@ struct NextSpec {
 impl Primary {
     fn handle_message(&mut self, message: MessageId, body: &[u8]) -> Reply {
         let unreadable = |why: codec::DecodeError| {
-            CallError::Rejected(format!("the request to a directory is malformed: {why}"))
+            CallError::Rejected(format!("the request to a directory is malformed: {why}").into())
         };
 
         if message == log_message() {
@@ -511,7 +513,7 @@ impl Primary {
         let directory = &mut self.directory;
         self.change_buffer
             .commit(encode_body(change), || drop(directory.apply(change)))
-            .map_err(|why| CallError::Rejected(why.to_string()))
+            .map_err(|why| CallError::Rejected(why.to_string().into()))
     }
 
     /// Returns false for the note about an owner's end while that could reach the wrong children: those that a restore brings, or

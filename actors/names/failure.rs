@@ -4,7 +4,8 @@ use tumen_core::ids::Kind;
 use tumen_core::names::Name;
 use tumen_core::names::directory::Refused;
 use tumen_core::names::queue::WAITING_MAX;
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::public_error::CallError;
+use tumen_core::partitions::request;
 
 /// Number of messages that can wait on one node, for all names together.
 pub const WAITING_ON_NODE_MAX: usize = 65_536;
@@ -55,6 +56,12 @@ pub enum NameFailure {
     /// There is no such actor on this node.
     #[error("the actor has ended; nothing changed")]
     NoSuchActor,
+}
+
+impl From<request::CallError> for NameFailure {
+    fn from(error: request::CallError) -> Self {
+        Self::Call(error.into())
+    }
 }
 
 fn describe_known(kinds: &[Kind]) -> String {

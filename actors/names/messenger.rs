@@ -56,6 +56,7 @@ use super::queue::{
 use super::supervision_link::SupervisionLink;
 use super::table::NameTable;
 use crate::caller::CallId;
+use crate::caller::changes;
 use crate::calls::call_ids::CallIds;
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::calls::local_reply::{LocalReply, SharedTimer};
@@ -206,7 +207,7 @@ impl Messenger {
         message: MessageId,
         body: Bytes,
         options: CallOptions,
-    ) -> Result<Bytes, NameFailure> {
+    ) -> Result<Reply, NameFailure> {
         let deadline = Deadline::after(options.within);
         check_len(&body)?;
 
@@ -224,7 +225,7 @@ impl Messenger {
                     Err(reply) => {
                         in_flight.complete(&reply);
                         counted.end(reply.as_ref().is_err_and(is_fault));
-                        return Ok(reply?);
+                        return Ok(reply);
                     }
                 }
             }
@@ -236,7 +237,7 @@ impl Messenger {
         // The box keeps the future of all other calls small.
         let reply =
             Box::pin(self.call_next_holder(to, waiting, message, body, deadline.instant(), &options)).await;
-        counted.end(reply.as_ref().is_err_and(counting::is_name_fault));
+        counted.end(counting::is_name_fault(&reply));
         reply
     }
 
@@ -248,7 +249,7 @@ impl Messenger {
         body: Bytes,
         deadline: Instant,
         options: &CallOptions,
-    ) -> Result<Bytes, NameFailure> {
+    ) -> Result<Reply, NameFailure> {
         let (to, result) = oneshot::channel();
         let call = self.shared.call_ids.open(None);
         let mut item = NameMessage::new(message, body, deadline, options, Sender::Call(to));
@@ -377,7 +378,7 @@ impl Messenger {
         self.adapt_header(&holder.node, &mut parcel.message, &mut parcel.body);
         self.send_actor(self.way_to(holder, true), holder, parcel, Box::new(on_end));
         match receipt.accept() {
-            Err(NameFailure::Call(why)) => Err(why),
+            Err(NameFailure::Call(why)) => Err(why.into()),
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -427,9 +428,17 @@ impl Messenger {
         body: Bytes,
         deadline: Deadline,
     ) -> Reply {
+        changes::add();
         let counted = self.count_hosted(Some(&holder.node.node), deadline);
         let reply = self.try_call(holder, None, message, body, deadline, None).await;
         counted.end(reply.as_ref().is_err_and(|why| is_fault(why) && !self.has_ended(holder, why)));
+
+        if let Err(error) = &reply {
+            if !error.maybe_changed() {
+                changes::withdraw();
+            }
+            changes::note_failed_call(error.code(), || Some(holder.to_string()));
+        }
         reply
     }
 
@@ -669,7 +678,7 @@ impl Messenger {
                     Ok(body) => item.reply(body),
                     Err(why) => {
                         let reason = cause.unwrap_or(DropReason::of(&why));
-                        item.fail(why.into(), reason);
+                        item.reply_error(why, reason);
                     }
                 }
             }
@@ -741,12 +750,15 @@ fn check_len(body: &Bytes) -> Result<(), CallError> {
     if len <= BODY_LEN_MAX {
         return Ok(());
     }
-    Err(CallError::Rejected(format!("a message has at most {BODY_LEN_MAX} bytes, this one has {len}")))
+    Err(CallError::Rejected(format!("a message has at most {BODY_LEN_MAX} bytes, this one has {len}").into()))
 }
 
 /// Receives other nodes' messages to actors of this node.
 impl Serve for Messenger {
     fn serve(&self, batch: &mut Vec<IncomingRequest>) {
+        let callers = self.shared.lease_guard.overseer().callers();
+        let reads_fields = batch.first().is_some_and(|request| callers.reads_fields(request.from().boot));
+
         for mut request in batch.drain(..) {
             let header = ActorHeader::decode(&mut request.body);
             if let Some(ActorHeader { boot, actor: LINK_ACTOR, .. }) = header {
@@ -767,7 +779,9 @@ impl Serve for Messenger {
                 refuse(reply, CallError::Fenced { changed: false });
                 continue;
             }
-            self.deliver(actor, Delivery::remote(message, body, deadline, None, reply));
+            let mut delivery = Delivery::remote(message, body, deadline, None, reply);
+            delivery.reads_fields = reads_fields;
+            self.deliver(actor, delivery);
         }
     }
 }

@@ -378,7 +378,7 @@ pub(super) struct NameMessage {
 
 /// Receives the result of a message.
 pub(super) enum Sender {
-    Call(oneshot::Sender<Result<Bytes, NameFailure>>),
+    Call(oneshot::Sender<Result<Reply, NameFailure>>),
     Cast(Arc<CastReceipt>),
 }
 
@@ -453,19 +453,16 @@ impl NameMessage {
 
     pub(super) fn reply(self, body: Bytes) {
         if let Sender::Call(to) = self.sender {
-            drop(to.send(Ok(body)));
+            drop(to.send(Ok(Ok(body))));
         }
     }
 
     /// `reason` counts if this is an accepted cast.
-    pub(super) fn fail(self, failure: NameFailure, reason: DropReason) {
-        let failure = match failure {
-            NameFailure::Call(last) if self.maybe_applied => after_doubt(last).into(),
-            other => other,
-        };
+    pub(super) fn reply_error(self, last: CallError, reason: DropReason) {
+        let error = if self.maybe_applied { after_doubt(last) } else { last };
         match self.sender {
-            Sender::Call(to) => drop(to.send(Err(failure))),
-            Sender::Cast(receipt) => receipt.fail(failure, reason),
+            Sender::Call(to) => drop(to.send(Ok(Err(error)))),
+            Sender::Cast(receipt) => receipt.fail(error.into(), reason),
         }
     }
 
@@ -476,7 +473,7 @@ impl NameMessage {
             CallError::Fenced { .. } | CallError::Stale { .. } | CallError::Overloaded => CallError::NotReady,
             other => other.clone(),
         };
-        self.fail(failure.into(), DropReason::Expired);
+        self.reply_error(failure, DropReason::Expired);
     }
 
     pub(super) fn refuse(self, name: &Name, why: EnqueueError, close_reason: Option<CloseReason>) {
@@ -500,7 +497,10 @@ impl NameMessage {
             EnqueueError::Closed if close_reason == Some(CloseReason::NodeStops) => DropReason::SenderStopped,
             EnqueueError::Closed => DropReason::ReceiverEnded,
         };
-        self.fail(failure, reason);
+        match self.sender {
+            Sender::Call(to) => drop(to.send(Err(failure))),
+            Sender::Cast(receipt) => receipt.fail(failure, reason),
+        }
     }
 }
 

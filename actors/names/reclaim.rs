@@ -32,7 +32,7 @@ use tumen_core::names::tree::{Link, Record};
 use tumen_core::names::{
     ActorAddress, Claim, FencingToken, Name, Owner, Reason, Specification, directories, directory_of,
 };
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::public_error::CallError;
 
 use super::children::keep_running_request;
 use super::conflicts::NameLost;

@@ -30,6 +30,7 @@ use tumen_core::partitions::request;
 use super::cluster_identity::ClusterIdentity;
 use super::cluster_view::ClusterView;
 use super::raft_node::CurrentRaftNode;
+use crate::caller::changes;
 use crate::clock::{self, Clock};
 use crate::cluster::config_store::ConfigStore;
 use crate::cluster::consensus::CommitError;
@@ -92,7 +93,7 @@ pub enum ConfigFailure {
     Refused(#[from] Refused),
     /// `NoQuorum`: nothing changed. `Timeout`: the write may have been applied, or may still be applied later.
     #[error(transparent)]
-    Call(#[from] request::CallError),
+    Call(#[from] request::PublicCallError),
     /// The write was applied, and the change has not reached this node yet.
     #[error("the write is committed as version {0}, but did not reach this node before the deadline")]
     NotVisible(ConfigVersion),
@@ -191,6 +192,7 @@ impl ClusterConfig {
         // True if an earlier attempt may still take effect.
         let mut may_be_applied = false;
         let mut hint = None;
+        changes::add();
         while Instant::now() < deadline {
             match self.try_write(&write, hint.take(), deadline).await {
                 ConfigReply::Written(Ok(written)) => {
@@ -211,7 +213,9 @@ impl ClusterConfig {
                     return Err(refused.into());
                 }
                 ConfigReply::Written(Err(_)) => break,
-                ConfigReply::NoQuorum if !may_be_applied => return Err(request::CallError::NoQuorum.into()),
+                ConfigReply::NoQuorum if !may_be_applied => {
+                    return Err(request::PublicCallError::NoQuorum.into());
+                }
                 ConfigReply::Unknown => may_be_applied = true,
                 ConfigReply::NotLeader(leader) => hint = leader,
                 ConfigReply::NoQuorum | ConfigReply::CatchUp(..) => {}
@@ -222,9 +226,9 @@ impl ClusterConfig {
         }
 
         let failure = if may_be_applied {
-            request::CallError::Timeout { maybe_applied: true }
+            request::PublicCallError::Timeout { maybe_applied: true }
         } else {
-            request::CallError::NoQuorum
+            request::PublicCallError::NoQuorum
         };
         Err(failure.into())
     }

@@ -15,6 +15,7 @@ use tumen_core::partitions::replication::LossNotAccepted;
 
 use super::cluster_view::ClusterView;
 use crate::actor_port::ActorPort;
+use crate::caller::changes;
 use crate::cluster::LeaseGuard;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::lease_keeper::Lease;
@@ -81,6 +82,7 @@ impl LeaderRequests {
         request: ClusterRequest,
         within: Duration,
     ) -> Result<ClusterReply, LeaderRequestError> {
+        changes::add();
         let mut is_in_doubt = false;
         match self.try_leaders(request, within, &mut is_in_doubt).await {
             Err(_) if is_in_doubt => Err(LeaderRequestError::Timeout),

@@ -69,8 +69,8 @@ impl Actor for HeldWorker {
 impl HeldWorker {
     fn refusal(&self) -> CallError {
         let Self { kind, why, .. } = self;
-        CallError::Rejected(format!(
-            "{kind} does not run yet: {why}; nothing changed; retry after the deploy"
-        ))
+        CallError::Rejected(
+            format!("{kind} does not run yet: {why}; nothing changed; retry after the deploy").into(),
+        )
     }
 }

@@ -167,6 +167,7 @@ impl Router {
         self.shared.unregistered.handle_snapshot(snapshot);
         self.shared.casts.handle_snapshot(snapshot);
         self.shared.lease_guard.overseer().callers().set_all_read_ids(snapshot.all_have(Feature::CallIds));
+        self.shared.lease_guard.overseer().callers().set_members(snapshot);
         self.store_table(RoutingTable::new(snapshot));
         self.shared.version.send_replace(snapshot.version);
     }
@@ -307,7 +308,7 @@ impl Router {
         Box::pin(async move {
             let options = CallOptions { within, idempotent: true, idempotency_key: None };
             let reply = self.call_partition(partition, LIST_WORKERS, Bytes::new(), options).await?;
-            codec::decode(&reply, reply.len()).map_err(|why| CallError::Rejected(why.to_string()))
+            codec::decode(&reply, reply.len()).map_err(|why| CallError::Rejected(why.to_string().into()))
         })
     }
 

@@ -612,7 +612,7 @@ impl LocalReplica {
             }
             Some(why) => {
                 return Queried {
-                    reply: Err(CallError::WorkerFailed(why.to_string())),
+                    reply: Err(CallError::WorkerFailed(why.to_string().into())),
                     position: inner.applied.position(),
                     freshness,
                 };

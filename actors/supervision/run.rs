@@ -57,9 +57,9 @@ impl Interrupted {
     pub fn call_error(&self) -> CallError {
         match self {
             Self::Replaced | Self::Killed | Self::LeaseLost => CallError::Timeout { maybe_applied: true },
-            Self::Failed(why) => CallError::Rejected(why.clone()),
+            Self::Failed(why) => CallError::Rejected(why.clone().into()),
             Self::Panicked(_) | Self::TimedOut(_) | Self::Restarted => {
-                CallError::WorkerFailed(self.to_string())
+                CallError::WorkerFailed(self.to_string().into())
             }
         }
     }

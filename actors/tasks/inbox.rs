@@ -13,6 +13,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::Tasks;
 use crate::alarm::LEASE_CHECK_EVERY;
+use crate::caller::changes;
 use crate::supervision::Watched;
 use crate::{call_chain, task, upkeep};
 
@@ -93,6 +94,7 @@ impl Tasks {
     /// The inbox is full, or the owner has ended.
     pub fn cast(&self, message: MessageId, body: Bytes) -> Result<(), CallError> {
         self.push(Sent { cause: call_chain::cause(), message, body, caller: None, sender: None })
+            .inspect(|()| changes::add())
     }
 
     /// Sends the owner a message once there is room, and waits for the reply.

@@ -1,12 +1,17 @@
 //! Calls between nodes: header, errors and limits.
 
+use std::fmt;
+
 use bytes::{Buf, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 pub use crate::ids::MessageId;
 use crate::ids::{Epoch, Generation, GroupId, PartitionId, Version};
+use crate::partitions::failure::Failure;
 use crate::partitions::fence::Fence;
 use crate::partitions::identity::RequestIdentity;
+pub use crate::partitions::public_error::CallError as PublicCallError;
+use crate::partitions::refusal::Refusal;
 
 /// Header of a call to one partition's worker. It contains the fence that the caller expects, the message type, which
 /// also determines the worker's kind, and an optional id that identifies repetitions of the call.
@@ -70,55 +75,54 @@ impl Header {
 /// Maximum length of a message's body, and of a reply, in bytes.
 pub const BODY_LEN_MAX: usize = 8 << 20;
 
-/// Reason why a call has no reply. Each error states the next step, and whether anything may have changed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+/// Reason why a call has no reply. The API makes its [`PublicCallError`] from it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 // With a tag of one byte, each result that may hold this error is copied in unaligned pieces, which stalls the processor.
 #[repr(u64)]
 pub enum CallError {
     /// The caller's snapshot is older than the receiver's. Nothing changed. Wait for `version`, then retry.
-    #[error("the caller's snapshot is out of date, version {version} is current; nothing changed; retry")]
     Stale {
         /// Version of the receiver's snapshot.
         version: Version,
     },
     /// The receiver does not serve the partition yet, or its snapshot is older than the caller's. Nothing changed;
     /// retry.
-    #[error("the partition is not served yet; nothing changed; retry")]
     NotReady,
     /// The node has no lease, because it cannot reach the majority of the cluster. Nothing changed.
-    #[error(
-        "the node is cut off from the majority of the cluster; nothing changed; retry later, or on another node"
-    )]
     NoQuorum,
     /// The partition moved to another node during the call.
-    #[error("the partition moved to another node during the call{}", may_have(.changed))]
     Fenced {
         /// True if the worker may have processed the call.
         changed: bool,
     },
     /// A queue is full, or too long for the deadline. Nothing changed; retry later, or at a lower rate.
-    #[error("overloaded: a queue is full, or too long for the deadline; nothing changed; retry later")]
     Overloaded,
     /// The partition does not exist or has no primary.
-    #[error("{0}")]
     NoPartition(String),
     /// No reply arrived before the deadline, or the receiving node is gone.
-    #[error("no reply: the deadline passed, or the receiving node is gone{}", may_have(.maybe_applied))]
     Timeout {
         /// True if the worker may have processed the call, or may still do so.
         maybe_applied: bool,
     },
-    /// The worker rejected the call. The text is meant for the caller.
-    #[error("rejected: {}", super::refusal::readable(.0))]
-    Rejected(String),
+    /// The worker rejected the call, or the runtime refused it.
+    Rejected(Box<Failure>),
     /// The worker panicked or could not be started.
-    #[error("the worker failed, and the call may have been carried out: {}", super::refusal::readable(.0))]
-    WorkerFailed(String),
+    WorkerFailed(#[serde(deserialize_with = "Failure::deserialize_failed")] Box<Failure>),
 }
 
-fn may_have(changed: &bool) -> &'static str {
-    if *changed { "; the call may have been carried out" } else { "; nothing changed; retry" }
+impl fmt::Display for CallError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Rejected(failure) if failure.maybe_changed && failure.refusal().is_some() => {
+                write!(f, "the handler may have changed something before it failed: {}", failure.reason())
+            }
+            Self::Rejected(failure) if failure.refusal() == Some(Refusal::Unavailable) => failure.fmt(f),
+            other => PublicCallError::from(other.clone()).fmt(f),
+        }
+    }
 }
+
+impl std::error::Error for CallError {}
 
 impl CallError {
     /// True if the same call may be sent again immediately without the risk that it takes effect twice.
@@ -128,10 +132,39 @@ impl CallError {
 
     /// True if the call may have changed something.
     pub const fn maybe_changed(&self) -> bool {
-        matches!(
-            self,
-            Self::Fenced { changed: true } | Self::Timeout { maybe_applied: true } | Self::WorkerFailed(_)
-        )
+        match self {
+            Self::Rejected(failure) => failure.maybe_changed,
+            Self::Fenced { changed: true }
+            | Self::Timeout { maybe_applied: true }
+            | Self::WorkerFailed(_) => true,
+            _ => false,
+        }
+    }
+
+    /// The details of a rejection or of a worker's failure.
+    pub const fn failure(&self) -> Option<&Failure> {
+        match self {
+            Self::Rejected(failure) | Self::WorkerFailed(failure) => Some(failure),
+            _ => None,
+        }
+    }
+
+    /// Returns this error for a request whose handler may have changed something that no failure undoes.
+    #[cold]
+    #[must_use]
+    pub fn after_change(self) -> Self {
+        match self {
+            Self::Rejected(mut failure) => {
+                failure.maybe_changed = true;
+                Self::Rejected(failure)
+            }
+            Self::WorkerFailed(_) => self,
+            Self::Stale { .. } | Self::NotReady | Self::Fenced { .. } => Self::Fenced { changed: true },
+            Self::NoQuorum | Self::Timeout { .. } => Self::Timeout { maybe_applied: true },
+            Self::Overloaded | Self::NoPartition(_) => {
+                Refusal::Unavailable.error(self.to_string()).after_change()
+            }
+        }
     }
 
     /// Name of the error for programs, as in the HTTP API.
@@ -144,6 +177,7 @@ impl CallError {
             Self::Overloaded => "overloaded",
             Self::NoPartition(_) => "no_partition",
             Self::Timeout { .. } => "timeout",
+            Self::Rejected(failure) if failure.has_failed_halfway() => "worker_failed",
             Self::Rejected(_) => "rejected",
             Self::WorkerFailed(_) => "worker_failed",
         }
@@ -154,11 +188,13 @@ impl CallError {
 pub fn after_doubt(last: CallError) -> CallError {
     match last {
         _ if last.maybe_changed() => last,
-        // The quotes keep the text from passing for a refusal.
-        CallError::Rejected(why) => CallError::WorkerFailed(format!(
-            "an earlier attempt got no answer, and the last one was rejected with \"{}\"",
-            super::refusal::readable(&why)
-        )),
+        CallError::Rejected(why) => CallError::WorkerFailed(
+            format!(
+                "an earlier attempt got no answer, and the last one was rejected with \"{}\"",
+                why.reason()
+            )
+            .into(),
+        ),
         _ => CallError::Timeout { maybe_applied: true },
     }
 }

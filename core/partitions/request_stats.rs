@@ -467,8 +467,8 @@ mod tests {
             CallError::Fenced { changed: true },
             CallError::Overloaded,
             CallError::NoPartition(String::new()),
-            CallError::Rejected(String::new()),
-            CallError::WorkerFailed(String::new()),
+            CallError::Rejected(String::new().into()),
+            CallError::WorkerFailed(String::new().into()),
         ];
         for failure in failures {
             let code = failure.code();

@@ -11,7 +11,7 @@ use tumen_actors::clock::random_u128;
 use tumen_actors::table::{Bounds, Lookup, Table, TableError, is_empty};
 use tumen_core::encoding::{self, Rewrite, rewrite};
 use tumen_core::partitions::entry::CHANGES_LEN_MAX;
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::public_error::CallError;
 use tumen_core::table::collections::ItemChanges;
 use tumen_core::table::{CollectionId, Row, merge};
 

@@ -23,7 +23,8 @@ use tumen_core::encoding::{self, Encoding};
 use tumen_core::entities::mail::effect::{self, EffectPolicy, History};
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::mail::{Letter, MESSAGE_LEN_MAX};
-use tumen_core::partitions::refusal::{is_final, readable};
+use tumen_core::partitions::failure::Failure;
+use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, MessageId};
 
 pub use self::cancelling::{CancelEffects, CancelledEffects};
@@ -93,10 +94,7 @@ impl<E: Entity> Effects<'_, E> {
     pub fn start<P: Effect>(self, parameters: P) -> Result<()> {
         let Self(cx) = self;
         let id = EffectId::random();
-        let incarnation = (P::IS_AWAITED || P::EMITS)
-            .then(|| cx.scope.prepare_for_result())
-            .transpose()
-            .map_err(Error::from_refusal)?;
+        let incarnation = (P::IS_AWAITED || P::EMITS).then(|| cx.scope.prepare_for_result()).transpose()?;
         let incarnation = incarnation.map(|incarnation| incarnation.to_string());
         let (awaited_by, emits_for) = if P::IS_AWAITED { (incarnation, None) } else { (None, incarnation) };
         let body = encoding::encode(&Started { id, awaited_by, emits_for, parameters }).map_err(|why| {
@@ -110,7 +108,7 @@ impl<E: Entity> Effects<'_, E> {
             body: &body,
         };
         let history = if all_control_effects(cx.node_handle()) { History::Complete } else { History::Local };
-        cx.scope.start_effect(&posted, history).map_err(Error::from_refusal)?;
+        cx.scope.start_effect(&posted, history)?;
         if P::IS_AWAITED {
             cx.scope.await_result();
         }
@@ -175,7 +173,9 @@ impl<P: Effect> Finished<P> {
         }
         let result = match self.result {
             Outcome::Ok(value) => Ok(value),
-            Outcome::Rejected(why) => Err(Error::from(CallError::Rejected(why)).into()),
+            Outcome::Rejected(why) => {
+                Err(Error::from(CallError::Rejected(Failure::from_stored(&why))).into())
+            }
             Outcome::Failed(why) => Err(Error::failed(why).into()),
         };
         Ok(Arguments { id, parameters, result })
@@ -274,11 +274,9 @@ fn finish<P: Effect>(started: &[u8], result: Outcome<P::Value>) -> Result<Option
 fn classify(error: Error) -> EffectError {
     let is_rejection = error.is_rejection();
     match error.into_call_error() {
-        CallError::Rejected(why) if is_rejection => EffectError::Rejected(why),
-        CallError::Rejected(why) if is_final(&why) => EffectError::Fatal(readable(&why).to_owned()),
-        CallError::Rejected(why) | CallError::WorkerFailed(why) => {
-            EffectError::Failed(readable(&why).to_owned())
-        }
+        CallError::Rejected(why) if is_rejection => EffectError::Rejected(why.to_stored()),
+        CallError::Rejected(why) if why.refusal() == Some(Refusal::Invalid) => EffectError::Fatal(why.text),
+        CallError::Rejected(why) | CallError::WorkerFailed(why) => EffectError::Failed(why.text),
         other => EffectError::Failed(other.to_string()),
     }
 }

@@ -20,7 +20,7 @@ use tumen_core::Kind;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::effect::EMIT;
 use tumen_core::entities::requests::Envelope;
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::refusal::{Refusal, refused};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::context::{EntityContext, RunHandler, handler_of, read_message};
@@ -34,9 +34,7 @@ use super::state::{self, Surplus, state_as_json};
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
 use crate::json::{JsonEvents, JsonRoute, Receiver, WriteState};
-use crate::message::table::{
-    MessageTable, SameName, SortedMessages, ending_methods, find_message, names_of, rejected,
-};
+use crate::message::table::{MessageTable, SameName, SortedMessages, ending_methods, find_message, names_of};
 use crate::message::{AnyHandler, Message, encode_named, reply_to};
 use crate::methods::describe_route;
 use crate::node::{Application, NodeCell};
@@ -270,7 +268,7 @@ impl Messages {
 
 #[cold]
 fn unknown_message(kind: &str, message: MessageId, method: &str) -> CallError {
-    CallError::Rejected(format!(
+    Refusal::UnknownMessage(message).error(format!(
         "{kind} does not accept messages of type {message}; nothing changed; register them with `.{method}()` on all nodes"
     ))
 }
@@ -373,9 +371,10 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
                 };
                 match find_message(&messages.handlers, message) {
                     Some(entry) => entry.handler.get::<RunHandler<E>>()(state, cx, body),
-                    None => rejected(format!(
+                    None => ready(Err(refused(format!(
                         "this version lacks the method of {name}; nothing changed; add it again"
-                    )),
+                    ))))
+                    .boxed(),
                 }
             }
             Trigger::Restart => ready(Ok(Bytes::new())).boxed(),

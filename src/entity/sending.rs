@@ -10,6 +10,7 @@ use tumen_core::entities::condition::{self, Condition};
 use tumen_core::entities::mail::Letter;
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::split_id;
+use tumen_core::partitions::failure::Failure;
 use tumen_core::partitions::request::{CallError, MessageId};
 
 use super::context::EntityContext;
@@ -81,7 +82,7 @@ impl<E: Entity> EntityContext<E> {
         let outgoing = Outgoing::of(node, O::KIND, key, condition, &message)?;
         drop(message);
         let target = node.partition_client().partition_of(key.as_bytes())?;
-        self.scope.send(target.index, &outgoing.posted(delay)).map_err(Error::from_refusal)
+        self.scope.send(target.index, &outgoing.posted(delay)).map_err(Error::from)
     }
 }
 
@@ -189,7 +190,7 @@ impl Returned {
 
     /// Returns the error that a caller would have received. A [`typed_error`](crate::typed_error) converts from it.
     pub fn error(&self) -> Error {
-        CallError::Rejected(self.rejection().to_owned()).into()
+        CallError::Rejected(Failure::from_stored(self.rejection())).into()
     }
 
     /// Returns the text of that error.

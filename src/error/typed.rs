@@ -1,8 +1,7 @@
-//! Errors of the application's own types. They travel, and are stored, as the text of a rejection, so nodes of every version
-//! can pass them on.
+//! Errors of the application's own types. They travel, and are stored, as JSON.
 //!
 //! ```text
-//!  BankError ─▶ Error::Typed ─▶ CallError::Rejected("typed error {..}") ─▶ Error::Typed ─▶ BankError, or JSON with a status
+//!  BankError ─▶ Error::Typed ─▶ Failure ─▶ Error::Typed ─▶ BankError, or JSON with a status
 //! ```
 
 use std::fmt::{self, Display};
@@ -10,8 +9,7 @@ use std::fmt::{self, Display};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use tumen_core::partitions::refusal::{self, Refusal, TYPED};
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::failure::{Cause, Failure};
 
 use super::Error;
 
@@ -27,6 +25,8 @@ pub struct TypedError {
     name: String,
     status: u16,
     value: Box<RawValue>,
+    #[serde(skip)]
+    pub(super) maybe_changed: bool,
 }
 
 impl TypedError {
@@ -54,20 +54,25 @@ impl TypedError {
         &self.value
     }
 
-    /// Reads the text of a rejection.
-    pub(crate) fn decode(text: &str) -> Option<Self> {
-        serde_json::from_str(text.strip_prefix(TYPED)?).ok()
+    /// Returns the typed error that a failure carries.
+    pub(super) fn of(failure: &Failure) -> Option<Self> {
+        if failure.cause != Cause::Typed {
+            return None;
+        }
+        Some(Self { maybe_changed: failure.maybe_changed, ..serde_json::from_str(&failure.text).ok()? })
     }
 
-    /// Returns the text of a rejection for people, whether it is typed or not.
-    pub(crate) fn readable(text: &str) -> String {
-        Self::decode(text).map_or_else(|| refusal::readable(text).to_owned(), |typed| typed.message)
+    /// Returns the text of a stored rejection for people, whether it is typed or not.
+    pub(crate) fn readable(stored: &str) -> String {
+        let failure = Failure::from_stored(stored);
+        Self::of(&failure).map_or(failure.text, |typed| typed.message)
     }
 
-    /// Returns the text of its rejection.
-    pub(super) fn encode(&self) -> String {
-        serde_json::to_string(self)
-            .map_or_else(|_| escape(refusal::escape(self.message.clone())), |json| format!("{TYPED}{json}"))
+    pub(super) fn to_failure(&self) -> Box<Failure> {
+        let mut failure = serde_json::to_string(self)
+            .map_or_else(|_| self.message.clone().into(), |json| Failure::new(Cause::Typed, json));
+        failure.maybe_changed = self.maybe_changed;
+        failure
     }
 }
 
@@ -75,11 +80,6 @@ impl Display for TypedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
-}
-
-/// Keeps the text of a plain rejection, which may repeat a client's input, from passing for a typed one.
-pub(super) fn escape(text: String) -> String {
-    if text.starts_with(TYPED) { format!(" {text}") } else { text }
 }
 
 impl Error {
@@ -91,23 +91,18 @@ impl Error {
         let message = value.to_string();
         let why = match serde_json::value::to_raw_value(value) {
             Ok(value) if value.get().len() <= LEN_MAX => {
-                return Self::Typed(Box::new(TypedError { message, name: name.to_owned(), status, value }));
+                return Self::Typed(Box::new(TypedError {
+                    message,
+                    name: name.to_owned(),
+                    status,
+                    value,
+                    maybe_changed: false,
+                }));
             }
             Ok(_) => format!("its JSON has more than {LEN_MAX} bytes"),
             Err(why) => why.to_string(),
         };
         tracing::warn!(name, error = why, "typed error cannot be encoded, the caller receives its text");
         Self::rejected(message)
-    }
-}
-
-impl From<CallError> for Error {
-    #[cold]
-    fn from(failure: CallError) -> Self {
-        if Refusal::of(&failure) == Some(Refusal::NoSuchEntity) {
-            return Self::NoSuchEntity;
-        }
-        let typed = if let CallError::Rejected(text) = &failure { TypedError::decode(text) } else { None };
-        typed.map_or(Self::Call(failure), |typed| Self::Typed(Box::new(typed)))
     }
 }

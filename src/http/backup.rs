@@ -237,7 +237,8 @@ pub(super) async fn restore_kind(
     let Path(kind) = kind.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
     let kind = find_kind(&app, &kind)?;
     let (lines, _permit) = json_body::read(&app, body, RECORDS_LEN_MAX, "this part of the backup").await?;
-    let written = target(&app, kind, &uri)?.write_records(&lines).await?;
+    let written =
+        target(&app, kind, &uri)?.write_records(&lines).await.map_err(ErrorResponse::of_several_writes)?;
     Ok(Json(Restored { written, ..Restored::default() }))
 }
 
@@ -258,7 +259,8 @@ pub(super) async fn restore_state(
     let stored = upload.map_err(|why| why.to_string()).and_then(|read| read.map_err(|why| why.to_string()));
     let stored =
         stored.map_err(|why| ErrorResponse::bad_request(format!("the body cannot be read: {why}")))?;
-    let written = target(&app, kind, &uri)?.write_state(stored).await?;
+    let written =
+        target(&app, kind, &uri)?.write_state(stored).await.map_err(ErrorResponse::of_several_writes)?;
     Ok(Json(Restored { written, ..Restored::default() }))
 }
 

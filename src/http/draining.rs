@@ -42,7 +42,8 @@ pub(super) async fn drain(
         return Ok(Json(shapes::Draining { version }).into_response());
     }
     app.node.admin().begin_drain(&name, leave).await?;
-    Ok(Json(progress_of(&app.node, &name).await?).into_response())
+    let progress = progress_of(&app.node, &name).await.map_err(ErrorResponse::after_partial_change)?;
+    Ok(Json(progress).into_response())
 }
 
 pub(super) async fn progress(

@@ -11,13 +11,13 @@ use tumen_actors::node::{ConfigFailure, NotRecovered};
 use tumen_core::cluster::configuration::{Invalid, Refused as NotWritten};
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::names::directory::Refused;
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::failure::{Cause, Failure};
+use tumen_core::partitions::public_error::CallError;
 use tumen_core::partitions::routing::RouteError;
-use tumen_core::partitions::session::erasure::REPLY_ERASED;
 
 use super::audit_layer::ErrorCode;
 use super::shapes::{self, ErrorBody};
-use crate::error::{Error, TypedError};
+use crate::error::{Error, ErrorCause, TypedError};
 
 /// An error response.
 #[derive(Clone, Debug)]
@@ -25,32 +25,45 @@ pub(super) struct ErrorResponse {
     status: StatusCode,
     body: ErrorBody,
     typed: Option<Box<TypedError>>,
-}
-
-/// The body for an error of the application's own type.
-#[derive(Serialize)]
-struct TypedBody<'a> {
-    error: TypedFields<'a>,
+    cause: Option<Box<ErrorCause>>,
 }
 
 #[derive(Serialize)]
-struct TypedFields<'a> {
+struct Body<'a> {
+    error: Fields<'a>,
+}
+
+#[derive(Serialize)]
+struct Fields<'a> {
     #[serde(flatten)]
-    common: shapes::Error,
-    r#type: &'a str,
-    value: &'a RawValue,
+    common: &'a shapes::Error,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    r#type: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<&'a ErrorCause>,
 }
 
 impl ErrorResponse {
     /// Creates the response to a request that changed nothing.
     pub(super) fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Self {
-        Self { status, body: ErrorBody::unchanged(code, message), typed: None }
+        Self { status, body: ErrorBody::unchanged(code, message), typed: None, cause: None }
     }
 
     /// Changes the response to say that another part of the request has changed something.
     pub(super) fn after_partial_change(mut self) -> Self {
         self.body.error.changed = Some(true);
         self
+    }
+
+    /// Creates the response to a request of several writes, of which others may have succeeded.
+    pub(super) fn of_several_writes(error: impl Into<Self>) -> Self {
+        let mut response: Self = error.into();
+        if response.status.is_server_error() {
+            response.body.error.changed = None;
+        }
+        response
     }
 
     /// Changes a refusal to say that the request's handler has run. Its code changes too, because clients repeat `overloaded`.
@@ -62,14 +75,17 @@ impl ErrorResponse {
 
     /// Returns the JSON of the body's field `error`.
     pub(super) fn into_json(self) -> String {
-        let common = self.body.error;
-        let json = match &self.typed {
-            None => serde_json::to_string(&common),
-            Some(typed) => {
-                serde_json::to_string(&TypedFields { common, r#type: typed.name(), value: typed.raw_value() })
-            }
-        };
-        json.expect("an error has only texts and JSON")
+        serde_json::to_string(&self.fields()).expect("an error has only texts and JSON")
+    }
+
+    fn fields(&self) -> Fields<'_> {
+        let typed = self.typed.as_deref();
+        Fields {
+            common: &self.body.error,
+            r#type: typed.map(TypedError::name),
+            value: typed.map(TypedError::raw_value),
+            cause: self.cause.as_deref(),
+        }
     }
 
     /// The requested object does not exist.
@@ -91,22 +107,20 @@ impl From<Error> for ErrorResponse {
             changed: error.changed(),
         };
         let status = status_of(&error);
+        let cause = if let Error::Handler(handler) = &error {
+            handler.passed_on().cloned().map(Box::new)
+        } else {
+            None
+        };
         let typed = if let Error::Typed(typed) = error { Some(typed) } else { None };
-        Self { status, body: ErrorBody { error: error_json }, typed }
+        Self { status, body: ErrorBody { error: error_json }, typed, cause }
     }
 }
 
 impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
         let code = Extension(ErrorCode(self.body.error.code.clone()));
-        let mut response = match &self.typed {
-            None => (self.status, code, Json(self.body)).into_response(),
-            Some(typed) => {
-                let error =
-                    TypedFields { common: self.body.error, r#type: typed.name(), value: typed.raw_value() };
-                (self.status, code, Json(TypedBody { error })).into_response()
-            }
-        };
+        let mut response = (self.status, code, Json(Body { error: self.fields() })).into_response();
         let headers = response.headers_mut();
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
@@ -139,8 +153,16 @@ fn status_of(error: &Error) -> StatusCode {
             CallError::Timeout { .. } => StatusCode::GATEWAY_TIMEOUT,
             CallError::Rejected(_) => StatusCode::UNPROCESSABLE_ENTITY,
             // Clients repeat a 500, until the key expires and the call runs again.
-            CallError::WorkerFailed(why) if why == REPLY_ERASED => StatusCode::GONE,
+            CallError::WorkerFailed(why) if Failure::from_stored(why).cause == Cause::ReplyErased => {
+                StatusCode::GONE
+            }
             CallError::WorkerFailed(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        },
+        Error::Handler(_) => match error.code() {
+            "rejected" => StatusCode::UNPROCESSABLE_ENTITY,
+            "worker_failed" => StatusCode::INTERNAL_SERVER_ERROR,
+            "timeout" => StatusCode::GATEWAY_TIMEOUT,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
         },
         Error::Typed(typed) => {
             StatusCode::from_u16(typed.status()).unwrap_or(StatusCode::UNPROCESSABLE_ENTITY)

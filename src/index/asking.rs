@@ -165,7 +165,7 @@ impl Request {
 fn len_of(reply: &Reply) -> usize {
     match reply {
         Ok(body) => body.len(),
-        Err(CallError::Rejected(why) | CallError::WorkerFailed(why)) => why.len(),
+        Err(CallError::Rejected(why) | CallError::WorkerFailed(why)) => why.text.len(),
         Err(_) => 0,
     }
 }

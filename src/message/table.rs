@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tumen_core::encoding::Encoding;
-use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::sorting::SharedSort;
 
 use super::Message;
@@ -133,6 +134,6 @@ fn moved_id(entries: &[MessageEntry], message: MessageId) -> Option<MessageId> {
 
 /// The answer of an actor that has no handler for a message.
 #[cold]
-pub(crate) fn rejected(why: String) -> BoxFuture<'static, Reply> {
-    Box::pin(ready(Err(CallError::Rejected(why))))
+pub(crate) fn rejected(message: MessageId, why: String) -> BoxFuture<'static, Reply> {
+    Box::pin(ready(Err(Refusal::UnknownMessage(message).error(why))))
 }

@@ -173,7 +173,7 @@ impl<C: Child> TypedChild<C> {
             Some(entry) => {
                 entry.handler.get::<RunHandler<C>>()(&mut self.child, &mut self.cx, body, entry.encoding)
             }
-            None => rejected(format!("{} does not receive messages of type {message}", C::KIND)),
+            None => rejected(message, format!("{} does not receive messages of type {message}", C::KIND)),
         }
     }
 }

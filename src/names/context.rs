@@ -249,6 +249,6 @@ fn run_handler<'a, C: Receive<M>, M: Message>(
         cx.replies.begin(TypeId::of::<M::Reply>, encoding);
         let result = child.receive(message, cx).await;
         cx.end_handler(timers, failure_of(&result).is_some());
-        cx.replies.finish(M::name(), result, encoding)
+        cx.replies.finish(M::name(), result, encoding, size_of::<C>() > 0)
     })
 }

@@ -147,7 +147,7 @@ async fn a_child_says_itself_that_it_is_over() {
     let Err(CallError::Rejected(why)) = call(&mut *one, &say("")).await else {
         panic!("it receives no text")
     };
-    assert!(why.starts_with("fickle does not receive"), "{why}");
+    assert!(why.text.starts_with("fickle does not receive"), "{why}");
 }
 
 #[tokio::test]

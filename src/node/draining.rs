@@ -18,7 +18,7 @@ use tumen_core::cluster::release::Release;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::names::{ChildStatus, Claim, Name};
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::public_error::CallError;
 use tumen_core::supervision::Role;
 use tumen_core::{NodeName, Version};
 

@@ -168,9 +168,12 @@ impl EventRequests {
             .partitions
             .partition_of(key.as_bytes())
             .map_err(|why| CallError::NoPartition(why.to_string()))?;
-        let body = encode(watch, Encoding::Positional).map_err(|why| CallError::Rejected(why.to_string()))?;
+        let body =
+            encode(watch, Encoding::Positional).map_err(|why| CallError::Rejected(why.to_string().into()))?;
         let reply = router.call_partition(partition, WATCH, body, options).await?;
-        decode(&reply, Encoding::Positional).map(Arc::new).map_err(|why| CallError::Rejected(why.to_string()))
+        decode(&reply, Encoding::Positional)
+            .map(Arc::new)
+            .map_err(|why| CallError::Rejected(why.to_string().into()))
     }
 }
 

@@ -50,6 +50,9 @@ fn refusal(runtime: &Runtime, why: Uninformed) -> Error {
 /// Names the arbiter in place of a refusal that its outage has caused.
 #[cold]
 pub(crate) fn explain(runtime: &Runtime, error: Error) -> Error {
+    if matches!(error, Error::Handler(_)) {
+        return error;
+    }
     caused_by_arbiter(runtime, error.code()).unwrap_or(error)
 }
 

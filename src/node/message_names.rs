@@ -15,7 +15,7 @@ use tumen_core::SortedMap;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::message_names::short_name;
-use tumen_core::partitions::refusal::{BEFORE_ID, Refusal};
+use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use crate::compat::message_paths::Paths;
@@ -162,16 +162,17 @@ impl MessageSender {
 
 /// True if the receiver doesn't know the message's type. Nothing changed.
 pub(crate) fn is_unknown_type(error: &CallError) -> bool {
-    matches!(error, CallError::Rejected(why) if Refusal::split_at_unknown_id(why).is_some())
+    Refusal::unknown_type(error).is_some()
 }
 
 /// Puts the message's name into the refusal of an unknown type. The receiver knows only its id.
 #[cold]
 pub(crate) fn with_message_name(error: CallError, name: &str) -> CallError {
     let CallError::Rejected(why) = &error else { return error };
-    let Some((before, after)) = Refusal::split_at_unknown_id(why) else { return error };
-    CallError::Rejected(format!(
-        "{before}{BEFORE_ID}{name}{after}; if the receiver has this type under a former name, return that name from \
+    let Some(id) = Refusal::unknown_type(&error) else { return error };
+    let named = why.text.replace(&id.to_string(), name);
+    Refusal::Other.error(format!(
+        "{named}; if the receiver has this type under a former name, return that name from \
          Message::name (docs/guide/new-versions.md)"
     ))
 }

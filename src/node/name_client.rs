@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tumen_actors::call_chain;
+use tumen_actors::caller::changes;
 use tumen_actors::calls::call_durations::Outcome;
 use tumen_actors::names::child::actor_name;
 use tumen_actors::names::{NameEntry, NameFailure, NameHolder, Names, Recipient};
@@ -19,7 +20,7 @@ use tumen_actors::transport::Deadline;
 use tumen_core::call_chain::child_label;
 use tumen_core::compat::spec::Spec;
 use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Specification, shards};
-use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::request::{CallError, MessageId, PublicCallError, Reply};
 use tumen_core::supervision::{Case, Role, Trouble};
 use tumen_core::{Kind, NodeBoot};
 
@@ -227,11 +228,14 @@ impl NameClient {
                 None => None,
             };
             let (id, body) = self.with_call_chain(shard.as_ref().unwrap_or(to.name), id, body)?;
+            changes::add();
             let result = match self.names().call_to(to, id, body, options).await {
-                Ok(body) => Ok(Ok(body)),
-                Err(NameFailure::Call(failure)) => self.explain(to, failure),
+                Ok(Ok(body)) => Ok(Ok(body)),
+                Ok(Err(failure)) => self.explain(to, failure),
+                Err(NameFailure::Call(failure)) => self.explain(to, failure.into()),
                 Err(failure) => Err(call_error(failure)),
             };
+            note_result(shard.as_ref().unwrap_or(to.name), &result);
             self.partitions.runtime().router().durations().record_ended(outcome(&result), deadline);
             result
         };
@@ -368,16 +372,19 @@ impl NameClient {
         let cause = call_chain::cause();
         let (id, body) =
             if cause.is_empty() { (id, body) } else { self.runtime().router().with_chain(&cause, id, body) };
-        let Err(body) = self.names().cast_directly(to, id, body, &options) else { return Ok(()) };
+        let Err(body) = self.names().cast_directly(to, id, body, &options) else {
+            changes::add();
+            return Ok(());
+        };
 
         if let Some(target) = to.shard {
             self.shards.find(to.name, target)?;
         }
         let sent = self.names().cast_to(to, id, body, options);
         if let Err(NameFailure::Call(failure)) = &sent {
-            self.check_cause(to.name, failure)?;
+            self.check_cause(to.name, &failure.clone().into())?;
         }
-        sent.map_err(call_error)
+        sent.inspect(|()| changes::add()).map_err(call_error)
     }
 
     #[inline]
@@ -391,6 +398,20 @@ impl NameClient {
     }
 }
 
+/// Notes a failed call for the handler that has made it.
+#[inline]
+fn note_result(name: &Name, result: &Result<Reply>) {
+    let (code, is_unchanged) = match result {
+        Ok(Ok(_)) => return,
+        Ok(Err(error)) => (error.code(), !error.maybe_changed()),
+        Err(error) => (error.code(), error.changed() == Some(false)),
+    };
+    if is_unchanged {
+        changes::withdraw();
+    }
+    changes::note_failed_call(code, || Some(child_label(name).to_string()));
+}
+
 fn outcome(result: &Result<Reply>) -> Outcome {
     match result {
         Ok(reply) => Outcome::of(reply.as_ref().err()),
@@ -402,7 +423,7 @@ fn outcome(result: &Result<Reply>) -> Outcome {
 /// Converts the failure of a message to a name into the error that callers receive.
 fn call_error(failure: NameFailure) -> Error {
     match failure {
-        NameFailure::Call(CallError::NoPartition(why)) => Error::NotFound(why),
+        NameFailure::Call(PublicCallError::NoPartition(why)) => Error::NotFound(why),
         NameFailure::Call(failure) => failure.into(),
         other => Error::Name(other),
     }
@@ -421,7 +442,7 @@ mod tests {
     #[test]
     fn callers_by_name_are_told_what_callers_by_key_are() {
         let name = Name::new("a").unwrap();
-        assert!(matches!(call_error(CallError::Overloaded.into()), Error::Call(CallError::Overloaded)));
+        assert!(matches!(call_error(CallError::Overloaded.into()), Error::Call(PublicCallError::Overloaded)));
         assert!(matches!(call_error(CallError::NoPartition("no".into()).into()), Error::NotFound(_)));
         let full = call_error(NameFailure::QueueFull(name));
         assert_eq!((full.code(), full.changed(), full.is_safe_to_retry()), ("queue_full", Some(false), true));

@@ -228,14 +228,11 @@ impl PartitionClient {
         partition: impl FnOnce() -> Result<PartitionId>,
     ) -> Result<()> {
         let Err(failure) = reply else { return Ok(()) };
-        if let CallError::Rejected(why) = failure {
-            match Refusal::parse(why) {
-                Some(Refusal::KeysFull) => return Err(Error::KeysFull),
-                Some(Refusal::BacklogFull) => return Err(Error::BacklogFull(why.clone())),
-                Some(Refusal::NodeFull) => return Err(Error::NodeFull(why.clone())),
-                Some(Refusal::NotRunning) => return Err(Error::NotRunning(why.clone())),
-                _ => {}
-            }
+        if matches!(
+            Refusal::of(failure),
+            Some(Refusal::KeysFull | Refusal::BacklogFull | Refusal::NodeFull | Refusal::NotRunning)
+        ) {
+            return Err(failure.clone().into());
         }
         if let Some(outage) = knowledge::caused_by_arbiter(&self.runtime, failure.code()) {
             return Err(outage);
@@ -247,8 +244,8 @@ impl PartitionClient {
 /// Converts the error of a request that followed a write which may have taken effect.
 fn after_write(last: Error) -> Error {
     match last {
-        Error::Call(last) => after_doubt(last).into(),
-        other => after_doubt(CallError::Rejected(other.to_string())).into(),
+        Error::Call(last) => after_doubt(last.into()).into(),
+        other => after_doubt(CallError::Rejected(other.to_string().into())).into(),
     }
 }
 

@@ -169,7 +169,7 @@ impl Purges {
                         report.kept_messages += erased.kept_messages;
                         ends.insert(*partition, erased.end);
                     }
-                    Err(Error::Call(failure)) if is_unknown_type(&failure) => {
+                    Err(Error::Call(failure)) if is_unknown_type(&failure.clone().into()) => {
                         report.left.push(format!("{partition}: its primary runs a version before 0.1.7"));
                     }
                     Err(why) => report.left.push(format!("{partition}: {why}")),

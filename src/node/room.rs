@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_actors::names::NameFailure;
 use tumen_core::backoff::Backoff;
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::public_error::CallError;
 
 use crate::error::{Error, Result};
 

@@ -5,7 +5,7 @@ use tumen_actors::streams::{Opening, Ticket};
 use tumen_core::NodeName;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding;
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::public_error::CallError;
 
 use super::{ReplyStream, StreamTo};
 use crate::error::{Error, Result};
@@ -33,10 +33,10 @@ impl OnlyStreams for () {}
 /// Opens the stream for a handler that is about to run.
 pub fn open_stream<A, T>(node: &Node, owner: &Myself<A>) -> Result<(Opening, StreamTo<T>)> {
     check_members(node)?;
-    // Only this variant reaches the caller as it is, and leaves an idempotency key unused.
-    let full = || Error::Storage(CallError::Overloaded);
-    let (opening, sender) = Opening::begin(node.reply_streams(), &owner.tasks).ok_or_else(full)?;
-    Ok((opening, StreamTo::new(sender)))
+    let (opening, sender) =
+        Opening::begin(node.reply_streams(), &owner.tasks).ok_or_else(Error::overloaded)?;
+    let reads_fields = node.snapshot().is_some_and(|it| it.all_have(Feature::TaggedFields));
+    Ok((opening, StreamTo::new(sender, reads_fields)))
 }
 
 /// Makes a call whose reply is a ticket, and returns its stream.

@@ -50,7 +50,8 @@ impl<T> Stream for ReplyStream<T> {
                 Err(why) => Some(Error::failed(format!("an item of the stream cannot be read: {why}"))),
             },
             Err(End::Complete) => None,
-            Err(End::Failed(why)) => Some(why.into()),
+            // The handler that opened the stream has succeeded.
+            Err(End::Failed(why)) => Some(why.after_change().into()),
             Err(End::Cut(why)) => Some(Error::StreamCut(why)),
         };
         self.reader = None;

@@ -19,12 +19,14 @@ use crate::message::{EncodeError, encode_named};
 #[must_use = "the stream is cut if this is dropped; complete it with `finish()`"]
 pub struct StreamTo<T> {
     sender: Sender,
+    /// True if the reader's node reads failures as tagged fields.
+    reads_fields: bool,
     item: PhantomData<fn(T)>,
 }
 
 impl<T> StreamTo<T> {
-    pub(super) const fn new(sender: Sender) -> Self {
-        Self { sender, item: PhantomData }
+    pub(super) const fn new(sender: Sender, reads_fields: bool) -> Self {
+        Self { sender, reads_fields, item: PhantomData }
     }
 
     /// Sends an item, and waits while the reader is behind. If the future is dropped, the item is not sent. In the handler
@@ -71,12 +73,13 @@ impl<T> StreamTo<T> {
         check_open(self.sender.end(End::Complete))
     }
 
-    /// Ends the stream with an error. The reader receives it after the items, as if a handler had returned it.
+    /// Ends the stream with an error. The reader receives it after the items, as if a handler had returned it. Its
+    /// [`changed`](Error::changed) is `None`, because the handler that opened the stream has succeeded.
     ///
     /// # Errors
     /// [`Error::StreamClosed`].
     pub fn fail(self, error: impl Into<Error>) -> Result<()> {
-        fail(&self.sender, error.into())
+        fail(&self.sender, error.into(), self.reads_fields)
     }
 
     /// Returns whether the reader has left, or the stream is cut.
@@ -115,17 +118,17 @@ fn check_item(sender: &Sender, encoded: Result<Bytes, EncodeError>) -> Result<By
         Ok(_) | Err(EncodeError::TooLong(_)) => "exceeds 1 MiB; split it".to_owned(),
         Err(why) => why.to_string(),
     };
-    fail(sender, Error::failed(format!("an item of the stream {why}")))?;
+    fail(sender, Error::failed(format!("an item of the stream {why}")), false)?;
     Err(Error::StreamClosed)
 }
 
-fn fail(sender: &Sender, error: Error) -> Result<()> {
+fn fail(sender: &Sender, error: Error, reads_fields: bool) -> Result<()> {
     let end = match error {
         Error::StreamCut(why) => End::Cut(why),
-        other => End::Failed(other.into_call_error()),
+        other => End::Failed(other.into_call_error().after_change().for_peer(reads_fields)),
     };
     if codec::packed_len(&end) > ITEM_LEN_MAX {
-        return fail(sender, Error::failed("the error that ended the stream exceeds 1 MiB"));
+        return fail(sender, Error::failed("the error that ended the stream exceeds 1 MiB"), false);
     }
     check_open(sender.end(end))
 }

@@ -86,7 +86,7 @@ pub trait Backup: Replicated {
 
 #[allow(clippy::needless_pass_by_value, reason = "as all queries take it")]
 pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Bytes, _: Encoding) -> Reply {
-    let refused = |why: String| CallError::Rejected(format!("{} cannot be backed up: {why}", W::KIND));
+    let refused = |why: String| CallError::Rejected(format!("{} cannot be backed up: {why}", W::KIND).into());
     let ReadParts { after, len_max, accepts_gaps } =
         decode_backup(&body).map_err(|why| refused(why.to_string()))?;
     if let Some(table) = worker.values_table() {
@@ -147,7 +147,7 @@ fn read_values(table: &Table, after: &[u8], mut room: usize) -> Result<Parts, Ca
             }
             Scanned::Row(row) => {
                 room = room.saturating_sub(row.as_bytes().len());
-                page.parts.push(value_part(&row).map_err(|why| CallError::Rejected(why.to_string()))?);
+                page.parts.push(value_part(&row).map_err(|why| CallError::Rejected(why.to_string().into()))?);
             }
         }
     }
@@ -168,7 +168,7 @@ pub(super) fn is_reset(changes: &[Change]) -> bool {
 /// Answers a [`Clear`], which the worker slot has checked.
 pub(super) fn clear<W: Backup>(worker: &mut W, cx: &mut Context<W>, body: &[u8]) -> Reply {
     let malformed =
-        || CallError::Rejected(format!("the data of {} cannot be deleted; nothing changed", W::KIND));
+        || CallError::Rejected(format!("the data of {} cannot be deleted; nothing changed", W::KIND).into());
     let Clear { after, .. } = Clear::decode(body).ok_or_else(malformed)?;
     let Some(table) = worker.values_table() else {
         let reset = || {
@@ -196,7 +196,7 @@ pub(super) fn write_parts<'a, W: Backup>(
 ) -> BoxFuture<'a, Reply> {
     Box::pin(async move {
         let refused = |why: encoding::Error| {
-            CallError::Rejected(format!("this program cannot read the backup of {}: {why}", W::KIND))
+            CallError::Rejected(format!("this program cannot read the backup of {}: {why}", W::KIND).into())
         };
         let WriteParts { changes } = decode_backup(&body).map_err(refused)?;
         // All changes are decoded before the first one is committed.
@@ -289,7 +289,7 @@ mod tests {
         let changes = vec![encode_backup(&(7_u32, "g")).unwrap(), encode_backup(&"no change").unwrap()];
         let mut ranks = ranks(&[]).await;
         let reply = ranks.send(write_id("ranks"), encode_backup(&WriteParts { changes }).unwrap()).await;
-        assert!(matches!(reply, Err(CallError::Rejected(why)) if why.contains("ranks")));
+        assert!(matches!(reply, Err(CallError::Rejected(why)) if why.text.contains("ranks")));
         assert_eq!(page(&mut ranks, "", 0).await, Ok((vec![], false)), "the first one was not made either");
     }
 }

@@ -247,6 +247,6 @@ fn run_handler<'a, W: Handle<M>, M: Message>(
         cx.replies.begin(TypeId::of::<M::Reply>, encoding);
         let result = worker.handle(message, cx).await;
         cx.end_handler(timers, failure_of(&result));
-        cx.replies.finish(M::name(), result, encoding)
+        cx.replies.finish(M::name(), result, encoding, size_of::<W>() > 0 && cx.changes.is_none())
     })
 }

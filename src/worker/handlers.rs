@@ -242,7 +242,7 @@ impl<W: Worker> TypedWorker<W> {
             Some(entry) => {
                 entry.handler.get::<RunHandler<W>>()(&mut self.worker, &mut self.cx, body, entry.encoding)
             }
-            None => rejected(format!("{} does not handle messages of type {message}", W::KIND)),
+            None => rejected(message, format!("{} does not handle messages of type {message}", W::KIND)),
         }
     }
 }

@@ -335,7 +335,7 @@ impl Query<Scan> for Kv {
             room = room.saturating_sub(len);
             page.entries.push((Bytes::copy_from_slice(key), value));
         }
-        self.values.take_failure().map_err(Error::Storage)?;
+        self.values.take_failure().map_err(|error| Error::Storage(error.into()))?;
         Ok(page)
     }
 }

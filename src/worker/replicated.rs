@@ -278,7 +278,7 @@ impl<W: Replicated> Context<W> {
         if !self.is_handling_message {
             return Ok(());
         }
-        self.changes.as_ref().map_or(Ok(()), ChangeBuffer::check_room).map_err(Error::from_refusal)
+        self.changes.as_ref().map_or(Ok(()), ChangeBuffer::check_room).map_err(Error::from)
     }
 
     /// True if changes may be rows.

@@ -17,7 +17,8 @@ use tumen_actors::supervision::{Failure, StopSignal};
 use tumen_actors::tasks::Tasks;
 use tumen_core::encoding::{Encoding, decode_positional, decode_reporting_skipped};
 use tumen_core::partitions::entry::Change;
-use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::table::Part;
 
 use super::context::Context;
@@ -212,7 +213,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
             Some(&MessageEntry { query: Some(query), encoding, .. }) => {
                 query.get::<AnswerQuery<W>>()(&self.worker, &self.unknown, body, encoding)
             }
-            _ => Err(CallError::Rejected(format!(
+            _ => Err(Refusal::UnknownMessage(message).error(format!(
                 "{} does not answer messages of type {message} on a replica; send it to the primary",
                 W::KIND
             ))),

@@ -112,10 +112,12 @@ async fn bad_bytes_are_refused_with_the_messages_name() {
         let Err(CallError::Rejected(why)) = counter.send(add, Bytes::from_static(bad)).await else {
             panic!()
         };
-        assert!(why.contains(Add::name()), "{why}");
+        assert!(why.text.contains(Add::name()), "{why}");
     }
     let unknown = counter.send(MessageId::of("unknown"), Bytes::new()).await;
-    assert!(matches!(unknown, Err(CallError::Rejected(why)) if why.starts_with("counter does not handle")));
+    assert!(
+        matches!(unknown, Err(CallError::Rejected(why)) if why.text.starts_with("counter does not handle"))
+    );
     assert_eq!(counter.call(&Add(1)).await, Ok(1));
 }
 

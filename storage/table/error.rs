@@ -76,7 +76,7 @@ impl From<TableError> for CallError {
     fn from(error: TableError) -> Self {
         tracing::debug!(target: LOG_TARGET, %error, "table not read");
         match error {
-            TableError::Lost(_) => Self::WorkerFailed(error.to_string()),
+            TableError::Lost(_) => Self::WorkerFailed(error.to_string().into()),
             _ => Self::NotReady,
         }
     }

@@ -24,6 +24,7 @@ mod entity_supervision;
 mod existing_entities;
 mod exit_texts;
 mod failing_calls;
+mod failures;
 mod foreign_errors;
 mod http_bodies;
 mod http_client;

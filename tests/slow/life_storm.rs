@@ -11,6 +11,7 @@
 
 mod application;
 mod backup;
+mod changes;
 mod clients;
 mod health;
 mod long_effects;
@@ -137,7 +138,9 @@ impl Life {
             is_over.cancel();
         };
         let reading = self.run_readers(terms.service, &is_over);
-        tokio::join!(biased; self.run_clients(terms.service, &is_over), reading, taking);
+        let transfers = self.run_transfers(terms.service, &is_over);
+        let (unchanged, ..) =
+            tokio::join!(biased; transfers, self.run_clients(terms.service, &is_over), reading, taking);
         self.come_to_rest(&format!("{step:?}")).await;
 
         let events = model(|model| std::mem::take(&mut model.events));
@@ -146,6 +149,9 @@ impl Life {
             panic!("after {step:?}: {why}");
         }
         if let Err(why) = self.check_speaker(speaker, terms).await {
+            panic!("after {step:?}: {why}");
+        }
+        if let Err(why) = self.check_transfers(unchanged).await {
             panic!("after {step:?}: {why}");
         }
         if let Err(why) = self.health_returns().await {

@@ -101,7 +101,7 @@ impl StateMachine for GuardedMachine {
 
     fn query(&self, message: MessageId, body: Bytes) -> Reply {
         self.read(|machine| Ok(machine.query(message, body)))
-            .map_err(|why| CallError::WorkerFailed(why.to_string()))?
+            .map_err(|why| CallError::WorkerFailed(why.to_string().into()))?
     }
 
     fn into_worker(self: Box<Self>, info: WorkerInfo, changes: ChangeBuffer) -> Box<dyn RunningWorker> {

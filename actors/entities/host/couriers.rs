@@ -175,8 +175,8 @@ async fn carry(router: Router, target: u32, batch: Batch, earlier: Option<u64>) 
     };
     match &reply {
         Ok(_) => {}
-        Err(CallError::Rejected(error)) if Refusal::parse(error) != Some(Refusal::NodeFull) => {
-            tracing::warn!(%source, %partition, error, "partition refuses sent messages, they are offered again later");
+        Err(CallError::Rejected(error)) if error.refusal() != Some(Refusal::NodeFull) => {
+            tracing::warn!(%source, %partition, error = error.text, "partition refuses sent messages, they are offered again later");
         }
         Err(error) => tracing::debug!(%source, %partition, %error, "sent messages not confirmed, retrying"),
     }

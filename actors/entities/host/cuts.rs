@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
 use tumen_core::entities::mail::requests::{CutPage, CutStep, Held};
-use tumen_core::partitions::refusal::CUT_LOST;
+use tumen_core::partitions::refusal::{CUT_LOST, Refusal};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::mail::Mail;
@@ -138,7 +138,7 @@ impl Cuts {
                 return Ok(Outcome::Page(Arc::clone(parts), from));
             }
             (CutStep::End, _) => drop(self.by_id.remove(&id)),
-            _ => return Err(CallError::Rejected(CUT_LOST.into())),
+            _ => return Err(Refusal::CutLost.error(CUT_LOST)),
         }
         Ok(Outcome::Reply(Bytes::new()))
     }
@@ -147,6 +147,6 @@ impl Cuts {
 /// Answers a [`CutStep::Read`]. It may wait for the disk.
 fn page(pages: &Mutex<Pages>, from: u64) -> Reply {
     let page = pages.lock().read(from, PART_LEN)?;
-    let (parts, more) = page.ok_or_else(|| CallError::Rejected(CUT_LOST.into()))?;
+    let (parts, more) = page.ok_or_else(|| Refusal::CutLost.error(CUT_LOST))?;
     encode_reply(&CutPage { parts, more })
 }

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tumen_core::UnixMillis;
 use tumen_core::entities::mail::requests::{Listed, Search};
 use tumen_core::entities::mail::{DELAYED_LEN_MAX, DelayedShares, Letter, Moves, Number, Tray};
-use tumen_core::partitions::refusal::NO_SUCH_LETTER;
+use tumen_core::partitions::refusal::{NO_SUCH_LETTER, Refusal};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::Row;
 
@@ -101,6 +101,6 @@ fn find(table: &Table, body: &[u8]) -> Result<(Moves, Row), CallError> {
     let tray = Tray::Delayed(due);
     let row = table
         .item(Tray::DELAYED, &tray.key(number))?
-        .ok_or_else(|| CallError::Rejected(NO_SUCH_LETTER.into()))?;
+        .ok_or_else(|| Refusal::NoSuchLetter.error(NO_SUCH_LETTER))?;
     Ok((Moves { removed: [(tray, number)].into(), ..Moves::default() }, row))
 }

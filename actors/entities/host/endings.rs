@@ -23,7 +23,10 @@ impl EntityHost {
         result: HandlerResult,
         allows_timers: bool,
     ) {
-        let HandlerResult { mut reply, update, entity, mut ending } = result;
+        let HandlerResult { mut reply, update, entity, mut ending, has_changed_others } = result;
+        if has_changed_others && let Some(Cause::Call(delivery)) = &mut self.active[place].running {
+            delivery.has_changed_others = true;
+        }
         if ending == Ending::Abandoned {
             return self.handle_abandoned(place, reply);
         }

@@ -5,7 +5,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use tumen_core::entities::mail::effect::Effect;
 use tumen_core::entities::mail::requests::{List, Listed, Order, Search};
 use tumen_core::entities::mail::{Letter, Moves, Number, Tray};
-use tumen_core::partitions::refusal::NO_SUCH_LETTER;
+use tumen_core::partitions::refusal::{NO_SUCH_LETTER, Refusal};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::sorting::SharedSort;
 
@@ -90,7 +90,7 @@ pub(super) fn carry_out(
     };
     let (moves, receiver) = match plan(partition, mail, active, suspects, number, order) {
         Ok(Some(planned)) => planned,
-        Ok(None) => return partition.reject(delivery, CallError::Rejected(NO_SUCH_LETTER.into())),
+        Ok(None) => return partition.reject(delivery, Refusal::NoSuchLetter.error(NO_SUCH_LETTER)),
         Err(why) => return partition.reject(delivery, why),
     };
     if mail.log_request(partition, delivery, MailEntry { moves, receiver: &receiver, ..MailEntry::default() })

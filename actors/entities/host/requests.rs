@@ -12,8 +12,8 @@ use tumen_core::entities::mail::requests::{
     LIST_EFFECTS, ORDER, SEND,
 };
 use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
-use tumen_core::partitions::refusal::NEEDS_CUT;
-use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::refusal::{NEEDS_CUT, Refusal};
+use tumen_core::partitions::request::Reply;
 
 use super::handler_batch::BATCH_LEN;
 use super::reads::Finished;
@@ -135,7 +135,7 @@ impl EntityHost {
             LIST_EFFECTS => Some(orders::list_effects(&self.mail, body)),
             COUNT_RECEIVED => Some(arrivals::count_received(&self.mail)),
             COUNT_SENT => Some(self.couriers.count_sent(&self.mail, body)),
-            EXPORT if self.needs_cut(body) => Some(Err(CallError::Rejected(NEEDS_CUT.into()))),
+            EXPORT if self.needs_cut(body) => Some(Err(Refusal::NeedsCut.error(NEEDS_CUT))),
             QUERY => self.partition.records.query_all(std::slice::from_ref(delivery)).pop()?,
             _ if !self.partition.records.read().has_files() => {
                 Some(self.partition.records.handle_read(self.partition.now.instant, message, body.clone()))

@@ -211,7 +211,7 @@ fn restoring(
         match part {
             ExportPart::Record(record) => {
                 if record.has_collections() && !partition.log.has_tables() {
-                    return Err(CallError::Rejected(needs_upgrade("a backup with collections")));
+                    return Err(CallError::Rejected(needs_upgrade("a backup with collections").into()));
                 }
                 // A repeated record has the same mark, and must not delete the items that have followed it (B4).
                 if present.is_some_and(|present| present.mark() != record.mark()) {
@@ -222,7 +222,7 @@ fn restoring(
             }
             ExportPart::Letter { change, .. } => {
                 if !partition.log.has_tables() {
-                    return Err(CallError::Rejected(needs_upgrade("a backup with messages")));
+                    return Err(CallError::Rejected(needs_upgrade("a backup with messages").into()));
                 }
                 if !has_dropped_letters(partition, mail) {
                     return Err(CallError::Rejected(ONLY_IN_RESTORE.into()));

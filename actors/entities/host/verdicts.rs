@@ -11,7 +11,8 @@
 use std::time::Duration;
 
 use tumen_core::entities::mail::{DEAD_LEN_MAX, Letter, Moves, Number, Tray};
-use tumen_core::partitions::refusal::{self, NO_SUCH_ENTITY, Refusal};
+use tumen_core::partitions::failure::{Cause, Failure};
+use tumen_core::partitions::refusal::{NO_SUCH_ENTITY, Refusal};
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::Supervision;
 
@@ -38,17 +39,17 @@ pub(super) enum Verdict {
 impl Verdict {
     pub(super) fn of(error: &CallError, ending: Ending, retry_for: Duration) -> Self {
         let why = match error {
-            CallError::Rejected(why) | CallError::WorkerFailed(why) => why.clone(),
+            CallError::Rejected(why) | CallError::WorkerFailed(why) => why.to_stored(),
             other => other.to_string(),
         };
         match ending {
             // An operator can make room, so the letter never expires.
-            _ if Refusal::parse(&why) == Some(Refusal::NodeFull) => {
+            _ if Refusal::of(error) == Some(Refusal::NodeFull) => {
                 Self::Failed { why, retry_for: Duration::MAX }
             }
             Ending::Refused if Refusal::of(error) == Some(Refusal::NoSuchEntity) => Self::NoReceiver,
-            Ending::Refused if refusal::is_final(&why) => {
-                Self::Rejected(refusal::escape(refusal::readable(&why).to_owned()))
+            Ending::Refused if Refusal::of(error) == Some(Refusal::Invalid) => {
+                Self::Rejected(Failure::new(Cause::Plain, Failure::from_stored(&why).text).to_stored())
             }
             Ending::Refused | Ending::Abandoned => {
                 Self::Failed { why, retry_for: retry_for.max(RETRY_REFUSED_FOR) }
@@ -78,7 +79,9 @@ pub(super) fn judge(
             );
         }
         // The sender expected that the receiver may be missing, so no operator is needed.
-        Verdict::Rejected(_) if Refusal::parse(letter.rejection) == Some(Refusal::NoSuchEntity) => {
+        Verdict::Rejected(_)
+            if Failure::from_stored(letter.rejection).refusal() == Some(Refusal::NoSuchEntity) =>
+        {
             return Some(dropped());
         }
         Verdict::Rejected(why) => {

@@ -5,7 +5,7 @@ use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::entities::mail::effect::{Cancellation, Emission, History, Progress, STARTER_DELETED, id_of};
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::mail::{Letter, Tray};
-use tumen_core::partitions::refusal::{BACKLOG_FULL, invalid, refused};
+use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal, invalid, refused};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::CollectionId;
 
@@ -51,7 +51,7 @@ impl EntityScope {
         let count = self.post.produced.as_ref().map_or(0, |produced| produced.letters.len()) + 1;
         let len = self.post.produced_len() + letter.len();
         if !self.post.mail.effects().has_room(&self.id, posted.name, count, len) {
-            return Err(CallError::Rejected(format!(
+            return Err(Refusal::BacklogFull.error(format!(
                 "{BACKLOG_FULL}: {:?} has used up its share of the effects {}; nothing changed; retry later, and see `tumen effects list`",
                 self.id, posted.name
             )));

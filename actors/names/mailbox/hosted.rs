@@ -224,7 +224,7 @@ impl Hosted {
         self.cell.kill();
         let delivery = message.held.map(|held| held.delivery).or(message.cast.map(|cast| cast.delivery));
         if let Some(delivery) = delivery {
-            delivery.reply(Err(CallError::WorkerFailed(why.to_string())));
+            delivery.reply(Err(CallError::WorkerFailed(why.to_string().into())));
         }
         // Without a timeout this can't fail.
         let _ = self.cell.wait(None).await;

@@ -223,6 +223,9 @@ impl Inbound {
     }
 
     fn end(&self, number: u64, reply: Reply) {
+        let callers = self.lease_guard.overseer().callers();
+        let reply = reply.map_err(|error| error.for_peer(callers.reads_fields(self.from.boot)));
+
         let mut ended = self.ended.lock();
         if let Some(last) = ended.back_mut()
             && reply.as_ref().is_ok_and(Bytes::is_empty)

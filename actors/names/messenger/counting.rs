@@ -2,7 +2,7 @@
 
 use tumen_core::ids::NodeName;
 use tumen_core::names::{ActorAddress, Claim};
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::Role;
 
 use super::{MessageRoute, Messenger};
@@ -49,9 +49,10 @@ impl Messenger {
 }
 
 /// As [`is_fault`], for a call that has waited in a queue.
-pub(super) fn is_name_fault(failure: &NameFailure) -> bool {
-    match failure {
-        NameFailure::Call(why) => is_fault(why),
-        _ => true,
+pub(super) fn is_name_fault(result: &Result<Reply, NameFailure>) -> bool {
+    match result {
+        Ok(reply) => reply.as_ref().is_err_and(is_fault),
+        Err(NameFailure::Call(why)) => is_fault(&why.clone().into()),
+        Err(_) => true,
     }
 }

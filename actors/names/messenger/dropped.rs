@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::public_error::CallError;
 use tumen_core::supervision::{ActorName, Role};
 
 pub(in crate::names) use crate::calls::drop_reason::DropReason;

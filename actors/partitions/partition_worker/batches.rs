@@ -26,6 +26,7 @@ use super::{PartitionWorker, PartitionWorkerState};
 use crate::backlog::LONG_FROM;
 use crate::call_chain;
 use crate::caller;
+use crate::caller::changes::HandlerChanges;
 use crate::calls::cast_order::{BATCH_WITHIN, CastOrder};
 use crate::calls::cast_run::failure_of;
 use crate::calls::delivery::Delivery;
@@ -170,6 +171,7 @@ impl PartitionWorker {
             let key = group[at].key.take();
             let begun_at = context.now;
 
+            let mut changes = HandlerChanges::default();
             let handled = {
                 let handler = pin!(async {
                     call_chain::called_by(
@@ -180,7 +182,7 @@ impl PartitionWorker {
                 });
                 let mut handler = self
                     .watched
-                    .run(Activity::Message(message), caller::scope(group[at].caller(), handler))
+                    .run(Activity::Message(message), caller::scope(group[at].caller(), &mut changes, handler))
                     .content(content)
                     .answering_by(group[at].deadline);
                 match futures_util::poll!(&mut handler) {
@@ -196,6 +198,7 @@ impl PartitionWorker {
                 }
             };
 
+            group[at].has_changed_others = changes.has_any();
             let is_measured = group[at].turn.is_some();
             group[at].end_at(&self.watched, context.now.since(begun_at));
 
@@ -407,6 +410,7 @@ impl PartitionWorker {
                 }
             };
 
+            let mut changes = HandlerChanges::default();
             let handled = {
                 let body = delivery.take_body();
                 let message = delivery.message;
@@ -419,7 +423,7 @@ impl PartitionWorker {
                 });
                 let mut handler = self
                     .watched
-                    .run(Activity::Message(message), caller::scope(delivery.caller(), handler))
+                    .run(Activity::Message(message), caller::scope(delivery.caller(), &mut changes, handler))
                     .content(content)
                     .answering_by(delivery.deadline);
                 match futures_util::poll!(&mut handler) {
@@ -434,6 +438,7 @@ impl PartitionWorker {
             let begun_at = std::mem::replace(&mut context.now, self.lease_guard.now());
             let took = context.now.since(begun_at);
             delivery.end_at(&self.watched, took);
+            delivery.has_changed_others = changes.has_any();
             let has_succeeded = finish_replicated(context, &mut **worker, request, delivery, handled);
             if has_succeeded && let Some(place) = batch_place {
                 cast_order.handle_succeeded(place);

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::partitions::refusal::NOT_RUNNING;
+use tumen_core::partitions::refusal::{NOT_RUNNING, Refusal};
 use tumen_core::partitions::request::CallError;
 
 use super::{PartitionWorker, PartitionWorkerState};
@@ -87,11 +87,11 @@ impl PartitionWorker {
                 (Ok(()), Some(log)) => {
                     let begun = log.begin_request(now, Some(&mut delivery)).map(drop);
                     match begun {
-                        Ok(()) => delivery.reply(Err(CallError::Rejected(refusal.clone()))),
+                        Ok(()) => delivery.reply(Err(Refusal::NotRunning.error(refusal.clone()))),
                         Err(outcome) => delivery.send_outcome(outcome),
                     }
                 }
-                (Ok(()), None) => delivery.reply(Err(CallError::Rejected(refusal.clone()))),
+                (Ok(()), None) => delivery.reply(Err(Refusal::NotRunning.error(refusal.clone()))),
             }
         }
     }

@@ -340,7 +340,7 @@ fn create(info: WorkerInfo, log: Option<&WorkerLog>) -> Result<Box<dyn RunningWo
     let Some(log) = log else { return Ok(Box::new(AbsentWorker)) };
     match log.state_machine() {
         Ok(machine) => Ok(machine.into_worker(info, log.change_buffer())),
-        Err(CallError::WorkerFailed(why)) => Err(Failure(why)),
+        Err(CallError::WorkerFailed(why)) => Err(Failure(why.text)),
         Err(why) => Err(Failure::of(why)),
     }
 }

@@ -17,6 +17,7 @@ use std::vec;
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 use tumen_core::partitions::entry::{CHANGES_LEN_MAX, Changes};
+use tumen_core::partitions::failure::Failure;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::life::AbsentWorker;
@@ -130,12 +131,18 @@ impl PartitionWorker {
     }
 
     /// Drops a state that can never be merged.
-    fn drop_state(&self, slot: &WorkerSlot, delivery: Delivery, failure: fn(String) -> CallError, why: &str) {
+    fn drop_state(
+        &self,
+        slot: &WorkerSlot,
+        delivery: Delivery,
+        failure: fn(Box<Failure>) -> CallError,
+        why: &str,
+    ) {
         let partition = slot.fence().partition;
         let kind = &self.kind.name;
         tracing::error!(%partition, %kind, error = why, "state of another cluster cannot be merged, dropped");
         self.merge_counters.record_dropped();
-        delivery.reply(Err(failure(format!("the state cannot be merged: {why}"))));
+        delivery.reply(Err(failure(format!("the state cannot be merged: {why}").into())));
     }
 }
 

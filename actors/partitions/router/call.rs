@@ -9,11 +9,13 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_base::cache_hint::will_use;
+use tumen_core::call_chain::worker_label;
 use tumen_core::cluster::restore;
 use tumen_core::entities::events::WATCH;
 use tumen_core::entities::index::requests::FIND;
 use tumen_core::entities::mail::effect::REPORT;
 use tumen_core::entities::mail::requests::DELIVER;
+use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::ids::{GroupId, NodeName, PartitionId, Version};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
 use tumen_core::partitions::refusal::{Refusal, refused};
@@ -30,6 +32,7 @@ use super::options::CallOptions;
 use super::retry::RetryPolicy;
 use super::unregistered::DESCRIBE;
 use crate::call_chain;
+use crate::caller::changes;
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::outcomes::{CallEntry, CountedCall, is_fault};
 use crate::calls::worker::DuplicateHandling;
@@ -107,6 +110,8 @@ struct RunningCall<'a> {
     progress: CallProgress<'a>,
     /// Set until a call of the application ends.
     counted: Option<CallEntry>,
+    /// True if it counts among the [`changes`] of the handler that makes it.
+    is_change: bool,
 }
 
 impl Future for RunningCall<'_> {
@@ -118,6 +123,13 @@ impl Future for RunningCall<'_> {
         let reply = ready!(this.router.poll_call(this.call, this.deadline, &mut this.progress, cx));
         if let Some(entry) = this.counted.take() {
             this.router.outcomes().resume(entry, this.deadline).end(reply.as_ref().is_err_and(is_fault));
+        }
+
+        if let Err(error) = &reply {
+            if this.is_change && !error.maybe_changed() {
+                changes::withdraw();
+            }
+            changes::note_failed_call(error.code(), || this.router.actor_of(this.call));
         }
         Poll::Ready(reply)
     }
@@ -184,6 +196,11 @@ impl Router {
         }
 
         let call = &*call;
+        let is_change = changes::has_any().is_some() && self.may_change(call);
+        if is_change {
+            changes::add();
+        }
+
         let deadline = Deadline::after(call.options.within);
         let mut counted = None;
         let progress = self.begin_call(call, deadline, |primary| {
@@ -192,7 +209,37 @@ impl Router {
         if counted.is_none() && call.number.is_some() {
             counted = Some(self.count_unsent(call, deadline));
         }
-        RunningCall { router: self, call, deadline, progress, counted: counted.map(CountedCall::into_entry) }
+        RunningCall {
+            router: self,
+            call,
+            deadline,
+            progress,
+            counted: counted.map(CountedCall::into_entry),
+            is_change,
+        }
+    }
+
+    fn may_change(&self, call: &Call<'_>) -> bool {
+        let known = self.shared.kinds.of(call.group()).known_handling(call.message);
+        known.or_else(|| self.shared.unregistered.handling(call.message)) != Some(DuplicateHandling::ReadOnly)
+            && (call.is_from_application() || call.group() == GroupId::Names)
+    }
+
+    /// Returns the name of a call's receiver, for an error.
+    #[cold]
+    fn actor_of(&self, call: &Call<'_>) -> Option<String> {
+        if [CALL, QUERY].contains(&call.message) {
+            return Some(Envelope::decode(&call.body)?.id.to_owned());
+        }
+        let partition = self.partition_of_target(&call.target)?;
+        let kinds = self.shared.kinds.of(call.group());
+        let kind = kinds.index_for(call.message).and_then(|index| kinds.iter().nth(index));
+        Some(
+            kind.map_or_else(
+                || partition.to_string(),
+                |kind| worker_label(&kind.name, partition).to_string(),
+            ),
+        )
     }
 
     #[cold]

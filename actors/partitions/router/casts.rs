@@ -39,6 +39,7 @@ use self::line::Line;
 use self::run::{FailedTry, RUN_LEN_MAX};
 use super::{Call, CallOptions, Router, Target};
 use crate::call_chain;
+use crate::caller::changes;
 use crate::calls::drop_reason::DropReason;
 use crate::calls::inbox::{RELEASE_AT, release_receiver};
 use crate::transport::Deadline;
@@ -216,6 +217,7 @@ impl Router {
             self.shared.lease_guard.overseer().record_overload(&self.receiver_of(id));
             return Err(CallError::Overloaded);
         };
+        changes::add();
         match accepted {
             1 => self.continue_line(id),
             count if count == RELEASE_AT as u64 => release_receiver(&casts.runtime),

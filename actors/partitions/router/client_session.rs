@@ -25,7 +25,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::partitions::identity::{Keyed, NumberedRequest, RequestIdentity, SessionId};
-use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::request::{CallError, Reply, after_doubt};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::session::SessionLimits;
 use tumen_core::partitions::session::client::{
@@ -129,36 +130,58 @@ impl Router {
         &'a self,
         call: &'a Call<'a>,
         deadline: Deadline,
-        mut first_try: Option<NumberedAttempt<'a>>,
+        first_try: Option<NumberedAttempt<'a>>,
     ) -> BoxFuture<'a, Reply> {
         Box::pin(async move {
-            if let Some(key) = call.options.idempotency_key {
-                let tracked = TrackedIdentity::Keyed(match call.key_details {
-                    Some(details) => Keyed { key: key.digest(), fingerprint: details.fingerprint },
-                    None => Keyed::with_digest(key.digest(), call.message, &call.body),
-                });
-                return match self.send_until_known(call, tracked, deadline, None).await {
-                    CallOutcome::Reply(reply) => reply,
-                    CallOutcome::RetryInNewSession => Err(CallError::NotReady),
-                };
+            let mut lost_runs = 0;
+            let reply = self.send_exactly_once(call, deadline, first_try, &mut lost_runs).await;
+            if lost_runs == 0 || call.number.is_none() {
+                return reply;
             }
 
-            loop {
-                let ((slot, numbered), ended) = match first_try.take() {
-                    Some(NumberedAttempt { numbered, ended }) => (numbered, Some(ended)),
-                    None => {
-                        let partition = self.partition_of(call, deadline).await?;
-                        (self.acquire_slot(self.session_use(call, partition), deadline).await?, None)
-                    }
-                };
-                let tracked = TrackedIdentity::Numbered(slot, numbered);
-                let remaining = Deadline::at(deadline.instant());
-                match self.send_until_known(call, tracked, remaining, ended).await {
-                    CallOutcome::Reply(reply) => return reply,
-                    CallOutcome::RetryInNewSession => {}
-                }
-            }
+            // A failover undoes a handler's own changes, but not those of the calls that it has made.
+            reply.map_err(|error| match error {
+                _ if Refusal::of(&error).is_some_and(Refusal::is_about_request) => error,
+                CallError::Rejected(_) => error.after_change(),
+                _ => after_doubt(error),
+            })
         })
+    }
+
+    /// Counts in `lost_runs` the tries whose handler may have run without leaving its reply.
+    async fn send_exactly_once<'a>(
+        &'a self,
+        call: &'a Call<'a>,
+        deadline: Deadline,
+        mut first_try: Option<NumberedAttempt<'a>>,
+        lost_runs: &mut u32,
+    ) -> Reply {
+        if let Some(key) = call.options.idempotency_key {
+            let tracked = TrackedIdentity::Keyed(match call.key_details {
+                Some(details) => Keyed { key: key.digest(), fingerprint: details.fingerprint },
+                None => Keyed::with_digest(key.digest(), call.message, &call.body),
+            });
+            return match self.send_until_known(call, tracked, deadline, None, lost_runs).await {
+                CallOutcome::Reply(reply) => reply,
+                CallOutcome::RetryInNewSession => Err(CallError::NotReady),
+            };
+        }
+
+        loop {
+            let ((slot, numbered), ended) = match first_try.take() {
+                Some(NumberedAttempt { numbered, ended }) => (numbered, Some(ended)),
+                None => {
+                    let partition = self.partition_of(call, deadline).await?;
+                    (self.acquire_slot(self.session_use(call, partition), deadline).await?, None)
+                }
+            };
+            let tracked = TrackedIdentity::Numbered(slot, numbered);
+            let remaining = Deadline::at(deadline.instant());
+            match self.send_until_known(call, tracked, remaining, ended, lost_runs).await {
+                CallOutcome::Reply(reply) => return reply,
+                CallOutcome::RetryInNewSession => {}
+            }
+        }
     }
 
     /// Returns the partition of a call. If the node has no snapshot yet, it waits for the first one.
@@ -216,6 +239,7 @@ impl Router {
         mut tracked: TrackedIdentity<'_>,
         deadline: Deadline,
         mut first_try: Option<EndedAttempt>,
+        lost_runs: &mut u32,
     ) -> CallOutcome {
         let mut remaining = deadline;
         let mut retry_policy =
@@ -243,8 +267,12 @@ impl Router {
                 }
                 AttemptOutcome::Reply(Err(
                     failure @ (CallError::Rejected(_) | CallError::WorkerFailed(_)),
-                ))
-                | AttemptOutcome::Final(failure) => return tracked.handle_reply(Err(failure)),
+                )) => return tracked.handle_reply(Err(failure)),
+                AttemptOutcome::Final(failure) => {
+                    // This is the reply of one of those tries.
+                    *lost_runs = lost_runs.saturating_sub(1);
+                    return tracked.handle_reply(Err(failure));
+                }
                 AttemptOutcome::SessionExpired => {
                     return tracked.handle_session_ended(SessionClient::handle_expired);
                 }
@@ -258,6 +286,7 @@ impl Router {
                 AttemptOutcome::Reply(Err(failure)) => failure,
             };
 
+            *lost_runs += u32::from(failure.maybe_changed());
             tracked.handle_attempt_ended(&failure);
             // A cast outlasts a time without a quorum, and must keep its number to count once.
             let is_patient =

@@ -7,7 +7,7 @@ use tumen_core::Moment;
 use tumen_core::cluster::restore;
 use tumen_core::ids::GroupId;
 use tumen_core::partitions::fence::Fence;
-use tumen_core::partitions::refusal::{NEEDS_IDENTITY, Refusal};
+use tumen_core::partitions::refusal::{NEEDS_IDENTITY, NO_WORKER, Refusal};
 use tumen_core::partitions::request::{CallError, Header, MessageId, Reply};
 use tumen_core::partitions::session::erasure::ERASE;
 
@@ -22,9 +22,6 @@ use crate::{codec, task};
 
 /// Number of workers for which the lists of one read are sized at first.
 const WORKERS_USUAL: usize = 64;
-
-/// Begins the refusal of a message that no worker of the node handles.
-const NO_WORKER: &str = "this node has no worker for";
 
 /// The messages of one read from the connection that go to one worker.
 struct WorkerBatch {
@@ -44,6 +41,8 @@ impl Serve for Router {
         let share = batch.len() / WORKERS_USUAL;
         let mut positions = foldhash::HashMap::with_capacity(expected);
         let now = self.now();
+        let callers = self.shared.lease_guard.overseer().callers();
+        let reads_fields = batch.first().is_some_and(|request| callers.reads_fields(request.from().boot));
 
         for IncomingRequest { mut body, deadline, reply } in batch.drain(..) {
             let reject = |to, failure| delivery::send_remote(to, &AttemptOutcome::Reply(Err(failure)));
@@ -53,6 +52,7 @@ impl Serve for Router {
             };
 
             let mut delivery = Delivery::remote(message, body, deadline, identity, reply);
+            delivery.reads_fields = reads_fields;
             if let Err(refusal) = delivery.unwrap_header() {
                 delivery.reply(Err(refusal));
                 continue;
@@ -74,7 +74,7 @@ impl Serve for Router {
             if delivery.identity.is_none()
                 && self.needs_identity(fence.partition.group, kind, delivery.message)
             {
-                delivery.reply(Err(CallError::Rejected(NEEDS_IDENTITY.into())));
+                delivery.reply(Err(Refusal::NeedsIdentity.error(NEEDS_IDENTITY)));
                 continue;
             }
 
@@ -149,11 +149,9 @@ impl Router {
 
     /// Index of the kind on this node that handles messages of this type.
     pub(super) fn kind_for(&self, group: GroupId, message: MessageId) -> Result<usize, CallError> {
-        self.shared
-            .kinds
-            .of(group)
-            .index_for(message)
-            .ok_or_else(|| CallError::Rejected(format!("{NO_WORKER} messages of type {message}")))
+        self.shared.kinds.of(group).index_for(message).ok_or_else(|| {
+            Refusal::NoWorker(message).error(format!("{NO_WORKER} messages of type {message}"))
+        })
     }
 
     /// Answers a request that [concerns a whole partition](is_for_slot), or returns it for a worker. Such a request must not wait
@@ -211,16 +209,14 @@ impl Router {
 
 /// Returns whether the primary refused an attempt without looking for an earlier one in its log.
 pub(super) fn is_refused_unseen(failure: &CallError) -> bool {
-    match (Refusal::of(failure), failure) {
-        (Some(Refusal::NotRunning), _) => true,
-        (Some(_), CallError::Rejected(why)) => why.starts_with(NO_WORKER),
-        _ => false,
-    }
+    let CallError::Rejected(failure) = failure else { return false };
+    failure.source.is_none() && matches!(failure.refusal(), Some(Refusal::NotRunning | Refusal::NoWorker(_)))
 }
 
 /// Answers [`ERASE`].
 fn erase_replies(slot: &WorkerSlot, body: &[u8]) -> Reply {
-    let request = codec::decode(body, body.len()).map_err(|why| CallError::Rejected(why.to_string()))?;
+    let request =
+        codec::decode(body, body.len()).map_err(|why| CallError::Rejected(why.to_string().into()))?;
     let erased = slot.log().ok_or(CallError::NotReady)?.erase_replies(request)?;
     Ok(codec::encode(&erased))
 }

@@ -30,7 +30,7 @@ impl Router {
     /// Answers a [`restore::Confirm`].
     pub(super) fn confirm_restore(&self, slot: &WorkerSlot, body: &[u8]) -> Reply {
         let restore::Confirm { version, epoch, sequence } =
-            codec::decode_body(body).map_err(|why| CallError::Rejected(why.to_string()))?;
+            codec::decode_body(body).map_err(|why| CallError::Rejected(why.to_string().into()))?;
         let pause = self.shared.lease_guard.restore_pause();
         if !pause.has_version(version) || !slot.has_started() {
             return Err(CallError::NotReady);

@@ -227,7 +227,7 @@ impl Router {
         let reply = timeout(REPLY_WITHIN, sink.finish()).await.map_err(timed_out)?;
         let reply = reply.map_err(|why| call_error_of(&why))?;
         codec::decode_body(&reply).unwrap_or_else(|why| {
-            Err(CallError::WorkerFailed(format!("the other node sent a malformed answer: {why}")))
+            Err(CallError::WorkerFailed(format!("the other node sent a malformed answer: {why}").into()))
         })
     }
 
@@ -242,19 +242,22 @@ impl Router {
         // The channel always receives a value, because a dropped delivery sends one.
         let outcome = receiver.await.unwrap_or(AttemptOutcome::Reply(Err(CallError::NotReady)));
         let reply = outcome.into_reply()?;
-        codec::decode_body(&reply).map_err(|why| CallError::WorkerFailed(why.to_string()))
+        codec::decode_body(&reply).map_err(|why| CallError::WorkerFailed(why.to_string().into()))
     }
 
     fn mergeable_index(&self, fence: Fence, kind: &Kind) -> Result<usize, CallError> {
         let kinds = self.shared.kinds.of(fence.partition.group);
         kinds.mergeable_index(kind).ok_or_else(|| {
-            CallError::Rejected(format!("no worker of the kind {kind} merges states here; nothing changed"))
+            CallError::Rejected(
+                format!("no worker of the kind {kind} merges states here; nothing changed").into(),
+            )
         })
     }
 
     /// Receives a state from another node.
     async fn receive_state(&self, stream: &mut BulkStream) -> MergeResult {
-        let unreadable = |why: String| CallError::Rejected(format!("the received state is invalid: {why}"));
+        let unreadable =
+            |why: String| CallError::Rejected(format!("the received state is invalid: {why}").into());
         let (fence, kind, len, uncompressed_len): TransferHeader =
             codec::decode(stream.header(), CHUNK_LEN_MAX).map_err(|why| unreadable(why.to_string()))?;
         self.mergeable_index(fence, &kind)?;
@@ -301,7 +304,7 @@ impl ServeBulk for Router {
         task::spawn(async move {
             let result = router.receive_state(&mut stream).await;
             if let Err(CallError::Rejected(why)) = &result {
-                tracing::warn!(from = %stream.from(), error = why, "state of another cluster rejected");
+                tracing::warn!(from = %stream.from(), error = why.text, "state of another cluster rejected");
                 // The sender reads the answer only after its last chunk.
                 while let Ok(Some(Ok(_))) = timeout(CHUNK_WITHIN, stream.next()).await {}
             }

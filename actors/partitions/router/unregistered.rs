@@ -75,7 +75,7 @@ impl Unregistered {
     }
 
     /// Effect of handling a message twice. `None`: a primary has to describe its type.
-    fn handling(&self, message: MessageId) -> Option<DuplicateHandling> {
+    pub(super) fn handling(&self, message: MessageId) -> Option<DuplicateHandling> {
         match message {
             DESCRIBE => Some(DuplicateHandling::ReadOnly),
             LIST_WORKERS | ERASE | restore::CONFIRM | restore::UNREGISTERED => {
@@ -157,7 +157,7 @@ impl Router {
             };
             let description: Description = match self.execute(call).await {
                 Ok(reply) => codec::decode(&reply, codec::FRAME_LEN_MAX)
-                    .map_err(|why| CallError::Rejected(why.to_string()))?,
+                    .map_err(|why| CallError::Rejected(why.to_string().into()))?,
                 Err(CallError::Rejected(_)) => return Ok(None),
                 Err(failure) => return Err(failure),
             };

@@ -11,6 +11,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::entities::mail::Tray;
 use tumen_core::ids::{ConfigVersion, Epoch};
 use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
+use tumen_core::partitions::failure::Cause;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::replication::Effect;
@@ -379,7 +380,12 @@ impl LockedLog<'_> {
     }
 
     #[inline]
-    fn finish_request(&mut self, handled: Handled) -> Result<(), Box<(Delivery, CallError)>> {
+    fn finish_request(&mut self, mut handled: Handled) -> Result<(), Box<(Delivery, CallError)>> {
+        // A repetition receives the stored error.
+        if let Err(error) = &mut handled.reply {
+            handled.delivery.add_changes_to(error);
+        }
+
         let Self { log, now, .. } = *self;
         match self.serving() {
             Ok(primary) => primary.finish_request(now, &log.fence, log.kind, handled),
@@ -497,8 +503,15 @@ impl Drop for RunningRequest<'_> {
 /// Makes the error of a handler that changed something say so.
 fn mark_changed(reply: Reply) -> Reply {
     reply.map_err(|failure| match failure {
-        failure if failure.maybe_changed() => failure,
-        failure => CallError::WorkerFailed(format!("it failed after it had changed something: {failure}")),
+        failure if failure.maybe_changed() && !matches!(failure, CallError::Rejected(_)) => failure,
+        CallError::Rejected(mut failure) if failure.refusal().is_some() => {
+            failure.text = format!("it failed after it had changed something: {}", failure.reason());
+            failure.cause = Cause::Plain;
+            CallError::WorkerFailed(failure)
+        }
+        failure => {
+            CallError::WorkerFailed(format!("it failed after it had changed something: {failure}").into())
+        }
     })
 }
 

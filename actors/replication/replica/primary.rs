@@ -12,6 +12,7 @@ use tumen_core::ids::{ConfigVersion, Epoch, NodeName};
 use tumen_core::partitions::entry::{Changes, Entry, KindIndex};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
+use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::replication::{
     AppendError, Body, Config, Effect, LossNotAccepted, Phase, Primary, ReplicaLog, SealProgress,
 };
@@ -193,7 +194,7 @@ impl PrimaryState {
         kind: KindIndex,
     ) -> Result<Box<dyn StateMachine>, CallError> {
         if let Some(why) = applied.error() {
-            return Err(CallError::WorkerFailed(why.to_string()));
+            return Err(CallError::WorkerFailed(why.to_string().into()));
         }
 
         if let (Some(rows), Some(replicated)) = (&self.rows, self.kinds.iter().nth(kind.0.into())) {
@@ -204,7 +205,7 @@ impl PrimaryState {
         }
 
         let state = applied.state().lock();
-        let mut machine = state.fork(kind).map_err(|why| CallError::WorkerFailed(why.to_string()))?;
+        let mut machine = state.fork(kind).map_err(|why| CallError::WorkerFailed(why.to_string().into()))?;
 
         let replica_log = self.logic.own_replica();
         let applied = state.applied().sequence;
@@ -213,10 +214,12 @@ impl PrimaryState {
                 continue;
             };
             let entry =
-                Entry::decode(data.clone()).map_err(|why| CallError::WorkerFailed(why.to_string()))?;
+                Entry::decode(data.clone()).map_err(|why| CallError::WorkerFailed(why.to_string().into()))?;
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
                 if state.is_of_kind(&changes[0], kind) {
-                    machine.apply_all(changes).map_err(|why| CallError::WorkerFailed(why.to_string()))?;
+                    machine
+                        .apply_all(changes)
+                        .map_err(|why| CallError::WorkerFailed(why.to_string().into()))?;
                 }
             }
         }
@@ -251,7 +254,7 @@ impl PrimaryState {
                 let verdict;
                 (*keyed, verdict) = checked.map_err(|conflict| AttemptOutcome::Final(conflict.into()))?;
                 if verdict == RequestVerdict::Overloaded && has_note {
-                    return Err(AttemptOutcome::Final(CallError::Rejected(KEYS_FULL.into())));
+                    return Err(AttemptOutcome::Final(Refusal::KeysFull.error(KEYS_FULL)));
                 }
                 verdict
             }

@@ -11,7 +11,7 @@ use tumen_actors::cluster::pubsub;
 use tumen_actors::node::{ConfigFailure, ConfigWriteStep, NotReady, Runtime};
 use tumen_core::cluster::configuration::{ExpectedVersion, Json, Key, Refused, WatchEvent, Written};
 use tumen_core::ids::{ConfigVersion, NodeName};
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::public_error::CallError;
 use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
 
 const WITHIN: Duration = Duration::from_secs(5);

@@ -271,7 +271,7 @@ async fn pending_requests_complete_in_the_cluster_that_remains() {
                 let answer = ask(joins, "one").await;
                 // The outcome is unknown if the instance was handling the call when it ended.
                 let unknown = CallError::Timeout { maybe_applied: true };
-                let fine = answer.is_ok() || answer == Err(NameFailure::Call(unknown));
+                let fine = answer.is_ok() || answer == Err(NameFailure::Call(unknown.into()));
                 assert!(fine, "seed {seed}, {n}: {answer:?}");
                 tokio::time::sleep(Duration::from_millis(7)).await;
             }

@@ -173,7 +173,10 @@ async fn a_key_is_known_through_any_node_and_across_a_failover() {
     // Another message with this key is refused.
     let partition = nodes[0].router().routing_table().locate(name.as_bytes()).unwrap().partition;
     let other = nodes[1].router().call_partition(partition, add(), Bytes::from_static(b"other"), keyed).await;
-    assert!(matches!(&other, Err(CallError::Rejected(why)) if why.contains("another request")), "{other:?}");
+    assert!(
+        matches!(&other, Err(CallError::Rejected(why)) if why.text.contains("another request")),
+        "{other:?}"
+    );
     world.crash(nodes[2].id());
     assert_eq!(send(&nodes[3], add(), &name, keyed).await, Ok(1));
     assert_eq!(counted(&nodes[0], &name).await, 2);

@@ -19,7 +19,7 @@ use tumen_actors::partitions::router::CallOptions;
 use tumen_core::names::queue::WAITING_MAX;
 use tumen_core::names::specification::RestartLimit;
 use tumen_core::names::{FencingToken, Name};
-use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::request::{CallError, MessageId, PublicCallError, Reply};
 use tumen_core::supervision::Restart;
 use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
 
@@ -116,7 +116,7 @@ async fn start(node: &Runtime, text: &str, args: &str) -> tumen_actors::names::N
 async fn send_panic(node: &Runtime, text: &str) {
     let body = Bytes::from_static(b"panic");
     let result = node.names().call(&name(text), MessageId::of("record"), body, WITHIN).await;
-    assert!(matches!(result, Err(NameFailure::Call(CallError::WorkerFailed(_)))), "{result:?}");
+    assert!(matches!(result, Err(NameFailure::Call(PublicCallError::WorkerFailed(_)))), "{result:?}");
 }
 
 fn arrived(log: &Log) -> Vec<u64> {
@@ -279,9 +279,9 @@ async fn waiting_messages_fail_once_the_name_is_free_for_good() {
     cast(&nodes[1], "one", 2).unwrap();
     let begun = Instant::now();
     let result = waits.await.unwrap();
-    assert!(matches!(result, Err(NameFailure::Call(CallError::NoPartition(_)))), "{result:?}");
+    assert!(matches!(result, Err(NameFailure::Call(PublicCallError::NoPartition(_)))), "{result:?}");
     assert!(begun.elapsed() < WITHIN, "{:?}", begun.elapsed());
-    assert!(matches!(cast(&nodes[1], "one", 3), Err(NameFailure::Call(CallError::NoPartition(_)))));
+    assert!(matches!(cast(&nodes[1], "one", 3), Err(NameFailure::Call(PublicCallError::NoPartition(_)))));
     assert_eq!((nodes[1].names().queued_messages(), arrived(&log)), (0, vec![]));
 }
 
@@ -297,6 +297,6 @@ async fn waiting_messages_fail_when_their_node_stops() {
     node.stop().await;
     let result = tokio::time::timeout(Duration::from_secs(1), waits).await.unwrap().unwrap();
     let answered =
-        matches!(&result, Err(NameFailure::Call(CallError::NoPartition(why))) if why.contains("left"));
+        matches!(&result, Err(NameFailure::Call(PublicCallError::NoPartition(why))) if why.contains("left"));
     assert!(answered && arrived(&log).is_empty(), "{result:?}");
 }

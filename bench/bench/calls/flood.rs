@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 use tumen::error::Error;
 use tumen_actors::task;
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::public_error::CallError;
 
 use super::tumen_nodes::{CallingNode, Discard, Echo};
 use crate::bench::order_error::OrderError;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::effect::RESULT_SUFFIX;
 use super::{Fill, Letter, Number};
 use crate::backoff::Backoff;
+use crate::partitions::failure;
 use crate::partitions::refusal::Refusal;
 use crate::{Moment, UnixMillis};
 
@@ -157,7 +158,7 @@ impl Inboxes {
         let Failing { failure, paused_until, .. } = inbox.failing.entry(sender.clone()).or_insert(first);
 
         // Time in which the message waited for room doesn't count against it.
-        let lacks_room = |why: &str| Refusal::parse(why) == Some(Refusal::NodeFull);
+        let lacks_room = |why: &str| failure::Failure::from_stored(why).refusal() == Some(Refusal::NodeFull);
         if lacks_room(&failure.why) && !lacks_room(&why) {
             failure.since = now;
         }

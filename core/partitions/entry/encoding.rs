@@ -19,7 +19,7 @@ use crate::ids::{Epoch, Kind, Version};
 use crate::partitions::identity::{
     Fingerprint, KeyDigest, Keyed, LogPosition, NumberedRequest, RequestIdentity, SessionId,
 };
-use crate::partitions::request::{CallError, Reply};
+use crate::partitions::request::{CallError, PublicCallError, Reply};
 use crate::table::Payload;
 use crate::wire::PutNumber;
 
@@ -302,22 +302,22 @@ pub(in crate::partitions) fn put_reply(into: &mut BytesMut, reply: &Reply) {
         into.put_u8(tag);
         put_bytes(into, bytes);
     };
-    match reply {
+    match reply.as_ref().map_err(CallError::to_stored) {
         Ok(bytes) => tagged(OK, bytes),
-        Err(CallError::NoPartition(text)) => tagged(NO_PARTITION, text.as_bytes()),
-        Err(CallError::Rejected(text)) => tagged(REJECTED, text.as_bytes()),
-        Err(CallError::WorkerFailed(text)) => tagged(WORKER_FAILED, text.as_bytes()),
-        Err(CallError::Stale { version }) => {
+        Err(PublicCallError::NoPartition(text)) => tagged(NO_PARTITION, text.as_bytes()),
+        Err(PublicCallError::Rejected(text)) => tagged(REJECTED, text.as_bytes()),
+        Err(PublicCallError::WorkerFailed(text)) => tagged(WORKER_FAILED, text.as_bytes()),
+        Err(PublicCallError::Stale { version }) => {
             into.put_u8(STALE);
             put_number(into, version.0);
         }
-        Err(CallError::NotReady) => into.put_u8(NOT_READY),
-        Err(CallError::NoQuorum) => into.put_u8(NO_QUORUM),
-        Err(CallError::Fenced { changed: false }) => into.put_u8(FENCED),
-        Err(CallError::Fenced { changed: true }) => into.put_u8(FENCED_CHANGED),
-        Err(CallError::Overloaded) => into.put_u8(OVERLOADED),
-        Err(CallError::Timeout { maybe_applied: false }) => into.put_u8(TIMEOUT),
-        Err(CallError::Timeout { maybe_applied: true }) => into.put_u8(TIMEOUT_MAYBE_APPLIED),
+        Err(PublicCallError::NotReady) => into.put_u8(NOT_READY),
+        Err(PublicCallError::NoQuorum) => into.put_u8(NO_QUORUM),
+        Err(PublicCallError::Fenced { changed: false }) => into.put_u8(FENCED),
+        Err(PublicCallError::Fenced { changed: true }) => into.put_u8(FENCED_CHANGED),
+        Err(PublicCallError::Overloaded) => into.put_u8(OVERLOADED),
+        Err(PublicCallError::Timeout { maybe_applied: false }) => into.put_u8(TIMEOUT),
+        Err(PublicCallError::Timeout { maybe_applied: true }) => into.put_u8(TIMEOUT_MAYBE_APPLIED),
     }
 }
 
@@ -334,8 +334,8 @@ pub(in crate::partitions) fn read_reply(from: &mut Bytes) -> Result<Reply, Decod
         NO_PARTITION => Err(CallError::NoPartition(read_text(from)?)),
         TIMEOUT => Err(CallError::Timeout { maybe_applied: false }),
         TIMEOUT_MAYBE_APPLIED => Err(CallError::Timeout { maybe_applied: true }),
-        REJECTED => Err(CallError::Rejected(read_text(from)?)),
-        WORKER_FAILED => Err(CallError::WorkerFailed(read_text(from)?)),
+        REJECTED => Err(PublicCallError::Rejected(read_text(from)?).into()),
+        WORKER_FAILED => Err(PublicCallError::WorkerFailed(read_text(from)?).into()),
         found => return Err(DecodeError::Tag { what: "reply", found }),
     })
 }
@@ -477,8 +477,8 @@ mod tests {
             1 => any::<u64>().prop_map(|version| Err(CallError::Stale { version: Version(version) })),
             1 => any::<bool>().prop_map(|changed| Err(CallError::Fenced { changed })),
             1 => any::<bool>().prop_map(|maybe_applied| Err(CallError::Timeout { maybe_applied })),
-            1 => any::<String>().prop_map(|text| Err(CallError::Rejected(text))),
-            1 => any::<String>().prop_map(|text| Err(CallError::WorkerFailed(text))),
+            1 => any::<String>().prop_map(|text| Err(CallError::Rejected(text.into()))),
+            1 => any::<String>().prop_map(|text| Err(CallError::WorkerFailed(text.into()))),
             1 => any::<String>().prop_map(|text| Err(CallError::NoPartition(text))),
             1 => Just(Err(CallError::NotReady)),
             1 => Just(Err(CallError::NoQuorum)),

@@ -15,8 +15,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::erasure::REPLY_ERASED;
 use super::keys::{FirstUse, KeyNote};
+use super::stored_reply::StoredReply;
 use super::{RecordedResult, RequestVerdict};
 use crate::partitions::entry::encoding::{put_position, put_reply, read_position, read_reply};
+use crate::partitions::failure::{Cause, Failure};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition};
 use crate::partitions::request::{CallError, Reply};
 use crate::table::Row;
@@ -82,7 +84,7 @@ impl KeyRow {
             RecordedResult::InDoubt
         } else {
             let at = read_position(&mut value).ok()?;
-            RecordedResult::Replied { at, reply: read_reply(&mut value).ok()?.into() }
+            RecordedResult::Replied { at, reply: StoredReply::copy_of(&read_reply(&mut value).ok()?) }
         };
         Some(Self { fingerprint, note, result })
     }
@@ -130,8 +132,8 @@ impl<'a> ErasableReply<'a> {
         let start = row.value().len() - value.len();
         let is_rejection = match read_reply(&mut value).ok()? {
             Ok(reply) if reply.len() > 1 => false,
-            Err(CallError::WorkerFailed(why)) if why != REPLY_ERASED => false,
-            Err(CallError::Rejected(why)) if why != REPLY_ERASED => true,
+            Err(CallError::WorkerFailed(why)) if why.cause != Cause::ReplyErased => false,
+            Err(CallError::Rejected(why)) if why.cause != Cause::ReplyErased => !why.maybe_changed,
             _ => return None,
         };
         Some(Self { row, start, is_rejection, owner, at, is_of_deletion: !value.is_empty() })
@@ -139,7 +141,7 @@ impl<'a> ErasableReply<'a> {
 
     /// Returns the row with an error in place of the reply. It expires at the same time.
     pub fn erase(&self) -> Row {
-        let why = REPLY_ERASED.to_owned();
+        let why = Failure::new(Cause::ReplyErased, REPLY_ERASED);
         let error = if self.is_rejection { CallError::Rejected(why) } else { CallError::WorkerFailed(why) };
         let mut reply = BytesMut::new();
         put_reply(&mut reply, &Err(error));

@@ -19,7 +19,7 @@ use super::{KEY_REUSED, KeyRecord, RecordedResult, Sessions};
 use crate::partitions::content::Digest;
 use crate::partitions::entry::{Changes, Entry};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition, RequestIdentity};
-use crate::partitions::refusal::{Refusal, UNDECIDED, mark};
+use crate::partitions::refusal::{Refusal, UNDECIDED};
 use crate::partitions::request::{CallError, Reply};
 use crate::wire::stable_hash;
 
@@ -160,11 +160,13 @@ impl KeyConflict {
 
 impl From<KeyConflict> for CallError {
     fn from(conflict: KeyConflict) -> Self {
-        Self::Rejected(match conflict {
-            KeyConflict::OtherWay => mark(OTHER_WAY.into()),
-            KeyConflict::OtherRequest => KEY_REUSED.into(),
-            KeyConflict::Undecided(Fingerprint(fingerprint)) => format!("{UNDECIDED}{fingerprint:016x}"),
-        })
+        match conflict {
+            KeyConflict::OtherWay => Refusal::Other.error(OTHER_WAY),
+            KeyConflict::OtherRequest => Refusal::KeyReused.error(KEY_REUSED),
+            KeyConflict::Undecided(fingerprint) => {
+                Refusal::KeyUndecided(fingerprint).error(format!("{UNDECIDED}{:016x}", fingerprint.0))
+            }
+        }
     }
 }
 

@@ -4,17 +4,19 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use crate::partitions::request::{CallError, Reply};
+use crate::partitions::request::{PublicCallError, Reply};
 
 /// Maximum length of a reply without an allocation, in bytes.
 const INLINE_LEN_MAX: usize = 24;
 
-/// State snapshots contain it as a [`Reply`].
+/// A reply as state snapshots contain it.
+type Stored = Result<Bytes, PublicCallError>;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Reply", into = "Reply")]
+#[serde(from = "Stored", into = "Stored")]
 pub(super) enum StoredReply {
     Short(SmallVec<[u8; INLINE_LEN_MAX]>),
-    Other(Reply),
+    Other(Stored),
 }
 
 impl StoredReply {
@@ -23,13 +25,13 @@ impl StoredReply {
         match reply {
             Ok(bytes) if bytes.len() <= INLINE_LEN_MAX => Self::Short(SmallVec::from_slice(bytes)),
             Ok(bytes) => Self::Other(Ok(Bytes::copy_from_slice(bytes))),
-            Err(error) => Self::Other(Err(error.clone())),
+            Err(error) => Self::Other(Err(error.to_stored())),
         }
     }
 
     /// Length of its bytes or of its error's text.
     pub(super) fn len(&self) -> usize {
-        use CallError::{NoPartition, Rejected, WorkerFailed};
+        use PublicCallError::{NoPartition, Rejected, WorkerFailed};
         match self {
             Self::Short(bytes) => bytes.len(),
             Self::Other(Ok(bytes)) => bytes.len(),
@@ -39,13 +41,19 @@ impl StoredReply {
     }
 }
 
-impl From<Reply> for StoredReply {
-    fn from(reply: Reply) -> Self {
-        Self::copy_of(&reply)
+impl From<Stored> for StoredReply {
+    fn from(reply: Stored) -> Self {
+        Self::copy_of(&reply.map_err(Into::into))
     }
 }
 
 impl From<StoredReply> for Reply {
+    fn from(stored: StoredReply) -> Self {
+        Stored::from(stored).map_err(Into::into)
+    }
+}
+
+impl From<StoredReply> for Stored {
     fn from(stored: StoredReply) -> Self {
         match stored {
             StoredReply::Short(bytes) => Ok(Bytes::copy_from_slice(&bytes)),

@@ -2,7 +2,7 @@
 
 use super::{Effect, EffectId};
 use crate::entity::{Entity, EntityContext, EntityMethods};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::node::all_control_effects;
 
 /// The effects that a handler has cancelled. One that has ended before is in neither list, although its result may still be
@@ -22,7 +22,7 @@ impl<E: EntityMethods> EntityContext<E> {
     ///
     /// The method that `then` names still gets each result, unless this handler deletes the entity. A running attempt
     /// [learns of it](crate::EffectContext::cancelled), and may still succeed.
-    /// Otherwise the result is an error, whose [`Error::changed`] is `Some(false)` if nothing has run.
+    /// Otherwise the result is an error, whose [`Error::changed`](crate::Error::changed) is `Some(false)` if nothing has run.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -88,7 +88,7 @@ fn cancel<E: Entity>(cx: &mut EntityContext<E>, target: &str) -> Result<Cancelle
     let is_certain = all_control_effects(cx.node_handle());
 
     let mut cancelled = CancelledEffects::default();
-    for effect in cx.scope.cancel_effects(target).map_err(Error::from_refusal)? {
+    for effect in cx.scope.cancel_effects(target)? {
         if is_certain && !effect.may_have_run {
             cancelled.prevented.push(EffectId(effect.id));
         } else {

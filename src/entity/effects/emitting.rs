@@ -119,7 +119,7 @@ impl EffectContext {
                 Err(why) if Refusal::of(&why) == Some(Refusal::NoSuchEntity) => {
                     return Err(Error::invalid(STARTER_DELETED));
                 }
-                Err(why) => return Err(Error::from_refusal(why)),
+                Err(why) => return Err(Error::from(why)),
             }
             tokio::time::sleep(PAUSE).await;
         }

@@ -23,7 +23,7 @@ use tumen_core::backoff::Backoff;
 use tumen_core::names::directory::Refused;
 use tumen_core::names::schedules::{Progress, Times, Turn, key_of};
 use tumen_core::names::{FencingToken, Name};
-use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::request::{CallError, PublicCallError, Reply};
 use tumen_core::supervision::{ActorName, Trouble};
 
 use super::times::{CheckedTimes, ScheduledRun};
@@ -374,7 +374,7 @@ impl Driver {
             {
                 Ok(()) => return Some(()),
                 Err(NameFailure::Refused(Refused::NotFound(_))) => break,
-                Err(NameFailure::Call(why @ CallError::Rejected(_))) => {
+                Err(NameFailure::Call(why @ PublicCallError::Rejected(_))) => {
                     format!("all nodes need tumen 0.1.6 ({why})")
                 }
                 Err(why) => why.to_string(),
@@ -426,7 +426,7 @@ impl Driver {
                 self.handle_reply(pending.run, reply);
             } else if !self.stop_signal.is_stopping() {
                 let why = "the run dropped its reply; send it when the work is done";
-                self.handle_reply(pending.run, Err(CallError::WorkerFailed(why.to_owned())));
+                self.handle_reply(pending.run, Err(CallError::WorkerFailed(why.into())));
             }
         }
     }

@@ -6,8 +6,8 @@ use std::task::{Context, Poll};
 use tokio::task::JoinHandle;
 use tumen_actors::node::Runtime;
 use tumen_actors::task;
+use tumen_core::partitions::public_error::CallError;
 use tumen_core::partitions::replica_check::Report;
-use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::transfers::messages::Shown;
 use tumen_core::{NodeName, PartitionId};
 

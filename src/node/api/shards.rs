@@ -113,10 +113,10 @@ impl Admin<'_> {
         self.resize_set(&set, 0).await?;
         let removed = self.delete(&set, &self.sets().indexes_with_state(&set, 0), Order::Remove).await;
         audit::record_program_call(self.node.name(), &format!("remove the set {set}"), &removed);
-        removed?;
+        removed.map_err(|why| why.after("the set is paused"))?;
         match self.sets().get(&set) {
             Some(_) => {
-                Err(Error::refused(format!("the set {set} was resized or declared meanwhile, and stays")))
+                Err(Error::failed(format!("the set {set} was resized or declared meanwhile, and stays")))
             }
             None => Ok(()),
         }

@@ -116,7 +116,9 @@ impl Values {
     pub(super) fn get(&self, key: &[u8]) -> crate::Result<Option<Row>> {
         match self.unlogged.iter().rfind(|row| row.key() == key) {
             Some(row) => Ok((!row.is_deletion()).then(|| row.clone())),
-            None => self.table.value(key).map_err(|error| crate::Error::Storage(error.into())),
+            None => {
+                self.table.value(key).map_err(|error| crate::Error::Storage(CallError::from(error).into()))
+            }
         }
     }
 

@@ -19,6 +19,7 @@ use tumen::supervision::Supervision;
 use tumen::{Builder, EffectContext, Myself, StreamTo};
 
 use super::Platform;
+use super::changes::{Fault, Till, transfer};
 use super::clients::{Target, expect_cast};
 use super::long_effects::Speaker;
 use super::model::{Stamp, model};
@@ -81,6 +82,7 @@ impl Release {
                 .register::<Ledger>()
                 .register::<Cache>()
                 .register::<Speaker>()
+                .register::<Till>()
                 .singleton::<Part>(self.office, (Role::Office, self.edition))
                 .singleton::<Part>("import", (Role::Import, self.edition))
                 .shards::<Part>(SET, self.shards, (Role::Shard, self.edition));
@@ -203,6 +205,15 @@ impl Part {
         model(|model| model.events.absences.handle_stop(&self.id));
     }
 
+    pub(super) async fn transfer(
+        &mut self,
+        cx: &mut ChildContext<Self>,
+        stamp: Stamp,
+        fault: Fault,
+    ) -> Result<()> {
+        transfer(cx.node_handle(), stamp, fault).await
+    }
+
     pub(super) fn count(
         &mut self,
         cx: &mut ChildContext<Self>,
@@ -269,6 +280,15 @@ impl Account {
         }
     }
 
+    pub(super) async fn transfer(
+        &mut self,
+        cx: &mut EntityContext<Self>,
+        stamp: Stamp,
+        fault: Fault,
+    ) -> Result<()> {
+        transfer(cx.node_handle(), stamp, fault).await
+    }
+
     pub(super) fn count(
         &mut self,
         cx: &mut EntityContext<Self>,
@@ -297,6 +317,15 @@ impl Ledger {
         Ok(former)
     }
 
+    pub(super) async fn transfer(
+        &mut self,
+        cx: &mut Context<Self>,
+        stamp: Stamp,
+        fault: Fault,
+    ) -> Result<()> {
+        transfer(cx.node_handle(), stamp, fault).await
+    }
+
     pub(super) fn count(
         &mut self,
         cx: &mut Context<Self>,
@@ -315,6 +344,15 @@ impl Cache {
     pub(super) fn note(&mut self, cx: &mut Context<Self>, message: Stamp) {
         model(|model| model.handle_work(&["cache".to_owned()], cx.fencing_token().0));
         model(|model| model.handle_message(message));
+    }
+
+    pub(super) async fn transfer(
+        &mut self,
+        cx: &mut Context<Self>,
+        stamp: Stamp,
+        fault: Fault,
+    ) -> Result<()> {
+        transfer(cx.node_handle(), stamp, fault).await
     }
 
     pub(super) fn count(

@@ -164,7 +164,7 @@ impl Primary {
                 Ok(reply) => return (codec::decode_body(&reply).unwrap_or(Instruction::End), sent_at),
                 // An older release has taken the partition over, and repeats the effect.
                 Err(CallError::Rejected(error)) => {
-                    tracing::debug!(partition = %self.partition, error, "report of an attempt rejected");
+                    tracing::debug!(partition = %self.partition, %error, "report of an attempt rejected");
                     return (Instruction::End, sent_at);
                 }
                 Err(error) => {

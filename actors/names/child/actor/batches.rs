@@ -16,6 +16,7 @@ use tumen_core::supervision::Activity;
 use super::{Arrival, ChildActor, ChildMsg, ChildState, Next};
 use crate::call_chain;
 use crate::caller;
+use crate::caller::changes::HandlerChanges;
 use crate::calls::cast_run::failure_of;
 use crate::calls::delivery::Delivery;
 use crate::calls::inbox::{CastSteps, Ticket, Waiting};
@@ -231,7 +232,9 @@ impl ChildActor {
         } else {
             state.host.handle(message, body)
         };
-        let handler = caller::scope(delivery.caller(), call_chain::called_by(&delivery.callers, handler));
+        let mut changes = HandlerChanges::default();
+        let handler =
+            caller::scope(delivery.caller(), &mut changes, call_chain::called_by(&delivery.callers, handler));
         let handler = watched.run(Activity::Message(message), handler).content(content);
         let reply = match handler.answering_by(delivery.deadline).await {
             Ok(reply) => reply,
@@ -243,6 +246,7 @@ impl ChildActor {
         };
 
         if let Err(failure) = &reply {
+            delivery.has_changed_others = changes.has_any();
             if let Some(kept) = state.host.take_kept_reply() {
                 delivery.end_at(watched, self.lease_guard.now().since(begun_at));
                 kept.attach(delivery.detach(), watched, &self.lease_guard);

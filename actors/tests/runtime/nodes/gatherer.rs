@@ -147,7 +147,7 @@ impl RunningWorker for Primary {
             if message == all() || message == size() {
                 return self.gatherer.query(message, body);
             }
-            self.apply_change(body).map_err(|why| CallError::Rejected(why.to_string()))?;
+            self.apply_change(body).map_err(|why| CallError::Rejected(why.to_string().into()))?;
             Ok(self.gatherer.size())
         })
     }

@@ -235,7 +235,7 @@ pub async fn three_of_them_vote(nodes: &[Runtime]) {
 /// Converts the error of a call by name into that of a call by key. Panics if it has no equivalent.
 pub fn of_call(why: NameFailure) -> CallError {
     match why {
-        NameFailure::Call(failure) => failure,
+        NameFailure::Call(failure) => failure.into(),
         other => panic!("{other}"),
     }
 }

@@ -1,0 +1,269 @@
+//! A [`Failure`] as one text. Releases up to 0.1.9 send it so, all releases store it so, and [`PublicCallError`] contains it.
+//!
+//! A refusal has a fixed text, or ends in a mark. Any other text gains a leading space if it looks like one of those.
+
+use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use crate::cluster::capacity::{KEYS_FULL, NODE_FULL};
+use crate::partitions::failure::{Cause, Failure, Form};
+use crate::partitions::identity::Fingerprint;
+use crate::partitions::refusal::{
+    BACKLOG_FULL, BEFORE_ID, CUT_LOST, NEEDS_CUT, NEEDS_IDENTITY, NO_SUCH_ENTITY, NO_SUCH_LETTER, NO_WORKER,
+    NOT_RUNNING, Refusal, UNDECIDED,
+};
+use crate::partitions::request::{CallError, MessageId, PublicCallError};
+use crate::partitions::session::KEY_REUSED;
+use crate::partitions::session::erasure::REPLY_ERASED;
+
+/// Begins tagged fields in a frame. No text has this byte.
+const TAGGED: u8 = 0xff;
+/// Begins a stored rejection that has followed a change. It is stored as a worker's failure, so that no release denies the change.
+const AFTER_CHANGE: &str = "it may have changed other actors, and then rejected the call: ";
+/// Begins the text of an application's typed rejection, which continues with JSON.
+const TYPED: &str = "typed error ";
+/// Ends the text of [`Refusal::Other`].
+const MARK: &str = " (refused by tumen)";
+/// Ends the text of [`Refusal::Invalid`]. Older releases see [`MARK`] in it.
+const FINAL_MARK: &str = " (final) (refused by tumen)";
+
+/// Parts of refusals that have no mark, because they come from an older release or are rewritten by their caller.
+const UNMARKED: [&str; 6] = [
+    "; it stays stored; deploy a version that can read it",
+    "; nothing changed; register it with Builder::entity",
+    "; if the receiver has this type under a former name",
+    "; the entity is unchanged",
+    "the entities of this partition have reached ",
+    "the entity is not activated: ",
+];
+
+/// Parts of the runtime's own refusals, which releases before 0.1.2 store as replies.
+const FORMER_REFUSALS: [&str; 5] = [
+    " does not accept messages of type ",
+    "\" cannot be read: ",
+    "the entities of this partition have reached ",
+    "the state cannot be encoded: ",
+    " bytes, and an entity has at most ",
+];
+
+impl Failure {
+    /// Returns its cause and text as one text.
+    pub fn to_stored(&self) -> String {
+        let text = &self.text;
+        match self.cause {
+            _ if self.form == Form::Verbatim => text.clone(),
+            Cause::Plain if needs_escape(text) => format!(" {text}"),
+            Cause::Typed => format!("{TYPED}{text}"),
+            Cause::Refused(Refusal::Invalid) => marked(text, FINAL_MARK),
+            Cause::Refused(Refusal::Other | Refusal::Unavailable) => marked(text, MARK),
+            // It ends in a user's text.
+            Cause::Refused(_) if text.ends_with(MARK) => format!("{text} "),
+            _ => text.clone(),
+        }
+    }
+
+    /// Reads what [`Self::to_stored`] has written for a rejection.
+    pub fn from_stored(stored: &str) -> Box<Self> {
+        let (cause, text) = split(stored);
+        Self::new(cause, text).keeping(stored)
+    }
+
+    /// Returns a stored text without its mark or its escape.
+    pub(crate) fn readable(stored: &str) -> &str {
+        if stored.starts_with(TYPED) { stored } else { split(stored).1 }
+    }
+
+    /// In a worker's failure only the mark means a refusal.
+    fn from_failed(stored: &str) -> Box<Self> {
+        match split(stored).0 {
+            Cause::Refused(_) if stored.ends_with(MARK) => Self::from_stored(stored),
+            Cause::Refused(_) | Cause::Typed => Self::new(Cause::Plain, stored).keeping(stored),
+            Cause::Plain | Cause::ReplyErased => Self::from_stored(stored),
+        }
+    }
+
+    fn keeping(mut self: Box<Self>, stored: &str) -> Box<Self> {
+        if self.to_stored() != stored {
+            self.form = Form::Verbatim;
+        }
+        self
+    }
+
+    pub(crate) fn deserialize_failed<'de, D: Deserializer<'de>>(from: D) -> Result<Box<Self>, D::Error> {
+        deserialize(from, Self::from_failed)
+    }
+}
+
+impl Serialize for Failure {
+    fn serialize<S: Serializer>(&self, into: S) -> Result<S::Ok, S::Error> {
+        if self.form != Form::Tagged {
+            return into.serialize_str(&self.to_stored());
+        }
+        let mut bytes = BytesMut::from(&[TAGGED][..]);
+        self.put_fields(&mut bytes);
+        into.serialize_bytes(&bytes)
+    }
+}
+
+impl<'de> Deserialize<'de> for Failure {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        deserialize(from, Self::from_stored).map(|failure| *failure)
+    }
+}
+
+fn deserialize<'de, D: Deserializer<'de>>(
+    from: D,
+    read: fn(&str) -> Box<Failure>,
+) -> Result<Box<Failure>, D::Error> {
+    match &Bytes::deserialize(from)?[..] {
+        // The frame may have the replies to other calls, so it stays readable.
+        [TAGGED, fields @ ..] => Ok(Failure::read_fields(fields).unwrap_or_else(|why| {
+            let mut failure = Failure::new(
+                Cause::Refused(Refusal::Unavailable),
+                format!("its error cannot be read: {why}"),
+            );
+            failure.maybe_changed = true;
+            failure
+        })),
+        text => std::str::from_utf8(text).map(read).map_err(de::Error::custom),
+    }
+}
+
+impl CallError {
+    /// Prepares the error for another node, which has `Feature::TaggedFields` or not.
+    #[cold]
+    #[must_use]
+    pub fn for_peer(mut self, reads_fields: bool) -> Self {
+        if !reads_fields {
+            return PublicCallError::from(self).into();
+        }
+        if let Self::Rejected(failure) | Self::WorkerFailed(failure) = &mut self {
+            failure.form = Form::Tagged;
+        }
+        self
+    }
+
+    /// Returns the error as logs and state snapshots have it. It loses its source.
+    pub(crate) fn to_stored(&self) -> PublicCallError {
+        match self {
+            Self::Rejected(failure)
+                if failure.maybe_changed && failure.refusal() != Some(Refusal::Unavailable) =>
+            {
+                PublicCallError::WorkerFailed(format!("{AFTER_CHANGE}{}", failure.to_stored()))
+            }
+            other => other.clone().into(),
+        }
+    }
+}
+
+impl From<CallError> for PublicCallError {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Stale { version } => Self::Stale { version },
+            CallError::NotReady => Self::NotReady,
+            CallError::NoQuorum => Self::NoQuorum,
+            CallError::Fenced { changed } => Self::Fenced { changed },
+            CallError::Overloaded => Self::Overloaded,
+            CallError::NoPartition(why) => Self::NoPartition(why),
+            CallError::Timeout { maybe_applied } => Self::Timeout { maybe_applied },
+            CallError::Rejected(failure) if failure.has_failed_halfway() => {
+                Self::WorkerFailed(marked(failure.reason(), MARK))
+            }
+            CallError::Rejected(failure) => Self::Rejected(failure.to_stored()),
+            CallError::WorkerFailed(failure) => Self::WorkerFailed(failure.to_stored()),
+        }
+    }
+}
+
+impl From<PublicCallError> for CallError {
+    fn from(error: PublicCallError) -> Self {
+        match error {
+            PublicCallError::Stale { version } => Self::Stale { version },
+            PublicCallError::NotReady => Self::NotReady,
+            PublicCallError::NoQuorum => Self::NoQuorum,
+            PublicCallError::Fenced { changed } => Self::Fenced { changed },
+            PublicCallError::Overloaded => Self::Overloaded,
+            PublicCallError::NoPartition(why) => Self::NoPartition(why),
+            PublicCallError::Timeout { maybe_applied } => Self::Timeout { maybe_applied },
+            PublicCallError::Rejected(text) => Self::Rejected(Failure::from_stored(&text)),
+            PublicCallError::WorkerFailed(text) => match text.strip_prefix(AFTER_CHANGE) {
+                Some(rejection) => Self::Rejected(Failure::from_stored(rejection)).after_change(),
+                None => Self::WorkerFailed(Failure::from_failed(&text)),
+            },
+        }
+    }
+}
+
+impl Refusal {
+    /// Returns whether the message of an HTTP error ends in [`Self::NeedsCut`] or [`Self::CutLost`].
+    pub fn asks_for_cut(message: &str) -> bool {
+        message.ends_with(CUT_LOST) || message.ends_with(NEEDS_CUT)
+    }
+
+    /// Returns whether a stored reply is a refusal by a release before 0.1.2.
+    pub(crate) fn is_former(error: &CallError) -> bool {
+        let CallError::Rejected(failure) = error else { return false };
+        let text = failure.to_stored();
+        !text.starts_with(' ')
+            && failure.cause != Cause::Typed
+            && FORMER_REFUSALS.iter().any(|part| text.contains(part))
+    }
+}
+
+/// Quotes a text whose beginning or end would change the meaning of the mark.
+fn marked(text: &str, mark: &str) -> String {
+    let plain = format!("{text}{mark}");
+    if split(&plain).1 == text { plain } else { format!("\"{text}\"{mark}") }
+}
+
+fn needs_escape(text: &str) -> bool {
+    let text = text.trim_start_matches(' ');
+    text.starts_with(AFTER_CHANGE) || split(text).0 != Cause::Plain
+}
+
+fn split(stored: &str) -> (Cause, &str) {
+    if let Some(text) = stored.strip_prefix(' ') {
+        (Cause::Plain, if needs_escape(text) { text } else { stored })
+    } else if let Some(json) = stored.strip_prefix(TYPED) {
+        (Cause::Typed, json)
+    } else if let Some(text) = stored.strip_suffix(FINAL_MARK) {
+        (Cause::Refused(Refusal::Invalid), text)
+    } else if let Some(text) = stored.strip_suffix(MARK) {
+        (Cause::Refused(Refusal::Other), text)
+    } else if stored == REPLY_ERASED {
+        (Cause::ReplyErased, stored)
+    } else {
+        (unmarked_refusal(stored).map_or(Cause::Plain, Cause::Refused), stored)
+    }
+}
+
+fn unmarked_refusal(text: &str) -> Option<Refusal> {
+    Some(match text {
+        KEYS_FULL => Refusal::KeysFull,
+        KEY_REUSED => Refusal::KeyReused,
+        NO_SUCH_LETTER => Refusal::NoSuchLetter,
+        NO_SUCH_ENTITY => Refusal::NoSuchEntity,
+        NEEDS_CUT => Refusal::NeedsCut,
+        CUT_LOST => Refusal::CutLost,
+        NEEDS_IDENTITY => Refusal::NeedsIdentity,
+        _ if text.starts_with(NODE_FULL) => Refusal::NodeFull,
+        _ if text.starts_with(BACKLOG_FULL) => Refusal::BacklogFull,
+        _ if text.starts_with(NOT_RUNNING) => Refusal::NotRunning,
+        _ if text.starts_with("the message \"") && text.contains("\" cannot be read: ") => {
+            Refusal::UnreadableMessage
+        }
+        _ if UNMARKED.iter().any(|part| text.contains(part)) => Refusal::Other,
+        _ => match unknown_id(text) {
+            Some(message) if text.starts_with(NO_WORKER) => Refusal::NoWorker(message),
+            Some(message) => Refusal::UnknownMessage(message),
+            None => Refusal::KeyUndecided(Fingerprint(
+                u64::from_str_radix(text.strip_prefix(UNDECIDED)?, 16).ok()?,
+            )),
+        },
+    })
+}
+
+fn unknown_id(text: &str) -> Option<MessageId> {
+    let digits = text.split_once(BEFORE_ID)?.1.get(..16)?;
+    if digits.starts_with('+') { None } else { u64::from_str_radix(digits, 16).ok().map(MessageId) }
+}

@@ -1,0 +1,184 @@
+//! What a handler or the runtime says about a failed request. It travels as [tagged fields](crate::fields), so it can grow.
+
+use std::fmt;
+
+use bytes::BytesMut;
+
+use super::identity::Fingerprint;
+use super::refusal::Refusal;
+use crate::fields::{self, Field, FieldError, Unknown};
+use crate::ids::MessageId;
+
+const CAUSE: Field = Field::optional(1);
+/// The message type or fingerprint of a refusal.
+const SUBJECT: Field = Field::optional(2);
+const TEXT: Field = Field::optional(3);
+const MAYBE_CHANGED: Field = Field::optional(4);
+const SOURCE_CODE: Field = Field::optional(5);
+const SOURCE_ACTOR: Field = Field::optional(6);
+
+/// The details of a rejection or of a worker's failure.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// What happened.
+    pub cause: Cause,
+    /// The same for people, or a typed error's JSON. It may repeat a client's input, so it decides nothing.
+    pub text: String,
+    /// True if the request may have changed something although it was rejected, such as another actor.
+    pub maybe_changed: bool,
+    /// Set if the handler has passed on an error of tumen.
+    pub source: Option<Source>,
+    pub(crate) form: Form,
+    unknown: Unknown,
+}
+
+/// The kind of a [`Failure`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// A final answer that has only its text, such as the application's.
+    Plain,
+    /// An error of the application's own type.
+    Typed,
+    /// The request ran before, and a deletion has erased its reply.
+    ReplyErased,
+    /// The runtime refused the request, or something that its handler needed.
+    Refused(Refusal),
+}
+
+/// The error that a handler has passed on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Source {
+    /// Its code, as in the HTTP API.
+    pub code: String,
+    /// The receiver of the call that failed, if it is known.
+    pub actor: Option<String>,
+}
+
+/// How a [`Failure`] is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// As a text that every release reads.
+    Spelled,
+    /// As the very text in which it has arrived, so that all replicas store the same bytes.
+    Verbatim,
+    /// As tagged fields.
+    Tagged,
+}
+
+impl Failure {
+    /// Creates a failure without a change or a source.
+    pub fn new(cause: Cause, text: impl Into<String>) -> Box<Self> {
+        let text = text.into();
+        Box::new(Self {
+            cause,
+            text,
+            maybe_changed: false,
+            source: None,
+            form: Form::Spelled,
+            unknown: Unknown::NONE,
+        })
+    }
+
+    /// The runtime's refusal, if that is the cause.
+    pub const fn refusal(&self) -> Option<Refusal> {
+        if let Cause::Refused(refusal) = self.cause { Some(refusal) } else { None }
+    }
+
+    /// True if a refusal that clients repeat has followed a change. They must not see its code.
+    pub const fn has_failed_halfway(&self) -> bool {
+        use Refusal::{BacklogFull, NodeFull, NotRunning, Unavailable};
+        self.maybe_changed
+            && matches!(self.refusal(), Some(BacklogFull | NodeFull | NotRunning | Unavailable))
+    }
+
+    /// The text for a quotation. It omits a refusal's advice, which holds only for the refused step.
+    pub fn reason(&self) -> &str {
+        match self.text.rsplit_once("; nothing ") {
+            Some((reason, _)) if self.refusal().is_some() => reason,
+            _ => &self.text,
+        }
+    }
+
+    pub(crate) fn put_fields(&self, into: &mut BytesMut) {
+        let subject = match self.refusal() {
+            Some(Refusal::UnknownMessage(message) | Refusal::NoWorker(message)) => message.0,
+            Some(Refusal::KeyUndecided(fingerprint)) => fingerprint.0,
+            _ => 0,
+        };
+        let number = causes(subject).take_while(|cause| *cause != self.cause).count();
+        CAUSE.put_number(number as u64, into);
+        SUBJECT.put_number(subject, into);
+        TEXT.put(self.text.as_bytes(), into);
+
+        if self.maybe_changed {
+            MAYBE_CHANGED.put(&[], into);
+        }
+        if let Some(Source { code, actor }) = &self.source {
+            SOURCE_CODE.put(code.as_bytes(), into);
+            if let Some(actor) = actor {
+                SOURCE_ACTOR.put(actor.as_bytes(), into);
+            }
+        }
+        self.unknown.end_list(into);
+    }
+
+    pub(crate) fn read_fields(mut bytes: &[u8]) -> Result<Box<Self>, FieldError> {
+        let ([cause, subject, text, maybe_changed, code, actor], unknown) =
+            fields::read(&mut bytes, [CAUSE, SUBJECT, TEXT, MAYBE_CHANGED, SOURCE_CODE, SOURCE_ACTOR])?;
+        let number = |value: Option<&[u8]>| fields::number(value.unwrap_or_default());
+        let string = |value: Option<&[u8]>| value.map(|it| fields::text(it).map(str::to_owned)).transpose();
+
+        let cause = causes(number(subject)?).nth(number(cause)? as usize);
+        let actor = string(actor)?;
+        Ok(Box::new(Self {
+            cause: cause.unwrap_or(Cause::Refused(Refusal::Other)),
+            text: string(text)?.unwrap_or_default(),
+            maybe_changed: maybe_changed.is_some(),
+            source: string(code)?.map(|code| Source { code, actor }),
+            form: Form::Spelled,
+            unknown,
+        }))
+    }
+}
+
+/// All causes by their numbers. A new one goes to the end, and a node that lacks it reads [`Refusal::Other`].
+fn causes(subject: u64) -> impl Iterator<Item = Cause> {
+    let refusals = [
+        Refusal::Other,
+        Refusal::Invalid,
+        Refusal::Unavailable,
+        Refusal::NodeFull,
+        Refusal::BacklogFull,
+        Refusal::NotRunning,
+        Refusal::KeysFull,
+        Refusal::KeyReused,
+        Refusal::KeyUndecided(Fingerprint(subject)),
+        Refusal::NoSuchLetter,
+        Refusal::NoSuchEntity,
+        Refusal::UnreadableMessage,
+        Refusal::UnknownMessage(MessageId(subject)),
+        Refusal::NoWorker(MessageId(subject)),
+        Refusal::NeedsCut,
+        Refusal::CutLost,
+        Refusal::NeedsIdentity,
+    ];
+    [Cause::Plain, Cause::Typed, Cause::ReplyErased].into_iter().chain(refusals.map(Cause::Refused))
+}
+
+impl From<String> for Box<Failure> {
+    fn from(text: String) -> Self {
+        Failure::new(Cause::Plain, text)
+    }
+}
+
+impl From<&str> for Box<Failure> {
+    fn from(text: &str) -> Self {
+        Failure::new(Cause::Plain, text)
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}

@@ -1,0 +1,197 @@
+//! The way of an error from a handler to its caller.
+//!
+//! ```text
+//!  Error ─ into_call_error ─▶ CallError with a Failure ─ tagged fields ─▶ CallError ─ from ─▶ Error
+//! ```
+
+use std::fmt;
+
+use serde::Serialize;
+use tumen_actors::caller::changes;
+use tumen_actors::node::ConfigFailure;
+use tumen_core::cluster::configuration::Invalid;
+use tumen_core::partitions::failure::{Cause, Failure, Source};
+use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::request::{CallError, PublicCallError};
+
+use super::{Error, TypedError};
+
+/// The codes of errors that pass by themselves. The caller of a handler that returns one receives the same code.
+const UNAVAILABLE: &str = "backlog_full fenced index_not_ready lost no_leader no_member no_plan no_primary no_quorum node_full \
+    not_ready not_released not_running overloaded overtaken queue_full restoring setting_changing stale stopping timeout";
+
+/// The content of [`Error::Handler`]. Its [`source`](std::error::Error::source) is its [`ErrorCause`].
+#[derive(Clone, Debug)]
+pub struct HandlerError {
+    pub(crate) error: CallError,
+    pub(super) code: &'static str,
+    cause: Option<ErrorCause>,
+}
+
+/// An error of tumen that a handler has received and passed on. If several handlers have passed it on, this is the first error.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
+#[error("{message}")]
+#[non_exhaustive]
+pub struct ErrorCause {
+    /// Its [code](Error::code), such as `overloaded`.
+    pub code: String,
+    /// Its text, which describes only the step that failed.
+    pub message: String,
+    /// The receiver of the call that failed, such as `account/ann`, if it is known.
+    pub actor: Option<String>,
+}
+
+impl HandlerError {
+    fn new(error: CallError) -> Self {
+        let cause = error.failure().and_then(|failure| {
+            let Source { code, actor } = failure.source.clone()?;
+            Some(ErrorCause { code, message: failure.reason().to_owned(), actor })
+        });
+        let mut handler = Self { code: error.code(), error, cause };
+        if handler.is_unavailable() {
+            handler.code =
+                handler.passed_on().and_then(|cause| unavailable(&cause.code)).unwrap_or("not_ready");
+        }
+        handler
+    }
+
+    /// Returns the error that the handler has passed on. `None`: the error is its own.
+    pub const fn passed_on(&self) -> Option<&ErrorCause> {
+        self.cause.as_ref()
+    }
+
+    /// True if nothing changed, and the same request may succeed later.
+    pub(crate) const fn is_unavailable(&self) -> bool {
+        let CallError::Rejected(failure) = &self.error else { return false };
+        !failure.maybe_changed && matches!(failure.refusal(), Some(Refusal::Unavailable))
+    }
+}
+
+impl fmt::Display for HandlerError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.passed_on().and_then(|cause| cause.actor.as_ref()) {
+            Some(actor) => write!(f, "{} (in a call to {actor:?})", self.error),
+            None => self.error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for HandlerError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(self.cause.as_ref()?)
+    }
+}
+
+impl Error {
+    /// Creates the refusal of a message before the application's code has run. The caller receives it as it is.
+    pub(crate) fn overloaded() -> Self {
+        Self::Handler(Box::new(HandlerError::new(CallError::Overloaded)))
+    }
+
+    /// Converts a handler's error into the failure that its caller receives.
+    ///
+    /// The failure of a call that the handler made becomes the source of another one. If the runtime received `NotReady` from the
+    /// handler, it would send the outer message again, although the handler has carried out a part of it.
+    #[cold]
+    pub(crate) fn into_call_error(self) -> CallError {
+        let mut error = match self {
+            Self::Typed(typed) => return CallError::Rejected(typed.to_failure()),
+            Self::Handler(handler) => handler.error,
+            Self::Call(error @ (PublicCallError::Rejected(_) | PublicCallError::WorkerFailed(_))) => {
+                error.into()
+            }
+            Self::Storage(PublicCallError::WorkerFailed(why)) => Self::unable(why).into_call_error(),
+            Self::Storage(error) => return error.into(),
+            Self::ReplyLater => CallError::WorkerFailed(self.to_string().into()),
+            other => other.pass_on(),
+        };
+
+        // These causes describe the handler's own call, and not its caller's.
+        if let CallError::Rejected(failure) | CallError::WorkerFailed(failure) = &mut error {
+            match failure.cause {
+                Cause::Refused(refusal) if refusal.is_about_request() => {
+                    failure.cause = Cause::Refused(Refusal::Other)
+                }
+                Cause::Typed => *failure = failure.to_stored().into(),
+                _ => {}
+            }
+        }
+        error
+    }
+
+    fn pass_on(&self) -> CallError {
+        let code = self.code();
+        // The router reports these as rejections.
+        let is_refusal = matches!(
+            self,
+            Self::BacklogFull(_)
+                | Self::NodeFull(_)
+                | Self::NotRunning(_)
+                | Self::KeysFull
+                | Self::NoSuchEntity
+        );
+        let call = changes::take_failed_call()
+            .filter(|call| call.code == code || is_refusal && call.code == "rejected");
+        let actor = call.and_then(|call| call.actor);
+
+        let is_unchanged = self.changed() == Some(false);
+        let cause = if is_unchanged { Cause::Refused(self.as_refusal()) } else { Cause::Plain };
+        let mut failure = Failure::new(cause, self.to_string());
+        if actor.is_some() || !matches!(cause, Cause::Refused(Refusal::Invalid | Refusal::Other)) {
+            failure.source = Some(Source { code: code.to_owned(), actor });
+        }
+        if is_unchanged { CallError::Rejected(failure) } else { CallError::WorkerFailed(failure) }
+    }
+
+    fn as_refusal(&self) -> Refusal {
+        let (refusal, text) = match self {
+            Self::BacklogFull(text) => (Refusal::BacklogFull, text),
+            Self::NodeFull(text) => (Refusal::NodeFull, text),
+            Self::NotRunning(text) => (Refusal::NotRunning, text),
+            Self::Key { .. }
+            | Self::EntityKey { .. }
+            | Self::NoSuchEntity
+            | Self::BadName(_)
+            | Self::BadLookup(_)
+            | Self::ClusterConfig(ConfigFailure::Invalid(
+                Invalid::KeyLen(_) | Invalid::KeyCharacter(_) | Invalid::Reserved(_) | Invalid::ValueLen(_),
+            )) => return Refusal::Invalid,
+            _ if unavailable(self.code()).is_some() => return Refusal::Unavailable,
+            _ => return Refusal::Other,
+        };
+        // These three can be stored only with the runtime's own texts.
+        if Failure::from_stored(text).refusal() == Some(refusal) { refusal } else { Refusal::Unavailable }
+    }
+}
+
+impl From<CallError> for Error {
+    #[cold]
+    fn from(error: CallError) -> Self {
+        let Some(failure) = error.failure() else { return Self::Call(error.into()) };
+        if let Some(typed) = TypedError::of(failure) {
+            return Self::Typed(Box::new(typed));
+        }
+        match failure.refusal() {
+            _ if failure.maybe_changed => {}
+            Some(Refusal::NoSuchEntity) => return Self::NoSuchEntity,
+            Some(Refusal::KeysFull) => return Self::KeysFull,
+            Some(Refusal::BacklogFull) => return Self::BacklogFull(failure.text.clone()),
+            Some(Refusal::NodeFull) => return Self::NodeFull(failure.text.clone()),
+            Some(Refusal::NotRunning) => return Self::NotRunning(failure.text.clone()),
+            _ if failure.source.is_none() => return Self::Call(error.into()),
+            _ => {}
+        }
+        Self::Handler(Box::new(HandlerError::new(error)))
+    }
+}
+
+impl From<PublicCallError> for Error {
+    #[cold]
+    fn from(error: PublicCallError) -> Self {
+        CallError::from(error).into()
+    }
+}
+
+fn unavailable(code: &str) -> Option<&'static str> {
+    UNAVAILABLE.split(' ').find(|known| *known == code)
+}
