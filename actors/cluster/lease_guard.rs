@@ -37,6 +37,8 @@ pub struct LeaseGuard {
     /// True while the node moves from one cluster to another and has no lease there yet.
     is_moving: Arc<AtomicBool>,
     created_at: Moment,
+    /// Time at which a session was last replaced, in nanoseconds.
+    replaced_at: Arc<AtomicU64>,
     clock: Clock,
     serving_log: ServingLog,
     restore_pause: RestorePause,
@@ -53,6 +55,7 @@ impl LeaseGuard {
             reliance: Arc::default(),
             is_moving: Arc::default(),
             created_at: clock.now(),
+            replaced_at: Arc::default(),
             clock,
             serving_log,
             restore_pause: RestorePause::default(),
@@ -113,6 +116,11 @@ impl LeaseGuard {
         self.is_open_at(self.now())
     }
 
+    /// A session with a reachable node is being replaced. The next one may bring a lease, so calls wait for it.
+    pub(crate) fn handle_session_replaced(&self) {
+        self.replaced_at.store(self.now().as_nanos(), Ordering::Relaxed);
+    }
+
     /// The failure for a call that arrives while the guard is closed. It is `NoQuorum` if the node is cut off. It is
     /// `NotReady` while a lease may still arrive, as after a start or during an election. Nothing was changed in either
     /// case.
@@ -120,7 +128,8 @@ impl LeaseGuard {
         if self.is_moving.load(Ordering::SeqCst) {
             return CallError::NotReady;
         }
-        let since = self.lease_end().max(self.created_at);
+        let replaced_at = Moment::from_nanos(self.replaced_at.load(Ordering::Relaxed));
+        let since = self.lease_end().max(self.created_at).max(replaced_at);
         if self.clock.now().since(since) > CUT_OFF_AFTER { CallError::NoQuorum } else { CallError::NotReady }
     }
 

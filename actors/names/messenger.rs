@@ -71,6 +71,8 @@ use crate::watch;
 
 /// A call that waited receives its answer at most this long after its deadline.
 const REPLY_GRACE: Duration = Duration::from_millis(20);
+/// With less time left, a message that its receiver found expired is not sent again.
+const RETRY_NEEDS: Duration = Duration::from_millis(50);
 /// Interval at which a message checks whether this node has claimed its name in the joined cluster.
 const RECLAIM_CHECK_EVERY: Duration = Duration::from_millis(20);
 /// Interval at which a stopping node checks for casts that have not reached their mailboxes.
@@ -220,7 +222,8 @@ impl Messenger {
                 let reply =
                     self.try_call(&holder, Some(call.id), message, body.clone(), deadline, timer).await;
                 call.finish();
-                match self.check_retry(reply, || options.idempotent && Instant::now() < deadline.instant()) {
+                let may_repeat = || options.idempotent && Instant::now() < deadline.instant();
+                match self.check_retry(reply, deadline.instant(), may_repeat) {
                     Ok(retry) => Waiting::Returned(in_flight, retry),
                     Err(reply) => {
                         in_flight.complete(&reply);
@@ -521,7 +524,12 @@ impl Messenger {
     }
 
     /// Decides whether a message that returned with this reply is sent again. Otherwise the reply is final.
-    fn check_retry(&self, reply: Reply, may_repeat: impl Fn() -> bool) -> Result<Retry, Reply> {
+    fn check_retry(
+        &self,
+        reply: Reply,
+        deadline: Instant,
+        may_repeat: impl Fn() -> bool,
+    ) -> Result<Retry, Reply> {
         let retry = |why, maybe_applied| Ok(Retry { why, maybe_applied });
         match reply {
             Err(why) if why.is_safe_to_retry() => retry(why, false),
@@ -529,6 +537,12 @@ impl Messenger {
                 if may_repeat() =>
             {
                 retry(why, true)
+            }
+            // A link returns this early for a call that travelled behind a cast when the session ended.
+            Err(why @ CallError::Timeout { maybe_applied: false })
+                if may_repeat() && Instant::now() + RETRY_NEEDS < deadline =>
+            {
+                retry(why, false)
             }
             // The other node is cut off and this one is not, so the child will soon run elsewhere.
             Err(CallError::NoQuorum) if self.shared.lease_guard.is_open() => {
@@ -667,7 +681,7 @@ impl Messenger {
             reply => reply,
         };
 
-        match self.check_retry(reply, || item.may_repeat()) {
+        match self.check_retry(reply, item.deadline, || item.may_repeat()) {
             Ok(retry) => {
                 let queue = Arc::clone(in_flight.queue());
                 self.enqueue(&queue, Some(in_flight), item.with_retry(retry));

@@ -176,6 +176,9 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
             parts.sides.remove_peer(&peer);
             parts.identity.lease.handle_peer_down(&peer.node);
             parts.runtime.replication.cluster_kinds().handle_peer_down(&peer);
+            if reason == DownReason::Replaced {
+                parts.runtime.lease_guard.handle_session_replaced();
+            }
 
             parts.runtime.ports.coordinator.cast(match reason {
                 DownReason::Silence | DownReason::Replaced => {

@@ -3,9 +3,6 @@
 mod application;
 pub(crate) mod trial;
 
-use std::thread;
-use std::time::Duration;
-
 use tumen_harness::{Direction, Options};
 
 use self::trial::{Fault, Lane, Moment, Trial};
@@ -21,11 +18,5 @@ fn a_dead_connection_is_replaced_and_that_of_a_blocked_node_is_not() {
         assert_eq!(outcome.problems(), [""; 0], "{lane:?}");
     }
 
-    let before = trial.count_in_logs("node disconnected");
-    thread::scope(|scope| {
-        scope.spawn(|| trial.request(1, "/block/2500").unwrap());
-        thread::sleep(Duration::from_millis(200));
-        trial.request(0, "/round/Calls/500000").unwrap();
-    });
-    assert_eq!(trial.count_in_logs("node disconnected"), before);
+    assert_eq!(trial.sessions_ended_by(|| trial.request(1, "/block/2500").unwrap()), 0);
 }

@@ -71,8 +71,9 @@ impl Progress {
 
     /// A report arrived. `samples` has all connections of the session. Returns the numbers of the dead ones.
     pub fn handle_report(&mut self, now: Moment, samples: &[Sample]) -> Vec<u64> {
-        // After a cut or a pause, TCP resumes each connection at a time of its own.
-        if self.last_report.replace(now).is_some_and(|last| now.since(last) > self.report_every * 3) {
+        // After a cut or a pause, TCP resumes each connection at a time of its own. A dead control lane only costs one report.
+        let gap_max = self.report_every * 12 / 5;
+        if self.last_report.replace(now).is_some_and(|last| now.since(last) > gap_max) {
             self.stalls.clear();
             self.unsteady_until = now + UNSTEADY_FOR;
         }

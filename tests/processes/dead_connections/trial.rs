@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use serde_json::Value as Json;
 use tumen_harness::{Cluster, Direction, Options, PATIENCE, check, own_process, wait_until};
 
 use super::application::{self, Work};
+use crate::history::Stops;
 use crate::security::issue_all;
 
 const NAME: &str = "DEAD_CONNECTIONS_NODE";
@@ -94,7 +96,7 @@ pub(crate) fn play_node() {
 }
 
 pub(crate) struct Trial {
-    cluster: Cluster,
+    pub(crate) cluster: Cluster,
 }
 
 impl Trial {
@@ -256,8 +258,26 @@ impl Trial {
         check(answer.status == 200, || answer.text())
     }
 
-    pub(super) fn count_in_logs(&self, text: &str) -> usize {
-        (0..3).map(|number| self.cluster.node(number).log().matches(text).count()).sum()
+    /// Runs `trouble` while each node calls, and counts how often a node has lost a session meanwhile.
+    pub(crate) fn sessions_ended_by(&self, trouble: impl FnOnce()) -> usize {
+        self.wait_until_even();
+        let ended = |number| self.cluster.node(number).log().matches("node disconnected").count();
+        let before: usize = (0..3).map(ended).sum();
+
+        let stop = &AtomicBool::new(false);
+        thread::scope(|scope| {
+            let _stops = Stops(stop);
+            for node in 0..3 {
+                scope.spawn(move || {
+                    while !stop.load(Ordering::SeqCst) {
+                        self.request(node, "/round/Calls/100").unwrap();
+                        thread::sleep(Duration::from_millis(20));
+                    }
+                });
+            }
+            trouble();
+        });
+        (0..3).map(ended).sum::<usize>() - before
     }
 
     /// Returns all connections of a lane that two nodes have had.

@@ -153,7 +153,7 @@ fn alarms(cluster: &Cluster) -> [u64; 4] {
     ]
 }
 
-fn keep_busy(threads: u64, during: impl FnOnce()) {
+pub(super) fn keep_busy(threads: u64, during: impl FnOnce()) {
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let _stops = Stops(&stop);
