@@ -7,6 +7,7 @@
 //! | proof of a crash | a refused dial on loopback | none, so the lease has to expire |
 //! | limit of memory | control group, process, machine | machine |
 //! | the scrub of tables reads | the disk | through the page cache |
+//! | acknowledgements of a TCP peer | `TCP_INFO` | none |
 //!
 //! Flushes need no code here. On macOS `fsync` leaves data in the drive's cache, but `File::sync_all` and `File::sync_data`
 //! use `F_FULLFSYNC` there. tumen, redb and lsm-tree flush only with these two.
@@ -26,7 +27,7 @@ use self::linux as system;
 #[cfg(target_os = "macos")]
 use self::macos as system;
 pub use self::system::{drop_cached, memory_limits, private_memory};
-pub use self::system::{host_name, loopback, resident_memory, threads};
+pub use self::system::{host_name, loopback, resident_memory, tcp_progress, threads};
 
 /// Longest id of a machine's boot that the journal stores, in bytes.
 const MACHINE_BOOT_LEN_MAX: usize = 64;
@@ -38,6 +39,17 @@ pub struct MemoryLimits {
     pub own: Option<u64>,
     /// The memory of the machine.
     pub machine: Option<u64>,
+}
+
+/// What the peer of a TCP connection has acknowledged.
+#[derive(Clone, Copy, Debug)]
+pub struct TcpProgress {
+    /// Number of bytes since the connection began.
+    pub acknowledged: u64,
+    /// Time since its last acknowledgement.
+    pub silence: Duration,
+    /// Number of retransmissions or probes in a row without one.
+    pub unanswered: u8,
 }
 
 /// Time on the clock of leases. It counts while the machine sleeps, which `std::time::Instant` does on neither system.

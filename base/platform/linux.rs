@@ -1,13 +1,16 @@
 //! The clock, ids and figures of Linux, most of them from `/proc`.
 
+use std::ffi::{c_int, c_void};
 use std::fs;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::Path;
+use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 use rustix::time::ClockId;
 use tumen_core::cluster::loopback::Loopback;
 
-use super::MemoryLimits;
+use super::{MemoryLimits, TcpProgress};
 
 /// `CLOCK_MONOTONIC` would stand still while the machine is suspended.
 pub(super) const LEASE_CLOCK: ClockId = ClockId::Boottime;
@@ -106,6 +109,37 @@ fn field(text: &str, name: &str) -> Option<u64> {
 /// Drops a file's pages from the cache, so that the next read reaches the disk. It is only a hint.
 pub fn drop_cached(file: &fs::File) {
     _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+}
+
+/// Reads what the peer of a TCP socket has acknowledged.
+#[allow(unsafe_code, reason = "neither rustix nor tokio reads TCP_INFO")]
+pub fn tcp_progress(socket: BorrowedFd<'_>) -> Option<TcpProgress> {
+    unsafe extern "C" {
+        fn getsockopt(socket: c_int, level: c_int, name: c_int, value: *mut c_void, len: *mut u32) -> c_int;
+    }
+    const IPPROTO_TCP: c_int = 6;
+    const TCP_INFO: c_int = 11;
+    // Offsets in `struct tcp_info` of `linux/tcp.h`, which only grows at its end.
+    const RETRANSMITS: usize = 2;
+    const PROBES: usize = 3;
+    const LAST_ACK_RECV: usize = 56;
+    const BYTES_ACKED: usize = 120;
+
+    let mut info = [0_u8; BYTES_ACKED + 8];
+    let mut len = info.len() as u32;
+    // SAFETY: the socket is open, and the kernel writes at most `len` bytes to `info`.
+    let status = unsafe {
+        getsockopt(socket.as_raw_fd(), IPPROTO_TCP, TCP_INFO, info.as_mut_ptr().cast(), &raw mut len)
+    };
+    if status != 0 {
+        return None;
+    }
+
+    Some(TcpProgress {
+        acknowledged: u64::from_ne_bytes(*info[BYTES_ACKED..].first_chunk()?),
+        silence: Duration::from_millis(u32::from_ne_bytes(*info[LAST_ACK_RECV..].first_chunk()?).into()),
+        unanswered: info[RETRANSMITS].max(info[PROBES]),
+    })
 }
 
 #[cfg(test)]

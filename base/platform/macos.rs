@@ -4,7 +4,7 @@ use rustix::time::ClockId;
 use sysctl::{Ctl, Sysctl};
 use tumen_core::cluster::loopback::Loopback;
 
-use super::MemoryLimits;
+use super::{MemoryLimits, TcpProgress};
 
 /// Unlike Linux's clock of this name, it continues while the system is asleep: see Apple's `clock_gettime(3)`.
 pub(super) const LEASE_CLOCK: ClockId = ClockId::Monotonic;
@@ -56,3 +56,8 @@ fn kernel_value(name: &str) -> Option<String> {
 
 /// This system has no call that drops a file's pages from the cache.
 pub const fn drop_cached(_: &std::fs::File) {}
+
+/// Always `None`: acknowledgements aren't read here.
+pub const fn tcp_progress(_: std::os::fd::BorrowedFd<'_>) -> Option<TcpProgress> {
+    None
+}

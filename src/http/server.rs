@@ -67,7 +67,7 @@ pub(crate) struct Limits {
     /// Maximum time that a connection may be idle between two requests. If more than half of the connections are in use, it
     /// is at most `head_within`.
     pub(crate) idle_within: Duration,
-    /// Maximum time in which a client reads nothing of a response before its connection is closed.
+    /// The least time in which a client reads nothing of a response before its connection is closed.
     pub(crate) stalled_after: Duration,
 }
 
@@ -187,7 +187,7 @@ impl Acceptor {
         tokio::select! {
             biased;
             () = abort.cancelled() => {}
-            () = self.serve_requests(stream, client, slot.is_some()) => {}
+            () = self.serve_connection(stream, client, slot.is_some()) => {}
         }
         drop(slot);
     }
@@ -208,17 +208,24 @@ impl Acceptor {
         result.inspect_err(|error| tracing::debug!(%error, "TLS handshake of an HTTP client failed")).ok()
     }
 
-    async fn serve_requests(self, stream: TcpStream, client: SocketAddr, has_slot: bool) {
+    async fn serve_connection(self, stream: TcpStream, client: SocketAddr, has_slot: bool) {
         // Responses are small. Nagle's algorithm would only delay them.
         drop(stream.set_nodelay(true));
         let Some(stream) = self.negotiate(stream).await else { return };
-        let is_encrypted = matches!(stream, Stream::Right(_));
         let socket = Socket::new(stream, self.limits.stalled_after);
         let closer = Closer(socket.shared());
+        tokio::select! {
+            biased;
+            () = self.serve_requests(socket, client, has_slot) => {}
+            () = closer.0.vanished() => tracing::debug!(%client, "HTTP client has vanished, connection closed"),
+        }
+    }
 
+    async fn serve_requests(self, socket: Socket, client: SocketAddr, has_slot: bool) {
+        let is_encrypted = socket.is_encrypted();
         let limits = self.limits;
         let slots = &self.slots;
-        let shared = &*closer.0;
+        let shared = &*socket.shared();
         let timer = HeadTimer { limits, received: socket.received(), slots: Arc::clone(slots) };
 
         let routes = TowerToHyperService::new(self.routes);
@@ -286,8 +293,8 @@ impl Acceptor {
             // response.
             (Some(socket), _) => socket.linger().await,
             (None, _) => {
-                self.stopping.run_until_cancelled(closer.0.dropped()).await;
-                drop(tokio::time::timeout(UPGRADED_STOP_WITHIN, closer.0.dropped()).await);
+                self.stopping.run_until_cancelled(shared.dropped()).await;
+                drop(tokio::time::timeout(UPGRADED_STOP_WITHIN, shared.dropped()).await);
             }
         }
     }

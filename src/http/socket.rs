@@ -1,10 +1,11 @@
-//! The connection of a client. It closes if the client does not read, and it sends an error as JSON if the client's bytes
+//! The connection of a client. It closes if the client vanishes or does not read, and it sends an error as JSON if the client's bytes
 //! are no request.
 //!
 //! The HTTP library answers unreadable requests with a bare status line and calls none of our code. This module therefore
 //! replaces such an answer when it is written to the socket.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,6 +21,7 @@ use tokio::time::{Instant, Sleep};
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tumen_actors::platform::{TcpProgress, tcp_progress};
 
 use super::shapes::ErrorBody;
 
@@ -31,18 +33,34 @@ const LINGER_LEN_MAX: usize = 16 << 20;
 /// Maximum time for that.
 const LINGER_WITHIN: Duration = Duration::from_secs(2);
 
-/// Silence on an upgraded connection after which the system checks that its client still exists, and the interval of the checks.
-const PROBED_AFTER: Duration = Duration::from_secs(60);
-const PROBED_EVERY: Duration = Duration::from_secs(10);
+/// Time without an acknowledgement after which a client counts as vanished. The system probes an idle connection after half of it.
+const VANISHED_AFTER: Duration = Duration::from_secs(40);
+/// Interval of these probes, and of the checks for a vanished client.
+const PROBED_EVERY: Duration = Duration::from_secs(5);
+const PROBES_MAX: u32 = 4;
+
+/// A client's system reports room only after the client has read much of its buffer, which grows with the traffic. So a stall may
+/// last one `stalled_after` for this many bytes that the client has received, up to [`STALL_FACTOR_MAX`] of them.
+const BYTES_PER_STALL: f64 = 90_000.0;
+const STALL_FACTOR_MAX: f64 = 6.0;
+const CHECKS_PER_STALL: u32 = 10;
 
 pub(super) struct Socket {
     shared: Arc<SharedSocket>,
     _open: DropGuard,
     stalled_after: Duration,
-    stall: Option<Pin<Box<Sleep>>>,
+    stall: Option<Stall>,
     /// Bytes of the response that replaces the library's bare answer, as far as they are not written yet.
     error_response: Bytes,
     received: Arc<AtomicU64>,
+}
+
+/// A write that waits for room.
+struct Stall {
+    /// Number of bytes that the client has acknowledged, unchanged `since` then.
+    acknowledged: u64,
+    since: Instant,
+    next_check: Pin<Box<Sleep>>,
 }
 
 /// The part of a socket that the server keeps. After an upgrade, a task of the application owns the [`Socket`].
@@ -60,17 +78,29 @@ impl SharedSocket {
         self.is_responding.store(true, Ordering::Relaxed);
     }
 
-    /// Notes that the connection changes to another protocol. It has no idle timeout from now on, so a client that has vanished
-    /// would keep its slot for ever without TCP's probes.
+    /// Notes that the connection changes to another protocol.
     pub(super) fn begin_upgrade(&self) {
         self.is_upgraded.store(true, Ordering::Relaxed);
-        let stream = self.stream();
-        let probing = sockopt::set_socket_keepalive(tcp(&stream), true)
-            .and(sockopt::set_tcp_keepidle(tcp(&stream), PROBED_AFTER))
-            .and(sockopt::set_tcp_keepintvl(tcp(&stream), PROBED_EVERY));
-        if let Err(error) = probing {
-            tracing::debug!(%error, "keepalive of an upgraded HTTP connection not set");
+    }
+
+    /// Waits until the client's system no longer answers.
+    ///
+    /// Keepalive covers only a connection without data under way. `TCP_USER_TIMEOUT` would also end that of a slow reader.
+    pub(super) async fn vanished(&self) {
+        // Short connections end before they cost a system call.
+        tokio::time::sleep(PROBED_EVERY).await;
+        if let Err(error) = keep_alive(tcp(&self.stream())) {
+            tracing::debug!(%error, "keepalive of an HTTP connection not set");
         }
+
+        // The answer to a single probe may be on its way.
+        while !self.progress().is_some_and(|it| it.unanswered > 1 && it.silence >= VANISHED_AFTER) {
+            tokio::time::sleep(PROBED_EVERY).await;
+        }
+    }
+
+    fn progress(&self) -> Option<TcpProgress> {
+        tcp_progress(tcp(&self.stream()).as_fd())
     }
 
     /// Waits until the [`Socket`] is dropped.
@@ -93,6 +123,13 @@ impl Drop for Closer {
             let _ = rustix::net::shutdown(tcp(&self.0.stream()), Shutdown::Both);
         }
     }
+}
+
+fn keep_alive(stream: &TcpStream) -> rustix::io::Result<()> {
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, VANISHED_AFTER - PROBED_EVERY * PROBES_MAX)?;
+    sockopt::set_tcp_keepintvl(stream, PROBED_EVERY)?;
+    sockopt::set_tcp_keepcnt(stream, PROBES_MAX)
 }
 
 fn tcp(stream: &Stream) -> &TcpStream {
@@ -123,6 +160,10 @@ impl Socket {
         Arc::clone(&self.shared)
     }
 
+    pub(super) fn is_encrypted(&self) -> bool {
+        matches!(*self.shared.stream(), Either::Right(_))
+    }
+
     /// Returns the counter of the bytes that the client has sent.
     pub(super) fn received(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.received)
@@ -151,16 +192,36 @@ impl Socket {
             self.stall = None;
             return polled;
         }
-        let after = self.stalled_after;
-        let stall =
-            self.stall.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(Instant::now() + after)));
-        ready!(stall.as_mut().poll(cx));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read the response")))
+
+        let interval = self.stalled_after / CHECKS_PER_STALL;
+        let stall = self.stall.get_or_insert_with(|| Stall {
+            acknowledged: 0,
+            since: Instant::now(),
+            next_check: Box::pin(tokio::time::sleep(interval)),
+        });
+        loop {
+            ready!(stall.next_check.as_mut().poll(cx));
+            // Linux wakes a writer only when a third of its buffer is free, which can take a steady reader minutes.
+            let acknowledged = self.shared.progress().map_or(0, |it| it.acknowledged);
+            if acknowledged > stall.acknowledged {
+                stall.acknowledged = acknowledged;
+                stall.since = Instant::now();
+            }
+
+            let factor = (acknowledged as f64 / BYTES_PER_STALL).clamp(1.0, STALL_FACTOR_MAX);
+            if stall.since.elapsed() >= self.stalled_after.mul_f64(factor) {
+                return Poll::Ready(Err(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    "the client does not read the response",
+                )));
+            }
+            stall.next_check.as_mut().reset(Instant::now() + interval);
+        }
     }
 
     /// Only TLS has bytes to flush. A plain flush succeeds immediately, which is no sign that the client reads.
     fn check_flush(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<()>>) -> Poll<io::Result<()>> {
-        if matches!(*self.shared.stream(), Either::Left(_)) { polled } else { self.check_stall(cx, polled) }
+        if self.is_encrypted() { self.check_stall(cx, polled) } else { polled }
     }
 
     fn poll_error_response(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -140,6 +140,18 @@ async fn a_client_that_does_not_read_is_cut_off() {
 }
 
 #[tokio::test]
+async fn a_client_that_reads_slowly_gets_the_whole_response() {
+    let server = server(Limits { stalled_after: Duration::from_secs(1), ..Limits::default() }).await;
+    let mut slow = send(&server, b"GET /large HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
+    let mut len = 0;
+    for _ in 0..50 {
+        len += slow.read_exact(&mut [0; 24_000]).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert!(len + read_to_end(slow).await.len() > 64 << 20);
+}
+
+#[tokio::test]
 async fn connections_are_bounded() {
     let server = server(Limits { connections_max: 2, ..Limits::default() }).await;
     let _held = (send(&server, b"GET").await, send(&server, b"GET").await);

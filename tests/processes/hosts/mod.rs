@@ -4,6 +4,7 @@ mod cut_link;
 mod failover;
 mod fleet;
 mod full_nodes;
+mod http_clients;
 mod hung_disks;
 mod large_data;
 mod lease;
