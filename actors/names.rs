@@ -376,9 +376,9 @@ impl Names {
         self.parts.reclaimer.handle_directory_lost(directory);
     }
 
-    /// Informs the actors of this node that lose names to another side. Runs for as long as the node.
-    pub(crate) async fn follow_conflicts(self) {
-        self.parts.reclaimer.follow_conflicts().await;
+    /// Claims the names again that this node's actors lose, or informs the actors. Runs for as long as the node.
+    pub(crate) async fn follow_losses(self) {
+        self.parts.reclaimer.follow_losses().await;
     }
 
     /// Ends and restarts the children of trees together. Runs for as long as the node.

@@ -56,7 +56,7 @@ impl fmt::Debug for Resolver {
     }
 }
 
-/// An actor lost a name, because another side of the cluster had given it to another actor.
+/// An actor lost a name, because another actor took it while its node was cut off.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NameLost {
     /// The name.

@@ -10,6 +10,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::{Mutex, MutexGuard};
 use ractor::{ActorCell, ActorStatus};
@@ -31,8 +32,14 @@ use crate::watch;
 /// Number of ended actors whose reason is kept for later requests.
 const EXIT_REASONS_MAX: usize = 1024;
 
-/// Names of one actor, of which there may be many, and the time of each claim.
-type ClaimedNames = HashMap<Name, UnixMillis, foldhash::fast::RandomState>;
+/// Names of one actor, of which there may be many.
+type ClaimedNames = HashMap<Name, ClaimedName, foldhash::fast::RandomState>;
+
+struct ClaimedName {
+    since: UnixMillis,
+    /// The last value that the directory has accepted. `None` until the claim has succeeded.
+    value: Option<Bytes>,
+}
 
 /// Number of lost names that are kept for a slow listener.
 const LOST_NAMES_MAX: usize = 1024;
@@ -250,14 +257,36 @@ impl LocalActors {
         let local = self.shared.actors.get(&actor)?;
         let mut names = local.names();
         let is_new = !names.contains_key(name);
-        names.entry(name.clone()).or_insert(now);
+        names.entry(name.clone()).or_insert(ClaimedName { since: now, value: None });
         Some(is_new)
+    }
+
+    /// Notes that the directory has accepted a name with this value.
+    pub(super) fn confirm(&self, name: &Name, actor: u64, value: Bytes) {
+        if let Some(local) = self.shared.actors.get(&actor)
+            && let Some(claimed) = local.names().get_mut(name)
+        {
+            claimed.value = Some(value);
+        }
+    }
+
+    /// Returns the last value that was confirmed for a name.
+    pub(super) fn confirmed_value(&self, name: &Name, actor: u64) -> Option<Bytes> {
+        self.shared.actors.get(&actor)?.names().get(name)?.value.clone()
+    }
+
+    /// The numbers of all actors that hold or claim names, sorted.
+    pub(super) fn with_names(&self) -> Vec<u64> {
+        let named = self.shared.actors.iter().filter(|local| !local.names().is_empty());
+        let mut actors: Vec<u64> = named.map(|local| *local.key()).collect();
+        actors.sort_unstable();
+        actors
     }
 
     /// Time since which the actor has wanted this name. For a child, the time of its registration.
     pub(super) fn since(&self, name: &Name, actor: u64) -> UnixMillis {
         let local = self.shared.actors.get(&actor);
-        local.map_or(UnixMillis(u64::MAX), |local| local.names().get(name).copied().unwrap_or(local.since))
+        local.map_or(UnixMillis(u64::MAX), |local| local.names().get(name).map_or(local.since, |it| it.since))
     }
 
     /// Removes a name that another actor now holds, and informs the listeners.

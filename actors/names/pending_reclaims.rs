@@ -68,7 +68,7 @@ impl PendingReclaims {
 
     /// Returns whether a name is being claimed. If it is, its absence from the table doesn't mean that it is free.
     pub(super) fn is_pending(&self, name: &Name) -> bool {
-        self.lock().0.contains_key(name)
+        self.lock().contains(name)
     }
 
     /// Returns whether a name or a key is being brought back to this directory.
@@ -86,6 +86,11 @@ impl PendingReclaims {
 pub(super) struct PendingNames<'a>(MutexGuard<'a, SortedMap<Name, u32>>);
 
 impl PendingNames<'_> {
+    /// Returns whether this name is being claimed.
+    pub(super) fn contains(&self, name: &Name) -> bool {
+        self.0.contains_key(name)
+    }
+
     /// A claim of this name begins.
     pub(super) fn add(&mut self, name: &Name) {
         *self.0.entry(name.clone()).or_default() += 1;

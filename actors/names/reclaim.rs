@@ -1,6 +1,7 @@
 //! Claims this node's names and children again after the node has joined another cluster. The node is either a founder
 //! that dropped its own cluster for another one of the same name, or, with `consistency = "available"`, a node that
-//! changes sides. The same brings names, children and metadata back to a directory that has lost them.
+//! changes sides. The same brings names, children and metadata back to a directory that has lost them,
+//! and the names of hosted actors back to a node that the cluster had removed.
 //!
 //! ```text
 //!  left ─▶ names in the table: Dropped ─▶ member again ─▶ claimed or started again ─┬─ free, or the same child: kept
@@ -54,6 +55,8 @@ const CONCURRENT_CLAIMS_MAX: usize = 256;
 const TRY_WITHIN: Duration = Duration::from_secs(5);
 /// Pause before the next try.
 const RECLAIM_RETRY_AFTER: Duration = Duration::from_millis(100);
+/// Interval between two searches for missing names. Each reads all names of this node's actors.
+const MISSING_CHECK_EVERY: Duration = Duration::from_millis(500);
 /// Time for which this node leaves a child to another node of its side, if the child runs there.
 const OTHER_NODE_HEAD_START: Duration = Duration::from_secs(3);
 /// Interval at which this node checks whether the other node has claimed the child.
@@ -65,8 +68,8 @@ const META_MAX: usize = 1 << 18;
 #[derive(Debug)]
 struct ReclaimItem {
     name: Name,
-    /// Number of its claim in the former cluster.
-    number: FencingToken,
+    /// Number of its claim in the former cluster. `None`: the directory has ended that claim, and reported it.
+    number: Option<FencingToken>,
     value: Bytes,
     kind: ReclaimKind,
     /// Set for a child of a tree.
@@ -183,7 +186,7 @@ impl Reclaimer {
         entries
             .map(|(name, meta)| ReclaimItem {
                 name,
-                number: meta.number,
+                number: Some(meta.number),
                 value: meta.value,
                 kind: ReclaimKind::Meta,
                 record: None,
@@ -226,7 +229,7 @@ impl Reclaimer {
         let record = record.map(|it| Box::new(Record::new(it.name, it.id, it.link)));
         Some(ReclaimItem {
             name: name.clone(),
-            number: claim.number,
+            number: Some(claim.number),
             value: claim.value.clone(),
             kind,
             record,
@@ -306,7 +309,11 @@ impl Reclaimer {
         Some(match &one.kind {
             ReclaimKind::Name { actor } if !self.actors.holds(&one.name, *actor) => return None,
             ReclaimKind::Name { actor } if self.each_side_serves => transfer_request(*actor, None),
-            ReclaimKind::Name { actor } => Request::Claim { name, holder: holder(*actor), value },
+            ReclaimKind::Name { actor } => {
+                // The actor may have registered a newer value since the last try.
+                let value = self.actors.confirmed_value(&name, *actor).unwrap_or(value);
+                Request::Claim { name, holder: holder(*actor), value }
+            }
             ReclaimKind::Child { spec, has_run, .. } => match self.supervisor.orphaned_actor(&one.name) {
                 Some(actor) => transfer_request(actor, Some(Arc::clone(spec))),
                 // It ended meanwhile and must not run again.
@@ -379,7 +386,7 @@ impl Reclaimer {
         }
         let until = Instant::now() + OTHER_NODE_HEAD_START;
         while self.peers.has_session(node) && Instant::now() < until {
-            if self.table.claim(&one.name).is_some_and(|claim| claim.number != one.number) {
+            if self.table.claim(&one.name).is_some_and(|claim| Some(claim.number) != one.number) {
                 return false;
             }
             tokio::time::sleep(CLAIM_CHECK_EVERY).await;
@@ -450,8 +457,8 @@ impl Reclaimer {
         if self.each_side_serves && holder.is_none() {
             return;
         }
+        let Some(number) = one.number else { return };
         let name = one.name.clone();
-        let number = one.number;
         self.table.publish(DirectoryEvent::Unregistered {
             name,
             number,
@@ -462,40 +469,84 @@ impl Reclaimer {
         });
     }
 
-    /// Informs the actors of this node that lose names to another side. Runs for as long as the node.
-    pub(super) async fn follow_conflicts(&self) {
+    /// Follows the names that the directories take from this node's actors. Runs for as long as the node.
+    ///
+    /// Snapshots would not do. A node can miss the one that removed it, and a directory can free its names after its return.
+    pub(super) async fn follow_losses(&self) {
         let mut events = self.table.events();
+        let mut check_at = None;
         loop {
-            match events.recv().await {
-                Ok(event) => self.handle_event(&event),
-                // Missed events about children are found by their numbers. Missed events about names are found when
-                // their directory checks this node.
-                Err(RecvError::Lagged(_)) => {
+            let received = match check_at {
+                Some(at) if at <= Instant::now() => None,
+                Some(at) => tokio::time::timeout_at(at, events.recv()).await.ok(),
+                None => Some(events.recv().await),
+            };
+            let may_lack_names = match received {
+                Some(Ok(event)) => self.handle_event(&event),
+                // Missed events about children are found by their numbers.
+                Some(Err(RecvError::Lagged(_))) => {
                     self.supervisor.port().cast(DistributedSupervisorMsg::CheckConflicts);
+                    true
                 }
-                Err(RecvError::Closed) => return,
+                Some(Err(RecvError::Closed)) => return,
+                None => {
+                    let is_complete = self.reclaim_missing();
+                    check_at = (!is_complete).then(|| Instant::now() + MISSING_CHECK_EVERY);
+                    false
+                }
+            };
+            if may_lack_names {
+                check_at.get_or_insert_with(|| Instant::now() + RECLAIM_RETRY_AFTER);
             }
         }
     }
 
-    fn handle_event(&self, event: &DirectoryEvent) {
-        let DirectoryEvent::Unregistered {
-            name,
-            holder: Some(holder),
-            kind,
-            reason: Reason::Conflict(to),
-            ..
-        } = event
-        else {
-            return;
+    /// Returns true if the event frees a name that a hosted actor still wants.
+    fn handle_event(&self, event: &DirectoryEvent) -> bool {
+        let DirectoryEvent::Unregistered { name, holder: Some(holder), kind, reason, .. } = event else {
+            return false;
         };
         if holder.node != self.me {
-            return;
+            return false;
         }
+        let Reason::Conflict(to) = reason else { return self.actors.holds(name, holder.actor) };
+
         if kind.is_some() {
             self.supervisor.port().cast(DistributedSupervisorMsg::CheckConflicts);
-            return;
+        } else {
+            self.actors.remove_lost(&NameLost { name: name.clone(), to: to.clone() }, holder.actor);
         }
-        self.actors.remove_lost(&NameLost { name: name.clone(), to: to.clone() }, holder.actor);
+        false
+    }
+
+    /// Claims the names that hosted actors had and the table no longer gives them. Returns false if that has to be repeated.
+    fn reclaim_missing(&self) -> bool {
+        // Under this lock the table is not cleared, so no name is claimed twice.
+        let mut pending = self.reclaims.lock();
+        if !self.table.is_member(&self.me) {
+            return false;
+        }
+
+        let mut items = Vec::new();
+        let mut is_complete = true;
+        for actor in self.actors.with_names() {
+            let owner = Owner::Actor(ActorAddress { node: self.me.clone(), actor });
+            for name in self.actors.names_of(actor) {
+                // The claim in progress may have succeeded just before the name was freed again.
+                if pending.contains(&name) {
+                    is_complete = false;
+                } else if let Some(value) = self.actors.confirmed_value(&name, actor)
+                    && self.table.claim(&name).is_none_or(|claim| claim.owner != owner)
+                {
+                    pending.add(&name);
+                    let kind = ReclaimKind::Name { actor };
+                    items.push(ReclaimItem { name, number: None, value, kind, record: None });
+                }
+            }
+        }
+        drop(pending);
+
+        self.spawn_reclaim(items);
+        is_complete
     }
 }

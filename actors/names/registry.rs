@@ -174,7 +174,8 @@ impl Registry {
             .add_name(name, actor, self.shared.clock.unix())
             .ok_or(NameFailure::NoSuchActor)?;
 
-        let request = Request::Claim { name: name.clone(), holder: self.address(actor), value };
+        let request =
+            Request::Claim { name: name.clone(), holder: self.address(actor), value: value.clone() };
         let mut claimed = self.shared.directories.send(&request, deadline).await;
         // A supervisor may register a restarted actor before the directory has learnt that the former one ended.
         if let Err(NameFailure::Refused(Refused::AlreadyRegistered { holder: Some(former), .. })) = &claimed
@@ -184,6 +185,9 @@ impl Registry {
             claimed = self.shared.directories.send(&request, deadline).await;
         }
 
+        if matches!(claimed, Ok(_) | Err(NameFailure::NotVisible)) {
+            self.shared.actors.confirm(name, actor, value);
+        }
         match claimed {
             Ok(EntryState { number: Some(number) }) => {
                 if self.shared.actors.holds(name, actor) {
@@ -255,8 +259,13 @@ impl Registry {
         value: Bytes,
         within: Duration,
     ) -> Result<(), NameFailure> {
-        let request = Request::Update { name: name.clone(), holder: self.address(actor), value };
-        self.shared.directories.send(&request, Instant::now() + within).await.map(drop)
+        let request =
+            Request::Update { name: name.clone(), holder: self.address(actor), value: value.clone() };
+        let updated = self.shared.directories.send(&request, Instant::now() + within).await;
+        if matches!(updated, Ok(_) | Err(NameFailure::NotVisible)) {
+            self.shared.actors.confirm(name, actor, value);
+        }
+        updated.map(drop)
     }
 
     fn address(&self, actor: u64) -> ActorAddress {

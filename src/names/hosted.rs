@@ -239,8 +239,11 @@ impl<M: Message> HostedActor<M> {
             .explained(self.node.runtime())
     }
 
-    /// Returns a channel with the names that the actor loses to other holders from now on. This happens only with
-    /// consistency `available`, if two sides of a network partition have assigned the same name. The actor keeps running,
+    /// Returns a channel with the names that the actor loses to other holders from now on. This happens if another
+    /// actor takes a name while this node is frozen or cut off. When the node returns, it claims the names again that are
+    /// still free, with their values and with new fencing tokens.
+    ///
+    /// The actor keeps running,
     /// and keeps its other names until it ends. A receiver that lags by more than 1,024 names misses some. [`Self::names`]
     /// returns the names that are left.
     ///

@@ -2,9 +2,11 @@
 
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
+use tumen::names::HostedActor;
 use tumen::prelude::*;
 use tumen::ractor::{self, Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use tumen::testing::TestCluster;
+use tumen::topics::TopicEvent;
 use tumen::{ClusterEvent, EventKind};
 
 use crate::{SECOND, assert_fails};
@@ -154,4 +156,86 @@ async fn a_node_without_a_majority_reports_the_others_as_down() {
     }
     down.sort_unstable();
     assert_eq!(down, [1, 2]);
+}
+
+async fn host(node: &Node, number: u64) -> HostedActor<Number> {
+    let (actor, _) = Actor::spawn(None, Numbered(number), ()).await.unwrap();
+    node.host(&actor, |Number, reply| Own::Number(reply))
+}
+
+#[tokio::test]
+async fn a_returning_node_claims_its_free_names_and_reports_taken_ones() {
+    let faults: [fn(&TestCluster, usize); 2] = [TestCluster::freeze, |cluster, away| cluster.split(&[away])];
+    for (nodes, away) in [(3, 0), (4, 3)] {
+        let cluster = TestCluster::new(nodes).seed(3).start(|node| setup(node).partitions(2)).await;
+        let other = cluster.node(1);
+        let hosted = host(&cluster.node(away), 7).await;
+        let mut lost = hosted.lost_names().unwrap();
+        let free: Vec<_> = (0..20).map(|nth| format!("free-{nth}")).collect();
+        for name in &free {
+            hosted.register(name, "first").await.unwrap();
+            hosted.update(name, "second").await.unwrap();
+        }
+
+        for fault in faults {
+            hosted.register("taken", "").await.unwrap();
+            hosted.register("released", "").await.unwrap();
+            fault(&cluster, away);
+            hosted.unregister("released").await.unwrap_err();
+            sleep(5 * SECOND).await;
+            assert!(other.lookup("free-0").is_none());
+            let rival = host(&other, 8).await;
+            rival.register("taken", "").await.unwrap();
+
+            cluster.heal();
+            cluster.settle().await;
+            sleep(SECOND).await;
+            for name in &free {
+                assert_eq!(other.call_name(name, Number).await.unwrap(), 7);
+                assert_eq!(other.lookup(name).unwrap().value, "second");
+            }
+            assert_eq!(lost.try_recv().unwrap().name.to_string(), "taken");
+            assert!(lost.is_empty());
+            assert_eq!(hosted.names().len(), free.len());
+            assert!(other.lookup("released").is_none());
+            assert_eq!(cluster.node(away).call_name("taken", Number).await.unwrap(), 8);
+            rival.unregister("taken").await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_returning_node_keeps_its_groups_topics_and_monitors() {
+    let cluster = TestCluster::new(3).seed(3).start(|node| setup(node).partitions(2)).await;
+    let other = cluster.node(0);
+    let away = cluster.node(2);
+    let hosted = host(&away, 7).await;
+    away.group::<Number>("room").unwrap().join(&hosted).unwrap();
+    away.topic::<u64>("state").unwrap().publish_retained(&1).await.unwrap();
+    let _news = away.topic::<u64>("news").unwrap().subscribe();
+    let watched = host(&other, 8).await;
+    for name in ["ends-meanwhile", "ends-later"] {
+        watched.register(name, "").await.unwrap();
+    }
+    sleep(SECOND).await;
+    let mut meanwhile = away.monitor("ends-meanwhile").unwrap();
+    let mut later = away.monitor("ends-later").unwrap();
+
+    cluster.freeze(2);
+    sleep(30 * SECOND).await;
+    let room = other.group::<Number>("room").unwrap();
+    assert!(room.members().is_empty());
+    watched.unregister("ends-meanwhile").await.unwrap();
+    cluster.heal();
+    cluster.settle().await;
+    sleep(SECOND).await;
+
+    assert_eq!(room.members()[0].call(&other, Number).await.unwrap(), 7);
+    assert_eq!(other.topic::<u64>("news").unwrap().publish_confirmed(&2, SECOND).await.unwrap().remote, 1);
+    let retained = timeout(SECOND, other.topic::<u64>("state").unwrap().subscribe().next()).await.unwrap();
+    assert!(matches!(retained, Some(TopicEvent::Said { value: 1, .. })));
+    assert!(timeout(SECOND, meanwhile.next()).await.unwrap().is_some());
+    assert!(timeout(SECOND, later.next()).await.is_err());
+    watched.unregister("ends-later").await.unwrap();
+    assert!(timeout(SECOND, later.next()).await.unwrap().is_some());
 }

@@ -108,8 +108,8 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
     if parts.identity.each_side_serves() {
         lifecycle.spawn_until_stopping(side_changes::follow(Arc::clone(parts)));
         lifecycle.spawn_until_stopping(older_nodes::repeat_on_other_sides(Arc::clone(parts)));
-        lifecycle.spawn_until_stopping(runtime.names.clone().follow_conflicts());
     }
+    lifecycle.spawn_until_stopping(runtime.names.clone().follow_losses());
 
     let failing = Arc::clone(lifecycle);
     let replication = runtime.replication.clone();
