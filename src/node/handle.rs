@@ -393,7 +393,8 @@ impl Node {
     /// ```
     pub async fn stop(&self) {
         let delay = self.config().stop_delay;
-        if !delay.is_zero() && self.readiness().begin_shutdown() {
+        let is_first_request = self.readiness().begin_shutdown();
+        if is_first_request && !delay.is_zero() {
             tracing::info!(node = %self.id(), ?delay, "node stops after the delay, /ready returns 503 until then");
             // A node that has ended by itself serves nothing, so there is no reason to wait.
             drop(tokio::time::timeout(delay, self.ended()).await);

@@ -41,7 +41,7 @@ pub(crate) struct Readiness {
     config: Arc<Config>,
     settings: ClusterSettings,
     http_seeds: Option<HttpDiscovery>,
-    /// `true` if the node was asked to stop and keeps running until load balancers have noticed.
+    /// `true` from the start of a stop, however long the node then keeps running.
     is_shutting_down: AtomicBool,
     pub(super) rollout: Rollout,
 }

@@ -90,3 +90,26 @@ async fn an_effect_behind_a_long_attempt_is_not_stuck() {
     let (_, health) = http(&cluster, 0, "GET /health/cluster", &[], "").await;
     assert!(!health.contains("stuck"), "{health}");
 }
+
+#[tokio::test]
+async fn a_stopping_node_is_not_ready_while_its_attempt_finishes() {
+    for nodes in [1, 3] {
+        let cluster = TestCluster::new(nodes).start(stories).await;
+        let first = cluster.primary_of(KEY);
+        let node = cluster.node(first);
+        story(&cluster).begin(7).await.unwrap();
+        sleep(SECOND / 2).await;
+
+        let probing = async {
+            for _ in 0..10 {
+                assert_eq!(http(&cluster, first, "GET /ready", &[], "").await.0, 503);
+                sleep(SECOND / 10).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = node.stop() => panic!("the stop has not waited for the attempt"),
+            () = probing => {}
+        }
+    }
+}
