@@ -151,14 +151,14 @@ impl Arbiter for Lease {
     }
 
     fn copy_store(&self) -> Option<CopyStore> {
-        let client = Arc::clone(&self.client);
+        let for_parts = self.client.separate();
         let copy = Self {
-            client,
+            client: self.client.separate(),
             name: self.name.clone(),
             last_read: Arc::clone(&self.last_read),
             annotation: COPY_ANNOTATION,
         };
-        Some(CopyStore::new(copy, COPY_LEN_MAX).with_parts(|number| self.part(number)))
+        Some(CopyStore::new(copy, COPY_LEN_MAX).with_parts(|number| Self::part(&for_parts, number)))
     }
 }
 
@@ -172,14 +172,9 @@ impl Lease {
         }
     }
 
-    fn part(&self, number: usize) -> Self {
-        let name = self.client.part_name(number);
-        Self {
-            client: Arc::clone(&self.client),
-            name,
-            last_read: Arc::default(),
-            annotation: PART_ANNOTATION,
-        }
+    fn part(client: &Arc<Client>, number: usize) -> Self {
+        let name = client.part_name(number);
+        Self { client: Arc::clone(client), name, last_read: Arc::default(), annotation: PART_ANNOTATION }
     }
 
     fn text_of<'a>(&self, lease: &'a Json) -> Option<&'a str> {
@@ -281,6 +276,12 @@ impl Client {
             turns: AtomicUsize::new(0),
             pause: Mutex::new(None),
         }
+    }
+
+    /// Returns a client with a connection and a `Retry-After` of its own. So the copy delays no renewal, and the head can take
+    /// the whole copy while parts are refused.
+    fn separate(&self) -> Arc<Self> {
+        Arc::new(Self::new(self.name.clone(), self.url.clone(), self.credentials.clone(), self.window))
     }
 
     fn part_name(&self, number: usize) -> String {

@@ -6,6 +6,7 @@
 //!
 //! Each call is one transaction and one round trip, so it needs no session behind a pooler. Only its last message takes locks, so
 //! a node that freezes holds none. That message has no values, so the server logs none if it fails or is slow.
+//! The server can log those of the message that binds them. Only a superuser can turn that off, so the manual asks for it.
 
 use std::error::Error as _;
 use std::sync::Arc;

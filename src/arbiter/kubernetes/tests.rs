@@ -75,6 +75,15 @@ async fn calls_during_a_long_retry_after_name_it_and_send_nothing() {
 }
 
 #[tokio::test]
+async fn a_retry_after_for_a_part_delays_no_renewal() {
+    let mock = Mock::start(&[(429, "60")], Duration::from_secs(100)).await;
+    let part = Lease::part(&mock.lease.client.separate(), 1);
+    assert!(part.read().await.is_err());
+    assert!(mock.lease.compare_and_swap(Some("old"), "new").await.unwrap());
+    assert!(part.read().await.is_err());
+}
+
+#[tokio::test]
 async fn a_swap_that_may_have_happened_is_not_repeated() {
     let mock = Mock::start(&[(200, ""), (504, "1")], LONG_WINDOW).await;
     assert!(mock.lease.compare_and_swap(Some("old"), "new").await.is_err());
