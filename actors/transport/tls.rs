@@ -32,7 +32,7 @@ use self::error::Fault;
 pub(super) use self::error::NameError;
 pub use self::error::{CredentialsError, PemError};
 pub use self::expiry::Expiry;
-pub(crate) use self::expiry::format_minute;
+pub use self::expiry::format_minute;
 
 /// First byte that a TLS client sends. Neither tumen's handshake nor an HTTP request begins with it.
 pub const TLS_HANDSHAKE: u8 = 0x16;

@@ -1,11 +1,14 @@
 //! `POST /cluster/found` and `/cluster/rejoin`: decisions that a node must leave to an operator.
+//! `/cluster/arbiter/former-copies` has the copies that a founding has set aside.
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
+use tumen_core::UnixMillis;
 
 use super::app::AppState;
 use super::error_response::ErrorResponse;
+use super::messages::segment;
 use super::shapes;
 
 pub(super) async fn found_cluster(
@@ -20,6 +23,45 @@ pub(super) async fn rejoin_cluster(
 ) -> Result<Json<shapes::GivenUp>, ErrorResponse> {
     let why = "this node has detected no other cluster of the same name in the last seconds";
     respond(app.node.admin().join_other_cluster(), "one_cluster", why)
+}
+
+pub(super) async fn former_copies(
+    State(app): State<AppState>,
+) -> Result<Json<shapes::FormerCopies>, ErrorResponse> {
+    let found = app.node.runtime().former_copies().await.ok_or_else(no_copy)?;
+    let found = found.map_err(|why| arbiter_failed("the former copies were not read", &why))?;
+    let shape = |(place, time): (_, Option<UnixMillis>)| shapes::FormerCopy {
+        place,
+        written_unix_ms: time.map(|it| it.0),
+    };
+    Ok(Json(shapes::FormerCopies { copies: found.into_iter().map(shape).collect() }))
+}
+
+pub(super) async fn delete_former_copy(
+    State(app): State<AppState>,
+    uri: Uri,
+) -> Result<StatusCode, ErrorResponse> {
+    let place =
+        segment(&uri, 3)?.parse().map_err(|_| ErrorResponse::bad_request("the place must be a number"))?;
+    match app.node.runtime().delete_former_copy(place).await.ok_or_else(no_copy)? {
+        Ok(true) => Ok(StatusCode::NO_CONTENT),
+        Ok(false) => Err(ErrorResponse::not_found(format!(
+            "place {place} has no former copy; see `tumen cluster former-copies`"
+        ))),
+        Err(why) => Err(arbiter_failed("the former copy may not be deleted", &why).after_partial_change()),
+    }
+}
+
+fn no_copy() -> ErrorResponse {
+    ErrorResponse::new(
+        StatusCode::CONFLICT,
+        "no_arbiter_copy",
+        "this node keeps no copy of the children in an arbiter",
+    )
+}
+
+fn arbiter_failed(what: &str, why: &str) -> ErrorResponse {
+    ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "arbiter_failing", format!("{what}: {why}; retry"))
 }
 
 fn respond(

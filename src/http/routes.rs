@@ -88,6 +88,8 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/indexes/verify", post(indexes::verify))
         .route("/cluster/lease", get(settings::lease))
         .route("/cluster/arbiter", get(settings::arbiter))
+        .route("/cluster/arbiter/former-copies", get(founding::former_copies))
+        .route("/cluster/arbiter/former-copies/{place}", delete(founding::delete_former_copy))
         .route("/cluster/messages", get(letters::backlog))
         .route("/cluster/messages/check", get(letters::check))
         .route("/cluster/messages/failing", get(letters::failing))

@@ -60,7 +60,8 @@ pub use names::{
 pub use process::{LogLevel, Reloaded, SetLogLevel};
 pub use seeds::{Seeds, UnreachedSeed};
 pub use settings::{
-    ClusterArbiter, ClusterLease, ClusterSetting, ClusterSettingChanged, ClusterSettings, SetClusterSetting,
+    ClusterArbiter, ClusterLease, ClusterSetting, ClusterSettingChanged, ClusterSettings, FormerCopies,
+    FormerCopy, SetClusterSetting,
 };
 pub use shards::{ShardSets, ShardsPurged};
 

@@ -228,7 +228,10 @@ class Pod(Process):
             raise OSError(error.read().decode()) from None
 
     def doctor(self):
-        words = [Path(os.environ["TARGET_DIR"], "debug/tumen"), "doctor"]
+        return self.command("doctor")
+
+    def command(self, line):
+        words = [Path(os.environ["TARGET_DIR"], "debug/tumen"), *line.split()]
         variables = ENVIRONMENT | {"TUMEN_HTTP": f"http://{self.http}", "TUMEN_HTTP_TOKEN": TOKEN}
         return subprocess.run(words, env=variables, capture_output=True, text=True, timeout=60).stdout
 

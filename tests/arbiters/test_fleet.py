@@ -2,11 +2,12 @@
 
 import json
 import random
+import re
 import signal
 import time
 import unittest
 
-from servers import DEPLOY, FOLDER, ApiServer, Pod, Postgres, Process, create_certificates, metric, wait_for
+from servers import DEPLOY, FOLDER, ApiServer, Pod, Postgres, Process, create_certificates, metric, run, wait_for
 
 WINDOW_SECONDS = 10
 
@@ -124,6 +125,43 @@ class Fleet:
             self.assertTrue(self.head())
         self.assert_restored_after_a_crash(values)
 
+    def test_the_manual_restores_the_copy_of_another_cookie(self):
+        first = self.join()
+        values = self.fill(first, 100)
+        first.kill()
+        cookie = "the cookie after the change of all pods"
+        pod = self.start_pod(TUMEN_COOKIE=cookie)
+        wait_for("the founding", lambda: pod.command("cluster found"))
+        wait_for("the former copy", lambda: '"place":4' in pod.command("cluster former-copies --json"))
+        self.fill(pod, 100)
+        pod.kill(signal.SIGTERM)
+
+        self.restore_former_copy((DEPLOY / "../docs/reference/arbiters.md").read_text())
+        pod = self.join(TUMEN_COOKIE=cookie)
+        self.assertEqual({key: pod.get(key)["value"] for key in values}, values)
+        self.assertRegex(pod.command("cluster former-copies"), r"4 +20")
+        pod.command("cluster former-copies --delete 4")
+        self.assertIn("keeps no copy", pod.command("cluster former-copies"))
+
+    def test_connections_that_a_firewall_forgets_pause_nothing(self):
+        pod = self.join()
+        self.fill(pod, 100)
+        sockets = run(f"ss --tcp --numeric --processes dport = {self.PORT}").splitlines()
+        ports = [line.split()[3].split(":")[1] for line in sockets if f"pid={pod.process.pid}," in line]
+        self.assertGreater(len(ports), 1)
+
+        begun = time.time()
+        rules = f"type filter hook input priority 0; tcp sport {{ {', '.join(ports)} }} drop;"
+        run("nft", f"add table inet cut {{ chain input {{ {rules} }}; }}")
+        self.addCleanup(run, "nft delete table inet cut")
+        values = self.fill(pod, 100)
+        time.sleep(2 * WINDOW_SECONDS)
+        self.report("the connections were replaced")
+
+        gaps = f"SELECT at - lag(at) OVER (ORDER BY at) AS gap FROM writes WHERE at > {begun}"
+        self.assertLess(float(self.database.sql(f"SELECT max(gap) FROM ({gaps}) it")), 2)
+        self.assert_restored_after_a_crash(values)
+
     def test_a_last_copy_that_fails_makes_the_stop_fail(self):
         pod = self.join()
         self.server.kill()
@@ -233,6 +271,7 @@ class Fleet:
 
 class Row(Fleet, unittest.TestCase):
     KEYS = 2000
+    PORT = 5433
     REVOKED = "password authentication failed"
     URL = "postgres://shop@127.0.0.1:5433/postgres?password_file=password&sslmode=verify-full&sslrootcert=ca.crt"
 
@@ -291,6 +330,17 @@ class Row(Fleet, unittest.TestCase):
         pod.wait_for_log("lock timeout")
         self.wait_for_renewal()
 
+    def test_only_the_setting_of_the_manual_keeps_texts_from_a_log_of_durations(self):
+        self.addCleanup(self.server.sql, "ALTER ROLE shop RESET ALL")
+        for setting, is_logged in ("log_min_duration_statement", True), ("log_parameter_max_length", False):
+            self.server.sql(f"ALTER ROLE shop SET {setting} = 0")
+            start = len(self.server.log.read_text())
+            self.join().kill(signal.SIGTERM)
+            self.assertEqual("tumen-copy=" in self.server.log.read_text()[start:], is_logged)
+
+    def restore_former_copy(self, manual):
+        self.server.sql(re.search(r'psql -c "(UPDATE[^"]*)"', manual)[1])
+
     def logged_bytes(self):
         return int(self.server.sql("SELECT pg_current_wal_insert_lsn() - '0/0'"))
 
@@ -323,6 +373,7 @@ class Row(Fleet, unittest.TestCase):
 
 class Lease(Fleet, unittest.TestCase):
     KEYS = 1200
+    PORT = 6443
     REVOKED = "401 Unauthorized"
     MOUNTED = FOLDER / "run/secrets/kubernetes.io/serviceaccount"
 
@@ -416,6 +467,11 @@ class Lease(Fleet, unittest.TestCase):
             return sorted(pod["spec"].get("nodeName", "") for pod in pods if pod["status"].get("conditions"))
 
         wait_for(f"one pod on each of {hosts}", lambda: placement() == [""] * pending + hosts)
+
+    def restore_former_copy(self, manual):
+        template = re.search(r"--template '(.*)'", manual)[1]
+        (FOLDER / "former.json").write_text(self.server.kubectl("get lease fleet-copy-4 --template", template))
+        self.server.kubectl("patch lease fleet --patch-file former.json")
 
     def logged_bytes(self):
         return metric("127.0.0.1:2379", "etcd_disk_wal_write_bytes_total")

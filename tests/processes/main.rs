@@ -21,6 +21,7 @@ mod cluster_seed_demo;
 mod cluster_start;
 mod commands;
 mod common_mistakes;
+mod confirmations;
 mod crash_proof;
 mod crashing_code;
 mod damage_storm;

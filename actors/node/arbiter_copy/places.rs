@@ -32,6 +32,11 @@ pub(in crate::node) enum CopyFailure {
     Outrun,
     #[error("this node does not have all children of a serving cluster")]
     Incomplete,
+    #[error(
+        "it would overwrite the copy of a former cluster, for which the arbiter has no other place; delete one of \
+         `tumen cluster former-copies`, or save and delete the head of the copy in the store"
+    )]
+    NoPlaceForFormer,
 }
 
 /// All reasons for which a node overwrites the stored copy.
@@ -42,10 +47,14 @@ pub(in crate::node) enum Overwrite {
     /// A takeover passes the copy to its generation, together with the survivor's newer data.
     Adoption,
     /// The copy is missing, damaged or of another generation than the one that serves. If that generation began without the
-    /// copy, its claim has named the loss.
+    /// copy, its claim has named the loss, and it has set the copy aside.
     Replacement,
     /// An operator has turned the copy off on all members.
     TurnedOff,
+    /// The copy of a former cluster moves to a place that is not in use.
+    SettingAside,
+    /// An operator deletes such a copy.
+    Deletion,
 }
 
 pub(super) struct Places {
@@ -123,7 +132,8 @@ impl Places {
         self.cache.lock()[link.place].clone().filter(|text| id_of(text) == Some(link.id))
     }
 
-    async fn read(&self, place: usize) -> Result<Option<(String, Arc<str>)>, CopyFailure> {
+    /// Returns the version and the text of a place.
+    pub(super) async fn read(&self, place: usize) -> Result<Option<(String, Arc<str>)>, CopyFailure> {
         let Some(record) = self.records.get(place) else { return Ok(None) };
         let Some(found) = ask(self.window, Box::pin(async { record.read().await })).await? else {
             return Ok(None);

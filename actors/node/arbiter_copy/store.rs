@@ -7,6 +7,8 @@
 //! The new id fails the commit of each writer that has used that place before. A later writer changes the place's version.
 //! So no swap, however late, overwrites a part that the head names.
 
+mod former;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -146,43 +148,69 @@ impl Store {
     ) -> Result<Stored, CopyFailure> {
         let form = if reason == Overwrite::Update { form } else { Form::Whole };
         let mut version = found.version.clone();
-        let head = Arc::clone(&found.head);
+        let found = Arc::new(found);
+        let copy = Arc::new(copy);
+
+        let mut taken = Vec::new();
+        let head = loop {
+            let writes = self.encode(&found, &copy, time, form, taken.clone()).await?;
+            let Some((place, part)) = writes.part else { break writes.head };
+            let free = self.places.peek(place).await.inspect_err(|why| self.note_refusal(why))?;
+            if free.as_ref().is_some_and(|it| text::is_former_copy(&it.text)) {
+                taken.push(place);
+                continue;
+            }
+
+            version = Some(self.renew_id(version.as_deref(), &found.head).await?);
+            let swap = self.places.overwrite(place, free.as_ref().map(|it| &*it.version), &part, reason);
+            swap.await.inspect_err(|why| self.note_refusal(why))?;
+            break writes.head;
+        };
+        self.places.overwrite(HEAD, version.as_deref(), &head, reason).await?;
+        Ok(Stored::of(&head))
+    }
+
+    async fn encode(
+        &self,
+        found: &Arc<Found>,
+        copy: &Arc<ClusterCopy>,
+        time: UnixMillis,
+        form: Form,
+        taken: Vec<usize>,
+    ) -> Result<Writes, CopyFailure> {
+        let found = Arc::clone(found);
+        let copy = Arc::clone(copy);
         let id = clock::random_u64();
         let len_max = self.len_max;
         let encoding = task::spawn_blocking(move || {
             let too_large =
-                || CopyFailure::TooLarge { len: codec::packed_len(&copy), len_max: PLAIN_LEN_MAX };
-            plan_writes(&found, &Draft::new(&copy, id, time).ok_or_else(too_large)?, form, len_max)
+                || CopyFailure::TooLarge { len: codec::packed_len(&*copy), len_max: PLAIN_LEN_MAX };
+            plan_writes(&found, &Draft::new(&copy, id, time).ok_or_else(too_large)?, form, len_max, &taken)
         });
-        let writes = encoding.await.map_err(|_| CopyFailure::Panicked)??;
-
-        if let Some((place, part)) = &writes.part {
-            let free = self.places.peek(*place).await.inspect_err(|why| self.note_refusal(why))?;
-            version = Some(self.renew_id(version.as_deref(), &head).await?);
-            let swap = self.places.overwrite(*place, free.as_ref().map(|it| &*it.version), part, reason);
-            swap.await.inspect_err(|why| self.note_refusal(why))?;
-        }
-        self.places.overwrite(HEAD, version.as_deref(), &writes.head, reason).await?;
-        Ok(Stored::of(&writes.head))
+        encoding.await.map_err(|_| CopyFailure::Panicked)?
     }
 
-    /// Empties all texts, if the copy `is_unwanted` after they were read.
+    /// Empties all texts but former copies, if the copy `is_unwanted` after they were read. After an error some may be left.
     pub(in crate::node) async fn erase(&self, is_unwanted: impl Fn() -> bool) -> Result<(), CopyFailure> {
-        let mut found = vec![self.places.peek(HEAD).await?];
+        let mut found = vec![(HEAD, self.places.peek(HEAD).await?)];
+        let mut outcome = Ok(());
         for place in self.places.for_parts() {
-            // A role without the rights for parts has written none.
-            found.push(self.places.peek(place).await.unwrap_or_default());
+            match self.places.peek(place).await {
+                Ok(record) => found.push((place, record.filter(|it| !text::is_former_copy(&it.text)))),
+                // A role without the rights for parts still erases the head.
+                Err(why) => outcome = Err(why),
+            }
         }
         if !is_unwanted() {
             return Err(CopyFailure::Outrun);
         }
 
-        for (place, record) in found.into_iter().enumerate() {
+        for (place, record) in found {
             if let Some(record) = record.filter(|it| !it.text.is_empty()) {
                 self.places.overwrite(place, Some(&record.version), "", Overwrite::TurnedOff).await?;
             }
         }
-        Ok(())
+        outcome
     }
 
     /// Returns whether the store has places for parts, and has not refused one lately.
@@ -227,7 +255,13 @@ impl Store {
 }
 
 /// The limit applies to the whole text in both forms, because a stop and a takeover write that.
-fn plan_writes(found: &Found, draft: &Draft, form: Form, len_max: usize) -> Result<Writes, CopyFailure> {
+fn plan_writes(
+    found: &Found,
+    draft: &Draft,
+    form: Form,
+    len_max: usize,
+    taken: &[usize],
+) -> Result<Writes, CopyFailure> {
     let whole = draft.whole();
     let len = whole.len();
     if len > len_max {
@@ -236,7 +270,7 @@ fn plan_writes(found: &Found, draft: &Draft, form: Form, len_max: usize) -> Resu
 
     if form == Form::Parts
         && len > SMALL_LEN_MAX
-        && let Some(writes) = draft.in_parts(len, &found.stored.header.parts, &found.stages)
+        && let Some(writes) = draft.in_parts(len, &found.stored.header.parts, &found.stages, taken)
     {
         return Ok(writes);
     }

@@ -85,7 +85,7 @@ fn head_and_parts_give_each_copy_back() {
         edit(&mut random, &mut value, 1000);
         let copy = copy_with(&value);
         let writes =
-            Draft::new(&copy, id, UnixMillis(id)).unwrap().in_parts(0, &header.parts, &stages).unwrap();
+            Draft::new(&copy, id, UnixMillis(id)).unwrap().in_parts(0, &header.parts, &stages, &[]).unwrap();
         if let Some((place, part)) = writes.part {
             assert!(header.parts.iter().all(|link| link.place != place));
             places.insert(place, part.into());
@@ -106,7 +106,7 @@ fn head_and_parts_give_each_copy_back() {
 #[test]
 fn a_damaged_head_gives_no_other_copy() {
     let copy = copy_with(&noise(&mut StdRng::seed_from_u64(0), 100));
-    let writes = Draft::new(&copy, 1, UnixMillis(1)).unwrap().in_parts(0, &[], &[]).unwrap();
+    let writes = Draft::new(&copy, 1, UnixMillis(1)).unwrap().in_parts(0, &[], &[], &[]).unwrap();
     let part = Arc::from(writes.part.unwrap().1);
     let head = writes.head;
 

@@ -28,6 +28,8 @@ use crate::codec;
 const WHOLE: &str = "tumen-copy=1";
 const HEAD: &str = "tumen-copy=2";
 const PART: &str = "tumen-part=1";
+/// The start of a former copy that this release cannot read. Its texts follow, each after a `|`.
+pub(super) const UNREADABLE: &str = "tumen-copy=?";
 /// Where each text has its id.
 const ID: Range<usize> = 13..29;
 
@@ -73,6 +75,11 @@ pub(super) struct Writes {
 
 pub(super) fn id_of(text: &str) -> Option<u64> {
     u64::from_str_radix(text.get(ID)?, 16).ok()
+}
+
+/// Returns whether the text in the place of a part is the copy of a former cluster.
+pub(super) fn is_former_copy(text: &str) -> bool {
+    text.starts_with(WHOLE) || text.starts_with(UNREADABLE)
 }
 
 /// Replaces the id of a text that has one.
@@ -129,7 +136,14 @@ impl Draft {
     }
 
     /// Keeps as many of the `stored` parts as it can. `len` is that of the whole text. `None`: only that will do.
-    pub(super) fn in_parts(&self, len: usize, stored: &[Link], stages: &[Vec<u8>]) -> Option<Writes> {
+    /// A new part avoids the places that are `taken`.
+    pub(super) fn in_parts(
+        &self,
+        len: usize,
+        stored: &[Link],
+        stages: &[Vec<u8>],
+        taken: &[usize],
+    ) -> Option<Writes> {
         if let Some(newest) = stages.last()
             && let Some(patch) = self.patch(newest, HEAD_PATCH_LEN_MAX)
         {
@@ -137,7 +151,8 @@ impl Draft {
         }
 
         let (kept, frame) = self.next_part(stages);
-        let place = (1..=PART_PLACES).find(|place| stored.iter().all(|it| it.place != *place))?;
+        let place = (1..=PART_PLACES)
+            .find(|place| !taken.contains(place) && stored.iter().all(|it| it.place != *place))?;
         let mut parts = stored[..kept].to_vec();
         parts.push(Link { place, id: self.id });
 

@@ -49,6 +49,9 @@ const OUTRUN_MAX: u32 = 3;
 /// Number of windows after a takeover for which the copy stays whole, so that a release that crashes at once can be rolled back.
 const WHOLE_FOR_WINDOWS: u32 = 2;
 
+/// Most windows between two attempts to erase the copy. A role without the rights for parts fails each of them.
+const ERASE_PAUSE_WINDOWS_MAX: u32 = 30;
+
 /// How a node that stores the copy expects its cluster to go on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outlook {
@@ -143,11 +146,17 @@ async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
 /// Empties the store once all members have the copy turned off. Nothing would restore that copy, and it may contain secrets.
 async fn erase(parts: Arc<Opaque<NodeParts>>, user: CopyStore, window: Duration) {
     let store = Store::new(user, window);
+    let mut windows = 1;
     loop {
-        upkeep::pause(window).await;
-        if is_turned_off(&parts) && store.erase(|| is_turned_off(&parts)).await.is_ok() {
-            return;
+        upkeep::pause(window * windows).await;
+        if !is_turned_off(&parts) {
+            continue;
         }
+        let Err(why) = store.erase(|| is_turned_off(&parts)).await else { return };
+        if windows == 1 {
+            tracing::warn!(%why, "copy of the children not fully erased, retrying");
+        }
+        windows = (windows + 1).min(ERASE_PAUSE_WINDOWS_MAX);
     }
 }
 
@@ -233,14 +242,21 @@ async fn store_copy(
     }
 
     let mut found = keeper.store.read().await?;
-    let (mut next, is_news, reason) = match found.copy.take() {
-        Some(mut stored) if stored.holder == own.holder => {
+    let (mut next, is_news, reason) = match found.copy.take_if(|it| it.holder == own.holder) {
+        Some(mut stored) => {
             let is_news = stored.merge(own);
             (stored, is_news, Overwrite::Update)
         }
         // The permit is checked after the read. So that copy is no successor's, and a later one makes the swap fail.
-        _ if serves_in(parts, own.holder) => (own.clone(), true, Overwrite::Replacement),
-        _ => return Err(CopyFailure::Incomplete),
+        None if serves_in(parts, own.holder) => {
+            // A cluster that has stored no copy yet began without this one, and so has nothing of it.
+            let is_foreign = found.copy.as_ref().is_none_or(|it| it.holder.cluster != own.holder.cluster);
+            if found.exists() && is_foreign && !arbitration.keeping().has_copy {
+                found = keeper.store.set_aside(found).await?;
+            }
+            (own.clone(), true, Overwrite::Replacement)
+        }
+        None => return Err(CopyFailure::Incomplete),
     };
 
     let was_final = next.is_final;

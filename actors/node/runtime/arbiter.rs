@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tumen_core::cluster::recovery::Lineage;
+use tumen_core::time::UnixMillis;
 
 use super::Runtime;
 use crate::node::arbiter_copy::Keeper;
@@ -12,6 +13,9 @@ use crate::node::outage::{PAUSED, is_paused};
 
 /// Time for the store to show whether it takes parts. The doctor must not wait for an arbiter that is away.
 const PROBE_WITHIN: Duration = Duration::from_secs(2);
+
+/// The place and the time of each copy of a former cluster.
+type FormerCopies = Vec<(usize, Option<UnixMillis>)>;
 
 impl Runtime {
     /// Returns whether this node reaches its majority, and runs no actors because the arbiter's record was not renewed.
@@ -67,6 +71,18 @@ impl Runtime {
     pub fn arbiter_parts_refusal(&self) -> BoxFuture<'_, Option<String>> {
         Box::pin(async {
             tokio::time::timeout(PROBE_WITHIN, self.keeper()?.store.find_refusal()).await.ok()?
+        })
+    }
+
+    /// Asks the arbiter for the copies of former clusters. `None`: this node keeps no copy in an arbiter.
+    pub fn former_copies(&self) -> BoxFuture<'_, Option<Result<FormerCopies, String>>> {
+        Box::pin(async { Some(self.keeper()?.store.former_copies().await.map_err(|why| why.to_string())) })
+    }
+
+    /// Deletes one of them. Returns false if the place has none.
+    pub fn delete_former_copy(&self, place: usize) -> BoxFuture<'_, Option<Result<bool, String>>> {
+        Box::pin(async move {
+            Some(self.keeper()?.store.delete_former(place).await.map_err(|why| why.to_string()))
         })
     }
 

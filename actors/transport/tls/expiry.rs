@@ -118,7 +118,7 @@ fn format_time(seconds: u64) -> String {
 }
 
 /// Returns the date, hour and minute of a Unix time in UTC. `None`: it is after the year 9999.
-pub(crate) fn format_minute(seconds: u64) -> Option<String> {
+pub fn format_minute(seconds: u64) -> Option<String> {
     let mut day = seconds / DAY_SECONDS;
     let hour = seconds / 3600 % 24;
     let minute = seconds / 60 % 60;

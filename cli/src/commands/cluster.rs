@@ -33,7 +33,14 @@ pub(super) enum ClusterCommand {
     ///
     /// Use this only if those members are gone for good; `tumen status` lists them. The node refuses if it waits for no
     /// members. With an arbiter the cluster begins with its copy of the children, if that is readable and has this cookie.
-    Found(CommonArgs),
+    /// Otherwise it sets that copy aside: see `tumen cluster former-copies`.
+    Found(founding::FoundArgs),
+    /// List the copies of former clusters' children that the arbiter keeps, or delete one.
+    ///
+    /// A cluster that begins without the arbiter's copy sets it aside, in the Lease LEASE-copy-PLACE or the row
+    /// CLUSTER/copy/PLACE. To go back to it, stop all nodes, put its text into the head of the copy, and start them again. The
+    /// manual's page on arbiters has the commands.
+    FormerCopies(founding::FormerCopiesArgs),
     /// Make a node leave its cluster and join the other cluster of the same name that it has detected.
     ///
     /// The node's data in its present cluster is not transferred. `tumen doctor` shows the other cluster. The node refuses
@@ -46,7 +53,9 @@ impl ClusterCommand {
         match self {
             Self::Recover(args) => args.common(),
             Self::Settings(command) => command.common(),
-            Self::Upgrade(common) | Self::Found(common) => common,
+            Self::Upgrade(common) => common,
+            Self::Found(args) => &args.common,
+            Self::FormerCopies(args) => &args.common,
             Self::Rejoin(args) => &args.common,
         }
     }
@@ -58,7 +67,8 @@ pub(super) fn run(client: &Client, json: bool, command: &ClusterCommand) -> Resu
         ClusterCommand::Recover(args) => recover::run(client, json, args),
         ClusterCommand::Settings(command) => settings::run(client, json, command),
         ClusterCommand::Upgrade(_) => upgrade::run(client, json),
-        ClusterCommand::Found(_) => founding::found_cluster(client, json),
+        ClusterCommand::Found(args) => founding::found_cluster(client, args),
+        ClusterCommand::FormerCopies(args) => founding::former_copies(client, args),
         ClusterCommand::Rejoin(args) => founding::rejoin_cluster(client, args),
     }
 }

@@ -8,6 +8,7 @@ use tumen::http::shapes::{ConfigEntries, ConfigNews, ConfigWritten};
 
 use super::check::{self, CheckArgs};
 use super::client::{CliError, Client, CommonArgs, Header, encoded};
+use super::confirmation::Consent;
 use super::output::{print_line, show, table};
 use super::watch;
 
@@ -38,6 +39,8 @@ pub(super) enum ConfigCommand {
         /// Delete only if the current value has this version.
         #[arg(long, value_name = "N")]
         if_version: Option<u64>,
+        #[command(flatten)]
+        consent: Consent,
         #[command(flatten)]
         common: CommonArgs,
     },
@@ -109,7 +112,8 @@ pub(super) fn run(client: &Client, json: bool, command: &ConfigCommand) -> Resul
             };
             show(&client.put_json(&key_path(&set.key), &value, header)?, json, set_text)?;
         }
-        ConfigCommand::Delete { key, if_version, .. } => {
+        ConfigCommand::Delete { key, if_version, consent, .. } => {
+            consent.ask(&format!("This deletes {key:?} from the cluster's configuration."))?;
             let tag = entity_tag(*if_version);
             let header = tag.as_ref().map(|tag| Header { name: "if-match", value: tag });
             show(&client.delete_if(&key_path(key), header)?, json, delete_text)?;

@@ -2,7 +2,28 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use clap::Args;
+
 use super::client::CliError;
+
+// The flag of a command that asks at a terminal, and runs unasked in a script. clap would show a doc comment as its help.
+#[derive(Debug, Args)]
+pub(super) struct Consent {
+    /// Do not ask for confirmation. The command asks only at a terminal.
+    #[arg(long)]
+    yes: bool,
+}
+
+impl Consent {
+    /// Shows a sentence about the loss, and fails unless the operator accepts it.
+    pub(super) fn ask(&self, loss: &str) -> Result<(), CliError> {
+        // A script that redirects errors would wait for the answer to a question that nobody sees.
+        if self.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+            return Ok(());
+        }
+        ask(&format!("{loss}\nType yes to continue"), |typed| typed == "yes")
+    }
+}
 
 /// Fails without a terminal. The error names the flag that replaces the confirmation.
 pub(super) fn require_terminal(flag: &str) -> Result<(), CliError> {

@@ -10,6 +10,7 @@ use serde::de::IgnoredAny;
 use tumen::config::Value;
 
 use super::client::{CliError, Client, CommonArgs, encoded};
+use super::confirmation::Consent;
 use super::entity_find::FindArgs;
 use super::entity_watch::{self, WatchArgs};
 use super::output::{print_error, print_line, show, table};
@@ -52,6 +53,8 @@ pub(super) enum EntityCommand {
         /// Delete it even if it can be read.
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -175,9 +178,10 @@ impl EntityCommand {
             Self::Unreadable { kind, common } => list_unreadable(client, kind, common.json),
             // A state may be nested more deeply than a JSON value can be parsed.
             Self::Show(entity) => show(&client.get::<IgnoredAny>(&path(entity))?, true, |_| String::new()),
-            Self::Delete { entity, force } => {
-                client.delete(&format!("{}?force={force}", path(entity)))?;
+            Self::Delete { entity, force, consent } => {
                 let id = format!("{}/{}", entity.kind, entity.key);
+                consent.ask(&format!("This deletes the entity {id:?} with its reminders for good."))?;
+                client.delete(&format!("{}?force={force}", path(entity)))?;
                 let text = if entity.common.json {
                     serde_json::json!({ "deleted": id }).to_string()
                 } else {

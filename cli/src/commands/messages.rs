@@ -9,6 +9,7 @@ use tumen::http::shapes::UndeliveredMessages;
 use tumen::{MessageBacklog, UndeliveredMessage};
 
 use super::client::{CliError, Client, CommonArgs, encoded};
+use super::confirmation::Consent;
 use super::message_check;
 use super::output::{print_line, show, table};
 
@@ -40,6 +41,8 @@ pub(super) enum MessagesCommand {
         /// With --all: the delayed messages from or to this entity, in place of the dead letters.
         #[arg(long, value_name = "KIND/KEY", requires = "all", conflicts_with = "ids")]
         delayed_of: Option<String>,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -101,7 +104,14 @@ impl MessagesCommand {
             Self::Skip(args) => {
                 order(client, "failing", None, "skipped", args, |id| client.order("POST", &path(id, "/skip")))
             }
-            Self::Drop { args, delayed_of } => {
+            Self::Drop { args, delayed_of, consent } => {
+                let dropped = match delayed_of {
+                    Some(entity) => format!("all delayed messages from or to {entity:?}"),
+                    None if args.all => "all dead letters".to_owned(),
+                    None => format!("the messages {}", args.ids.join(", ")),
+                };
+                consent.ask(&format!("This deletes {dropped} for good."))?;
+
                 let list = if delayed_of.is_some() { "delayed" } else { "dead" };
                 order(client, list, delayed_of.as_deref(), "dropped", args, |id| client.delete(&path(id, "")))
             }

@@ -15,6 +15,7 @@ use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::supervision::Restart;
 
 use super::client::{CliError, Client, CommonArgs, encoded};
+use super::confirmation::Consent;
 use super::output::{print_line, show, table};
 
 const STATES_PATH: &str = "/cluster/child-states";
@@ -86,7 +87,12 @@ pub(super) enum MetaCommand {
         common: CommonArgs,
     },
     /// Delete a key.
-    Delete(NameArgs),
+    Delete {
+        #[command(flatten)]
+        one: NameArgs,
+        #[command(flatten)]
+        consent: Consent,
+    },
 }
 
 /// Options of `tumen children` and `tumen singletons`, which list the children by default.
@@ -110,7 +116,12 @@ pub(super) enum ChildrenCommand {
     /// Stop a child for good and wait until it has ended. For a child that was given up, remove its report from health.
     ///
     /// This deletes the saved state and the schedules of the child and of all children below it, also those that are only kept.
-    Stop(NameArgs),
+    Stop {
+        #[command(flatten)]
+        one: NameArgs,
+        #[command(flatten)]
+        consent: Consent,
+    },
     /// List the saved states and schedules that are kept for ended children, and those that an escalation has dropped.
     ///
     /// The next child with such a name continues with a kept state. `stop` deletes it.
@@ -210,7 +221,7 @@ impl ChildrenArgs {
             None => &self.list.common,
             Some(ChildrenCommand::List(list) | ChildrenCommand::States(list)) => &list.common,
             Some(ChildrenCommand::Start(start)) => &start.common,
-            Some(ChildrenCommand::Stop(one) | ChildrenCommand::Move(one)) => &one.common,
+            Some(ChildrenCommand::Stop { one, .. } | ChildrenCommand::Move(one)) => &one.common,
             Some(ChildrenCommand::Echo { common, .. } | ChildrenCommand::Dismiss(common)) => common,
         }
     }
@@ -223,7 +234,7 @@ impl NamesArgs {
             Some(NamesCommand::Workers { common, .. }) => common,
             Some(NamesCommand::Meta { command }) => match command {
                 MetaCommand::List(list) => &list.common,
-                MetaCommand::Get(one) | MetaCommand::Delete(one) => &one.common,
+                MetaCommand::Get(one) | MetaCommand::Delete { one, .. } => &one.common,
                 MetaCommand::Put { common, .. } => common,
             },
         }
@@ -265,7 +276,8 @@ pub(super) fn run_names(client: &Client, json: bool, args: &NamesArgs) -> Result
             };
             show(&response, json, put_text)
         }
-        MetaCommand::Delete(NameArgs { name, .. }) => {
+        MetaCommand::Delete { one: NameArgs { name, .. }, consent } => {
+            consent.ask(&format!("This deletes the metadata under {name:?}."))?;
             client.delete(&name_path("/meta", name))?;
             print_line(if json {
                 serde_json::json!({ "key": name, "deleted": true }).to_string()
@@ -307,7 +319,10 @@ pub(super) fn run_children(
             }
             show(&client.post(root, &start.request())?, json, start_text)
         }
-        Some(ChildrenCommand::Stop(NameArgs { name, .. })) => {
+        Some(ChildrenCommand::Stop { one: NameArgs { name, .. }, consent }) => {
+            consent.ask(&format!(
+                "This ends {name:?} and its children, and deletes their saved state and schedules."
+            ))?;
             client.delete(&name_path(root, name))?;
             print_line(if json {
                 serde_json::json!({ "name": name, "stopped": true }).to_string()

@@ -7,6 +7,7 @@ use clap::Args;
 use tumen::http::shapes::{ClusterPurge, NodePurge};
 
 use super::client::{CliError, Client, CommonArgs};
+use super::confirmation::Consent;
 use super::output::{print_error, print_line, table};
 
 const PATH: &str = "/cluster/purge";
@@ -20,10 +21,17 @@ pub(super) struct PurgeArgs {
     #[arg(long)]
     all_replies: bool,
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     pub(super) common: CommonArgs,
 }
 
 pub(super) fn run(client: &Client, args: &PurgeArgs) -> Result<ExitCode, CliError> {
+    let replies = if args.all_replies { ", and all stored replies," } else { "" };
+    args.consent.ask(&format!(
+        "This erases deleted and replaced data{replies} from the files of all nodes for good."
+    ))?;
+
     let mut purge =
         client.post_text::<ClusterPurge>(&format!("{PATH}?all_replies={}", args.all_replies), "")?.value;
     print_error(&"purging; the nodes continue if you interrupt this command");

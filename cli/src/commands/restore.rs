@@ -30,6 +30,7 @@ use self::scope::Scope;
 use super::archive::{Archive, FileInfo, Records};
 use super::backup::{CONCURRENCY, SUBJECTS, bar, check_without, contents, file_table};
 use super::client::{CliError, Client, CommonArgs, encoded};
+use super::confirmation::Consent;
 use super::effects;
 use super::interrupt::on_interrupt;
 use super::missing::missing_text;
@@ -78,6 +79,8 @@ pub(super) struct RestoreArgs {
     /// Exclude a kind of worker, or config, meta or children. Repeatable.
     #[arg(long, value_name = "KIND")]
     without: Vec<String>,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     pub(super) common: CommonArgs,
 }
@@ -159,6 +162,7 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
         )?);
     }
 
+    confirm(args, replacement.as_ref())?;
     if args.hold_effects {
         effects::hold(client)?;
     }
@@ -303,6 +307,21 @@ fn check_unfinished(client: &Client, begin: &BeginRestore) -> Result<bool, CliEr
         ))),
         Err(why) => Err(why),
     }
+}
+
+fn confirm(args: &RestoreArgs, replacement: Option<&Replacement<'_>>) -> Result<(), CliError> {
+    let overwritten = "overwrites the cluster's values and children with those of the backup";
+    let loss = match replacement {
+        Some(replacement) => format!("first deletes the present data of {replacement}"),
+        None if args.drop_messages => {
+            format!("deletes all waiting messages and dead letters, and {overwritten}")
+        }
+        None if args.overwrite => overwritten.to_owned(),
+        None => return Ok(()),
+    };
+    let scope =
+        if args.partition.is_empty() { String::new() } else { format!(" of {}", args.partition.join(", ")) };
+    args.consent.ask(&format!("The restore{scope} {loss}."))
 }
 
 fn abandon(client: &Client, json: bool) -> Result<(), CliError> {

@@ -12,6 +12,7 @@ use tumen::text;
 use tumen_core::PartitionId;
 
 use super::client::{CliError, Client, CommonArgs, encoded_bytes};
+use super::confirmation::Consent;
 use super::missing::{Missing, missing_text};
 use super::output::{print_error, print_line};
 
@@ -62,6 +63,8 @@ pub(super) enum StateCommand {
         #[arg(long)]
         incomplete: bool,
         #[command(flatten)]
+        consent: Consent,
+        #[command(flatten)]
         common: CommonArgs,
     },
 }
@@ -76,8 +79,11 @@ impl StateCommand {
     pub(super) fn run(&self, client: &Client) -> Result<(), CliError> {
         match self {
             Self::Export { file, no_data, .. } => export(client, file.as_deref(), *no_data),
-            Self::Import { file, overwrite, dry_run, incomplete, common } => {
+            Self::Import { file, overwrite, dry_run, incomplete, consent, common } => {
                 let state = read_state(file, *incomplete)?;
+                if *overwrite {
+                    consent.ask("This overwrites the cluster's values with those of the export.")?;
+                }
                 let done = import(client, &state, *overwrite, *dry_run)?;
                 if state.entries().next().is_none() && !common.json {
                     let why = if state.kv.is_empty() { ", because it was exported without data" } else { "" };

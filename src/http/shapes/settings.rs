@@ -55,6 +55,24 @@ pub struct ClusterArbiter {
     pub parts_refused: Option<String>,
 }
 
+/// Response to `GET /cluster/arbiter/former-copies`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FormerCopies {
+    /// The copies, by place.
+    pub copies: Vec<FormerCopy>,
+}
+
+/// The arbiter's copy of the children of a former cluster, without which a later cluster began.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FormerCopy {
+    /// Number of the part whose record holds it, 1 to 4.
+    pub place: usize,
+    /// The time at which that cluster wrote it. `null` if the copy is unreadable or has no time.
+    pub written_unix_ms: Option<u64>,
+}
+
 /// Response to `GET /cluster/lease`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

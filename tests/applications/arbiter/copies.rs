@@ -11,7 +11,7 @@ use super::keeping::{noise, start_again};
 use super::{Job, SECOND, WINDOW, assert_reason, draw, replaced_within, setup, start, trace};
 use crate::assert_fails;
 use crate::clients::{leader_first, reason};
-use crate::http_client::HttpClient;
+use crate::http_client::{HttpClient, http};
 
 /// The start of a copy that earlier releases read.
 const WHOLE: &str = "tumen-copy=1 ";
@@ -61,6 +61,20 @@ impl Watched {
     async fn start(&self) -> TestCluster {
         let record = self.at(RECORD);
         TestCluster::new(1).seed(1).fleet().start(move |node| setup(node).own_arbiter(record.clone())).await
+    }
+
+    /// Replaces all pods by one with another cookie, and lets it found a cluster.
+    async fn found_again(&self, cluster: &TestCluster) -> usize {
+        cluster.kill_all().await;
+        let record = self.at(RECORD);
+        let cookie = format!("the-next-cookie-is-{}", cluster.random(u64::MAX));
+        cluster.deploy(move |node| setup(node).own_arbiter(record.clone()).cookie(&cookie));
+        let pod = cluster.add_node().await;
+        sleep(WINDOW).await;
+        assert!(cluster.node(pod).admin().found_without_missing());
+        replaced_within(cluster, trace("job").fence, 2 * WINDOW).await;
+        sleep(2 * WINDOW).await;
+        pod
     }
 
     fn take_writes(&self) -> Vec<Write> {
@@ -369,4 +383,79 @@ async fn the_copy_is_erased_once_all_members_have_it_turned_off() {
     cluster.stop(1).await;
     let pod = start_again(&cluster).await;
     assert_reason(&cluster, pod, "arbiter_takeover", "empty cluster");
+}
+
+#[tokio::test]
+async fn a_part_that_fails_is_erased_later() {
+    let arbiter = Watched::default();
+    let cluster = arbiter.start().await;
+    fill(&cluster, 4).await;
+    cluster.kill_all().await;
+
+    let record = arbiter.at(RECORD);
+    cluster.deploy(move |node| setup(node).own_arbiter(record.clone()).arbiter_copy(false));
+    arbiter.places[1].stop();
+    start_again(&cluster).await;
+    sleep(2 * WINDOW).await;
+    assert_eq!(arbiter.places[0].record().unwrap(), "");
+    assert_ne!(arbiter.places[1].record().unwrap(), "");
+
+    arbiter.places[1].heal();
+    sleep(4 * WINDOW).await;
+    assert_eq!(arbiter.places[1].record().unwrap(), "");
+}
+
+#[tokio::test]
+async fn a_former_copy_outlasts_the_next_cluster_and_can_be_restored() {
+    let arbiter = Watched::default();
+    let cluster = arbiter.start().await;
+    assert_eq!(draw(&cluster, "job").await, 1);
+    let former = fill(&cluster, 4).await;
+    assert!(!arbiter.is_whole());
+    arbiter.found_again(&cluster).await;
+    assert!(values(&cluster).is_empty());
+
+    // These changes would use all four places.
+    let mut present = fill(&cluster, 20).await;
+    for len in [1000, 1000, 15_000, 1000] {
+        present[0] = noise(&cluster, len);
+        cluster.any_node().put_meta("key-0", &present[0]).await.unwrap();
+        sleep(2 * SECOND).await;
+    }
+    cluster.kill_all().await;
+    let pod = start_again(&cluster).await;
+    assert_eq!(values(&cluster), present);
+
+    cluster.stop(pod).await;
+    arbiter.places[0].set_record(arbiter.places[4].record());
+    start_again(&cluster).await;
+    assert_eq!(values(&cluster), former);
+    assert_eq!(draw(&cluster, "job").await, 2);
+}
+
+#[tokio::test]
+async fn a_former_copy_without_a_place_waits_for_the_operator() {
+    let arbiter = Watched::default();
+    let cluster = arbiter.start().await;
+    sleep(WINDOW).await;
+    cluster.kill_all().await;
+    arbiter.places[0].set_record(Some("damaged".into()));
+    for _ in 0..3 {
+        arbiter.found_again(&cluster).await;
+    }
+    assert_eq!(arbiter.places[4].record().unwrap(), "tumen-copy=?|damaged");
+
+    cluster.kill_all().await;
+    let fourth = arbiter.places[0].record();
+    let pod = arbiter.found_again(&cluster).await;
+    assert_eq!(arbiter.places[0].record(), fourth);
+    assert_reason(&cluster, pod, "arbiter_copy_behind", "not stored");
+
+    for (place, status) in [("x", 400), ("0", 404), ("1", 404), ("5", 404), ("4", 204)] {
+        let request = format!("DELETE /cluster/arbiter/former-copies/{place}");
+        assert_eq!(http(&cluster, pod, &request, &[], "").await.0, status, "{place}");
+    }
+    sleep(2 * WINDOW).await;
+    assert_eq!(arbiter.places[4].record(), fourth);
+    assert_eq!(reason(&cluster, pod, "arbiter_copy_behind"), None);
 }
