@@ -485,7 +485,9 @@ impl Reclaimer {
                 Some(Ok(event)) => self.handle_event(&event),
                 // Missed events about children are found by their numbers.
                 Some(Err(RecvError::Lagged(_))) => {
-                    self.supervisor.port().cast(DistributedSupervisorMsg::CheckConflicts);
+                    if self.each_side_serves {
+                        self.supervisor.port().cast(DistributedSupervisorMsg::CheckConflicts);
+                    }
                     true
                 }
                 Some(Err(RecvError::Closed)) => return,
