@@ -16,6 +16,7 @@ use tumen_core::cluster::requests::ClusterRequest;
 use tumen_core::names::directory::{DirectoryEvent, Refused};
 use tumen_core::names::placement::{Placement, PlacementRequest, PlacementStrategy};
 use tumen_core::names::placement_registry::PlacementRegistry;
+use tumen_core::names::specification::RestartLimit;
 use tumen_core::names::{FencingToken, Name, Reason, Specification, directory_of};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Restart;
@@ -121,7 +122,7 @@ async fn too_many_failures_in_a_row_are_given_up() {
     let world = SimulatedNetwork::new(204, NetworkConditions::default());
     let nodes = named_cluster(&world, 2).await;
     let mut limited = spec("", Restart::Permanent);
-    limited.window *= 2;
+    limited.limit = RestartLimit::of(None, Some(2 * RestartLimit::DEFAULT.window));
     nodes[0].names().start(&name("p"), limited, Bytes::new(), WITHIN).await.unwrap();
     for _ in 0..6 {
         until("it runs", || nodes[0].names().lookup(&name("p")).is_some()).await;
