@@ -9,6 +9,10 @@ use tumen::http::{Access, identity, with_identity};
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen::{Builder, CallOptions, IdempotencyKey};
+use tumen_core::call_header::WITH_HEADER;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::fields::{Field, Unknown};
+use tumen_core::names::Name;
 
 use crate::SECOND;
 use crate::http_client::http;
@@ -176,4 +180,38 @@ async fn an_identity_from_code_has_the_same_idempotency_keys_as_over_http() {
         http(&cluster, 0, "POST /entities/room/a/enter", &[BOB, ("idempotency-key", "1")], "").await;
     assert_eq!(repeated.0, 200);
     assert_eq!(room.guests().await.unwrap(), ["ann", "bob"]);
+}
+
+#[tokio::test]
+async fn an_identity_reaches_nodes_without_tagged_fields() {
+    let cluster =
+        TestCluster::new(2).seed(1).start(|node| house(node).hide_feature(Feature::TaggedFields)).await;
+    cluster.node(0).start_child::<Desk>("a", ()).await.unwrap();
+
+    for path in ["entities/room/a/relay", "children/desk/a/ring", "workers/cache/a/look"] {
+        for node in 0..2 {
+            let answer = http(&cluster, node, &format!("POST /{path}"), &[ANN], "").await;
+            assert_eq!(answer, (200, "\"ann\"".into()), "{path} on {node}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_call_with_an_unknown_required_field_is_refused_by_name() {
+    let cluster = TestCluster::new(2).seed(1).start(house).await;
+    cluster.node(0).start_child::<Desk>("a", ()).await.unwrap();
+    let name = Name::new("a").unwrap();
+    let mut header = bytes::BytesMut::new();
+    Field::required(127, "tenant").put(b"acme", &mut header);
+    Unknown::NONE.end_list(&mut header);
+
+    for number in 0..2 {
+        let node = cluster.node(number);
+        node.child::<Desk>("a").ring().await.unwrap();
+        let names = node.runtime().names();
+        let call =
+            names.call_to((&name).into(), WITH_HEADER, header.clone().freeze(), CallOptions::default());
+        let refusal = call.await.unwrap_err().to_string();
+        assert!(refusal.contains("required field \"tenant\""), "{refusal}");
+    }
 }
