@@ -51,7 +51,13 @@ fn cut_links_are_named_and_running_nodes_are_not_called_dead() {
 
     cluster.cut(a, &[leader]);
     let runs = format!("node-{} runs, but the leader has lost contact", a + 1);
-    wait_for(&cluster, leader, "", &[&runs, &link(a, b), &link(a, leader)], &["Start it", "lower"]);
+    wait_for(
+        &cluster,
+        leader,
+        "",
+        &[&runs, "restart that node", &link(a, b), &link(a, leader)],
+        &["Start it", "lower"],
+    );
     wait_until("the node itself suggests a recovery", PATIENCE, || {
         let answer = cluster.http.get(&cluster.node(a).http, "/ready").unwrap();
         check(answer.text().contains("cluster recover"), || answer.text())
@@ -88,6 +94,27 @@ fn a_node_without_http_is_asked_through_another() {
         &["besides the drained or stopping node-2", "tumen undrain"],
         &["lower", "rebalance"],
     );
+}
+
+#[test]
+fn a_kind_whose_calls_keep_failing_is_named() {
+    let cluster = Cluster::start(
+        2,
+        Options::default().long_lease().flags(&["--partitions", "8", "--replication", "2"]),
+    );
+    let child = json!({ "name": "job", "kind": "echo", "args": "" });
+    assert_eq!(cluster.http.post(&cluster.node(0).http, "/children", &child).unwrap().status, 201);
+    let keys = cluster.key_of_each(0);
+
+    wait_until("the doctor names the kind", PATIENCE, || {
+        for number in 0..2 {
+            keys.keys().for_each(|key| cluster.put(number, key, "1"));
+        }
+        cluster.http.post_text(&cluster.node(0).http, "/children/job/echo", "crash")?;
+        let printed = findings(&cluster, 1, "");
+        check(printed.contains("The fault lies with the singleton kind echo."), || printed)
+    });
+    assert_eq!(cluster.http.get(&cluster.node(0).http, "/ready").unwrap().status, 200);
 }
 
 /// Repeats the first answers of a node. In `GET /cluster/views`, the second node has `reason`.

@@ -65,7 +65,7 @@ impl Life {
     /// Ends a life with a fault that no other reason of health names: a worker is slower than its callers allow.
     pub(super) async fn live_through_unknown_fault(&self) {
         let node = self.cluster.any_node();
-        let fault = self.cluster.inject(Injection::slow(SECOND / 4).kind(Cache::KIND));
+        let fault = self.cluster.inject(Injection::slow(SECOND / 4).kind("cache"));
         for _ in 0..10 {
             let cache = node.worker::<Cache>("cache").within(SECOND / 10);
             cache.note(model(Model::next_stamp)).await.unwrap_err();
