@@ -27,6 +27,8 @@ use crate::striped::{STRIPES, Striped, own_stripe};
 
 /// Number of dropped calls that a node remembers. An older one counts as gone only at its deadline.
 const GONE_MAX: usize = 65_536;
+/// The same for lost nodes.
+const LOST_MAX: usize = 256;
 
 thread_local! {
     static CURRENT: Cell<Option<Caller>> = const { Cell::new(None) };
@@ -68,6 +70,8 @@ pub struct Callers {
 struct Gone {
     ids: BTreeSet<CallId>,
     oldest_first: VecDeque<CallId>,
+    /// All callers of these nodes have gone. The newest comes first.
+    lost: VecDeque<Boot>,
     /// Dropping a channel ends its wait.
     waits: BTreeMap<WaitKey, oneshot::Sender<()>>,
 }
@@ -112,7 +116,7 @@ impl Callers {
 
     /// Returns whether this caller is known to wait no longer.
     pub fn is_gone(&self, caller: Caller) -> bool {
-        Instant::now() >= caller.deadline || caller.id.is_some_and(|id| self.gone.lock().ids.contains(&id))
+        Instant::now() >= caller.deadline || caller.id.is_some_and(|id| self.gone.lock().contains(id))
     }
 
     /// Completes once [`Self::is_gone`] is true.
@@ -169,15 +173,28 @@ impl Callers {
         self.gone.lock().insert(id);
     }
 
-    /// Ends the waits for the callers of a node that is lost.
+    /// The callers of a lost node have gone, until the node returns.
     pub(crate) fn handle_lost(&self, boot: Boot) {
         let mut gone = self.gone.lock();
+        gone.lost.truncate(LOST_MAX - 1);
+        gone.lost.push_front(boot);
+
         let lost: Vec<CallId> = gone.waits.keys().map(|(id, _)| *id).filter(|id| id.boot == boot).collect();
         lost.into_iter().for_each(|id| gone.insert(id));
+    }
+
+    /// A lost node that was only frozen or cut off returns under the same boot id, and makes new calls.
+    pub(crate) fn forget_returned(&self, snapshot: &Snapshot) {
+        let serves = |boot| snapshot.members.iter().any(|it| it.id().boot == boot && it.status.may_serve());
+        self.gone.lock().lost.retain(|boot| !serves(*boot));
     }
 }
 
 impl Gone {
+    fn contains(&self, id: CallId) -> bool {
+        self.ids.contains(&id) || self.lost.contains(&id.boot)
+    }
+
     fn insert(&mut self, id: CallId) {
         if self.ids.insert(id) {
             self.oldest_first.push_back(id);

@@ -71,7 +71,12 @@ async fn abandon_requests(parts: Arc<Opaque<NodeParts>>, node: NodeBoot) {
         }
     }
     if services.contains(&Service::Application) {
-        parts.runtime.lease_guard.overseer().callers().handle_lost(node.boot);
+        let callers = parts.runtime.lease_guard.overseer().callers();
+        callers.handle_lost(node.boot);
+        // The snapshot of its return may have arrived since the check above.
+        if let Some(newest) = parts.view.snapshots.newest() {
+            callers.forget_returned(&newest);
+        }
     }
     parts.transport.abandon_requests(&node, &services);
 }

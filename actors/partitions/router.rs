@@ -166,6 +166,7 @@ impl Router {
         }
         self.shared.unregistered.handle_snapshot(snapshot);
         self.shared.casts.handle_snapshot(snapshot);
+        self.shared.lease_guard.overseer().callers().forget_returned(snapshot);
         self.shared.lease_guard.overseer().callers().set_all_read_ids(snapshot.all_have(Feature::CallIds));
         self.shared.lease_guard.overseer().callers().set_members(snapshot);
         self.store_table(RoutingTable::new(snapshot));

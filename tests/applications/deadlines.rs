@@ -252,6 +252,32 @@ async fn the_callers_of_a_lost_node_have_gone() {
 }
 
 #[tokio::test]
+async fn a_handler_that_did_not_wait_sees_the_loss_until_the_node_returns() {
+    for is_killed in [true, false] {
+        let cluster = start(3).await;
+        let other = (cluster.owner_of("set", "k") + 1) % 3;
+        let shard = cluster.node(other).shard::<AChild>("set", "k").within(600 * SECOND);
+        let mut call = Box::pin(shard.look_late());
+        timeout(SECOND, &mut call).await.unwrap_err();
+
+        if is_killed {
+            cluster.kill(other).await;
+        } else {
+            cluster.split(&[other]);
+        }
+        sleep(15 * SECOND).await;
+        assert_eq!(NOTES.take(), [1, 0]);
+
+        if !is_killed {
+            cluster.heal();
+            cluster.settle().await;
+            shard.look_late().await.unwrap();
+            assert_eq!(NOTES.take(), [0, 1]);
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_kind_can_end_with_its_callers_and_keeps_its_own_within() {
     let cluster = start(1).await;
     let area = cluster.node(0).worker::<Area>("k");

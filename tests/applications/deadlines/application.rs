@@ -73,6 +73,14 @@ macro_rules! actor {
                 note(self.nested(cx).await.is_ok().into());
             }
 
+            /// After 15 s of work, notes whether the caller has gone, and whether a further call succeeds.
+            #[ends_with_caller]
+            pub(super) async fn look_late(&mut self, cx: &mut $context<Self>) {
+                sleep(15 * SECOND).await;
+                note(cx.is_caller_gone().into());
+                note(self.nested(cx).await.is_ok().into());
+            }
+
             #[ends_with_caller]
             pub(super) async fn outlast_optional(&mut self, cx: &mut $context<Self>) {
                 self.outlast(cx).await;
