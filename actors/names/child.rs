@@ -118,6 +118,8 @@ pub enum FactoryError {
     Ignored,
     /// The factory failed, for this reason.
     Failed(String),
+    /// The factory passed on this refusal of tumen, which a later try may not meet.
+    Refused(String),
 }
 
 /// Factory for the children of one kind.

@@ -60,9 +60,12 @@ impl ReportSender<'_> {
         }
     }
 
-    fn adapt(&self, reports: Vec<NodeReport>, primary: &NodeBoot) -> Vec<NodeReport> {
+    fn adapt(&self, mut reports: Vec<NodeReport>, primary: &NodeBoot) -> Vec<NodeReport> {
         let snapshot = self.context.link.snapshots.newest();
         let member = snapshot.as_ref().and_then(|snapshot| snapshot.member(primary.node.as_str()));
+        if member.is_none_or(|member| !member.info.has(Feature::TaggedFields)) {
+            reports = reports.into_iter().map(NodeReport::without_refusal).collect();
+        }
         if member.is_none_or(|member| !member.info.has(Feature::Supervision)) {
             return reports.into_iter().filter_map(NodeReport::for_older_primary).collect();
         }

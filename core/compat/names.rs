@@ -67,6 +67,16 @@ impl ChildStartError {
 }
 
 impl NodeReport {
+    /// Returns the report for a primary without `Feature::TaggedFields`, which counts a refused start as a failure.
+    pub fn without_refusal(self) -> Self {
+        match self {
+            Self::NotStarted { name, number, why: ChildStartError::Refused(why) } => {
+                Self::NotStarted { name, number, why: ChildStartError::Failed(why) }
+            }
+            other => other,
+        }
+    }
+
     /// Returns the report for a primary without `Feature::Supervision`, if it needs one.
     pub fn for_older_primary(self) -> Option<Self> {
         match self {

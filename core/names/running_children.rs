@@ -185,6 +185,9 @@ pub enum ChildStartError {
     /// The node runs the maximum number of children.
     #[error("the node has reached its limit of running children")]
     Full,
+    /// The factory passed on a refusal of tumen that a later try may not meet. It counts against no limit.
+    #[error("its factory failed: {0}")]
+    Refused(String),
 }
 
 /// An action for the node's actor.

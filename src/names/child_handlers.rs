@@ -147,6 +147,7 @@ async fn start_child<C: Child>(
     }
     let child = C::start(args, &mut cx).await.map_err(|why| match why {
         Error::Ignore => FactoryError::Ignored,
+        why if why.is_safe_to_retry() => FactoryError::Refused(why.to_string()),
         why => FactoryError::Failed(why.to_string()),
     })?;
     match cx.take_requested_end() {

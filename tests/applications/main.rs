@@ -47,6 +47,7 @@ mod own_routes;
 mod past_dates;
 mod purges;
 mod ractor_names;
+mod refused_starts;
 mod registry;
 mod schedules;
 mod sending;

@@ -306,12 +306,13 @@ impl ChildActor {
             }
             Ok(Err(FactoryError::Ignored)) => return Err(ChildStartError::Ignored),
             // A start that gives way to a stop has no fault.
-            Ok(Err(FactoryError::Failed(why))) if self.control.is_stopping() => {
+            Ok(Err(FactoryError::Failed(why) | FactoryError::Refused(why))) if self.control.is_stopping() => {
                 return Err(ChildStartError::Failed(Blameless::escape(why)));
             }
             Ok(Err(FactoryError::Failed(why))) | Err(Interrupted::Failed(why)) => {
                 ChildStartError::Failed(Blameless::escape(why))
             }
+            Ok(Err(FactoryError::Refused(why))) => ChildStartError::Refused(why),
             Err(Interrupted::TimedOut(_)) => ChildStartError::TimedOut,
             Err(why) => {
                 self.control.outcome.lock().is_restarted = why == Interrupted::Restarted;

@@ -125,9 +125,10 @@ impl StartCommands {
 
         let handed = end.state_for_successor(child);
         let is_start = matches!(end, End::NotStarted(_));
+        let is_refusal = matches!(end, End::NotStarted(ChildStartError::Refused(_)));
         let failure = |mut why: String| {
             why.truncate(why.floor_char_boundary(FAILURE_LEN_MAX));
-            Failure { number, node: from.clone(), is_start, why }
+            Failure { number, node: from.clone(), is_start, is_refusal, why }
         };
         let released = |reason| Change::Released { name: name.clone(), number, reason };
         let unassigned =

@@ -142,8 +142,11 @@ impl StartCommands {
         handed: Option<Bytes>,
     ) -> Change {
         let Failure { number, node, why, .. } = failure.clone();
-        let limit =
-            if failure.is_start && self.could_have_stayed(name) { None } else { child.spec.restart_limit() };
+        let limit = if failure.is_refusal || (failure.is_start && self.could_have_stayed(name)) {
+            None
+        } else {
+            child.spec.restart_limit()
+        };
         let policy = self.policy_of(child);
         let history = self.histories.entry(name.clone()).or_default();
         history.handle_failed(now, failure, limit);
