@@ -41,10 +41,15 @@ pub struct Settings {
 impl Settings {
     /// The budget that was set, or the default for the node's limit of memory.
     pub(crate) fn budget(&self) -> MemoryBudget {
+        let MemoryLimits { own, machine } = self.memory_limits();
+        self.memory_budget.map_or_else(|| MemoryBudget::by_default(own, machine), MemoryBudget)
+    }
+
+    /// The system's limits, lowered to `memory_limit`.
+    pub(crate) fn memory_limits(&self) -> MemoryLimits {
         let MemoryLimits { own, machine } =
             if self.measures_system { platform::memory_limits() } else { MemoryLimits::default() };
-        let by_default = || MemoryBudget::by_default(own.into_iter().chain(self.memory_limit).min(), machine);
-        self.memory_budget.map_or_else(by_default, MemoryBudget)
+        MemoryLimits { own: own.into_iter().chain(self.memory_limit).min(), machine }
     }
 }
 

@@ -40,6 +40,7 @@ pub mod names;
 pub mod node;
 pub mod node_supervisor;
 pub mod partitions;
+pub mod queue_budget;
 pub mod replication;
 pub mod restore_pause;
 pub mod streams;

@@ -118,7 +118,9 @@ impl Tasks {
 
     /// Names the owner. No task begins before this call.
     pub(crate) fn attach(&self, owner: Owner) {
-        self.0.state.lock().owner = Some(owner);
+        let mut state = self.0.state.lock();
+        state.inbox.count_against(owner.watched.overseer().queue_budget());
+        state.owner = Some(owner);
     }
 
     /// Raised when the tasks should finish, and when their owner has ended.

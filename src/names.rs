@@ -48,7 +48,7 @@ pub use tumen_actors::names::NameFailure;
 pub use tumen_actors::names::child::{START_WITHIN, STOP_WITHIN};
 #[doc(inline)]
 pub use tumen_actors::names::conflicts::NameLost;
-/// Maximum number of messages that wait on one node for all names together, and the maximum number of their bytes.
+#[doc(inline)]
 pub use tumen_actors::names::{WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
 pub use tumen_core::cluster::labels::NodeTraits;
 pub use tumen_core::compat::spec::Spec;

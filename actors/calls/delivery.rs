@@ -36,6 +36,7 @@ use super::request_counters::PartitionCounters;
 use crate::backlog::Turn;
 use crate::caller::CallId;
 use crate::codec;
+use crate::queue_budget::{Charge, Entry, PAGE, QueueBudget, QueueLoad, SHORT_QUEUE, queued_size};
 use crate::tasks::TaskMessage;
 use crate::transport::Responder;
 
@@ -153,6 +154,8 @@ pub struct Delivery {
     pub(crate) reads_fields: bool,
     /// Its place in the mailbox of a child or a hosted actor, until its handler begins.
     pub(crate) place: Option<MailboxPlace>,
+    /// Its room in the queue of a worker or an entity, until its handler begins.
+    pub(crate) charge: Option<Box<Charge>>,
     /// Set while it counts in the backlog of an actor with slow handlers.
     pub(crate) turn: Option<Box<Turn>>,
     /// By this id its caller reports that it has gone.
@@ -215,6 +218,7 @@ impl Delivery {
             has_changed_others: false,
             reads_fields: false,
             place: None,
+            charge: None,
             turn: None,
             call_id: None,
             ends_with_caller: false,
@@ -278,7 +282,23 @@ impl Delivery {
     pub fn take_body(&mut self) -> Bytes {
         self.is_begun = true;
         self.place = None;
+        self.charge = None;
         std::mem::take(&mut self.body)
+    }
+
+    /// Returns whether its bytes count behind this many messages. A small message in a short queue saves that work.
+    #[inline]
+    pub(crate) fn needs_room(&self, ahead: usize) -> bool {
+        let size = queued_size(self.body.len());
+        size >= PAGE || size.saturating_mul(ahead) >= SHORT_QUEUE
+    }
+
+    /// Counts its bytes in the queue of a worker or an entity. `false`: the node has no room for it.
+    pub(crate) fn take_room(&mut self, load: &Arc<QueueLoad>, budget: &Arc<QueueBudget>) -> bool {
+        // The queue of its sender has accepted such a message, and passes on only a few at a time.
+        let entry = if self.is_cast || self.is_from_task { Entry::Move } else { Entry::Receive };
+        self.charge = load.charge(budget, entry, queued_size(self.body.len())).map(Box::new);
+        self.charge.is_some()
     }
 
     /// Takes the header of the call from the front of the message.
@@ -436,6 +456,7 @@ impl Delivery {
     #[inline]
     pub(crate) fn send_outcome_in_place(&mut self, outcome: AttemptOutcome) {
         self.place = None;
+        self.charge = None;
         self.turn = None;
         if let Some(counters) = self.counters.take() {
             counters.record_ended(outcome.ending());

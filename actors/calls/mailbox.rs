@@ -1,7 +1,6 @@
 //! The limit of the messages that wait for a child or a hosted actor. Each message carries its [`MailboxPlace`], so the count is right
 //! wherever the message waits and however it ends.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -10,12 +9,13 @@ use tumen_core::names::queue::outbox::MAILBOX_LEN_MAX;
 use tumen_core::supervision::ActorName;
 
 use crate::backlog::Backlog;
+use crate::queue_budget::{Entry, QueueLoad, queued_size};
 use crate::supervision::{Overseer, Watched};
 
 /// Counts the messages that wait for one actor.
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {
-    len: AtomicUsize,
+    load: QueueLoad,
     /// Deadline of one call that waits behind other messages. Casts don't expire, so the actor may reach that call only long
     /// after its caller has given up.
     sampled_deadline: Mutex<Option<Instant>>,
@@ -27,6 +27,7 @@ pub(crate) struct Mailbox {
 #[derive(Debug)]
 pub(crate) struct MailboxPlace {
     pub(crate) mailbox: Arc<Mailbox>,
+    size: u32,
     is_sampled: bool,
 }
 
@@ -36,40 +37,38 @@ impl Mailbox {
         *self.owner.lock() = Some(watched.actor().clone());
         self.backlog.get_or_init(|| Arc::clone(watched.backlog()));
         let mailbox = Arc::clone(self);
-        watched.set_mailbox(move || mailbox.len.load(Ordering::Relaxed));
+        watched.set_mailbox(move || mailbox.load.messages());
     }
 
     /// Takes a place for a call with this deadline, or for a cast. `None`: the mailbox is full.
     pub(crate) fn reserve(
         self: Arc<Self>,
         deadline: Option<Instant>,
+        entry: Entry,
+        body_len: usize,
         overseer: &Overseer,
     ) -> Option<MailboxPlace> {
-        let Some(ahead) = self.take_place() else {
+        let size = queued_size(body_len);
+        let Some(ahead) = self.load.add(overseer.queue_budget(), entry, size, MAILBOX_LEN_MAX) else {
             self.record_overload(overseer);
             return None;
         };
         let is_sampled = ahead > 0 && deadline.is_some_and(|deadline| self.sample(deadline, overseer));
-        Some(MailboxPlace { mailbox: self, is_sampled })
+        Some(MailboxPlace { mailbox: self, size: size as u32, is_sampled })
     }
 
     /// Counts a cast that carries no [`MailboxPlace`]. `false`: the mailbox is full.
     #[inline]
-    pub(crate) fn grow(&self) -> bool {
-        self.take_place().is_some()
+    pub(crate) fn grow(&self, body_len: usize, overseer: &Overseer) -> bool {
+        self.load
+            .add(overseer.queue_budget(), Entry::Receive, queued_size(body_len), MAILBOX_LEN_MAX)
+            .is_some()
     }
 
-    /// Frees the places of such casts.
+    /// Frees the places of such casts. `size` is the sum of their [`queued_size`].
     #[inline]
-    pub(crate) fn shrink(&self, count: usize) {
-        self.len.fetch_sub(count, Ordering::Relaxed);
-    }
-
-    /// Returns the number of messages ahead.
-    #[inline]
-    fn take_place(&self) -> Option<usize> {
-        let grow = |len| (len < MAILBOX_LEN_MAX).then_some(len + 1);
-        self.len.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).ok()
+    pub(crate) fn shrink(&self, count: usize, size: usize) {
+        self.load.remove(count, size);
     }
 
     /// The backlog of the actor, if it is watched.
@@ -109,6 +108,6 @@ impl Drop for MailboxPlace {
         if self.is_sampled {
             *self.mailbox.sampled_deadline.lock() = None;
         }
-        self.mailbox.shrink(1);
+        self.mailbox.shrink(1, self.size as usize);
     }
 }

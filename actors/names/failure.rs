@@ -9,7 +9,7 @@ use tumen_core::partitions::request;
 
 /// Number of messages that can wait on one node, for all names together.
 pub const WAITING_ON_NODE_MAX: usize = 65_536;
-/// Total size in bytes of these messages.
+/// Not a limit: the bytes of these messages count against the node's budget for queues, which follows `memory_limit`.
 pub const WAITING_ON_NODE_BYTES_MAX: usize = 64 << 20;
 
 /// Reason why a name was not claimed, or a child not started or reached. Each variant says whether anything changed.
@@ -37,8 +37,8 @@ pub enum NameFailure {
     Ignored,
     /// The queue of messages for this name is full. The message was not sent.
     #[error(
-        "the queue for name {0} is full ({WAITING_MAX} messages per name, {WAITING_ON_NODE_MAX} per node); the \
-         message was not sent; retry later"
+        "the queue for name {0} is full ({WAITING_MAX} messages per name, {WAITING_ON_NODE_MAX} per node), or \
+         the node has no memory for it; the message was not sent; retry later"
     )]
     QueueFull(Name),
     /// The message could not be delivered when it was sent, and later ones have been delivered since. Sending it now

@@ -26,6 +26,7 @@ use super::conflicts::NameLost;
 use crate::calls::delivery::Delivery;
 use crate::calls::mailbox::{Mailbox, MailboxPlace};
 use crate::cluster::LeaseGuard;
+use crate::queue_budget::Entry;
 use crate::supervision::{Overseer, Watched};
 use crate::watch;
 
@@ -317,6 +318,8 @@ impl LocalActors {
         &self,
         actor: u64,
         deadline: Option<Instant>,
+        entry: Entry,
+        body_len: usize,
         lease_guard: &LeaseGuard,
     ) -> Result<Admission, CallError> {
         if !lease_guard.is_open() {
@@ -326,7 +329,9 @@ impl LocalActors {
         let entrance = local.entrance.clone();
         let mailbox = Arc::clone(&local.mailbox);
         drop(local);
-        let place = mailbox.reserve(deadline, lease_guard.overseer()).ok_or(CallError::Overloaded)?;
+        let place = mailbox
+            .reserve(deadline, entry, body_len, lease_guard.overseer())
+            .ok_or(CallError::Overloaded)?;
         Ok(Admission { entrance, place })
     }
 

@@ -11,6 +11,7 @@
 
 mod arrivals;
 mod cast_batch;
+mod counted_outbox;
 mod counting;
 mod direct_casts;
 pub(super) mod dropped;
@@ -65,6 +66,7 @@ use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::opaque::Opaque;
 use crate::partitions::router::{CallOptions, call_error_of};
+use crate::queue_budget::{Entry, QueueLoad};
 use crate::task;
 use crate::transport::{Deadline, IncomingRequest, LaneError, Serve, ServeError, Service, Transport};
 use crate::watch;
@@ -115,6 +117,8 @@ struct MessengerParts {
     call_ids: CallIds,
     outcomes: Arc<CallOutcomes>,
     queue_usage: Arc<QueueUsage>,
+    /// The casts whose names may be on their way back.
+    without_queue: Arc<QueueLoad>,
     /// Notified about each new snapshot. `true`: this node stops, so nothing waits for a name any longer.
     wakeups: watch::Sender<bool>,
     /// Runtime for the tasks of queues. The result of a message may arrive on a thread without a runtime.
@@ -133,7 +137,7 @@ impl Messenger {
     ) -> Self {
         let transport = supervision.transport.clone();
         let shared = MessengerParts {
-            links: Links::new(transport.clone(), clock),
+            links: Links::new(transport.clone(), clock, Arc::clone(lease_guard.overseer().queue_budget())),
             arrivals: Arrivals::new(table.clone(), actors.clone(), lease_guard.clone()),
             timer: SharedTimer::new(transport.control_runtime()),
             call_ids: CallIds::new(&supervision.me, lease_guard.overseer(), &transport),
@@ -148,6 +152,7 @@ impl Messenger {
             clock,
             sets: Sets::default(),
             queue_usage: Arc::default(),
+            without_queue: Arc::default(),
             wakeups: watch::Sender::new(false),
             runtime: tokio::runtime::Handle::current(),
         };
@@ -309,6 +314,9 @@ impl Messenger {
         if route.is_some() {
             self.dispatch(to.name, route, item);
         } else {
+            if !item.charge(&self.shared.without_queue, self.shared.lease_guard.overseer().queue_budget()) {
+                return Err(NameFailure::QueueFull(to.name.clone()));
+            }
             self.spawn_resend(to.name, vec![item]);
         }
         receipt.accept()
@@ -379,7 +387,7 @@ impl Messenger {
         };
         let mut parcel = Parcel { message, body, deadline: Deadline::after(within).instant(), is_cast: true };
         self.adapt_header(&holder.node, &mut parcel.message, &mut parcel.body);
-        self.send_actor(self.way_to(holder, true), holder, parcel, Box::new(on_end));
+        self.send_actor(self.way_to(holder, true), holder, parcel, Entry::Send, Box::new(on_end));
         match receipt.accept() {
             Err(NameFailure::Call(why)) => Err(why.into()),
             Ok(()) | Err(_) => Ok(()),
@@ -396,7 +404,7 @@ impl Messenger {
     }
 
     /// Sends a message to one actor.
-    fn send_actor(&self, way: Way, holder: &ActorAddress, parcel: Parcel, on_end: OnEnd) {
+    fn send_actor(&self, way: Way, holder: &ActorAddress, parcel: Parcel, entry: Entry, on_end: OnEnd) {
         match way {
             Way::Local => {
                 let Parcel { message, body, deadline, is_cast } = parcel;
@@ -406,9 +414,10 @@ impl Messenger {
                 } else {
                     Delivery::with_callback(message, body, deadline, callback)
                 };
-                self.deliver(holder.actor, delivery);
+                let entry = if entry == Entry::Send { Entry::Receive } else { entry };
+                self.deliver(holder.actor, entry, delivery);
             }
-            Way::Link(link) => link.send(holder.actor, parcel, on_end),
+            Way::Link(link) => link.send(holder.actor, parcel, entry, on_end),
             Way::Request => {
                 let header =
                     ActorHeader { boot: holder.node.boot, actor: holder.actor, message: parcel.message };
@@ -462,7 +471,7 @@ impl Messenger {
             {
                 let mut delivery = Delivery::local(message, body, deadline.instant(), None, to);
                 delivery.call_id = id;
-                self.deliver(holder.actor, delivery);
+                self.deliver(holder.actor, Entry::Receive, delivery);
             }
             let mut reply = LocalReply::new(outcome);
             return poll_fn(|cx| reply.poll(timer, deadline, cx)).await.into_reply();
@@ -473,7 +482,12 @@ impl Messenger {
             let (to, reply) = oneshot::channel();
             let parcel =
                 self.with_id(id, Parcel { message, body, deadline: deadline.instant(), is_cast: false });
-            link.send(holder.actor, parcel, Box::new(|ending: Ending| drop(to.send(ending.reply))));
+            link.send(
+                holder.actor,
+                parcel,
+                Entry::Send,
+                Box::new(|ending: Ending| drop(to.send(ending.reply))),
+            );
             let reply = Box::pin(tokio::time::timeout_at(deadline.instant(), reply));
             let reply = reply.await.ok().and_then(Result::ok);
             return reply.unwrap_or(Err(CallError::Timeout { maybe_applied: true }));
@@ -515,9 +529,10 @@ impl Messenger {
         parcel
     }
 
-    fn deliver(&self, actor: u64, mut delivery: Delivery) {
+    fn deliver(&self, actor: u64, entry: Entry, mut delivery: Delivery) {
         let deadline = (!delivery.is_cast()).then_some(delivery.deadline);
-        match self.shared.actors.admit(actor, deadline, &self.shared.lease_guard) {
+        match self.shared.actors.admit(actor, deadline, entry, delivery.body.len(), &self.shared.lease_guard)
+        {
             Ok(admission) => admission.deliver(delivery, self.shared.lease_guard.overseer()),
             Err(why) => delivery.reply_in_place(Err(why)),
         }
@@ -563,7 +578,8 @@ impl Messenger {
             );
         }
 
-        if !item.begin_waiting(&self.shared.queue_usage) {
+        let budget = self.shared.lease_guard.overseer().queue_budget();
+        if !item.charge(&queue.load, budget) || !item.begin_waiting(&self.shared.queue_usage) {
             if let Some(in_flight) = in_flight {
                 in_flight.cancel();
             }
@@ -651,6 +667,7 @@ impl Messenger {
 
     /// Sends a message, and passes the result to its sender.
     fn send_one(&self, mut in_flight: InFlight, holder: &ActorAddress, mut item: NameMessage) {
+        let entry = item.entry();
         item.end_waiting();
         let is_cast = item.is_cast();
         if is_cast {
@@ -669,7 +686,7 @@ impl Messenger {
             item.keeps_place = !is_request && item.is_accepted_cast();
             messenger.handle_ending(in_flight, item, ending);
         };
-        self.send_actor(way, holder, parcel, Box::new(on_end));
+        self.send_actor(way, holder, parcel, entry, Box::new(on_end));
     }
 
     /// Queues a message again, or passes the result of its try to its sender.
@@ -795,7 +812,7 @@ impl Serve for Messenger {
             }
             let mut delivery = Delivery::remote(message, body, deadline, None, reply);
             delivery.reads_fields = reads_fields;
-            self.deliver(actor, delivery);
+            self.deliver(actor, Entry::Receive, delivery);
         }
     }
 }

@@ -25,10 +25,11 @@ use tumen_core::names::{ActorAddress, FencingToken, Name};
 use tumen_core::partitions::request::{CallError, MessageId, Reply, after_doubt};
 use tumen_core::supervision::ActorName;
 
-use super::failure::{NameFailure, WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
+use super::failure::{NameFailure, WAITING_ON_NODE_MAX};
 use super::messenger::dropped::{CastReceipt, DropReason};
 use crate::caller::CallId;
 use crate::partitions::router::CallOptions;
+use crate::queue_budget::{Charge, Entry, QueueBudget, QueueLoad, queued_size};
 
 /// Reason why a queue is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +49,7 @@ pub(super) struct NameQueue {
     pub(super) name: Name,
     /// For a shard: its set, and the layout by which the messages were led here.
     pub(super) set: Option<(Name, Layout)>,
+    pub(super) load: Arc<QueueLoad>,
     inner: Mutex<QueueState>,
     /// Wakes the task of the queue.
     changed: Notify,
@@ -91,7 +93,14 @@ impl QueueState {
 
 impl NameQueue {
     pub(super) fn new(name: Name) -> Self {
-        Self { name, set: None, inner: Mutex::default(), changed: Notify::new(), receiver: OnceLock::new() }
+        Self {
+            name,
+            set: None,
+            load: Arc::default(),
+            inner: Mutex::default(),
+            changed: Notify::new(),
+            receiver: OnceLock::new(),
+        }
     }
 
     pub(super) fn of_shard(set: &Name, layout: Layout, index: u32) -> Self {
@@ -374,6 +383,7 @@ pub(super) struct NameMessage {
     pub(super) last_error: CallError,
     sender: Sender,
     share: Option<UsageShare>,
+    charge: Option<Charge>,
 }
 
 /// Receives the result of a message.
@@ -407,6 +417,7 @@ impl NameMessage {
             last_error,
             sender,
             share: None,
+            charge: None,
         }
     }
 
@@ -415,6 +426,17 @@ impl NameMessage {
         self.maybe_applied |= retry.maybe_applied;
         self.last_error = retry.why;
         self
+    }
+
+    /// Counts its bytes in this queue, instead of any former one. `false`: the node has no room for it.
+    pub(super) fn charge(&mut self, load: &Arc<QueueLoad>, budget: &Arc<QueueBudget>) -> bool {
+        self.charge = load.charge(budget, self.entry(), queued_size(self.body.len()));
+        self.charge.is_some()
+    }
+
+    /// A message that has room on this node keeps it in its next queue.
+    pub(super) fn entry(&self) -> Entry {
+        if self.charge.is_some() || self.is_accepted_cast() { Entry::Move } else { Entry::Send }
     }
 
     /// Counts the message among those that wait on this node. `false`: the node has reached its limit.
@@ -429,6 +451,7 @@ impl NameMessage {
     /// The message is sent, and no longer counts among those that wait.
     pub(super) fn end_waiting(&mut self) {
         self.share = None;
+        self.charge = None;
     }
 
     /// Returns whether the sender waits for the result no longer.
@@ -515,14 +538,13 @@ pub(super) struct Retry {
     pub(super) maybe_applied: bool,
 }
 
-/// Number and size of all messages that wait on this node.
+/// Number of all messages that wait on this node.
 #[derive(Debug, Default)]
 pub(super) struct QueueUsage {
     messages: AtomicUsize,
     casts: AtomicUsize,
-    /// The messages that count against the node's limit, and their size.
+    /// The messages that count against the node's limit.
     limited: AtomicUsize,
-    bytes: AtomicUsize,
 }
 
 impl QueueUsage {
@@ -542,24 +564,19 @@ struct UsageShare {
     usage: Arc<QueueUsage>,
     casts: usize,
     limited: usize,
-    bytes: usize,
 }
 
 impl UsageShare {
     fn acquire(usage: &Arc<QueueUsage>, message: &NameMessage) -> Option<Self> {
-        // A mailbox has limited the casts that return from it. They take no room from other names.
+        // A mailbox has limited the casts that return from it. They take no places from other names.
         let limited = usize::from(!message.keeps_place);
-        let bytes = limited * message.body.len();
         let casts = usize::from(message.is_cast());
-        let share = Self { usage: Arc::clone(usage), casts, limited, bytes };
+        let share = Self { usage: Arc::clone(usage), casts, limited };
         usage.casts.fetch_add(casts, Ordering::Relaxed);
         usage.messages.fetch_add(1, Ordering::Relaxed);
 
         let messages = usage.limited.fetch_add(limited, Ordering::Relaxed);
-        let before = usage.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let fits =
-            messages < WAITING_ON_NODE_MAX && before.saturating_add(bytes) <= WAITING_ON_NODE_BYTES_MAX;
-        (fits || message.keeps_place).then_some(share)
+        (messages < WAITING_ON_NODE_MAX || message.keeps_place).then_some(share)
     }
 }
 
@@ -568,6 +585,5 @@ impl Drop for UsageShare {
         self.usage.messages.fetch_sub(1, Ordering::Relaxed);
         self.usage.casts.fetch_sub(self.casts, Ordering::Relaxed);
         self.usage.limited.fetch_sub(self.limited, Ordering::Relaxed);
-        self.usage.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }

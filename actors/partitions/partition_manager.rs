@@ -318,6 +318,7 @@ impl PartitionManager {
                         actor,
                         waiting,
                         watched,
+                        load: (partition.group == GroupId::Users).then(Arc::default),
                         needs_log,
                         is_running: Arc::new(AtomicBool::new(!has_hooks)),
                     });

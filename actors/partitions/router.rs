@@ -120,6 +120,7 @@ impl Router {
     ) -> Self {
         let shared = RouterParts {
             call_ids: CallIds::new(&me, lease_guard.overseer(), &transport),
+            casts: Casts::new(Arc::clone(lease_guard.overseer().queue_budget())),
             me,
             timer: SharedTimer::new(transport.control_runtime()),
             routing_table: ArcSwap::default(),
@@ -131,7 +132,6 @@ impl Router {
             transport,
             client_sessions: ClientSessions::default(),
             state_transfers: StateTransfers::default(),
-            casts: Casts::new(),
             durations: CallDurations::default(),
             outcomes: Arc::new(CallOutcomes::new()),
             unregistered: Unregistered::new(built_in),

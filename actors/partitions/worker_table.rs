@@ -12,8 +12,8 @@ use tokio_util::task::TaskTracker;
 use tumen_core::Moment;
 use tumen_core::cluster::restore;
 use tumen_core::entities::WORKER_KIND;
-use tumen_core::entities::mail::requests::DROP_ALL;
-use tumen_core::entities::requests::{CALL, Envelope, RESTORE};
+use tumen_core::entities::mail::requests::{DROP_ALL, SEND};
+use tumen_core::entities::requests::{CALL, Envelope, QUERY, RESTORE};
 use tumen_core::ids::{Epoch, GroupId, Kind, PartitionId};
 use tumen_core::names::FencingToken;
 use tumen_core::partitions::fence::Fence;
@@ -29,6 +29,7 @@ use crate::calls::merging::{self, MergeCounters};
 use crate::calls::request_counters::{PartitionCounters, RequestCounters};
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::cluster::serving_log::ServingLog;
+use crate::queue_budget::QueueLoad;
 use crate::replication::WorkerLog;
 use crate::supervision::Watched;
 use crate::tasks::TaskGroup;
@@ -71,6 +72,8 @@ pub struct Mailbox {
     pub(super) inbox: Inbox<Delivery, PartitionWorkerMsg>,
     /// Shared with the worker, which subtracts the messages that it takes out.
     pub(super) waiting: Arc<AtomicUsize>,
+    /// `None` for a name directory, whose messages need no room.
+    pub(super) load: Option<Arc<QueueLoad>>,
     pub(super) watched: Watched,
     pub(super) needs_log: bool,
     /// False while the worker starts, or waits for a restart.
@@ -96,7 +99,10 @@ impl Mailbox {
     /// Sends one delivery to the worker, or refuses it.
     #[inline(always)]
     pub(super) fn deliver_one(&self, mut delivery: Delivery) {
-        if self.waiting() >= MAILBOX_LEN_MAX {
+        let ahead = self.waiting();
+        // A cast of this node counts in its line.
+        let needs_room = delivery.needs_room(ahead) && !delivery.is_cast();
+        if ahead >= MAILBOX_LEN_MAX || (needs_room && !self.find_room(&mut delivery)) {
             self.watched.record_overload();
             return delivery.reply_in_place(Err(CallError::Overloaded));
         }
@@ -109,8 +115,10 @@ impl Mailbox {
 
     /// Sends deliveries that arrived together to the worker. Returns those for which it has no room or no time.
     pub fn deliver(&self, mut batch: Vec<Delivery>) -> Vec<Delivery> {
-        let room = MAILBOX_LEN_MAX.saturating_sub(self.waiting());
+        let ahead = self.waiting();
+        let room = MAILBOX_LEN_MAX.saturating_sub(ahead);
         let mut refused = if batch.len() > room { batch.split_off(room) } else { Vec::new() };
+        refused.extend(batch.extract_if(.., |it| it.needs_room(ahead) && !self.find_room(it)));
         if !refused.is_empty() {
             self.watched.record_overload();
         }
@@ -123,6 +131,23 @@ impl Mailbox {
             drop(self.inbox.put(batch));
         }
         refused
+    }
+
+    /// Counts an application's message against the node's budget. `false`: there is no room.
+    #[cold]
+    fn find_room(&self, delivery: &mut Delivery) -> bool {
+        let Some(load) = &self.load else { return true };
+        self.is_from_runtime(delivery) || delivery.take_room(load, self.watched.overseer().queue_budget())
+    }
+
+    /// The runtime limits its own messages where it sends them.
+    fn is_from_runtime(&self, delivery: &Delivery) -> bool {
+        if self.kind.as_str() == WORKER_KIND {
+            return ![CALL, QUERY, SEND].contains(&delivery.message);
+        }
+        delivery.is_session_request()
+            || restore::Clear::is_id(delivery.message)
+            || [merging::message_id(), restore::write_id(self.kind.as_str())].contains(&delivery.message)
     }
 
     /// Returns whether a worker with slow handlers can answer this message in time.

@@ -27,6 +27,7 @@ use super::watched::{Instance, Watched};
 use crate::caller::Callers;
 use crate::clock::Clock;
 use crate::crashes::Crashes;
+use crate::queue_budget::QueueBudget;
 
 /// Chooses the fault, if any, that a test injects into a handler or hook.
 pub type Injector = Arc<dyn Fn(&ActorName, Activity) -> Option<Fault> + Send + Sync>;
@@ -66,6 +67,7 @@ pub(super) struct OverseerRecords {
     is_lease_awaited: AtomicBool,
     /// True if the newest snapshot has no other node that could take over.
     is_alone: AtomicBool,
+    queue_budget: Arc<QueueBudget>,
     crashes: Crashes,
     own_starts: OwnStarts,
     callers: Callers,
@@ -89,6 +91,7 @@ impl Overseer {
             lease_end,
             is_lease_awaited: AtomicBool::new(false),
             is_alone: AtomicBool::new(false),
+            queue_budget: Arc::default(),
             crashes: Crashes::default(),
             own_starts: OwnStarts::default(),
             callers: Callers::default(),
@@ -148,6 +151,12 @@ impl Overseer {
         if self.count_for_log(actor, Count::FailedStart, 1) {
             tracing::warn!(%actor, error = why, "child did not start on this node");
         }
+    }
+
+    /// The memory for the messages that wait on this node.
+    #[inline]
+    pub fn queue_budget(&self) -> &Arc<QueueBudget> {
+        &self.0.queue_budget
     }
 
     /// Which children have started on this node.

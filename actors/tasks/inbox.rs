@@ -2,6 +2,7 @@
 //! as without a lease, returns to the front.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::AbortHandle;
@@ -14,6 +15,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use super::Tasks;
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::caller::changes;
+use crate::queue_budget::{Entry, PAGE, QueueBudget, queued_size};
 use crate::supervision::Watched;
 use crate::{call_chain, task, upkeep};
 
@@ -31,6 +33,10 @@ tokio::task_local! {
 pub(super) struct Inbox {
     waiting: VecDeque<Sent>,
     waiting_bytes: usize,
+    /// `None` until the tasks have an owner.
+    budget: Option<Arc<QueueBudget>>,
+    /// Changes only with this inbox, so no other actor takes the room for which a task has waited.
+    is_over_budget: bool,
     /// The length that the owner's mailbox includes.
     reported_len: usize,
     /// Number of messages that the owner has taken and not answered.
@@ -57,6 +63,10 @@ struct Sent {
 }
 
 impl Sent {
+    fn size(&self) -> usize {
+        queued_size(self.body.len())
+    }
+
     fn is_cancelled(&self) -> bool {
         self.sender.as_ref().is_some_and(AbortHandle::is_aborted)
             || self.caller.as_ref().is_some_and(oneshot::Sender::is_closed)
@@ -147,7 +157,7 @@ impl Tasks {
             if !state.inbox.has_room() {
                 return Err(CallError::Overloaded);
             }
-            state.inbox.waiting_bytes += sent.body.len();
+            state.inbox.set_bytes(state.inbox.waiting_bytes + sent.size());
             state.inbox.waiting.push_back(sent);
             Ok(())
         })
@@ -190,10 +200,16 @@ impl Tasks {
 }
 
 impl Inbox {
+    pub(super) fn count_against(&mut self, budget: &Arc<QueueBudget>) {
+        if self.budget.replace(Arc::clone(budget)).is_none() {
+            budget.record(0, self.waiting_bytes);
+        }
+    }
+
     pub(super) fn take(&mut self, tasks: &Tasks) -> Option<TaskMessage> {
         while self.is_ready() {
             let sent = self.waiting.pop_front()?;
-            self.waiting_bytes -= sent.body.len();
+            self.set_bytes(self.waiting_bytes - sent.size());
             if sent.is_cancelled() {
                 continue;
             }
@@ -206,14 +222,14 @@ impl Inbox {
     pub(super) fn close(&mut self) {
         self.stage = Stage::Closed;
         self.waiting = VecDeque::new();
-        self.waiting_bytes = 0;
+        self.set_bytes(0);
     }
 
     /// Returns whether a pause begins.
     fn put_back(&mut self, sent: Sent, may_pause: bool) -> bool {
         self.unanswered -= 1;
         if self.stage != Stage::Closed {
-            self.waiting_bytes += sent.body.len();
+            self.set_bytes(self.waiting_bytes + sent.size());
             self.waiting.push_front(sent);
         }
         let pauses = may_pause && self.stage == Stage::Open;
@@ -234,8 +250,16 @@ impl Inbox {
         }
     }
 
+    fn set_bytes(&mut self, bytes: usize) {
+        if let Some(budget) = &self.budget {
+            budget.record(self.waiting_bytes, bytes);
+            self.is_over_budget = bytes >= PAGE && !budget.admits(Entry::Receive, bytes, PAGE);
+        }
+        self.waiting_bytes = bytes;
+    }
+
     fn has_room(&self) -> bool {
-        self.waiting.len() < INBOX_LEN_MAX && self.waiting_bytes < INBOX_BYTES_MAX
+        self.waiting.len() < INBOX_LEN_MAX && self.waiting_bytes < INBOX_BYTES_MAX && !self.is_over_budget
     }
 
     pub(super) fn casts(&self) -> usize {
@@ -252,6 +276,12 @@ impl Inbox {
 
     pub(super) fn is_idle(&self) -> bool {
         self.stage == Stage::Closed || (self.is_empty() && self.unanswered == 0)
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        self.set_bytes(0);
     }
 }
 

@@ -59,8 +59,8 @@ impl<A> Myself<A> {
     /// Sends a message without waiting for its handler. The handler's error is logged. The message is not stored.
     ///
     /// # Errors
-    /// The instance has ended. [`CallError::Overloaded`](crate::CallError::Overloaded): 4,096 messages or 32 MiB wait; see
-    /// [`Self::wait_for_room`].
+    /// The instance has ended. [`CallError::Overloaded`](crate::CallError::Overloaded): 4,096 messages or 32 MiB wait, or
+    /// the node's budget for queues has no room; see [`Self::wait_for_room`].
     pub fn cast_message<M: Message, R>(&self, message: M) -> Result<()>
     where
         A: Handles<M, R>,

@@ -51,8 +51,13 @@ impl Queues {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 
-    pub(super) fn push(&mut self, partition: &Partition, activation: &mut Activation, delivery: Delivery) {
-        if activation.queue.len() >= QUEUE_LEN_MAX {
+    pub(super) fn push(
+        &mut self,
+        partition: &Partition,
+        activation: &mut Activation,
+        mut delivery: Delivery,
+    ) {
+        if activation.queue.len() >= QUEUE_LEN_MAX || !find_room(partition, activation, &mut delivery) {
             partition.watched.overseer().record_overload(&ActorName::entity(&activation.id));
             return delivery.reply(Err(CallError::Overloaded));
         }
@@ -104,6 +109,19 @@ impl Queues {
             Some(Ok(())) => {}
         }
     }
+}
+
+/// Counts a call for its entity instead of its partition, so that a slow entity leaves room for its neighbours.
+fn find_room(partition: &Partition, activation: &Activation, delivery: &mut Delivery) -> bool {
+    delivery.charge = None;
+    if !delivery.needs_room(activation.queue.len()) {
+        return true;
+    }
+
+    // Only the queued calls hold the count, so an entity without a queue needs no memory for it.
+    let last = activation.queue.iter().rev().find_map(|call| call.delivery.charge.as_ref());
+    let load = last.map(|charge| Arc::clone(&charge.load)).unwrap_or_default();
+    delivery.take_room(&load, partition.watched.overseer().queue_budget())
 }
 
 /// The call chains of the handlers that wait in an entity's queue.

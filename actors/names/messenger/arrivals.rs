@@ -23,6 +23,7 @@ use crate::cluster::LeaseGuard;
 use crate::names::child::Arrival;
 use crate::names::local_actors::{Admission, LocalActors};
 use crate::names::table::NameTable;
+use crate::queue_budget::Entry;
 use crate::transport::{DATA_LEN_MAX, Deadline, IncomingRequest, Responder, ServeError};
 use crate::{codec, task};
 
@@ -139,7 +140,7 @@ impl Arrivals {
             }
 
             let deadline = within.map(|within| Deadline::after(within).instant());
-            match self.actors.admit(actor, deadline, &self.lease_guard) {
+            match self.actors.admit(actor, deadline, Entry::Receive, offered.body.len(), &self.lease_guard) {
                 Ok(admission) => Arc::clone(link).deliver(admission, offered, deadline, now),
                 Err(why) if deadline.is_some() || matches!(why, CallError::Fenced { .. }) => {
                     link.end(number, Err(why));
@@ -159,7 +160,9 @@ impl Arrivals {
         let refused = self.actors.with_inbox(actor, |inbox, mailbox| {
             let is_plain =
                 |it: &Offered| it.actor == actor && it.within.is_none() && !has_fields(MessageId(it.message));
-            let count = offers.iter().take_while(|it| is_plain(it) && mailbox.grow()).count();
+            let overseer = self.lease_guard.overseer();
+            let count =
+                offers.iter().take_while(|it| is_plain(it) && mailbox.grow(it.body.len(), overseer)).count();
             if count == 0 {
                 return None;
             }

@@ -13,6 +13,7 @@ use super::arrivals::Inbound;
 use super::direct_casts::{DirectCast, Origin};
 use crate::calls::mailbox::Mailbox;
 use crate::names::queue::NameQueue;
+use crate::queue_budget::{SHORT_QUEUE, queued_size};
 
 /// Number of places in the mailbox that are freed at once. A sender on another thread writes the same counter.
 const FREED_TOGETHER: usize = 32;
@@ -26,6 +27,8 @@ pub(in crate::names) struct CastBatch {
     begun: usize,
     /// Number of those whose places in the mailbox are free.
     freed: usize,
+    /// Size of the casts that have begun, and whose places are not free yet.
+    unfreed_size: usize,
     /// True while the last of those has not ended.
     is_handling: bool,
 }
@@ -53,6 +56,7 @@ impl CastBatch {
             casts: Vec::new(),
             begun: 0,
             freed: 0,
+            unfreed_size: 0,
             is_handling: false,
         }
     }
@@ -86,9 +90,10 @@ impl CastBatch {
     /// Returns the next cast for its handler. [`Self::end`] must follow.
     #[inline]
     pub(in crate::names) fn begin_next(&mut self) -> (MessageId, Bytes) {
+        self.unfreed_size += queued_size(self.casts[self.begun].1.body.len());
         self.begun += 1;
         self.is_handling = true;
-        if self.begun - self.freed >= FREED_TOGETHER {
+        if self.begun - self.freed >= FREED_TOGETHER || self.unfreed_size >= SHORT_QUEUE {
             self.free_places();
         }
 
@@ -105,7 +110,7 @@ impl CastBatch {
                 &mut self.casts[self.freed.saturating_sub(1)..self.begun - usize::from(self.is_handling)];
             origin.queue.complete_casts(ended.iter_mut().filter_map(|(stub, _)| stub.take_permit()));
         }
-        self.mailbox.shrink(self.begun - self.freed);
+        self.mailbox.shrink(self.begun - self.freed, std::mem::take(&mut self.unfreed_size));
         self.freed = self.begun;
     }
 
@@ -142,7 +147,9 @@ impl Drop for CastBatch {
         }
         self.free_places();
 
-        self.mailbox.shrink(self.casts.len() - self.begun);
+        let unhandled = &self.casts[self.begun..];
+        let size = unhandled.iter().map(|(_, cast)| queued_size(cast.body.len())).sum();
+        self.mailbox.shrink(unhandled.len(), size);
         for at in self.begun..self.casts.len() {
             self.end_at(at, Err(CallError::NotReady));
         }

@@ -18,6 +18,7 @@ use crate::calls::inbox::{RELEASE_AT, Refused, release_receiver};
 use crate::names::child::{Arrival, ChildMsg};
 use crate::names::queue::{InFlight, NameMessage, NameQueue, Sender, ShardChoice};
 use crate::partitions::router::CallOptions;
+use crate::queue_budget::queued_size;
 use crate::transport::Deadline;
 
 /// One such cast.
@@ -98,11 +99,11 @@ impl Messenger {
         }
 
         actors.with_inbox(child.holder.actor, |inbox, mailbox| {
-            if !mailbox.grow() {
+            if !mailbox.grow(cast.body.len(), lease_guard.overseer()) {
                 return None;
             }
             let Some(permit) = child.queue.enter_cast(child.number, child.holder) else {
-                mailbox.shrink(1);
+                mailbox.shrink(1, queued_size(cast.body.len()));
                 return None;
             };
 
@@ -125,7 +126,7 @@ impl Messenger {
 
     #[inline]
     fn cast_over_link(&self, child: Running<'_>, cast: &mut DirectCast, within: Duration) -> Option<()> {
-        self.shared.links.send_directly(child.holder, || {
+        self.shared.links.send_directly(child.holder, cast.body.len(), || {
             let permit = child.queue.enter_cast(child.number, child.holder)?;
             Some((Origin::new(self, child.queue, within, cast.is_idempotent), permit, cast.take()))
         })

@@ -26,11 +26,13 @@ use tumen_core::names::queue::SendPermit;
 use tumen_core::names::queue::outbox::{Outbox, Outgoing, Unfinished};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
+use super::counted_outbox::CountedOutbox;
 use super::direct_casts::{DirectCast, Origin};
 use super::dropped::DropReason;
 use super::frames::{Ended, EndedRange, LINK_ACTOR, LinkRequest, Offered, REPEAT_FOR, Step};
 use super::{ActorHeader, Ending, OnEnd, Parcel};
 use crate::clock::Clock;
+use crate::queue_budget::{Entry, QueueBudget};
 use crate::transport::{DATA_LEN_MAX, Deadline, LaneError, Service, Transport};
 use crate::{codec, task};
 
@@ -38,11 +40,14 @@ use crate::{codec, task};
 const REQUEST_WITHIN: Duration = Duration::from_secs(30);
 /// Pause before a failed request is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// Rate at which refused messages are offered again.
+const REFUSED_BYTES_PER_MS: usize = 16 << 10;
 
 /// This node's links. One begins with the first cast to a member, and ends when that is lost.
 pub(super) struct Links {
     transport: Transport,
     clock: Clock,
+    budget: Arc<QueueBudget>,
     runtime: Handle,
     last_link: AtomicU64,
     is_stopped: AtomicBool,
@@ -62,7 +67,7 @@ pub(super) struct Link {
     transport: Transport,
     clock: Clock,
     /// `None`: the link is closed.
-    outbox: Mutex<Option<Outbox<Pending>>>,
+    outbox: Mutex<Option<CountedOutbox<Pending>>>,
     is_member: AtomicBool,
     wake_offers: Notify,
     wake_collection: Notify,
@@ -102,10 +107,11 @@ impl Pending {
 }
 
 impl Links {
-    pub(super) fn new(transport: Transport, clock: Clock) -> Self {
+    pub(super) fn new(transport: Transport, clock: Clock, budget: Arc<QueueBudget>) -> Self {
         Self {
             transport,
             clock,
+            budget,
             runtime: Handle::current(),
             last_link: AtomicU64::new(0),
             is_stopped: AtomicBool::new(false),
@@ -160,15 +166,15 @@ impl Links {
     pub(super) fn send_directly(
         &self,
         to: &ActorAddress,
+        bytes: usize,
         take: impl FnOnce() -> Option<(Origin, SendPermit, DirectCast)>,
     ) -> Option<()> {
         let members = self.members.read();
         let link = members.get(&to.node)?.link.as_ref()?;
         let mut guard = link.outbox.lock();
-        let outbox = guard.as_mut().filter(|outbox| outbox.has_room(to.actor))?;
+        let outbox = guard.as_mut().filter(|outbox| outbox.has_room(to.actor, Entry::Send, bytes))?;
 
         let (origin, permit, cast) = take()?;
-        let bytes = cast.body.len();
         let item = Pending::Direct(origin, permit, cast);
         let is_first = outbox.add(Outgoing { actor: to.actor, bytes, is_cast: true, item });
         drop(guard);
@@ -204,7 +210,7 @@ impl Links {
             number: self.last_link.fetch_add(1, Ordering::Relaxed) + 1,
             transport: self.transport.clone(),
             clock: self.clock,
-            outbox: Mutex::new(Some(Outbox::default())),
+            outbox: Mutex::new(Some(CountedOutbox::new(Arc::clone(&self.budget)))),
             is_member: AtomicBool::new(true),
             wake_offers: Notify::new(),
             wake_collection: Notify::new(),
@@ -216,7 +222,7 @@ impl Links {
 
 impl Link {
     /// Accepts a message, or ends it before it returns.
-    pub(super) fn send(&self, actor: u64, parcel: Parcel, on_end: OnEnd) {
+    pub(super) fn send(&self, actor: u64, parcel: Parcel, entry: Entry, on_end: OnEnd) {
         let bytes = parcel.body.len();
         let is_cast = parcel.is_cast;
         let item = Pending::Parcel(parcel, on_end);
@@ -225,12 +231,14 @@ impl Link {
             drop(guard);
             return item.end(Ending::lost(CallError::NotReady, DropReason::NodeLost));
         };
-        let pushed = outbox.push(Outgoing { actor, bytes, is_cast, item });
-        drop(guard);
-        match pushed {
-            Ok(()) => self.wake_offers.notify_one(),
-            Err(item) => item.end(Ending::of(Err(CallError::Overloaded))),
+        if !outbox.has_room(actor, entry, bytes) {
+            drop(guard);
+            return item.end(Ending::of(Err(CallError::Overloaded)));
         }
+
+        outbox.add(Outgoing { actor, bytes, is_cast, item });
+        drop(guard);
+        self.wake_offers.notify_one();
     }
 
     async fn run(self: Arc<Self>) {
@@ -248,7 +256,10 @@ impl Link {
             let batch = self.wait_for_batch().await?;
             self.wake_collection.notify_one();
             let refused = self.offer_batch(round, &batch).await?;
-            self.with_outbox(|outbox| outbox.handle_answer(self.clock.now(), &refused))?;
+            self.with_outbox(|outbox| {
+                let pause = pause_for(outbox, &refused);
+                outbox.handle_answer(self.clock.now() + pause, &refused);
+            })?;
         }
         None
     }
@@ -328,7 +339,8 @@ impl Link {
 
     /// `None`: the link is closed.
     fn end(&self, number: u64, reply: Reply) -> Option<()> {
-        if let Some(pending) = self.with_outbox(|outbox| outbox.end(number))? {
+        let ended = self.outbox.lock().as_mut()?.end(number);
+        if let Some(pending) = ended {
             pending.end(Ending::of(reply));
         }
         Some(())
@@ -381,8 +393,14 @@ impl Link {
 
     /// `None`: the link is closed.
     fn with_outbox<T>(&self, act: impl FnOnce(&mut Outbox<Pending>) -> T) -> Option<T> {
-        self.outbox.lock().as_mut().map(act)
+        self.outbox.lock().as_mut().map(|counted| act(&mut counted.outbox))
     }
+}
+
+/// Returns the further pause of the lines whose messages were refused. Each offer carries their bodies again.
+fn pause_for(outbox: &Outbox<Pending>, refused: &[u64]) -> Duration {
+    let bytes: usize = refused.iter().filter_map(|number| outbox.message(*number)).map(|it| it.bytes).sum();
+    Duration::from_millis((bytes / REFUSED_BYTES_PER_MS) as u64)
 }
 
 fn offers<'a>(outbox: &'a Outbox<Pending>, batch: &[u64], is_repeated: bool) -> Vec<Offered<&'a Bytes>> {

@@ -78,6 +78,8 @@ impl CommonParts {
 
         let serving_log = ServingLog::new(id.clone(), clock);
         let lease_guard = LeaseGuard::closed(clock, serving_log.clone());
+        let memory = settings.capacity.memory_limits();
+        lease_guard.overseer().queue_budget().follow(memory.own, memory.machine);
         let snapshots = Snapshots::default();
         let name_table = NameTable::default();
 

@@ -15,6 +15,7 @@ mod line;
 mod run;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -42,12 +43,9 @@ use crate::call_chain;
 use crate::caller::changes;
 use crate::calls::drop_reason::DropReason;
 use crate::calls::inbox::{RELEASE_AT, release_receiver};
+use crate::queue_budget::{Entry, QueueBudget, queued_size};
 use crate::transport::Deadline;
 
-/// Limit of the bytes in all lines.
-const NODE_BYTES_MAX: usize = 256 << 20;
-/// Bytes that each cast counts besides its key and its message.
-const CAST_OVERHEAD: usize = 128;
 /// Time for the answer to one cast.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3600);
 /// Pauses after a refusal.
@@ -75,6 +73,7 @@ pub(super) struct Casts {
     lines: Mutex<BTreeMap<LineId, Line>>,
     /// Changed under the lock of the lines. Each call reads it.
     bytes: AtomicUsize,
+    budget: Arc<QueueBudget>,
     all_read_batches: AtomicBool,
     all_read_runs: AtomicBool,
     /// In KiB.
@@ -103,7 +102,7 @@ struct Pace {
 impl Cast {
     #[inline]
     fn size(&self) -> usize {
-        CAST_OVERHEAD + self.key.len() + self.body.len()
+        queued_size(self.key.len() + self.body.len())
     }
 
     const fn options(&self) -> CallOptions {
@@ -112,10 +111,11 @@ impl Cast {
 }
 
 impl Casts {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(budget: Arc<QueueBudget>) -> Self {
         Self {
             lines: Mutex::default(),
             bytes: AtomicUsize::new(0),
+            budget,
             all_read_batches: AtomicBool::new(false),
             all_read_runs: AtomicBool::new(false),
             batch_room: Semaphore::new(BATCHES_KIB_MAX),
@@ -151,14 +151,16 @@ impl Casts {
     #[inline]
     fn accept(&self, id: LineId, cast: Cast) -> Option<u64> {
         let mut lines = self.lines.lock();
-        if self.bytes.load(Ordering::Relaxed) >= NODE_BYTES_MAX {
-            return None;
-        }
         let line = lines.entry(id).or_default();
-        if line.is_full() {
+        if line.is_full() || !self.budget.admits(Entry::Send, line.bytes(), cast.size()) {
+            // No task would end a line without a first cast.
+            if line.is_new() {
+                lines.remove(&id);
+            }
             return None;
         }
 
+        self.budget.record(line.bytes(), line.bytes() + cast.size());
         self.bytes.store(self.bytes.load(Ordering::Relaxed) + cast.size(), Ordering::Relaxed);
         Some(line.push(cast))
     }
@@ -180,7 +182,9 @@ impl Casts {
     fn remove_first(&self, id: LineId, count: usize) {
         let mut lines = self.lines.lock();
         let Some(line) = lines.get_mut(&id) else { return };
-        self.bytes.fetch_sub(line.remove_first(count), Ordering::Relaxed);
+        let freed = line.remove_first(count);
+        self.budget.record(line.bytes() + freed, line.bytes());
+        self.bytes.fetch_sub(freed, Ordering::Relaxed);
     }
 
     /// Waits for the casts that are in the line now. An error refuses the call that has this time.

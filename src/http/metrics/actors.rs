@@ -1,5 +1,6 @@
 //! Metrics of the application's actors on this node, by role and kind.
 
+use tumen_actors::queue_budget::QueueBudget;
 use tumen_actors::supervision::{Count, KindCount, KindMailboxes};
 use tumen_core::SortedMap;
 use tumen_core::supervision::{ActorName, Case, Trouble, TroubleReport};
@@ -12,6 +13,7 @@ pub(super) fn put(page: &mut Page, node: &Node) {
     put_counts(page, &overseer.counts());
     put_mailboxes(page, &overseer.mailboxes());
     put_waiting_casts(page, node);
+    put_queue_budget(page, overseer.queue_budget());
     put_failing_calls(page, node);
     put_troubles(page, &node.runtime().health().actor_reports().remove(node.name()).unwrap_or_default());
 }
@@ -73,6 +75,19 @@ fn put_waiting_casts(page: &mut Page, node: &Node) {
     for ((role, kind), casts) in &by_kind {
         page.sample(&[("role", role.as_str()), ("kind", kind)], casts);
     }
+}
+
+fn put_queue_budget(page: &mut Page, budget: &QueueBudget) {
+    page.gauge(
+        "tumen_queued_bytes",
+        "Memory of the calls and casts that wait on this node.",
+        budget.used() as u64,
+    );
+    page.gauge(
+        "tumen_queue_budget_bytes",
+        "Budget for the calls and casts that wait on this node.",
+        budget.limit() as u64,
+    );
 }
 
 fn put_failing_calls(page: &mut Page, node: &Node) {

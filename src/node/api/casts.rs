@@ -25,8 +25,8 @@ impl Node {
     ///
     /// # Errors
     /// The message was not sent. [`Error::Call`] with [`CallError::Overloaded`](crate::CallError::Overloaded): 16,384 casts
-    /// or 32 MiB wait for the worker, or 256 MiB for all; [`Node::cast_within`] waits for room. Or the key is invalid, its
-    /// partition is lost, or the node is not ready.
+    /// or 32 MiB wait for the worker, or the node's budget for queues has no room; [`Node::cast_within`] waits for room.
+    /// Or the key is invalid, its partition is lost, or the node is not ready.
     #[expect(clippy::needless_pass_by_value, reason = "a cast takes its message as a call does")]
     pub fn cast<M: Message>(&self, key: impl AsRef<[u8]>, message: M) -> Result<()> {
         cast_by_key(self, key.as_ref(), &message)

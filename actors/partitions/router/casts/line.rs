@@ -99,6 +99,15 @@ impl Line {
     }
 
     #[inline]
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) const fn is_new(&self) -> bool {
+        self.accepted == 0
+    }
+
+    #[inline]
     pub(super) fn is_full(&self) -> bool {
         self.casts.len() >= MAILBOX_LEN_MAX || self.bytes >= LINE_BYTES_MAX
     }

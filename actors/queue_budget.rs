@@ -1,0 +1,186 @@
+//! The memory for all messages that wait on one node. A queue grows only while it is smaller than the room that is left, so a
+//! slow actor leaves room for others.
+//!
+//! ```text
+//!  │ any message 6/8                        │ small messages 1/8 │ short queues 1/8 │
+//! ```
+//!
+//! Each queue counts its own bytes, and the node counts only their whole pages. So most small messages touch no shared counter.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// The unit in which queues take room, in bytes.
+pub(crate) const PAGE: usize = 4 << 10;
+/// A queue with fewer bytes may use the whole budget.
+pub(crate) const SHORT_QUEUE: usize = 64 << 10;
+/// Bytes that each message counts besides its body.
+const OVERHEAD: usize = 128;
+
+/// The budget of a node whose only limit is the machine's memory.
+const WITHOUT_LIMIT: u64 = 256 << 20;
+/// A quarter of this holds the largest message.
+const LIMIT_MIN: u64 = 32 << 20;
+/// The largest reserve of memory that a node keeps free of data.
+const LIMIT_MAX: u64 = 1 << 30;
+
+/// The low bits of a [`QueueLoad`] count its messages, and the others their bytes.
+const LEN_BITS: u32 = 28;
+
+/// The bytes that wait in all queues of a node, and their limit.
+#[derive(Debug)]
+pub struct QueueBudget {
+    limit: AtomicUsize,
+    /// Wraps below zero for a moment if one thread frees a page before another has counted it.
+    used: AtomicUsize,
+}
+
+/// The step for which a message needs room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Entry {
+    /// It begins to wait on its sender's node.
+    Send,
+    /// It enters a mailbox. An empty one always has room: otherwise two nodes whose budgets are full of casts for each other
+    /// would wait for ever.
+    Receive,
+    /// It was accepted before, and changes its queue. It counts, but is never refused.
+    Move,
+}
+
+/// The number and the bytes of one queue's messages. One atomic operation changes both.
+#[derive(Debug, Default)]
+pub(crate) struct QueueLoad {
+    packed: AtomicU64,
+    budget: OnceLock<Arc<QueueBudget>>,
+}
+
+/// The room of one message in a [`QueueLoad`]. Dropping it frees the room.
+#[derive(Debug)]
+pub(crate) struct Charge {
+    pub(crate) load: Arc<QueueLoad>,
+    size: usize,
+}
+
+/// The bytes that a message with a body of this length counts.
+#[inline]
+pub(crate) const fn queued_size(body_len: usize) -> usize {
+    OVERHEAD + body_len
+}
+
+impl Default for QueueBudget {
+    fn default() -> Self {
+        Self { limit: AtomicUsize::new(WITHOUT_LIMIT as usize), used: AtomicUsize::new(0) }
+    }
+}
+
+impl QueueBudget {
+    /// Sets the budget to an eighth of the process's own limit of memory, if it has one.
+    pub(crate) fn follow(&self, own_limit: Option<u64>, machine: Option<u64>) {
+        let wanted = own_limit.map_or(WITHOUT_LIMIT, |limit| limit / 8);
+        let limit = wanted.min(machine.unwrap_or(u64::MAX) / 8).clamp(LIMIT_MIN, LIMIT_MAX);
+        self.limit.store(limit as usize, Ordering::Relaxed);
+    }
+
+    /// The budget in bytes.
+    pub fn limit(&self) -> usize {
+        self.limit.load(Ordering::Relaxed)
+    }
+
+    /// The bytes that wait.
+    pub fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed).cast_signed().max(0).cast_unsigned()
+    }
+
+    /// Returns whether a queue that holds `queued` bytes may take a message of this size.
+    #[inline]
+    pub(crate) fn admits(&self, entry: Entry, queued: usize, size: usize) -> bool {
+        queued / PAGE == (queued + size) / PAGE || self.has_room(entry, queued, size)
+    }
+
+    /// The message itself needn't fit, or small messages would starve a large one.
+    fn has_room(&self, entry: Entry, queued: usize, size: usize) -> bool {
+        if entry == Entry::Move || (entry == Entry::Receive && queued == 0) {
+            return true;
+        }
+        if queued < SHORT_QUEUE {
+            return self.used() < self.limit();
+        }
+
+        // A small call still reaches an actor for which large casts wait.
+        let eighths = if size < PAGE { 7 } else { 6 };
+        self.used() + queued < self.limit() / 8 * eighths
+    }
+
+    /// Records that the bytes of one queue have changed.
+    #[inline]
+    pub(crate) fn record(&self, before: usize, after: usize) {
+        let growth = (after / PAGE * PAGE).wrapping_sub(before / PAGE * PAGE);
+        if growth != 0 {
+            self.used.fetch_add(growth, Ordering::Relaxed);
+        }
+    }
+}
+
+impl QueueLoad {
+    /// Counts a message until the result is dropped. `None`: there is no room.
+    pub(crate) fn charge(
+        self: &Arc<Self>,
+        budget: &Arc<QueueBudget>,
+        entry: Entry,
+        size: usize,
+    ) -> Option<Charge> {
+        self.add(budget, entry, size, usize::MAX)?;
+        Some(Charge { load: Arc::clone(self), size })
+    }
+
+    /// Counts a message, and returns the number of those ahead. `None`: there is no room, or `len_max` messages wait.
+    #[inline]
+    pub(crate) fn add(
+        &self,
+        budget: &Arc<QueueBudget>,
+        entry: Entry,
+        size: usize,
+        len_max: usize,
+    ) -> Option<usize> {
+        self.budget.get_or_init(|| Arc::clone(budget));
+        let grow = |packed| {
+            let fits = len_of(packed) < len_max && budget.admits(entry, bytes_of(packed), size);
+            fits.then_some(packed + pack(1, size))
+        };
+        let before = self.packed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).ok()?;
+
+        budget.record(bytes_of(before), bytes_of(before) + size);
+        Some(len_of(before))
+    }
+
+    /// Frees the room of `count` messages that have this size together.
+    #[inline]
+    pub(crate) fn remove(&self, count: usize, size: usize) {
+        let before = bytes_of(self.packed.fetch_sub(pack(count, size), Ordering::Relaxed));
+        if let Some(budget) = self.budget.get() {
+            budget.record(before, before - size);
+        }
+    }
+
+    pub(crate) fn messages(&self) -> usize {
+        len_of(self.packed.load(Ordering::Relaxed))
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.load.remove(1, self.size);
+    }
+}
+
+const fn pack(len: usize, bytes: usize) -> u64 {
+    ((bytes as u64) << LEN_BITS) | len as u64
+}
+
+const fn len_of(packed: u64) -> usize {
+    (packed % (1 << LEN_BITS)) as usize
+}
+
+const fn bytes_of(packed: u64) -> usize {
+    (packed >> LEN_BITS) as usize
+}
