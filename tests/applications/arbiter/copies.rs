@@ -67,7 +67,7 @@ impl Watched {
     async fn found_again(&self, cluster: &TestCluster) -> usize {
         cluster.kill_all().await;
         let record = self.at(RECORD);
-        let cookie = format!("the-next-cookie-is-{}", cluster.random(u64::MAX));
+        let cookie = format!("the-next-cookie-is-{}", cluster.random(usize::MAX));
         cluster.deploy(move |node| setup(node).own_arbiter(record.clone()).cookie(&cookie));
         let pod = cluster.add_node().await;
         sleep(WINDOW).await;
