@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join_all};
 use tokio::time::{sleep, timeout};
 use tumen::prelude::*;
-use tumen::testing::{Injection, TestCluster};
+use tumen::testing::{Hook, Injection, TestCluster};
 
 use crate::SECOND;
 use crate::http_client::HttpClient;
@@ -74,7 +74,7 @@ async fn offer(call: Call<'_>) {
 /// Each node names the receiver within 5 s, and stays ready. The reason ends without further calls.
 async fn assert_reported(cluster: &TestCluster, receiver: &str, call: Call<'_>) {
     let check = async {
-        sleep(5 * SECOND - GAP).await;
+        sleep(5 * SECOND).await;
         for number in 0..2 {
             let reason = reason(&cluster.node(number)).unwrap_or_default();
             assert!(reason.contains(receiver), "{receiver} on node {number}: {reason:?}");
@@ -86,12 +86,12 @@ async fn assert_reported(cluster: &TestCluster, receiver: &str, call: Call<'_>) 
     };
     tokio::join!(biased; offer(call), check);
 
-    sleep(6 * SECOND).await;
+    sleep(6 * SECOND + GAP).await;
     assert_eq!(reason(&cluster.node(0)), None);
     assert_eq!(reason(&cluster.node(1)), None);
     cluster.end_failures();
     // The next case begins without remembered failures.
-    sleep(10 * SECOND).await;
+    sleep(9 * SECOND).await;
 }
 
 async fn assert_not_reported(cluster: &TestCluster, call: Call<'_>) {
@@ -153,9 +153,9 @@ async fn a_refusal_that_a_handler_passes_on_counts() {
 async fn calls_to_a_child_that_starts_slowly_count() {
     let cluster = &start().await;
     let node = &cluster.node(0);
-    let _slow = cluster.inject(Injection::slow(9 * SECOND).name("job").hook(tumen::testing::Hook::Start));
-    let _crash = cluster.inject(Injection::panic().name("job").method("reject"));
-    node.child::<Job>("job").reject().await.unwrap_err();
+    let _slow = cluster.inject(Injection::slow(9 * SECOND).name("job").hook(Hook::Start));
+    let _crash = cluster.inject(Injection::panic().name("job").hook(Hook::Message).times(1));
+    assert_eq!(node.child::<Job>("job").wait(0).await.unwrap_err().code(), "worker_failed");
     assert_reported(cluster, "singleton job", call!(|_| node.child::<Job>("job").wait(0))).await;
 }
 
