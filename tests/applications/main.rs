@@ -23,7 +23,6 @@ mod entities;
 mod entity_supervision;
 mod existing_entities;
 mod exit_texts;
-mod failing_calls;
 mod failures;
 mod foreign_errors;
 mod http_bodies;

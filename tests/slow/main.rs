@@ -27,6 +27,7 @@ mod effects;
 mod entities;
 mod evolution;
 mod examples;
+mod failing_calls;
 mod failure_storm;
 mod fair_shares;
 mod flapping;
