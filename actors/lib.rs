@@ -33,6 +33,7 @@ pub mod capacity;
 pub mod cluster;
 pub mod compat;
 pub mod crashes;
+mod crowds;
 pub mod entities;
 pub mod exchange;
 pub mod log_limit;

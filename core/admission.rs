@@ -9,11 +9,13 @@
 //! ```
 
 mod cast_pace;
+mod crowd;
 mod evidence;
 
 use std::time::Duration;
 
 pub use self::cast_pace::CastPace;
+pub use self::crowd::{COUNTED_FROM, Crowd, Handled};
 use self::evidence::{Evidence, overdue_after};
 use crate::ids::MessageId;
 use crate::time::Moment;

@@ -36,6 +36,7 @@ use super::request_counters::PartitionCounters;
 use crate::backlog::Turn;
 use crate::caller::CallId;
 use crate::codec;
+use crate::crowds::Permit;
 use crate::queue_budget::{Charge, Entry, PAGE, QueueBudget, QueueLoad, SHORT_QUEUE, queued_size};
 use crate::tasks::TaskMessage;
 use crate::transport::Responder;
@@ -158,6 +159,8 @@ pub struct Delivery {
     pub(crate) charge: Option<Box<Charge>>,
     /// Set while it counts in the backlog of an actor with slow handlers.
     pub(crate) turn: Option<Box<Turn>>,
+    /// Set while its handler counts among those of a slow method on this node.
+    permit: Option<Box<Permit>>,
     /// By this id its caller reports that it has gone.
     pub(crate) call_id: Option<CallId>,
     /// The choice of its method, from its turn on.
@@ -220,6 +223,7 @@ impl Delivery {
             place: None,
             charge: None,
             turn: None,
+            permit: None,
             call_id: None,
             ends_with_caller: false,
             is_cast: false,
@@ -458,6 +462,7 @@ impl Delivery {
         self.place = None;
         self.charge = None;
         self.turn = None;
+        self.permit = None;
         if let Some(counters) = self.counters.take() {
             counters.record_ended(outcome.ending());
         }

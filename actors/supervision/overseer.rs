@@ -27,6 +27,7 @@ use super::watched::{Instance, Watched};
 use crate::caller::Callers;
 use crate::clock::Clock;
 use crate::crashes::Crashes;
+use crate::crowds::Crowds;
 use crate::queue_budget::QueueBudget;
 
 /// Chooses the fault, if any, that a test injects into a handler or hook.
@@ -69,6 +70,7 @@ pub(super) struct OverseerRecords {
     is_alone: AtomicBool,
     queue_budget: Arc<QueueBudget>,
     crashes: Crashes,
+    crowds: Arc<Crowds>,
     own_starts: OwnStarts,
     callers: Callers,
     message_names: Mutex<SortedMap<MessageId, &'static str>>,
@@ -93,6 +95,7 @@ impl Overseer {
             is_alone: AtomicBool::new(false),
             queue_budget: Arc::default(),
             crashes: Crashes::default(),
+            crowds: Arc::new(Crowds::new()),
             own_starts: OwnStarts::default(),
             callers: Callers::default(),
             message_names: Mutex::default(),
@@ -193,6 +196,17 @@ impl Overseer {
     pub fn record_overload(&self, actor: &ActorName) {
         let why = "its mailbox is full, or calls expire in it or are refused as too late";
         self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, why);
+    }
+
+    /// The running handlers of the node's slow methods.
+    #[inline]
+    pub(crate) fn crowds(&self) -> &Arc<Crowds> {
+        &self.0.crowds
+    }
+
+    /// Returns whether the application has registered this method, and not tumen itself.
+    pub(crate) fn is_application_method(&self, method: MessageId) -> bool {
+        self.0.message_names.lock().get(&method).is_some_and(|name| !name.starts_with("tumen."))
     }
 
     /// Records that a handler outlasted the deadline of its call. Such calls fail long before the handler counts as stuck.

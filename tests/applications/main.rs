@@ -16,6 +16,7 @@ mod calls_and_sends;
 #[allow(dead_code, reason = "the program `slow` uses the rest")]
 mod clients;
 mod collections;
+mod crowds;
 mod cycles;
 mod deadlines;
 mod effects;

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tumen_core::admission::SLOW_FROM;
+use tumen_core::admission::{COUNTED_FROM, SLOW_FROM};
 use tumen_core::partitions::request::{CallError, MessageId};
 
 use super::Delivery;
 use crate::backlog::{Backlog, LONG_FROM};
 use crate::caller::{Caller, Callers};
 use crate::calls::inbox::release_receiver;
-use crate::supervision::Watched;
+use crate::supervision::{Overseer, Watched};
 
 impl Delivery {
     /// Returns the caller, if one waits with a deadline.
@@ -35,8 +35,12 @@ impl Delivery {
     /// The message is next at a worker or a child. After an error its handler must not run.
     #[inline]
     pub(crate) fn begin_at(&mut self, watched: &Watched) -> Result<(), CallError> {
-        let callers = watched.overseer().callers();
-        if self.turn.is_none() && !watched.backlog().is_measured() && !callers.has_ending_methods() {
+        let overseer = watched.overseer();
+        if self.turn.is_none()
+            && !watched.backlog().is_measured()
+            && !overseer.callers().has_ending_methods()
+            && !overseer.crowds().may_count(self.message)
+        {
             return Ok(());
         }
         self.begin_checked(watched)
@@ -45,15 +49,18 @@ impl Delivery {
     #[inline(never)]
     fn begin_checked(&mut self, watched: &Watched) -> Result<(), CallError> {
         self.check_caller(watched.overseer().callers(), self.message)?;
-        self.begin_turn(watched.backlog(), self.message).inspect_err(|_| watched.record_overload())
+        self.begin_turn(watched.backlog(), self.message)
+            .and_then(|()| self.join_crowd(watched.overseer(), &watched.actor().kind, self.message))
+            .inspect_err(|_| watched.record_overload())
     }
 
     /// The handler of a worker or a child has returned, after about this time.
     #[inline]
     pub(crate) fn end_at(&mut self, watched: &Watched, took: Duration) {
-        if self.turn.is_none() && took < SLOW_FROM {
+        if self.turn.is_none() && self.permit.is_none() && took < SLOW_FROM {
             return;
         }
+        self.leave_crowd(watched.overseer(), &watched.actor().kind, self.message, took);
         if self.end_turn(took) && !watched.actor().is_built_in() {
             watched.backlog().record(self.message, took);
         }
@@ -83,6 +90,30 @@ impl Delivery {
             release_receiver(&Handle::current());
         }
         Ok(())
+    }
+
+    /// Returns an error if the node runs as many handlers of this method as can end in time.
+    #[inline]
+    pub(crate) fn join_crowd(
+        &mut self,
+        overseer: &Overseer,
+        kind: &str,
+        method: MessageId,
+    ) -> Result<(), CallError> {
+        if overseer.crowds().may_count(method) && self.caller().is_some() {
+            self.permit = overseer.crowds().enter(kind, method, self.deadline)?;
+        }
+        Ok(())
+    }
+
+    /// The handler has returned, after about this time.
+    #[inline]
+    pub(crate) fn leave_crowd(&mut self, overseer: &Overseer, kind: &str, method: MessageId, took: Duration) {
+        if let Some(permit) = self.permit.take() {
+            permit.record();
+        } else if took >= COUNTED_FROM && self.caller().is_some() && overseer.is_application_method(method) {
+            overseer.crowds().record(kind, method, took, self.deadline);
+        }
     }
 
     /// The handler has returned. Returns true if it was slow and not measured, so that the backlog still has to record it.

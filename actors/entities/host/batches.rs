@@ -56,8 +56,9 @@ impl EntityHost {
             return delivery.reply(Err(gone));
         }
         let activation = &mut self.active[place];
-        if let Some(backlog) = &activation.backlog
-            && let Err(refusal) = delivery.begin_turn(backlog, message)
+        let turn =
+            activation.backlog.as_ref().map_or(Ok(()), |backlog| delivery.begin_turn(backlog, message));
+        if let Err(refusal) = turn.and_then(|()| delivery.join_crowd(overseer, activation.kind.name, message))
         {
             overseer.record_overload(&ActorName::entity(&activation.id));
             return delivery.reply(Err(refusal));

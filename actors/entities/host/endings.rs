@@ -140,11 +140,13 @@ impl EntityHost {
 
         if let Some(Cause::Call(mut delivery)) = call {
             let took = self.partition.now.instant - activation.used_at;
+            let overseer = self.partition.watched.overseer();
+            delivery.leave_crowd(overseer, activation.kind.name, activation.method, took);
             if delivery.end_turn(took) {
                 activation.backlog.get_or_insert_default().record(activation.method, took);
             }
             if self.partition.now.instant > delivery.deadline {
-                self.partition.watched.overseer().record_late_reply(&ActorName::entity(&activation.id));
+                overseer.record_late_reply(&ActorName::entity(&activation.id));
             }
             delivery.is_refused = matches!(ending, Ending::Refused | Ending::Blocked);
             ended.request = Some(EndedCall { delivery, reply });

@@ -1,5 +1,7 @@
 //! The calls that an actor with slow handlers refuses.
 
+mod crowds;
+mod pool;
 mod queue;
 
 use std::time::Duration;

@@ -1,0 +1,175 @@
+//! Overload that is spread over many actors of each kind.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, sleep_until};
+use tumen::prelude::*;
+use tumen::testing::TestCluster;
+
+use crate::SECOND;
+
+const MILLI: Duration = Duration::from_millis(1);
+/// Number of actors of a sort, except for entities.
+const ACTORS: u32 = 128;
+
+thread_local! {
+    /// When the pool has served all that wait for it.
+    static POOL_FREE_AT: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// What a handler does.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+enum Job {
+    /// The pool serves 50 calls a second.
+    UsePool,
+    Pause(Duration),
+}
+
+impl Job {
+    async fn run(self, _node: &Node) -> Result<()> {
+        match self {
+            Self::UsePool => {
+                let end = POOL_FREE_AT.get().max(Some(Instant::now())).unwrap() + 20 * MILLI;
+                POOL_FREE_AT.set(Some(end));
+                sleep_until(end).await;
+            }
+            Self::Pause(time) => sleep(time).await,
+        }
+        Ok(())
+    }
+}
+
+macro_rules! actor {
+    (#[$kind:meta] $name:ident, $context:ident, $($more:item)*) => {
+        #[derive(Default, Serialize, Deserialize)]
+        struct $name;
+
+        #[$kind]
+        impl $name {
+            $($more)*
+
+            #[deadline(Duration::from_secs(1))]
+            async fn work(&mut self, cx: &mut $context<Self>, job: Job) -> Result<()> {
+                job.run(cx.node_handle()).await
+            }
+        }
+    };
+}
+
+actor!(
+    #[tumen::entity("entity")]
+    AnEntity,
+    EntityContext,
+);
+actor!(
+    #[tumen::entity("other")]
+    Other,
+    EntityContext,
+);
+actor!(
+    #[tumen::worker("plain")]
+    Plain,
+    Context,
+);
+actor!(
+    #[tumen::worker("logged", replicated)]
+    Logged,
+    Context,
+    fn apply(&mut self, _: u8) {}
+);
+actor!(
+    #[tumen::child("child")]
+    AChild,
+    ChildContext,
+);
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+enum Sort {
+    Entity,
+    OtherEntity,
+    Worker,
+    ReplicatedWorker,
+    /// A shard is a child.
+    Shard,
+}
+
+const SORTS: [Sort; 4] = [Sort::Entity, Sort::Worker, Sort::ReplicatedWorker, Sort::Shard];
+
+impl Sort {
+    async fn call(self, node: &Node, number: u32, job: Job) -> Result<()> {
+        let key = number.to_string();
+        let key = key.as_str();
+        match self {
+            Self::Entity => node.entity::<AnEntity>(key).work(job).await,
+            Self::OtherEntity => node.entity::<Other>(key).work(job).await,
+            Self::Worker => node.worker::<Plain>(key).work(job).await,
+            Self::ReplicatedWorker => node.worker::<Logged>(key).work(job).await,
+            Self::Shard => node.shard::<AChild>("set", key).work(job).await,
+        }
+    }
+}
+
+async fn start() -> TestCluster {
+    let setup = |node: tumen::Builder| {
+        let node = node.partitions(ACTORS).register::<AnEntity>().register::<Other>().register::<AChild>();
+        node.register::<Plain>().register::<Logged>().shards::<AChild>("set", ACTORS, ())
+    };
+    let cluster = TestCluster::new(2).start(setup).await;
+    cluster.wait_for_shards().await;
+    cluster
+}
+
+#[derive(Debug, Default)]
+struct Tally {
+    answered: u32,
+    refused: u32,
+    failed: u32,
+}
+
+/// Makes calls at this rate per second, whether or not replies come. Counts those that begin in these seconds.
+async fn offer(rate: u32, seconds: std::ops::Range<u32>, call: impl AsyncFn(u32) -> Result<()>) -> Tally {
+    let calls = (0..rate * seconds.end).map(async |number| {
+        sleep(SECOND * number / rate).await;
+        Box::pin(call(number)).await
+    });
+
+    let mut tally = Tally::default();
+    for result in &join_all(calls).await[(rate * seconds.start) as usize..] {
+        match result {
+            Ok(()) => tally.answered += 1,
+            Err(Error::Call(CallError::Overloaded)) => tally.refused += 1,
+            Err(_) => tally.failed += 1,
+        }
+    }
+    eprintln!("{rate} a second in {seconds:?}: {tally:?}");
+    tally
+}
+
+#[tokio::test]
+async fn actors_that_share_a_full_pool_keep_its_rate() {
+    let cluster = start().await;
+    let node = cluster.node(0);
+    for sort in SORTS {
+        let pooled = async |number| sort.call(&node, number, Job::UsePool).await;
+        let other = async |number| Sort::OtherEntity.call(&node, number, Job::Pause(20 * MILLI)).await;
+
+        let (peak, beside) = tokio::join!(offer(100, 6..10, pooled), offer(5, 0..10, other));
+        assert!(peak.answered >= 170, "{sort:?}: {peak:?}");
+        assert!(peak.refused >= 170, "{sort:?}: {peak:?}");
+        assert_eq!(beside.answered, 50, "{sort:?}");
+        assert_eq!(offer(25, 0..2, pooled).await.answered, 50, "{sort:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_service_that_turns_slow_gets_no_call_refused() {
+    let cluster = start().await;
+    let node = cluster.node(0);
+    let call = async |number| {
+        let millis = if number < 100 { 20 } else { 900 };
+        Sort::Entity.call(&node, number, Job::Pause(millis * MILLI)).await
+    };
+    assert_eq!(offer(100, 0..5, call).await.answered, 500);
+}
