@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::Moment;
-use tumen_core::admission::{Admission, Admitted};
+use tumen_core::admission::{Admission, Admitted, Work};
 use tumen_core::partitions::request::{CallError, MessageId};
 
 /// A handler of this length may keep its thread for so long that the replies before it should leave first.
@@ -55,10 +55,11 @@ impl Backlog {
         self: &Arc<Self>,
         method: MessageId,
         deadline: Instant,
+        work: Work,
     ) -> Result<Box<Turn>, CallError> {
         let admitted = self.update(|state, now| {
             let deadline = state.moment_of(deadline);
-            state.admission.handle_arrived(now, method, deadline)
+            state.admission.handle_arrived(now, method, deadline, work)
         });
         let stage = Stage::Waiting(admitted.ok_or(CallError::Overloaded)?);
         Ok(Box::new(Turn { backlog: Arc::clone(self), method, stage }))
@@ -102,14 +103,14 @@ impl State {
 
 impl Turn {
     /// The call is next. Returns the expected duration of its handler.
-    pub(crate) fn begin(&mut self, deadline: Instant) -> Result<Duration, CallError> {
+    pub(crate) fn begin(&mut self, deadline: Instant, work: Work) -> Result<Duration, CallError> {
         let admitted = match std::mem::replace(&mut self.stage, Stage::Uncounted) {
             Stage::Waiting(admitted) => Some(admitted),
             Stage::Uncounted | Stage::Running { .. } => None,
         };
         let cost = self.backlog.update(|state, now| {
             let deadline = state.moment_of(deadline);
-            let runs = state.admission.handle_turn(now, self.method, deadline, admitted);
+            let runs = state.admission.handle_turn(now, self.method, deadline, work, admitted);
             if runs { Ok(state.admission.cost(self.method)) } else { Err(CallError::Overloaded) }
         })?;
 

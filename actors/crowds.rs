@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tumen_core::admission::{Crowd, Handled};
+use tumen_core::admission::{Crowd, Handled, Work};
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::wire::stable_hash;
 use tumen_core::{Moment, SortedMap};
@@ -38,6 +38,8 @@ pub(crate) struct Permit {
     key: KindMethod,
     since: Instant,
     within: Duration,
+    /// See [`Handled::is_cut_short`].
+    pub(crate) is_cut_short: bool,
 }
 
 impl Crowds {
@@ -59,6 +61,7 @@ impl Crowds {
         kind: &str,
         method: MessageId,
         deadline: Instant,
+        work: Work,
     ) -> Result<Option<Box<Permit>>, CallError> {
         let key = KindMethod::new(kind, method);
         let mut by_method = self.by_method.lock();
@@ -66,16 +69,16 @@ impl Crowds {
 
         let since = Instant::now();
         let within = deadline.saturating_duration_since(since);
-        if !crowd.handle_turn(Moment::ZERO + (since - self.origin), within) {
+        if !crowd.handle_turn(Moment::ZERO + (since - self.origin), within, work) {
             return Err(CallError::Overloaded);
         }
-        Ok(Some(Box::new(Permit { crowds: Arc::clone(self), key, since, within })))
+        Ok(Some(Box::new(Permit { crowds: Arc::clone(self), key, since, within, is_cut_short: false })))
     }
 
     /// Records a slow handler that has just ended, and had no permit.
     pub(crate) fn record(&self, kind: &str, method: MessageId, took: Duration, deadline: Instant) {
         let within = (deadline + took).saturating_duration_since(Instant::now());
-        self.add_sample(KindMethod::new(kind, method), Handled { took, within });
+        self.add_sample(KindMethod::new(kind, method), Handled { took, within, is_cut_short: false });
     }
 
     fn add_sample(&self, key: KindMethod, handled: Handled) {
@@ -106,7 +109,9 @@ impl KindMethod {
 impl Permit {
     /// Its handler has returned.
     pub(crate) fn record(&self) {
-        self.crowds.add_sample(self.key, Handled { took: self.since.elapsed(), within: self.within });
+        let handled =
+            Handled { took: self.since.elapsed(), within: self.within, is_cut_short: self.is_cut_short };
+        self.crowds.add_sample(self.key, handled);
     }
 }
 

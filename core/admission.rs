@@ -36,6 +36,16 @@ const PATIENCE_MIN: Duration = Duration::from_secs(1);
 /// Most time that is set aside for the way of a reply. Waking an idle actor takes no longer either.
 const MARGIN_MAX: Duration = Duration::from_millis(50);
 
+/// What the refusal of a call would cost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Work {
+    /// Nothing has changed for it yet.
+    #[default]
+    New,
+    /// A handler that waits for it may have changed something, as a transfer has after its debit.
+    Begun,
+}
+
 /// The calls that wait for one actor, and what its methods cost.
 #[derive(Debug, Default)]
 pub struct Admission {
@@ -80,6 +90,7 @@ struct WaitingCasts {
 pub struct Admitted {
     at: Moment,
     overdue_at: Moment,
+    work: Work,
     found_idle: bool,
     found_behind: bool,
 }
@@ -88,6 +99,8 @@ pub struct Admitted {
 struct Method {
     id: MessageId,
     waiting: u32,
+    /// Number of those that continue [begun work](Work::Begun).
+    waiting_begun: u32,
     /// Durations in microseconds, the newest last.
     samples: Vec<u32>,
     /// Number of those that are slow.
@@ -113,7 +126,13 @@ impl Admission {
     }
 
     /// A call has arrived. `None`: it is refused.
-    pub fn handle_arrived(&mut self, now: Moment, id: MessageId, deadline: Moment) -> Option<Admitted> {
+    pub fn handle_arrived(
+        &mut self,
+        now: Moment,
+        id: MessageId,
+        deadline: Moment,
+        work: Work,
+    ) -> Option<Admitted> {
         self.forget(now);
         let running_until = self.running.map(|running| running.expected_end);
         let busy_until = running_until.max(self.casts.map(|casts| casts.end_at));
@@ -129,7 +148,12 @@ impl Admission {
         }
 
         if is_behind && !found_idle {
-            let wait = self.queued_before(now, id) + busy_until.unwrap_or(now).since(now);
+            let queued = match work {
+                Work::New => self.queued_before(now, id),
+                // New work leaves half of the time free, so only other begun work can crowd this call out.
+                Work::Begun => self.methods.iter().map(Method::begun_backlog).sum(),
+            };
+            let wait = queued + busy_until.unwrap_or(now).since(now);
             let hastiest = self.hastiest;
             let method = self.method(id);
             let crowds = method.crowded_patience(now, within, hastiest).is_some_and(|patience| {
@@ -145,13 +169,15 @@ impl Admission {
 
         let overdue_at = now + overdue_after(within);
         self.method(id).waiting += 1;
+        self.method(id).waiting_begun += u32::from(work == Work::Begun);
         self.evidence.handle_queued(overdue_at);
-        Some(Admitted { at: now, overdue_at, found_idle, found_behind: is_behind })
+        Some(Admitted { at: now, overdue_at, work, found_idle, found_behind: is_behind })
     }
 
     /// A call has left the queue before its turn.
     pub fn handle_left(&mut self, now: Moment, id: MessageId, admitted: Admitted) {
         self.method(id).waiting -= 1;
+        self.method(id).waiting_begun -= u32::from(admitted.work == Work::Begun);
         self.evidence.handle_dequeued(admitted.overdue_at);
         if now > admitted.overdue_at {
             self.extend_evidence(now, id);
@@ -165,6 +191,7 @@ impl Admission {
         now: Moment,
         id: MessageId,
         deadline: Moment,
+        work: Work,
         admitted: Option<Admitted>,
     ) -> bool {
         self.forget(now);
@@ -186,7 +213,11 @@ impl Admission {
             // The queue has grown freely until the overload showed. Younger calls keep the actor busy in place of the oldest.
             let is_surplus = method.crowded_patience(now, within, hastiest).is_some_and(|patience| {
                 let was_checked = patience == within && admitted.is_some_and(|it| it.found_behind);
-                !was_checked && waited > overdue_after(patience) && method.backlog() > patience / 8
+                let has_successors = match work {
+                    Work::New => method.backlog() > patience / 8,
+                    Work::Begun => method.begun_backlog() > patience / 2,
+                };
+                !was_checked && waited > overdue_after(patience) && has_successors
             });
             if is_surplus {
                 method.handle_refused(now, within);
@@ -283,6 +314,7 @@ impl Method {
         Self {
             id,
             waiting: 0,
+            waiting_begun: 0,
             samples: Vec::new(),
             slow_count: 0,
             cost: Duration::ZERO,
@@ -335,6 +367,10 @@ impl Method {
 
     fn backlog(&self) -> Duration {
         self.cost * self.waiting
+    }
+
+    fn begun_backlog(&self) -> Duration {
+        self.cost * self.waiting_begun
     }
 
     /// Time from the turn of a call until its caller has the reply.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
+use crate::admission::Work;
 use crate::fields::{self, Field, FieldError, Unknown};
 use crate::ids::{Kind, PartitionId};
 use crate::names::Name;
@@ -22,6 +23,7 @@ const ACTORS: Field = Field::optional(1);
 const TRACE: Field = Field::optional(2);
 const TRACE_STATE: Field = Field::optional(3);
 const IDENTITY: Field = Field::optional(4);
+const BEGUN: Field = Field::optional(5);
 
 /// Readable name of an actor that runs one handler at a time. The label of an entity is its id.
 pub type ActorLabel = Arc<str>;
@@ -45,6 +47,7 @@ struct Contents {
     actors: Vec<ActorLabel>,
     trace: Option<TraceContext>,
     identity: Option<Arc<str>>,
+    work: Work,
     /// The fields of a newer version, which nested calls inherit too.
     unknown: Unknown,
 }
@@ -84,6 +87,18 @@ impl CallChain {
         Self(Some(Arc::new(Contents { identity: Some(identity), ..contents })))
     }
 
+    /// Whether one of the waiting handlers may have changed something.
+    pub fn work(&self) -> Work {
+        self.0.as_ref().map_or(Work::New, |chain| chain.work)
+    }
+
+    /// Notes that the last waiting handler may have changed something.
+    pub fn set_begun(&mut self) {
+        if let Some(contents) = &mut self.0 {
+            Arc::make_mut(contents).work = Work::Begun;
+        }
+    }
+
     /// True if no handler waits, and the call has neither trace nor identity.
     pub const fn is_empty(&self) -> bool {
         self.0.is_none()
@@ -98,6 +113,7 @@ impl CallChain {
             actors,
             trace: self.trace().cloned(),
             identity: self.identity().cloned(),
+            work: self.work(),
             unknown: self.0.as_ref().map_or(Unknown::NONE, |chain| chain.unknown.clone()),
         })))
     }
@@ -115,7 +131,7 @@ impl CallChain {
 
     /// Appends the chain as a list of fields.
     pub(crate) fn encode(&self, into: &mut BytesMut) {
-        let Some(Contents { actors, trace, identity, unknown }) = self.0.as_deref() else {
+        let Some(Contents { actors, trace, identity, work, unknown }) = self.0.as_deref() else {
             return Unknown::NONE.end_list(into);
         };
 
@@ -131,13 +147,16 @@ impl CallChain {
         if let Some(identity) = identity {
             IDENTITY.put(identity.as_bytes(), into);
         }
+        if *work == Work::Begun {
+            BEGUN.put(&[], into);
+        }
         unknown.end_list(into);
     }
 
     /// Reads what [`Self::encode`] wrote.
     pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, FieldError> {
-        let ([labels, trace, state, identity], unknown) =
-            fields::read(&mut bytes, [ACTORS, TRACE, TRACE_STATE, IDENTITY])?;
+        let ([labels, trace, state, identity, begun], unknown) =
+            fields::read(&mut bytes, [ACTORS, TRACE, TRACE_STATE, IDENTITY, BEGUN])?;
 
         let mut labels = labels.unwrap_or_default();
         let mut actors = Vec::new();
@@ -149,7 +168,8 @@ impl CallChain {
         let trace = trace.map(fields::text).transpose()?.and_then(TraceContext::parse);
         let trace = trace.map(|trace| trace.with_state(state));
         let identity = identity.map(fields::text).transpose()?.map(Arc::from);
-        Ok(Self(Some(Arc::new(Contents { actors, trace, identity, unknown }))))
+        let work = if begun.is_some() { Work::Begun } else { Work::New };
+        Ok(Self(Some(Arc::new(Contents { actors, trace, identity, work, unknown }))))
     }
 }
 

@@ -32,6 +32,11 @@ pub fn has_any() -> Option<bool> {
     COUNT.get().map(|count| count > 0)
 }
 
+/// Returns the number of the running handler's possible changes.
+pub(crate) fn count() -> u32 {
+    COUNT.get().unwrap_or(0)
+}
+
 /// The running handler, if any, begins something that may make a change.
 #[inline]
 pub fn add() {

@@ -12,6 +12,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::Work;
 use super::evidence::overdue_after;
 use crate::time::Moment;
 
@@ -38,6 +39,10 @@ const STRIDES: [usize; 2] = [1, 5];
 const GROWTH_MIN: f64 = 0.02;
 /// Part of a call's time that a limit lets the running handlers fill.
 const SHARE: f64 = 2.0 / 3.0;
+/// The same after handlers were cut short. An overloaded actor that they call queues work for half of the time, and refuses more.
+const SHARE_AFTER_CUTS: f64 = 1.0 / 3.0;
+/// Begun work may exceed a limit by this factor.
+const BEGUN_FACTOR: f64 = 1.25;
 
 /// The handlers of one method that run on a node, in all actors of a kind.
 #[derive(Debug, Default)]
@@ -60,12 +65,15 @@ pub struct Handled {
     pub took: Duration,
     /// The time that its call had left when it began.
     pub within: Duration,
+    /// True if it made a change, and then failed because a further call was refused.
+    pub is_cut_short: bool,
 }
 
 #[derive(Debug, Default)]
 struct OpenRound {
     since: Moment,
     ended: u32,
+    cut_short: u32,
     samples: VecDeque<Handled>,
 }
 
@@ -75,6 +83,8 @@ struct Round {
     since: Moment,
     until: Moment,
     ended: u32,
+    /// These count neither as ended nor as samples.
+    cut_short: u32,
     /// Seven of eight took at least this long, so stuck handlers don't change it.
     quickest: Duration,
     /// The median, so a few hasty callers don't change it.
@@ -93,6 +103,7 @@ struct Step {
 struct Limit {
     /// Handlers per second, when the limit began or last kept them quick.
     capacity: f64,
+    share: f64,
     is_met: bool,
     /// The usual time of a call.
     within: Duration,
@@ -106,15 +117,16 @@ impl Crowd {
     }
 
     /// A call with this much time left is next at its actor. Returns whether it runs; then [`Self::handle_left`] must follow.
-    pub fn handle_turn(&mut self, now: Moment, within: Duration) -> bool {
+    pub fn handle_turn(&mut self, now: Moment, within: Duration, work: Work) -> bool {
         self.limit.take_if(|limit| self.running == 0 || now.since(limit.needed_at) > limit.within);
         if let Some(limit) = self.limit {
             // Handlers that give up at a deadline end at any rate, so only quick ones show a higher capacity.
             let rate = if limit.is_met { self.rate(now) } else { self.rate(now).min(limit.capacity) };
-            if self.exceeds(rate * SHARE, limit.within) {
+            if self.exceeds(rate * limit.share, limit.within) {
                 self.limit = Some(Limit { needed_at: now, ..limit });
             }
-            if self.exceeds(rate * SHARE, within) {
+            let factor = if work == Work::Begun { BEGUN_FACTOR } else { 1.0 };
+            if self.exceeds(rate * limit.share * factor, within) {
                 return false;
             }
         }
@@ -134,6 +146,11 @@ impl Crowd {
             *self = Self { running: self.running, took_min: handled.took, ..Self::default() };
             self.open.since = now;
         }
+        if handled.is_cut_short {
+            self.open.cut_short = self.open.cut_short.saturating_add(1);
+            return;
+        }
+
         let is_quick = handled.took < COUNTED_FROM;
         self.quick_left = if is_quick { self.quick_left.saturating_sub(1) } else { QUICK_STREAK_MAX };
 
@@ -146,26 +163,39 @@ impl Crowd {
     }
 
     fn judge(&mut self, now: Moment, round: Round) {
+        let share = self.limit.map_or(SHARE, |limit| limit.share);
+        // While some handlers are quick, the overloaded actor concerns only a part of the calls.
+        let is_wasteful =
+            round.cut_short >= round.ended / 2 && round.quickest > round.within.mul_f64(SHARE_AFTER_CUTS);
+        if is_wasteful && share > SHARE_AFTER_CUTS && self.rounds.len() > RISES {
+            return self.begin_limit(now, RISES, SHARE_AFTER_CUTS);
+        }
         if self.running >= CROWD_MIN
             && let Some(stride) = STRIDES.into_iter().find(|stride| self.is_filling(*stride))
         {
-            // Earlier rounds may have had less load than capacity.
-            self.rounds.truncate(RISES * stride);
-            let capacity = self.rate(now).min(self.limit.map_or(f64::MAX, |limit| limit.capacity));
-            self.limit = Some(Limit { capacity, is_met: false, within: round.within, needed_at: now });
-            return;
+            return self.begin_limit(now, RISES * stride, share);
         }
 
         let rate = self.rate(now);
         let Some(limit) = &mut self.limit else { return };
         limit.within = round.within;
-        limit.is_met = round.quickest <= round.within.mul_f64(SHARE);
+        limit.is_met = round.quickest <= round.within.mul_f64(share);
         if limit.is_met {
             limit.capacity = rate;
         } else if rate < limit.capacity / 2.0 {
             // A full service keeps its rate under a limit, so this one is slow.
             self.limit = None;
+            self.rounds.clear();
         }
+    }
+
+    /// This many of the last rounds show an overload.
+    fn begin_limit(&mut self, now: Moment, rounds: usize, share: f64) {
+        // Earlier rounds may have had less load than capacity.
+        self.rounds.truncate(rounds);
+        let capacity = self.rate(now).min(self.limit.map_or(f64::MAX, |limit| limit.capacity));
+        self.limit =
+            Some(Limit { capacity, share, is_met: false, within: self.rounds[0].within, needed_at: now });
     }
 
     /// Returns whether handlers are overdue, and grow so fast that one that begins now will be late.
@@ -233,7 +263,14 @@ impl OpenRound {
             return None;
         }
 
-        let round = Round { since: self.since, until: now, ended: self.ended, quickest, within };
+        let round = Round {
+            since: self.since,
+            until: now,
+            ended: self.ended,
+            cut_short: self.cut_short,
+            quickest,
+            within,
+        };
         *self = Self { since: now, ..Self::default() };
         Some(round)
     }

@@ -321,11 +321,14 @@ impl NameClient {
 
     /// Rejects a call to a child that waits for it. Any other call from a handler gets its chain, if there is room for it.
     fn with_call_chain(&self, name: &Name, id: MessageId, body: Bytes) -> Result<(MessageId, Bytes)> {
-        let callers = call_chain::current();
+        let mut callers = call_chain::current();
         if callers.is_empty() {
             return Ok((id, body));
         }
         callers.check(&child_label(name))?;
+        if changes::has_any() == Some(true) {
+            callers.set_begun();
+        }
         Ok(self.runtime().router().with_chain(&callers, id, body))
     }
 

@@ -13,6 +13,8 @@ use crate::SECOND;
 const MILLI: Duration = Duration::from_millis(1);
 /// Number of actors of a sort, except for entities.
 const ACTORS: u32 = 128;
+/// One actor serves 25 of these a second.
+const CREDIT: Job = Job::Pause(Duration::from_millis(40));
 
 thread_local! {
     /// When the pool has served all that wait for it.
@@ -25,10 +27,12 @@ enum Job {
     /// The pool serves 50 calls a second.
     UsePool,
     Pause(Duration),
+    /// Debits the entity with this number, and credits the first actor of this sort.
+    Transfer(u32, Sort),
 }
 
 impl Job {
-    async fn run(self, _node: &Node) -> Result<()> {
+    async fn run(self, node: &Node) -> Result<()> {
         match self {
             Self::UsePool => {
                 let end = POOL_FREE_AT.get().max(Some(Instant::now())).unwrap() + 20 * MILLI;
@@ -36,6 +40,10 @@ impl Job {
                 sleep_until(end).await;
             }
             Self::Pause(time) => sleep(time).await,
+            Self::Transfer(from, to) => {
+                node.entity::<Other>(&format!("account {from}")).work(Self::Pause(MILLI)).await?;
+                to.call(node, 0, CREDIT).await?;
+            }
         }
         Ok(())
     }
@@ -172,4 +180,33 @@ async fn a_service_that_turns_slow_gets_no_call_refused() {
         Sort::Entity.call(&node, number, Job::Pause(millis * MILLI)).await
     };
     assert_eq!(offer(100, 0..5, call).await.answered, 500);
+}
+
+#[tokio::test]
+async fn an_overloaded_actor_refuses_new_work_before_begun_work() {
+    let cluster = start().await;
+    let node = cluster.node(0);
+    for sort in SORTS {
+        let direct = async |_| sort.call(&node, 0, CREDIT).await;
+        let transfer =
+            async |number| Sort::OtherEntity.call(&node, number, Job::Transfer(number, sort)).await;
+
+        let (direct, transfers) = tokio::join!(offer(125, 0..4, direct), offer(5, 0..4, transfer));
+        assert!(direct.refused > 350, "{sort:?}: {direct:?}");
+        assert_eq!(transfers.answered, 20, "{sort:?}: {transfers:?}");
+    }
+}
+
+#[tokio::test]
+async fn too_many_transfers_are_refused_before_their_debit() {
+    let cluster = start().await;
+    let node = cluster.node(0);
+    for sort in SORTS {
+        let transfer =
+            async |number| sort.call(&node, number, Job::Transfer(number, Sort::OtherEntity)).await;
+        let transfers = offer(125, 5..8, transfer).await;
+        assert!(transfers.answered >= 64, "{sort:?}: {transfers:?}");
+        assert!(transfers.failed <= 7, "{sort:?}: {transfers:?}");
+        sleep(2 * SECOND).await;
+    }
 }

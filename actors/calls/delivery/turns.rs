@@ -27,7 +27,7 @@ impl Delivery {
     #[inline]
     pub(crate) fn enter(&mut self, backlog: &Arc<Backlog>, method: MessageId) -> Result<(), CallError> {
         if backlog.is_measured() && self.caller().is_some() {
-            self.turn = Some(backlog.enter(method, self.deadline)?);
+            self.turn = Some(backlog.enter(method, self.deadline, self.callers.work())?);
         }
         Ok(())
     }
@@ -84,7 +84,7 @@ impl Delivery {
             self.turn = Some(backlog.uncounted(method));
         }
         if let Some(turn) = &mut self.turn
-            && turn.begin(self.deadline)? >= LONG_FROM
+            && turn.begin(self.deadline, self.callers.work())? >= LONG_FROM
         {
             // The task that passes on the last reply would wait for a handler that computes.
             release_receiver(&Handle::current());
@@ -101,9 +101,20 @@ impl Delivery {
         method: MessageId,
     ) -> Result<(), CallError> {
         if overseer.crowds().may_count(method) && self.caller().is_some() {
-            self.permit = overseer.crowds().enter(kind, method, self.deadline)?;
+            self.permit = overseer.crowds().enter(kind, method, self.deadline, self.callers.work())?;
         }
         Ok(())
+    }
+
+    /// The handler has failed, and its changes are noted. This must come before it leaves its crowd.
+    #[cold]
+    pub(crate) fn note_failure(&mut self, error: &CallError) {
+        if let Some(permit) = &mut self.permit
+            && let CallError::Rejected(failure) = error
+            && let Some(source) = &failure.source
+        {
+            permit.is_cut_short = self.has_changed_others && source.code == CallError::Overloaded.code();
+        }
     }
 
     /// The handler has returned, after about this time.

@@ -26,6 +26,9 @@ impl EntityHost {
         let HandlerResult { mut reply, update, entity, mut ending, has_changed_others } = result;
         if has_changed_others && let Some(Cause::Call(delivery)) = &mut self.active[place].running {
             delivery.has_changed_others = true;
+            if let Err(failure) = &reply {
+                delivery.note_failure(failure);
+            }
         }
         if ending == Ending::Abandoned {
             return self.handle_abandoned(place, reply);

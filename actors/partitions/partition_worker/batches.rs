@@ -199,6 +199,9 @@ impl PartitionWorker {
             };
 
             group[at].has_changed_others = changes.has_any();
+            if let Ok(Err(failure)) = &handled {
+                group[at].note_failure(failure);
+            }
             let is_measured = group[at].turn.is_some();
             group[at].end_at(&self.watched, context.now.since(begun_at));
 
@@ -437,8 +440,11 @@ impl PartitionWorker {
 
             let begun_at = std::mem::replace(&mut context.now, self.lease_guard.now());
             let took = context.now.since(begun_at);
-            delivery.end_at(&self.watched, took);
             delivery.has_changed_others = changes.has_any();
+            if let Ok(Err(failure)) = &handled {
+                delivery.note_failure(failure);
+            }
+            delivery.end_at(&self.watched, took);
             let has_succeeded = finish_replicated(context, &mut **worker, request, delivery, handled);
             if has_succeeded && let Some(place) = batch_place {
                 cast_order.handle_succeeded(place);

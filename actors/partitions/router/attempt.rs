@@ -21,6 +21,7 @@ use super::call::{Call, Target};
 use super::receiving::{deliver_one, is_for_slot};
 use crate::call_chain;
 use crate::caller::CallId;
+use crate::caller::changes;
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::calls::local_reply::{LocalReply, SharedTimer};
 use crate::transport::{Deadline, LaneError, Service};
@@ -69,10 +70,15 @@ impl Router {
         }
 
         let header = Header { fence, message: call.message, identity };
-        let callers =
+        let mut callers =
             if fence.partition.group == GroupId::Users { call_chain::current() } else { CallChain::EMPTY };
         if let Err(cycle) = self.check_cycle(&callers, &header) {
             return (table.version(), Err(cycle));
+        }
+
+        // The count includes this call.
+        if !callers.is_empty() && changes::count() > u32::from(self.may_change(call)) {
+            callers.set_begun();
         }
 
         let extras = extras_of(call, callers);

@@ -219,7 +219,7 @@ impl Router {
         }
     }
 
-    fn may_change(&self, call: &Call<'_>) -> bool {
+    pub(super) fn may_change(&self, call: &Call<'_>) -> bool {
         let known = self.shared.kinds.of(call.group()).known_handling(call.message);
         known.or_else(|| self.shared.unregistered.handling(call.message)) != Some(DuplicateHandling::ReadOnly)
             && (call.is_from_application() || call.group() == GroupId::Names)

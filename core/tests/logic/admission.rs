@@ -7,7 +7,7 @@ mod queue;
 use std::time::Duration;
 
 use tumen_core::Moment;
-use tumen_core::admission::{Admission, CastPace};
+use tumen_core::admission::{Admission, CastPace, Work};
 use tumen_core::ids::MessageId;
 use tumen_core::wire::stable_hash;
 
@@ -33,7 +33,7 @@ fn measured(millis: &[u64]) -> Admission {
 /// An actor with an overdue call, whose handlers have since taken this long.
 fn overloaded(millis: &[u64]) -> Admission {
     let mut admission = Admission::default();
-    admission.handle_arrived(at(0), QUICK, at(0)).unwrap();
+    admission.handle_arrived(at(0), QUICK, at(0), Work::New).unwrap();
     for took in millis {
         admission.handle_measured(at(0), SLOW, Duration::from_millis(*took));
     }
@@ -42,7 +42,7 @@ fn overloaded(millis: &[u64]) -> Admission {
 
 /// Returns how many of 100 calls are admitted.
 fn burst(admission: &mut Admission, method: MessageId, deadline: u64) -> usize {
-    (0..100).filter_map(|_| admission.handle_arrived(at(1), method, at(deadline))).count()
+    (0..100).filter_map(|_| admission.handle_arrived(at(1), method, at(deadline), Work::New)).count()
 }
 
 #[test]
@@ -63,9 +63,9 @@ fn one_stall_changes_no_cost() {
 #[test]
 fn an_idle_actor_refuses_nothing() {
     let mut admission = measured(&[9000, 9000]);
-    let admitted = admission.handle_arrived(at(0), SLOW, at(10));
+    let admitted = admission.handle_arrived(at(0), SLOW, at(10), Work::New);
     assert!(admitted.is_some());
-    assert!(admission.handle_turn(at(1), SLOW, at(10), admitted));
+    assert!(admission.handle_turn(at(1), SLOW, at(10), Work::New, admitted));
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn an_actor_that_is_never_idle_tries_a_refused_method_again() {
     let mut admission = overloaded(&[6000, 6000]);
     let first = (1..60).find(|second| {
         let now = second * 1000;
-        admission.handle_arrived(at(now), SLOW, at(now + 5000)).is_some()
+        admission.handle_arrived(at(now), SLOW, at(now + 5000), Work::New).is_some()
     });
     assert_eq!(first, Some(16));
 }
@@ -91,9 +91,9 @@ fn waiting_casts_count_only_while_they_are_reported() {
     let mut admission = overloaded(&[]);
     admission.handle_waiting_casts(at(0), Duration::from_millis(100), Duration::from_secs(60));
     assert!(admission.is_needed());
-    assert!(admission.handle_arrived(at(200), QUICK, at(5200)).is_none());
+    assert!(admission.handle_arrived(at(200), QUICK, at(5200), Work::New).is_none());
 
-    assert!(admission.handle_arrived(at(300), QUICK, at(5300)).is_some());
+    assert!(admission.handle_arrived(at(300), QUICK, at(5300), Work::New).is_some());
     assert!(!admission.is_needed());
 }
 

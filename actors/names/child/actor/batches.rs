@@ -247,6 +247,7 @@ impl ChildActor {
 
         if let Err(failure) = &reply {
             delivery.has_changed_others = changes.has_any();
+            delivery.note_failure(failure);
             if let Some(kept) = state.host.take_kept_reply() {
                 delivery.end_at(watched, self.lease_guard.now().since(begun_at));
                 kept.attach(delivery.detach(), watched, &self.lease_guard);

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
-use tumen_core::admission::{COUNTED_FROM, Crowd, Handled};
+use tumen_core::admission::{COUNTED_FROM, Crowd, Handled, Work};
 
 use super::at;
 use super::queue::{Call, End, Rule};
@@ -27,7 +27,7 @@ pub(super) fn serve(calls: &[Call], connections: usize, rule: Rule) -> Vec<End> 
 
         let crowd = &mut crowds[call.method.0 as usize];
         let is_counted = rule == Rule::Admission && crowd.is_needed();
-        if is_counted && !crowd.handle_turn(at(call.at), Duration::from_millis(call.within)) {
+        if is_counted && !crowd.handle_turn(at(call.at), Duration::from_millis(call.within), Work::New) {
             ends.push(End::Refused);
             continue;
         }
@@ -47,7 +47,10 @@ pub(super) fn serve(calls: &[Call], connections: usize, rule: Rule) -> Vec<End> 
 fn finish(crowd: &mut Crowd, call: Call, now: u64, is_counted: bool) {
     let took = Duration::from_millis(now - call.at);
     if is_counted || took >= COUNTED_FROM {
-        crowd.handle_measured(at(now), Handled { took, within: Duration::from_millis(call.within) });
+        crowd.handle_measured(
+            at(now),
+            Handled { took, within: Duration::from_millis(call.within), is_cut_short: false },
+        );
     }
     if is_counted {
         crowd.handle_left();

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use tumen_core::admission::{Admission, Admitted};
+use tumen_core::admission::{Admission, Admitted, Work};
 use tumen_core::ids::MessageId;
 
 use super::at;
@@ -70,7 +70,7 @@ impl Actor<'_> {
         if !self.admission.is_needed() {
             return self.queue.push_back((number, None));
         }
-        match self.admission.handle_arrived(at(call.at), call.method, at(call.at + call.within)) {
+        match self.admission.handle_arrived(at(call.at), call.method, at(call.at + call.within), Work::New) {
             None => self.ends[number] = End::Refused,
             admitted => self.queue.push_back((number, admitted)),
         }
@@ -90,7 +90,9 @@ impl Actor<'_> {
             }
 
             let is_reported = admitted.is_some() || self.admission.is_needed();
-            if !is_reported || self.admission.handle_turn(at(now), call.method, at(deadline), admitted) {
+            if !is_reported
+                || self.admission.handle_turn(at(now), call.method, at(deadline), Work::New, admitted)
+            {
                 self.running = Some((number, now + call.takes));
             }
         }
