@@ -62,20 +62,21 @@ impl Progress {
         }
     }
 
-    /// The control lane took this long to open. Each limit grows by that time, because long round trips delay TCP's repetitions
+    /// The control lane took this long to open. The shorter limit grows by that time, because long round trips delay TCP's repetitions
     /// and make a replacement costly.
-    pub fn handle_opened(&mut self, took: Duration) {
-        // A pause during the opening says nothing about the network.
-        self.opened_in = took.min(self.silent_after / 2);
+    pub const fn handle_opened(&mut self, took: Duration) {
+        self.opened_in = took;
     }
 
     /// A report arrived. `samples` has all connections of the session. Returns the numbers of the dead ones.
     pub fn handle_report(&mut self, now: Moment, samples: &[Sample]) -> Vec<u64> {
         // After a cut or a pause, TCP resumes each connection at a time of its own. A dead control lane only costs one report.
-        let gap_max = self.report_every * 12 / 5;
-        if self.last_report.replace(now).is_some_and(|last| now.since(last) > gap_max) {
-            self.stalls.clear();
+        let gap = self.last_report.replace(now).map_or(Duration::ZERO, |last| now.since(last));
+        if gap > self.report_every * 12 / 5 {
             self.unsteady_until = now + UNSTEADY_FOR;
+        }
+        if gap > self.silent_after {
+            self.stalls.clear();
         }
 
         let mut former = std::mem::take(&mut self.stalls);
@@ -97,9 +98,9 @@ impl Progress {
         let Some(stall) = self.stalls.get(&sample.connection) else { return false };
         // A report also lacks a connection that is newer than it.
         let is_in_doubt = now < self.unsteady_until || sample.written.is_none();
-        let limit = if is_in_doubt { self.silent_after } else { self.report_every * 2 };
+        let limit = if is_in_doubt { self.silent_after } else { self.report_every * 2 + self.opened_in };
         // The report at the end of the limit may come a little early.
-        now.since(stall.since) + self.report_every / 4 >= limit + self.opened_in
+        now.since(stall.since) + self.report_every / 4 >= limit.min(self.silent_after)
     }
 }
 

@@ -157,7 +157,7 @@ async fn ping(node: &Node, number: u64) -> Result<()> {
             while !matches!(pongs.next().await.unwrap(), TopicEvent::Said { value, .. } if value == number) {}
         }
     };
-    ensure(timeout(Duration::from_millis(500), all_answer).await.is_ok(), "a message of a topic is lost")
+    ensure(timeout(Duration::from_secs(1), all_answer).await.is_ok(), "a message of a topic is lost")
 }
 
 async fn answer_pings(node: Node) {

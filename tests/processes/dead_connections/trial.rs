@@ -69,6 +69,7 @@ impl Outcome {
         }
         let repeatable = self.failures.iter().filter(|(work, _)| matches!(work, Work::Calls | Work::Writes));
         problems.extend(repeatable.map(|(work, why)| format!("{work:?} failed: {why}")));
+        problems.dedup();
         problems
     }
 }
@@ -234,7 +235,7 @@ impl Trial {
         let len = if moment == Moment::Idle { 1 } else { LONG };
         let begun = Instant::now();
         while begun.elapsed() < PATIENCE {
-            thread::sleep(Duration::from_millis(50));
+            thread::sleep(Duration::from_millis(150));
             if moment == Moment::Idle && work != Work::Transfers && clients.fault_at.get().is_none() {
                 continue;
             }
