@@ -1,4 +1,4 @@
-//! One connection between two nodes stops delivering. `hosts::partial` has the whole table of such faults.
+//! One connection between two nodes stops delivering. `hosts::partial` has the whole table of such faults, and checks their times.
 
 mod application;
 pub(crate) mod trial;
@@ -11,7 +11,7 @@ use self::trial::{Fault, Lane, Moment, Trial};
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: its proxies read /proc")]
 fn a_dead_connection_is_replaced_and_that_of_a_blocked_node_is_not() {
     trial::play_node();
-    let trial = Trial::prepare(Options::default().proxies().medium_lease()).start();
+    let trial = Trial::prepare(Options::default().proxies().long_lease()).start();
 
     for lane in [Lane::Data, Lane::Control, Lane::Bulk] {
         let outcome = trial.run(Fault { lane, direction: Direction::Both, moment: Moment::MidMessage }, 1);

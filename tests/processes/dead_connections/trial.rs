@@ -19,6 +19,7 @@ use crate::security::issue_all;
 const NAME: &str = "DEAD_CONNECTIONS_NODE";
 const REPLACED_WITHIN: Duration = Duration::from_secs(3);
 const WORKS_WITHIN: Duration = Duration::from_secs(5);
+const GIVEN_UP_AFTER: Duration = Duration::from_secs(20);
 /// Length of a message that takes several packets, in bytes.
 const LONG: usize = 100_000;
 
@@ -45,7 +46,7 @@ pub(crate) struct Fault {
     pub(crate) moment: Moment,
 }
 
-/// The times count from the fault. `None`: not within [`WORKS_WITHIN`].
+/// The times count from the fault. `None`: not before [`GIVEN_UP_AFTER`].
 #[derive(Debug)]
 pub(crate) struct Outcome {
     closed_after: Option<Duration>,
@@ -56,13 +57,22 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let mut problems = Vec::new();
-        if self.works_after.is_none() && self.is_healthy {
-            problems.push(format!("the work fails on healthy nodes: {:?}", self.failures.last()));
+    /// Checks the times, which only hold on a machine that runs nothing else.
+    pub(crate) fn delays(&self) -> Vec<String> {
+        let mut delays = Vec::new();
+        if self.works_after.is_none_or(|after| after > WORKS_WITHIN) && self.is_healthy {
+            delays.push("the work took too long on healthy nodes".to_owned());
         }
         if self.closed_after.is_none_or(|after| after > REPLACED_WITHIN) {
-            problems.push("the connection was not replaced in time".to_owned());
+            delays.push("the connection was not replaced in time".to_owned());
+        }
+        delays
+    }
+
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        if self.works_after.is_none() {
+            problems.push(format!("the work keeps failing: {:?}", self.failures.last()));
         }
         if !self.has_kept_children {
             problems.push("a child has restarted".to_owned());
@@ -161,19 +171,24 @@ impl Trial {
         works.extend((fault.lane == Lane::Bulk).then_some(Work::Transfers));
 
         let clients = &Clients::default();
-        let (closed_after, recoveries) = thread::scope(|scope| {
+        let (closed_after, is_healthy, recoveries) = thread::scope(|scope| {
             let all = works.iter().flat_map(|work| pair.map(|node| (node, *work)));
             let running: Vec<_> = all
                 .map(|(node, work)| scope.spawn(move || self.run_client(clients, node, work, fault.moment)))
                 .collect();
             let closed_after = self.break_connection(clients, fault, pair);
             clients.is_over.set(()).unwrap();
+
+            let due = *clients.fault_at.get().unwrap() + WORKS_WITHIN;
+            while Instant::now() < due && !running.iter().all(thread::ScopedJoinHandle::is_finished) {
+                thread::sleep(Duration::from_millis(20));
+            }
+            let is_healthy = pair.iter().all(|node| self.is_healthy(*node));
             let recoveries: Option<Vec<_>> =
                 running.into_iter().map(|client| client.join().unwrap()).collect();
-            (closed_after, recoveries)
+            (closed_after, is_healthy, recoveries)
         });
         let works_after = recoveries.into_iter().flatten().max();
-        let is_healthy = pair.iter().all(|node| self.is_healthy(*node));
         self.cluster.heal();
 
         let failures = clients.failures.lock().unwrap().clone();
@@ -222,7 +237,7 @@ impl Trial {
         let fault_at = clients.fault_at.get_or_init(Instant::now);
 
         while self.is_open(connection) {
-            if fault_at.elapsed() > WORKS_WITHIN {
+            if fault_at.elapsed() > GIVEN_UP_AFTER {
                 return None;
             }
             thread::sleep(Duration::from_millis(40));
@@ -244,7 +259,7 @@ impl Trial {
             let result = self.request(node, &format!("/round/{work:?}/{len}"));
             clients.failures.lock().unwrap().extend(result.clone().err().map(|why| (work, why)));
             let since_fault = clients.fault_at.get().map(Instant::elapsed);
-            if since_fault > Some(WORKS_WITHIN) {
+            if since_fault > Some(GIVEN_UP_AFTER) {
                 break;
             }
             if is_over && result.is_ok() {

@@ -67,7 +67,8 @@ fn try_all(lanes: &[Lane], prepare: fn() -> Trial) {
             for direction in [Direction::Both, Direction::FromDialler, Direction::ToDialler] {
                 let fault = Fault { lane, direction, moment };
                 let outcome = trial.run(fault, followers.next().unwrap());
-                problems.extend(outcome.problems().iter().map(|problem| format!("{fault:?}: {problem}")));
+                let found = [outcome.problems(), outcome.delays()].concat();
+                problems.extend(found.iter().map(|problem| format!("{fault:?}: {problem}")));
             }
         }
     }
