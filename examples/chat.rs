@@ -104,8 +104,7 @@ async fn talk(mut socket: WebSocket, room: EntityRef<Room>, after: EventId) -> O
 async fn answer(room: &EntityRef<Room>, Said { key, name, text }: Said) -> Option<Value> {
     match room.with_idempotency_key(IdempotencyKey::new(&key).ok()?).say(name, text).await {
         Ok(()) => Some(json!({ "answered": key })),
-        Err(Error::Call(CallError::Rejected(why))) => Some(json!({ "answered": key, "refusal": why })),
-        Err(_) => None,
+        Err(error) => Some(json!({ "answered": key, "refusal": error.rejection()? })),
     }
 }
 

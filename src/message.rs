@@ -78,6 +78,10 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     #[doc(hidden)]
     const IS_BUILT_IN: bool = false;
 
+    /// `true` for a method of a child or plain worker that only reads. Its call is no change of the handler that makes it.
+    #[doc(hidden)]
+    const ONLY_READS: bool = false;
+
     /// Returns the name by which nodes recognise the type. Default: the path of the type in your code.
     ///
     /// Crates and modules in the name don't count, so the type can move in a rolling deploy. If you rename the type, return
@@ -116,6 +120,7 @@ pub(crate) struct MessageType {
     pub(crate) is_idempotent: bool,
     pub(crate) has_key: bool,
     pub(crate) is_built_in: bool,
+    pub(crate) only_reads: bool,
 }
 
 /// A message without its type, as entities receive it.
@@ -139,6 +144,7 @@ impl<M: Message> NamedMessage for M {
             is_idempotent: M::IDEMPOTENT,
             has_key: M::WITH_KEY,
             is_built_in: M::IS_BUILT_IN,
+            only_reads: M::ONLY_READS,
         }
     }
 

@@ -22,6 +22,7 @@ impl Method {
         let returns = function::returns(target, signature);
         let declaration = self.declaration();
         let handlers = self.handlers(target);
+        let only_reads = self.only_reads();
         let span = function::output_span(signature);
         let ticket = self.stream_item.as_ref().map(|_| quote!(::tumen::__private::StreamTicket));
         let reply =
@@ -36,11 +37,24 @@ impl Method {
                 const NAME: &'static str = #wire_name;
                 const IDEMPOTENT: bool = #is_idempotent;
                 const WITH_KEY: bool = #needs_key;
+                const ONLY_READS: bool = #only_reads;
                 #deadlines
             }
 
             #handlers
         }
+    }
+
+    /// True if it is no query for the runtime, but can't change its actor or call another.
+    fn only_reads(&self) -> bool {
+        let signature = &self.signature;
+        let receiver = signature.receiver().map(|receiver| &receiver.kind);
+        matches!(receiver, Some(syn::ReceiverKind::Reference(_, _, None)))
+            && !self.is_query
+            && signature.asyncness.is_none()
+            && self.stream_item.is_none()
+            && self.later_reply.is_none()
+            && !function::parameters(signature).any(function::is_context)
     }
 
     fn handlers(&self, target: &Target) -> TokenStream {

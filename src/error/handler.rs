@@ -17,8 +17,29 @@ use tumen_core::partitions::request::{CallError, PublicCallError};
 use super::{Error, TypedError};
 
 /// The codes of errors that pass by themselves. The caller of a handler that returns one receives the same code.
-const UNAVAILABLE: &str = "backlog_full fenced index_not_ready lost no_leader no_member no_plan no_primary no_quorum node_full \
-    not_ready not_released not_running overloaded overtaken queue_full restoring setting_changing stale stopping timeout";
+const UNAVAILABLE: [&str; 21] = [
+    "backlog_full",
+    "fenced",
+    "index_not_ready",
+    "lost",
+    "no_leader",
+    "no_member",
+    "no_plan",
+    "no_primary",
+    "no_quorum",
+    "node_full",
+    "not_ready",
+    "not_released",
+    "not_running",
+    "overloaded",
+    "overtaken",
+    "queue_full",
+    "restoring",
+    "setting_changing",
+    "stale",
+    "stopping",
+    "timeout",
+];
 
 /// The content of [`Error::Handler`]. Its [`source`](std::error::Error::source) is its [`ErrorCause`].
 #[derive(Clone, Debug)]
@@ -83,6 +104,24 @@ impl std::error::Error for HandlerError {
 }
 
 impl Error {
+    /// Returns the text of an error with the code `rejected`, whichever variant it has.
+    ///
+    /// ```
+    /// # use tumen::prelude::*;
+    /// assert_eq!(Error::rejected("sold out").rejection().as_deref(), Some("sold out"));
+    /// assert_eq!(Error::failed("no database").rejection(), None);
+    /// ```
+    pub fn rejection(&self) -> Option<String> {
+        match self {
+            Self::Call(PublicCallError::Rejected(text)) => Some(TypedError::readable(text)),
+            Self::Typed(typed) => Some(typed.to_string()),
+            Self::Handler(handler) if handler.code == "rejected" => {
+                Some(handler.error.failure()?.reason().to_owned())
+            }
+            _ => None,
+        }
+    }
+
     /// Creates the refusal of a message before the application's code has run. The caller receives it as it is.
     pub(crate) fn overloaded() -> Self {
         Self::Handler(Box::new(HandlerError::new(CallError::Overloaded)))
@@ -110,7 +149,7 @@ impl Error {
         if let CallError::Rejected(failure) | CallError::WorkerFailed(failure) = &mut error {
             match failure.cause {
                 Cause::Refused(refusal) if refusal.is_about_request() => {
-                    failure.cause = Cause::Refused(Refusal::Other)
+                    failure.cause = Cause::Refused(Refusal::Other);
                 }
                 Cause::Typed => *failure = failure.to_stored().into(),
                 _ => {}
@@ -193,5 +232,5 @@ impl From<PublicCallError> for Error {
 }
 
 fn unavailable(code: &str) -> Option<&'static str> {
-    UNAVAILABLE.split(' ').find(|known| *known == code)
+    UNAVAILABLE.into_iter().find(|known| *known == code)
 }

@@ -22,6 +22,8 @@ pub trait Method<P>: 'static {
     const IDEMPOTENT: bool = false;
     /// See [`Message::WITH_KEY`].
     const WITH_KEY: bool = false;
+    /// See `Message::ONLY_READS`.
+    const ONLY_READS: bool = false;
     /// See [`Message::CALL_DEADLINE`].
     const CALL_DEADLINE: Option<Duration> = None;
     /// See [`Message::ENDS_WITH_CALLER`].
@@ -52,6 +54,7 @@ impl<E: Method<P>, P: Serialize + DeserializeOwned + Send + 'static> Message for
 
     const IDEMPOTENT: bool = E::IDEMPOTENT;
     const WITH_KEY: bool = E::WITH_KEY;
+    const ONLY_READS: bool = E::ONLY_READS;
     const CALL_DEADLINE: Option<Duration> = E::CALL_DEADLINE;
     const ENDS_WITH_CALLER: bool = E::ENDS_WITH_CALLER;
 

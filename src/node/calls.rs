@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
+use tumen_actors::caller::changes;
 use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::partitions::identity::LogPosition;
@@ -138,6 +139,9 @@ impl WorkerClient {
                     .await
             };
 
+            if encoded.message_type.only_reads && reply.is_ok() {
+                changes::withdraw();
+            }
             self.partitions.check_cause(&reply, || self.partitions.partition_of(key.as_ref()))?;
             ReplyBody::new(reply, encoded.encoding, encoded.message_type.name)
         }

@@ -199,12 +199,15 @@ impl NameClient {
         let mut options = encoded.options(options);
         self.partitions.inherit(&mut options)?;
         let encoding = encoded.encoding();
-        let message_name = encoded.message_type.name;
+        let MessageType { name, only_reads, .. } = encoded.message_type;
 
         let call = |id, body| self.call_encoded(to, id, body, options);
         let reply =
             encoded.send_with(&self.sender, call, |result| result.as_ref().ok()?.as_ref().err()).await?;
-        ReplyBody::new(reply, encoding, message_name)
+        if only_reads && reply.is_ok() {
+            changes::withdraw();
+        }
+        ReplyBody::new(reply, encoding, name)
     }
 
     pub(crate) fn call_encoded<'a>(

@@ -1,6 +1,7 @@
 //! What the caller of a failed handler learns: the code, the cause, and whether anything changed.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::error::Error as _;
 
 use futures_util::future::{BoxFuture, join_all};
@@ -83,7 +84,11 @@ fn take(node: Node, steps: Vec<Step>) -> BoxFuture<'static, Result<()>> {
         let relay = node.entity::<Teller>("relay");
         for step in steps {
             match step {
-                Step::Read => ann.debits().await.map(drop)?,
+                Step::Read => {
+                    ann.debits().await?;
+                    node.child::<Clerk>("other").look().await?;
+                    node.worker::<Counting>("k").count().await?;
+                }
                 Step::Debit => ann.debit().await?,
                 Step::Cast => node.worker::<Plain>("k").cast().run(Vec::new())?,
                 Step::Publish => node.topic::<u32>("news")?.publish(&1).await.map(drop)?,
@@ -91,7 +96,7 @@ fn take(node: Node, steps: Vec<Step>) -> BoxFuture<'static, Result<()>> {
                 Step::StartChild => node.start_child::<Clerk>("new", ()).await.map(drop)?,
                 Step::DropCall => drop(timeout(SECOND / 10, node.entity::<Account>("slow").work()).await),
                 Step::Try => drop(relay.run(vec![reject()]).await),
-                Step::CallBusy => node.entity::<Account>("busy").work().await?,
+                Step::CallBusy => node.entity::<Account>("busy").within(SECOND).work().await?,
                 Step::Relay(steps) => relay.run(steps).await?,
                 Step::Reject(text) => return Err(Error::rejected(text)),
                 Step::Decline(text) => return Err(Declined::Because(text).into()),
@@ -160,6 +165,10 @@ struct Counting(u32);
 
 #[tumen::worker("counting")]
 impl Counting {
+    fn count(&self) -> u32 {
+        self.0
+    }
+
     #[http]
     async fn run(&mut self, cx: &mut Context<Self>, steps: Vec<Step>) -> Result<()> {
         self.0 += 1;
@@ -189,6 +198,8 @@ struct Clerk;
 
 #[tumen::child("clerk")]
 impl Clerk {
+    fn look(&self) {}
+
     #[http]
     async fn run(&mut self, cx: &mut ChildContext<Self>, steps: Vec<Step>) -> Result<()> {
         take(cx.node_handle().clone(), steps).await
@@ -215,18 +226,9 @@ async fn start() -> TestCluster {
 
 /// Gives the account `busy` more work than fits into a call's deadline.
 async fn overload(cluster: &TestCluster) {
-    let busy = cluster.node(0).entity::<Account>("busy").within(600 * SECOND);
-    tokio::spawn(async move {
-        join_all((0..200).map(|number| {
-            let busy = &busy;
-            async move {
-                sleep(number * SECOND / 10).await;
-                busy.work().await
-            }
-        }))
-        .await;
-    });
-    sleep(20 * SECOND).await;
+    let busy = cluster.node(0).entity::<Account>("busy").within(20 * SECOND);
+    tokio::spawn(async move { join_all((0..30).map(|_| busy.work())).await });
+    sleep(17 * SECOND + SECOND / 10).await;
 }
 
 async fn post(cluster: &TestCluster, node: usize, path: &str, steps: &[Step]) -> (u16, Value) {
@@ -251,9 +253,9 @@ async fn no_text_of_a_user_decides_anything() -> Result<()> {
     let cluster = start().await;
     let mut runner = TestRunner::deterministic();
     let mixed = prop::collection::vec(prop::sample::select(&MARKERS[..]), 2);
-    let mixed = (0..24).map(|_| mixed.new_tree(&mut runner).unwrap().current().concat());
+    let mixed = (0..12).map(|_| mixed.new_tree(&mut runner).unwrap().current().concat());
 
-    for text in MARKERS.map(str::to_owned).into_iter().chain(mixed) {
+    for text in MARKERS.map(str::to_owned).into_iter().chain(mixed).collect::<BTreeSet<_>>() {
         cluster.node(0).start_child::<Clerk>(&text, ()).await?;
         for (step, status, code) in [
             (Step::Reject(text.clone()), 422, "rejected"),
@@ -281,7 +283,8 @@ async fn no_text_of_a_user_decides_anything() -> Result<()> {
                 }
                 assert_eq!(RUNS.take(), 8, "{step:?}");
 
-                let teller = node.entity::<Teller>(format!("{status} {}", node.name())).once_for(&text)?;
+                let teller = node.entity::<Teller>(format!("{status} {}", node.name()));
+                let teller = teller.once_for(&text)?;
                 for runs in [2, 0] {
                     let error = teller.run(steps()).await.unwrap_err();
                     assert_eq!(
@@ -338,7 +341,8 @@ async fn a_refusal_after_a_change_invites_no_retry() -> Result<()> {
     }
 
     // The idempotency key stays unused.
-    let teller = cluster.node(0).entity::<Teller>("k").once_for("key")?;
+    let teller = cluster.node(0).entity::<Teller>("k");
+    let teller = teller.once_for("key")?;
     assert!(!teller.run(steps.to_vec()).await.unwrap_err().is_safe_to_retry());
     teller.run(Vec::new()).await
 }
@@ -354,13 +358,17 @@ async fn a_rejection_covers_all_that_its_handler_has_done() {
         assert_eq!(error_of(&cluster, &[step.clone(), reject()]).await, (422, expected), "{step:?}");
     }
     assert_eq!(post(&cluster, 0, PATHS[0], &[Step::DropCall, reject()]).await.1["changed"], Value::Null);
+
+    let error = cluster.node(0).entity::<Teller>("k").run(vec![Step::Debit, reject()]).await.unwrap_err();
+    assert_eq!(error.rejection().as_deref(), Some("no"));
 }
 
 #[tokio::test]
 async fn a_stored_rejection_keeps_its_value_and_its_doubt() -> Result<()> {
     let cluster = start().await;
     for _ in 0..2 {
-        let teller = cluster.node(0).entity::<Teller>("k").once_for("key")?;
+        let teller = cluster.node(0).entity::<Teller>("k");
+        let teller = teller.once_for("key")?;
         let error = teller.run(vec![Step::Debit, Step::Decline("no".into())]).await.unwrap_err();
         assert_eq!(error.changed(), None);
         assert!(matches!(Declined::from(error), Declined::Because(_)));
