@@ -46,6 +46,7 @@ mod operations;
 mod own_routes;
 mod past_dates;
 mod purges;
+mod queue_budget;
 mod ractor_names;
 mod refused_starts;
 mod registry;
