@@ -181,8 +181,9 @@ async fn a_returning_node_claims_its_free_names_and_reports_taken_ones() {
             hosted.register("taken", "").await.unwrap();
             hosted.register("released", "").await.unwrap();
             fault(&cluster, away);
-            hosted.unregister("released").await.unwrap_err();
-            sleep(5 * SECOND).await;
+            // The simulated network also holds back the timeouts of a frozen node's requests.
+            drop(timeout(SECOND, hosted.unregister("released")).await);
+            sleep(8 * SECOND).await;
             assert!(other.lookup("free-0").is_none());
             let rival = host(&other, 8).await;
             rival.register("taken", "").await.unwrap();
