@@ -77,7 +77,7 @@ pub struct Tally {
     pub late: u32,
 }
 
-/// The calls to one receiver since it began to fail, or in all kept rounds if it doesn't fail.
+/// The calls to one receiver since it began to fail, or in the last 3 s if it doesn't fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecentCalls {
     /// The receiver.
@@ -144,7 +144,8 @@ impl Outcomes {
         let mut all = Streak::default();
         let mut receivers = Vec::new();
         for (receiver, rounds) in &self.rounds {
-            let answered = rounds.iter().map(|round| u64::from(round.answered)).sum();
+            // Older answers may be from before a fault, and would make its receiver look sound.
+            let answered = rounds.iter().take(LASTING_ROUNDS).map(|round| u64::from(round.answered)).sum();
             let mut recent = RecentCalls { receiver: receiver.clone(), calls: answered, failed: 0 };
             if let Some(streak) = Streak::longest(rounds) {
                 all.add(streak);

@@ -39,7 +39,7 @@ pub struct NodeView {
     /// `true` if it has no writable directory for the record by which it finds code that crashes it.
     #[serde(default)]
     pub lacks_crash_record: bool,
-    /// Its own calls of the last 15 s, by receiver.
+    /// Its own calls by receiver: those of the last 3 s, or of up to 15 s if they fail.
     #[serde(default)]
     pub calls: Vec<RecentCalls>,
 }

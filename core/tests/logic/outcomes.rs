@@ -59,3 +59,14 @@ fn one_timeout_after_the_other_counts_without_a_gap() {
 fn late_calls_count_only_until_one_is_answered() {
     assert_eq!(reported(|round, _| Tally { late: 5, has_late_answer: round > 0, ..calls(5, 0) }), [0]);
 }
+
+#[test]
+fn answers_from_before_a_fault_are_gone_when_it_is_reported() {
+    let mut outcomes = Outcomes::default();
+    let receiver = Receiver { node: None, role: "entity", kind: "cart".into() };
+    let mut listed_after = |tally| outcomes.handle_round(vec![(receiver.clone(), tally)]).receivers.len();
+    assert_eq!(listed_after(calls(100, 0)), 1);
+
+    let listed = [calls(0, 0); 6].map(listed_after);
+    assert_eq!(listed, [1, 1, 1, 1, 1, 0]);
+}
