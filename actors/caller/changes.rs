@@ -5,6 +5,7 @@
 use std::cell::Cell;
 
 use tumen_core::partitions::failure::Source;
+use tumen_core::partitions::request::CallError;
 
 thread_local! {
     /// `None` outside a handler.
@@ -60,6 +61,17 @@ pub fn note_failed_call(code: &str, actor: impl FnOnce() -> Option<String>) {
 /// Returns the last call of the running handler that has failed.
 pub fn take_failed_call() -> Option<Box<Source>> {
     has_any().and_then(|_| FAILED_CALL.take())
+}
+
+/// Runs a query. It has no context, but can still call or cast through a node that the application keeps elsewhere.
+#[inline]
+pub fn of_query<T>(query: impl FnOnce() -> Result<T, CallError>) -> Result<T, CallError> {
+    let mut changes = HandlerChanges::default();
+    let entered = changes.enter();
+    let answer = query();
+    drop(entered);
+
+    if changes.has_any() { answer.map_err(CallError::after_change) } else { answer }
 }
 
 impl HandlerChanges {

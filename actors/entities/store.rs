@@ -28,6 +28,7 @@ use tumen_core::table::Part;
 
 use super::index::found::answer_if_matching;
 use super::kind::{EntityKinds, EntityType};
+use crate::caller::changes;
 use crate::calls::{
     ChangeBuffer, Kinds, MachineError, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind,
 };
@@ -116,7 +117,7 @@ impl EntityStore {
                 Some(Fault::Panic(why)) => Err(Panic(why)),
                 Some(Fault::Fail(why)) => Ok(Err(CallError::Rejected(why.into()))),
                 // A synchronous query can't wait.
-                Some(Fault::Wait(_)) | None => catch_panic(noted),
+                Some(Fault::Wait(_)) | None => catch_panic(|| changes::of_query(noted)),
             };
 
         answered.unwrap_or_else(|panic| {

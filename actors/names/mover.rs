@@ -159,11 +159,12 @@ impl Mover {
         true
     }
 
-    /// Moves a shard, and others in exchange if the sets would be uneven. Returns once its directory has recorded the move.
+    /// Moves a shard, and others in exchange if the sets would be uneven. Returns true once its directory has recorded the move,
+    /// and false if that has not answered.
     ///
     /// # Errors
-    /// The reason for people.
-    pub async fn swap_shard(&self, name: &Name) -> Result<(), &'static str> {
+    /// Why no move was ordered, for people.
+    pub async fn swap_shard(&self, name: &Name) -> Result<bool, &'static str> {
         let snapshot = self.link.snapshots.newest().ok_or("this node is in no cluster")?;
         if !takes_orders(&snapshot, name) {
             return Err("its name directory has no primary with tumen 0.1.9 or later; retry when it has one");
@@ -183,11 +184,11 @@ impl Mover {
         let moving = task::spawn(async move { drop(mover.carry_out(moves).await) });
         while self.table.child_status(name) == before {
             if moving.is_finished() {
-                return Err("its name directory did not answer; see `tumen doctor`");
+                return Ok(false);
             }
             sleep(TICK_EVERY).await;
         }
-        Ok(())
+        Ok(true)
     }
 
     fn duty(&self) -> Duty {

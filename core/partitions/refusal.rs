@@ -90,7 +90,7 @@ impl Refusal {
     /// Creates the error for this refusal, with a text for people.
     #[cold]
     pub fn error(self, text: impl Into<String>) -> CallError {
-        CallError::Rejected(Failure::new(Cause::Refused(self), text).into())
+        CallError::Rejected(Failure::new(Cause::Refused(self), text))
     }
 
     /// Returns the type of message for which an error's sender has no handler.

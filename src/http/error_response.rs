@@ -60,7 +60,8 @@ impl ErrorResponse {
     /// Creates the response to a request of several writes, of which others may have succeeded.
     pub(super) fn of_several_writes(error: impl Into<Self>) -> Self {
         let mut response: Self = error.into();
-        if response.status.is_server_error() {
+        // One partition can reject its part after others have written theirs.
+        if response.status.is_server_error() || response.status == StatusCode::UNPROCESSABLE_ENTITY {
             response.body.error.changed = None;
         }
         response

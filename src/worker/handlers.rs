@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::call_chain;
+use tumen_actors::caller::changes;
 use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::supervision::{Failure, StopSignal};
@@ -30,7 +31,7 @@ use super::handle::{Handle, Worker};
 use super::merge::{Merge, MergeFunction, merge_changes};
 use super::replicated::Query;
 use super::unknown::UnknownData;
-use crate::error::{Result, WorkerError};
+use crate::error::{Error, Result, WorkerError};
 use crate::json::{JsonRoute, Receiver};
 use crate::message::backup::{ENCODING, ReadParts, WriteParts, read_id, write_id};
 use crate::message::table::{
@@ -369,8 +370,7 @@ fn answer_query<W: Query<M>, M: Message>(
     body: Bytes,
     encoding: Encoding,
 ) -> Reply {
-    match worker.query(decode_message::<M>(&body, encoding)?) {
-        Ok(reply) => reply_to(M::name(), encode(&reply, encoding)),
-        Err(why) => Err(why.into_call_error()),
-    }
+    let message = decode_message::<M>(&body, encoding)?;
+    let reply = changes::of_query(|| worker.query(message).map_err(Error::into_call_error))?;
+    reply_to(M::name(), encode(&reply, encoding))
 }

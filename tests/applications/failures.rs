@@ -1,6 +1,6 @@
 //! What the caller of a failed handler learns: the code, the cause, and whether anything changed.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::error::Error as _;
 
@@ -50,6 +50,7 @@ const MARKERS: [&str; 24] = [
 
 thread_local! {
     static RUNS: Cell<u32> = const { Cell::new(0) };
+    static NODE_OF_QUERY: RefCell<Option<Node>> = const { RefCell::new(None) };
 }
 
 #[tumen::typed_error]
@@ -124,6 +125,10 @@ impl Account {
 
     fn debits(&self) -> u32 {
         self.debits
+    }
+
+    async fn audit(&self, steps: Vec<Step>) -> Result<()> {
+        take(NODE_OF_QUERY.take().unwrap(), steps).await
     }
 
     async fn work(&mut self) {
@@ -246,6 +251,18 @@ async fn error_of(cluster: &TestCluster, steps: &[Step]) -> (u16, Value) {
         }
     }
     first
+}
+
+#[tokio::test]
+async fn a_query_that_calls_or_casts_may_have_changed_something() {
+    let cluster = start().await;
+    let cases =
+        [(vec![reject()], Some(false)), (vec![Step::Cast, reject()], None), (vec![Step::Debit], None)];
+    for (steps, changed) in cases {
+        NODE_OF_QUERY.set(Some(cluster.node(0)));
+        let error = cluster.node(0).entity::<Account>("bob").audit(steps).await.unwrap_err();
+        assert_eq!(error.changed(), changed, "{error}");
+    }
 }
 
 #[tokio::test]

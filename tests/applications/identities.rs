@@ -211,7 +211,7 @@ async fn a_call_with_an_unknown_required_field_is_refused_by_name() {
         let names = node.runtime().names();
         let call =
             names.call_to((&name).into(), WITH_HEADER, header.clone().freeze(), CallOptions::default());
-        let refusal = call.await.unwrap_err().to_string();
+        let refusal = call.await.unwrap().unwrap_err().to_string();
         assert!(refusal.contains("required field \"tenant\""), "{refusal}");
     }
 }

@@ -179,8 +179,13 @@ impl Admin<'_> {
         if tumen_core::names::shards::parse(&name).is_some()
             && self.node.name_client().child_info(&name).is_some()
         {
-            let swapped = self.node.names().mover().swap_shard(&name).await;
-            return swapped.map_err(|why| Error::refused(format!("the shard {name} has not moved: {why}")));
+            return match self.node.names().mover().swap_shard(&name).await {
+                Ok(true) => Ok(()),
+                Ok(false) => Err(Error::failed(format!(
+                    "the move of the shard {name} was ordered, but its name directory did not answer; see `tumen doctor`"
+                ))),
+                Err(why) => Err(Error::refused(format!("the shard {name} has not moved: {why}"))),
+            };
         }
 
         self.node
