@@ -312,7 +312,7 @@ settings_table! {
         plain silence_grace: Duration = "3s" [in "0s" to "10m"];
     }
     "Children" {
-        /// Keeps the children even. Those of a node that leaves go to the emptiest nodes. Others, shards included, move once no
+        /// Keeps the children balanced. Those of a node that leaves go to the emptiest nodes. Others, shards included, move once no
         /// node has joined or left for this time, so choose more than the pause between two steps of a deploy. Give all nodes
         /// the same value. Without it, a node that joins gets running children only from `tumen rebalance`.
         maybe rebalance_children_after: Duration [in "0s" to "24h"];

@@ -58,7 +58,7 @@ impl Mover {
             }
 
             if !moves.is_empty() {
-                tracing::info!(children = moves.len(), "moving children, to even the nodes");
+                tracing::info!(children = moves.len(), "moving children, to rebalance the nodes");
                 let outcome = self.carry_out(moves).await;
                 tracing::debug!(?outcome, "children moved");
                 sleep(rests.after(&outcome)).await;

@@ -20,7 +20,10 @@ const ADVICE: [(Trouble, &str); 11] = [
         Trouble::KeepsFailing,
         "Mend the cause or deploy a fix. The report ends by itself after the last failure.",
     ),
-    (Trouble::Overloaded, "Send less to this actor, or make its handlers faster."),
+    (
+        Trouble::Overloaded,
+        "Send less to this actor, or make its handlers faster. If many actors are overloaded, check a pool or service that they share.",
+    ),
     (
         Trouble::FailsToStart,
         "Mend the cause. The start is tried again by itself, or at once by `tumen actors restart kind KIND`.",
