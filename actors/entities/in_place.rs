@@ -29,6 +29,11 @@ impl InPlace {
         self.deadline.send_replace(Some(deadline));
     }
 
+    /// Returns whether any attempt runs, or its outcome is on the way to its primary.
+    pub(crate) fn has_attempts(&self) -> bool {
+        !self.attempts.is_empty()
+    }
+
     /// Waits until the attempts have ended and their primaries have the outcomes.
     pub(crate) async fn wait(&self, lease_guard: &LeaseGuard, until: Instant) {
         if !self.attempts.is_empty() {

@@ -25,7 +25,7 @@ use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::lease_keeper::{Lease, LeaseKeeperMsg};
 use crate::cluster::membership::Members;
 use crate::cluster::pubsub::Hub;
-use crate::entities::Hosting;
+use crate::entities::EntityKinds;
 use crate::exchange::Exchange;
 use crate::names::Names;
 use crate::partitions::partition_manager::{PartitionManagerMsg, Progress};
@@ -66,7 +66,7 @@ pub(super) struct LocalRuntime {
     pub(super) router: Router,
     pub(super) names: Names,
     pub(super) exchange: Exchange,
-    pub(super) hosting: Arc<Hosting>,
+    pub(super) entities: EntityKinds,
     pub(super) progress: watch::Sender<Progress>,
     pub(super) ports: Ports,
     /// Held while components receive a snapshot, and while they receive the message that this node has left its cluster. All

@@ -3,6 +3,7 @@
 //! ```text
 //!  workers that don't start ─▶ topic `failed-starts` ─▶ every node: AssignmentCoordinator
 //!  kinds that a member lacks, by the snapshot ────────▶ Overseer, if calls fail
+//!  effects may finish in place ─▶ topic `in-place` ───▶ the leader, which keeps a leaving member until they have ended
 //! ```
 
 use std::collections::BTreeSet;
@@ -26,6 +27,7 @@ use crate::actor_port::ActorPort;
 use crate::clock::Clock;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::pubsub::Hub;
+use crate::entities::EntityKinds;
 use crate::names::{NameTable, has_children_for_others};
 use crate::partitions::WorkerTable;
 use crate::partitions::partition_manager::Progress;
@@ -42,6 +44,7 @@ pub(super) struct PlacementReports {
     pub(super) clock: Clock,
     pub(super) hub: Hub,
     pub(super) view: Arc<ClusterView>,
+    pub(super) entities: EntityKinds,
     pub(super) name_table: NameTable,
     pub(super) worker_table: WorkerTable,
     pub(super) progress: watch::Sender<Progress>,
@@ -54,6 +57,7 @@ impl PlacementReports {
     pub(super) async fn follow(self) {
         let mut starts = StartReports::new(&self.hub);
         let mut lacks = LackReports::default();
+        let in_place = RetainedReport::new(&self.hub, "in-place");
         let mut checked = None;
         let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
         loop {
@@ -64,19 +68,43 @@ impl PlacementReports {
             if is_new {
                 lacks.refresh(&self, &snapshot);
             }
-            self.report_moved_children(&snapshot, is_new);
+
+            if let Err(error) = in_place.publish(self.may_run_in_place(&snapshot)) {
+                tracing::debug!(%error, "report about effects not published, retrying");
+            }
+            self.report_moved_children(&snapshot, &in_place, is_new);
         }
     }
 
-    /// Lets the leader remove the leaving members whose children have moved. An earlier removal would end their handlers.
-    fn report_moved_children(&self, snapshot: &Snapshot, is_new: bool) {
+    /// Returns whether an effect that finishes in place runs on this node, or can still begin. A report of only the running
+    /// ones could reach the leader after it has removed the node.
+    fn may_run_in_place(&self, snapshot: &Snapshot) -> bool {
+        let mut effects = self.entities.all.iter().flat_map(|kind| &kind.effects);
+        if !effects.any(|effect| effect.policy.finishes_in_place) {
+            return false;
+        }
+
+        let is_leaving =
+            snapshot.member(self.id.node.as_str()).is_some_and(|it| it.status == Status::Leaving);
+        let mut primaries = snapshot.partitions().filter_map(|(_, assignment)| snapshot.primary(assignment));
+        !is_leaving
+            || primaries.any(|it| *it.id() == self.id)
+            || self.entities.hosting.in_place.has_attempts()
+    }
+
+    /// Lets the leader remove the leaving members whose children have moved, and whose effects have ended. An earlier
+    /// removal would interrupt both.
+    fn report_moved_children(&self, snapshot: &Snapshot, in_place: &RetainedReport<bool>, is_new: bool) {
         // The check scans all names, so only the leader makes it.
         let is_leader = self.view.leader().as_ref() == Some(&self.id.node);
         let leaving =
             || snapshot.members.iter().filter(|member| is_leader && member.status == Status::Leaving);
         if is_new || leaving().next().is_some() {
             let table = &self.name_table;
-            let moved = leaving().map(Member::id).filter(|id| !has_children_for_others(table, snapshot, id));
+            let has_effects = |id: &NodeBoot| in_place.collect(|it| it == id).next().is_some();
+            let moved = leaving()
+                .map(Member::id)
+                .filter(|id| !has_effects(id) && !has_children_for_others(table, snapshot, id));
             self.coordinator.cast(AssignmentCoordinatorMsg::ChildrenMoved(moved.cloned().collect()));
         }
     }

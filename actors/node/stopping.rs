@@ -95,7 +95,7 @@ pub(super) async fn stop(parts: &NodeParts) {
 async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     let names = &parts.runtime.names;
     let table = &parts.runtime.worker_table;
-    let in_place = &parts.runtime.hosting.in_place;
+    let in_place = &parts.runtime.entities.hosting.in_place;
     in_place.end_by(deadlines.handlers);
     names.stop_children_by(deadlines.handovers);
 

@@ -21,6 +21,18 @@ async fn assert_repeated(cluster: &TestCluster, words: u32) {
 }
 
 #[tokio::test]
+async fn a_node_leaves_the_cluster_only_after_its_attempt() {
+    let cluster = TestCluster::new(4).disks().start(stories).await;
+    begin(&cluster, 6).await;
+    let runner = cluster.primary_of(KEY);
+    let name = cluster.node(runner).name().clone();
+    cluster.remove_node(runner).await;
+
+    assert_eq!(read(&story(&cluster), 1).await, attempts(&[6]));
+    assert!(cluster.any_node().snapshot().unwrap().member(name.as_str()).is_none());
+}
+
+#[tokio::test]
 async fn one_attempt_outlives_several_moves_and_the_crash_of_a_later_primary() {
     let cluster = TestCluster::new(4).disks().start(stories).await;
     begin(&cluster, 25).await;

@@ -84,6 +84,7 @@ pub(super) fn placement(parts: &NodeParts) -> PlacementReports {
         clock: parts.clock,
         hub: parts.hub.clone(),
         view: Arc::clone(&parts.view),
+        entities: parts.runtime.entities.clone(),
         name_table: parts.runtime.names.table().clone(),
         worker_table: parts.runtime.worker_table.clone(),
         progress: parts.runtime.progress.clone(),

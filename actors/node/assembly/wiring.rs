@@ -268,7 +268,7 @@ fn local_runtime(
         router,
         names,
         exchange,
-        hosting: crate::entities::kinds_in(&common.kinds.users).hosting,
+        entities: crate::entities::kinds_in(&common.kinds.users),
         progress: watch::Sender::default(),
         ports,
         delivery_lock: Mutex::default(),
