@@ -154,7 +154,9 @@ impl Subject {
                         if runs && last_instances.insert(index, child.fence) == Some(child.fence) {
                             continue;
                         }
-                        !runs && child.restarts.abs_diff(first) >= RESTARTS_MAX
+                        // Moves count as restarts too, but a child that moves is absent for only one look.
+                        let stays_absent = !runs && last_instances.remove(&index).is_none();
+                        stays_absent && child.restarts.abs_diff(first) >= RESTARTS_MAX
                     }
                 };
                 is_known &= has_failed;
