@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::failure::Failure;
+use super::session::keys::KeyConflict;
 use crate::ids::Version;
 
 /// Reason why a call has no reply. Each error states the next step, and whether anything may have changed.
@@ -82,5 +83,11 @@ impl CallError {
             Self::Rejected(_) => "rejected",
             Self::WorkerFailed(_) => "worker_failed",
         }
+    }
+}
+
+impl From<KeyConflict> for CallError {
+    fn from(conflict: KeyConflict) -> Self {
+        super::request::CallError::from(conflict).into()
     }
 }
