@@ -6,7 +6,7 @@
 //!                └ dropped: not handled
 //! ```
 
-mod turns;
+pub(crate) mod turns;
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};

@@ -1,18 +1,46 @@
-//! The steps of a call that workers, children and entities share: its arrival, its turn, and the end of its handler.
-//! `method` is the type of the application's message, which a call to an entity has in its envelope.
+//! The turn of one message at an entity, a worker, a child or a shard.
+//!
+//! ```text
+//!  enter ─▶ mailbox ─▶ admit ─▶ run ─▶ measure ─▶ reply
+//!    └─ refused          └─ refused
+//! ```
+//!
+//! The steps are separate, because each sort of actor does its own work between them: it checks its fence, or writes its log.
 
-use std::sync::Arc;
+mod running;
+
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tumen_core::admission::{COUNTED_FROM, SLOW_FROM};
 use tumen_core::partitions::request::{CallError, MessageId};
+use tumen_core::supervision::ActorName;
 
+pub(crate) use self::running::{Handlers, Permission};
 use super::Delivery;
 use crate::backlog::{Backlog, LONG_FROM};
-use crate::caller::{Caller, Callers};
+use crate::caller::Caller;
 use crate::calls::inbox::release_receiver;
-use crate::supervision::{Overseer, Watched};
+use crate::supervision::Watched;
+
+/// The actor and the method that handle one message.
+#[derive(Clone, Copy)]
+pub(crate) struct Turn<'a> {
+    /// For an entity, the worker of its partition.
+    watched: &'a Watched,
+    /// The type of the application's message, which a call to an entity has in its envelope.
+    method: MessageId,
+    entity: Option<&'a TurnEntity<'a>>,
+}
+
+/// The entity whose turn it is.
+pub(crate) struct TurnEntity<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) kind: &'a str,
+    /// Empty until one of its calls was slow. `None`: the call is still in the mailbox of the partition's worker.
+    pub(crate) backlog: Option<&'a OnceLock<Arc<Backlog>>>,
+}
 
 impl Delivery {
     /// Returns the caller, if one waits with a deadline.
@@ -31,61 +59,63 @@ impl Delivery {
         }
         Ok(())
     }
+}
 
-    /// The message is next at a worker or a child. After an error its handler must not run.
+impl<'a> Turn<'a> {
+    /// Creates the turn of a worker, a child or a shard.
     #[inline]
-    pub(crate) fn begin_at(&mut self, watched: &Watched) -> Result<(), CallError> {
-        let overseer = watched.overseer();
-        if self.turn.is_none()
-            && !watched.backlog().is_measured()
+    pub(crate) const fn new(watched: &'a Watched, method: MessageId) -> Self {
+        Self { watched, method, entity: None }
+    }
+
+    /// Makes it the turn of one of the worker's entities.
+    #[inline]
+    pub(crate) const fn of_entity(self, entity: &'a TurnEntity<'a>) -> Self {
+        Self { entity: Some(entity), ..self }
+    }
+
+    /// The message is next. After an error its handler must not run.
+    #[inline]
+    pub(crate) fn admit(self, delivery: &mut Delivery) -> Result<(), CallError> {
+        let overseer = self.watched.overseer();
+        if delivery.turn.is_none()
+            && self.measured_backlog().is_none()
             && !overseer.callers().has_ending_methods()
-            && !overseer.crowds().may_count(self.message)
+            && !overseer.crowds().may_count(self.method)
         {
             return Ok(());
         }
-        self.begin_checked(watched)
+        self.admit_checked(delivery)
     }
 
     #[inline(never)]
-    fn begin_checked(&mut self, watched: &Watched) -> Result<(), CallError> {
-        self.check_caller(watched.overseer().callers(), self.message)?;
-        self.begin_turn(watched.backlog(), self.message)
-            .and_then(|()| self.join_crowd(watched.overseer(), &watched.actor().kind, self.message))
-            .inspect_err(|_| watched.record_overload())
-    }
-
-    /// The handler of a worker or a child has returned, after about this time.
-    #[inline]
-    pub(crate) fn end_at(&mut self, watched: &Watched, took: Duration) {
-        if self.turn.is_none() && self.permit.is_none() && took < SLOW_FROM {
-            return;
-        }
-        self.leave_crowd(watched.overseer(), &watched.actor().kind, self.message, took);
-        if self.end_turn(took) && !watched.actor().is_built_in() {
-            watched.backlog().record(self.message, took);
-        }
+    fn admit_checked(self, delivery: &mut Delivery) -> Result<(), CallError> {
+        self.check_caller(delivery)?;
+        self.leave_queue(delivery)?;
+        self.join_crowd(delivery)
     }
 
     /// Returns an error if the method ends with its caller, and that has gone.
-    #[inline]
-    pub(crate) fn check_caller(&mut self, callers: &Callers, method: MessageId) -> Result<(), CallError> {
-        self.ends_with_caller = callers.ends_with_caller(method);
-        if self.ends_with_caller && self.caller().is_some_and(|it| self.is_abandoned() || callers.is_gone(it))
+    fn check_caller(self, delivery: &mut Delivery) -> Result<(), CallError> {
+        let callers = self.watched.overseer().callers();
+        delivery.ends_with_caller = callers.ends_with_caller(self.method);
+        if delivery.ends_with_caller
+            && delivery.caller().is_some_and(|it| delivery.is_abandoned() || callers.is_gone(it))
         {
             return Err(CallError::Timeout { maybe_applied: false });
         }
         Ok(())
     }
 
-    /// Returns an error if the handler would end too late.
-    #[inline]
-    pub(crate) fn begin_turn(&mut self, backlog: &Arc<Backlog>, method: MessageId) -> Result<(), CallError> {
-        if self.turn.is_none() && backlog.is_measured() && self.caller().is_some() {
-            self.turn = Some(backlog.uncounted(method));
+    /// Ends the wait in one queue. Returns an error if the handler would end too late.
+    pub(crate) fn leave_queue(self, delivery: &mut Delivery) -> Result<(), CallError> {
+        if delivery.turn.is_none() && delivery.caller().is_some() {
+            delivery.turn = self.measured_backlog().map(|backlog| backlog.uncounted(self.method));
         }
-        if let Some(turn) = &mut self.turn
-            && turn.begin(self.deadline, self.callers.work())? >= LONG_FROM
-        {
+        let Some(place) = &mut delivery.turn else { return Ok(()) };
+
+        let cost = place.begin(delivery.deadline, delivery.callers.work());
+        if cost.inspect_err(|refusal| self.note_refusal(refusal))? >= LONG_FROM {
             // The task that passes on the last reply would wait for a handler that computes.
             release_receiver(&Handle::current());
         }
@@ -93,45 +123,78 @@ impl Delivery {
     }
 
     /// Returns an error if the node runs as many handlers of this method as can end in time.
-    #[inline]
-    pub(crate) fn join_crowd(
-        &mut self,
-        overseer: &Overseer,
-        kind: &str,
-        method: MessageId,
-    ) -> Result<(), CallError> {
-        if overseer.crowds().may_count(method) && self.caller().is_some() {
-            self.permit = overseer.crowds().enter(kind, method, self.deadline, self.callers.work())?;
+    fn join_crowd(self, delivery: &mut Delivery) -> Result<(), CallError> {
+        let crowds = self.watched.overseer().crowds();
+        if crowds.may_count(self.method) && delivery.caller().is_some() {
+            let permit = crowds.enter(self.kind(), self.method, delivery.deadline, delivery.callers.work());
+            delivery.permit = permit.inspect_err(|refusal| self.note_refusal(refusal))?;
         }
         Ok(())
     }
 
-    /// The handler has failed, and its changes are noted. This must come before it leaves its crowd.
+    /// The message is not handled. Records that if the reason is the actor's load.
     #[cold]
-    pub(crate) fn note_failure(&mut self, error: &CallError) {
-        if let Some(permit) = &mut self.permit
-            && let CallError::Rejected(failure) = error
-            && let Some(source) = &failure.source
-        {
-            permit.is_cut_short = self.has_changed_others && source.code == CallError::Overloaded.code();
+    pub(crate) fn note_refusal(self, refusal: &CallError) {
+        if matches!(refusal, CallError::Overloaded | CallError::Timeout { .. }) {
+            self.watched.overseer().record_overload(&self.actor_name());
         }
     }
 
-    /// The handler has returned, after about this time.
+    /// The handler has ended, after about this time. Handlers that never wait may share one reading of the clock, and report zero.
     #[inline]
-    pub(crate) fn leave_crowd(&mut self, overseer: &Overseer, kind: &str, method: MessageId, took: Duration) {
-        if let Some(permit) = self.permit.take() {
+    pub(crate) fn measure(self, delivery: &mut Delivery, failure: Option<&CallError>, took: Duration) {
+        if delivery.turn.is_some() || delivery.permit.is_some() || took >= SLOW_FROM {
+            self.measure_slow(delivery, failure, took);
+        }
+    }
+
+    /// Records the duration of a handler for the admission of later calls.
+    #[inline(never)]
+    pub(crate) fn measure_slow(self, delivery: &mut Delivery, failure: Option<&CallError>, took: Duration) {
+        if delivery.caller().is_none() {
+            return;
+        }
+
+        let overseer = self.watched.overseer();
+        if let Some(mut permit) = delivery.permit.take() {
+            permit.is_cut_short = delivery.has_changed_others && failure.is_some_and(is_from_overload);
             permit.record();
-        } else if took >= COUNTED_FROM && self.caller().is_some() && overseer.is_application_method(method) {
-            overseer.crowds().record(kind, method, took, self.deadline);
+        } else if took >= COUNTED_FROM && overseer.is_application_method(self.method) {
+            overseer.crowds().record(self.kind(), self.method, took, delivery.deadline);
+        }
+
+        if let Some(place) = delivery.turn.take() {
+            place.record();
+        } else if took >= SLOW_FROM && (self.entity.is_some() || !self.watched.actor().is_built_in()) {
+            self.backlog().record(self.method, took);
         }
     }
 
-    /// The handler has returned. Returns true if it was slow and not measured, so that the backlog still has to record it.
-    #[inline]
-    pub(crate) fn end_turn(&mut self, took: Duration) -> bool {
-        let Some(turn) = self.turn.take() else { return took >= SLOW_FROM && self.caller().is_some() };
-        turn.record();
-        false
+    fn kind(self) -> &'a str {
+        match self.entity {
+            Some(entity) => entity.kind,
+            None => &self.watched.actor().kind,
+        }
     }
+
+    fn actor_name(self) -> ActorName {
+        self.entity.map_or_else(|| self.watched.actor().clone(), |entity| ActorName::entity(entity.id))
+    }
+
+    fn backlog(self) -> &'a Arc<Backlog> {
+        let own = self.entity.and_then(|entity| entity.backlog);
+        own.map_or(self.watched.backlog(), |own| own.get_or_init(Arc::default))
+    }
+
+    #[inline]
+    fn measured_backlog(self) -> Option<&'a Arc<Backlog>> {
+        let own = self.entity.and_then(|entity| entity.backlog);
+        own.map_or(Some(self.watched.backlog()), OnceLock::get).filter(|backlog| backlog.is_measured())
+    }
+}
+
+/// Returns whether a handler has failed because one of its own calls was refused.
+fn is_from_overload(error: &CallError) -> bool {
+    let CallError::Rejected(failure) = error else { return false };
+    failure.source.as_ref().is_some_and(|source| source.code == CallError::Overloaded.code())
 }

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
 use std::ops::{Index, IndexMut};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,7 @@ use super::shares::Shares;
 use super::tasks::EntityTasks;
 use crate::backlog::Backlog;
 use crate::calls::delivery::Delivery;
+use crate::calls::delivery::turns::TurnEntity;
 use crate::entities::kind::{EntityKind, Hosting};
 use crate::entities::object::Object;
 use crate::entities::timers::TimerCheckpoint;
@@ -64,8 +65,8 @@ pub(super) struct Activation {
     pub(super) running: Option<Cause>,
     /// Waiting calls, in order.
     pub(super) queue: VecDeque<QueuedCall>,
-    /// `None` until one of its calls was slow.
-    pub(super) backlog: Option<Arc<Backlog>>,
+    /// Empty until one of its calls was slow.
+    pub(super) backlog: OnceLock<Arc<Backlog>>,
     /// The method of its last call.
     pub(super) method: MessageId,
     /// Time of the last message.
@@ -139,7 +140,7 @@ impl Activations {
             entity: None,
             running: None,
             queue: VecDeque::new(),
-            backlog: None,
+            backlog: OnceLock::new(),
             method: MessageId(0),
             used_at: now,
             shares: Shares::new(now),
@@ -248,6 +249,11 @@ impl Activation {
         }
         self.stored = stored;
         self.len = len;
+    }
+
+    #[inline]
+    pub(super) fn for_turn(&self) -> TurnEntity<'_> {
+        TurnEntity { id: &self.id, kind: self.kind.name, backlog: Some(&self.backlog) }
     }
 
     pub(super) fn next_timer(&self) -> Option<Instant> {

@@ -16,13 +16,13 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::{Fill, Letter};
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::request::CallError;
-use tumen_core::supervision::ActorName;
 
 use super::EntityHost;
 use super::activations::{ActivationPlace, Cause};
 use super::handler_batch::{Admitted, Ended, Running};
 use super::lanes::{Lane, Work};
 use crate::calls::delivery::Delivery;
+use crate::calls::delivery::turns::Turn;
 use crate::crashes::Noting;
 use crate::entities::busy_keys;
 use crate::entities::handler::{HandlerRun, Instance};
@@ -34,36 +34,25 @@ use crate::entities::store::malformed;
 impl EntityHost {
     /// Adds a call for a free entity to the batch, or answers it.
     pub(super) fn admit_call(&mut self, place: ActivationPlace, mut delivery: Delivery) {
+        let Some(envelope) = Envelope::decode(&delivery.body) else {
+            return delivery.reply(Err(malformed()));
+        };
+        let message = envelope.message;
+        let start = delivery.body.len() - envelope.body.len();
+
+        let entity = self.active[place].for_turn();
+        let turn = Turn::new(&self.partition.watched, message).of_entity(&entity);
         let has_room = !self.lanes.is_full(self.active[place].kind.name, Work::Call);
         let room = if has_room { Ok(()) } else { Err(CallError::Overloaded) };
-        if let Err(refusal) = self.admit(&delivery).and(room) {
-            if matches!(refusal, CallError::Overloaded | CallError::Timeout { .. }) {
-                self.partition.watched.overseer().record_overload(&ActorName::entity(&self.active[place].id));
-            }
+        let allowed = self.admit(&delivery).and(room).inspect_err(|refusal| turn.note_refusal(refusal));
+        if let Err(refusal) = allowed.and_then(|()| turn.admit(&mut delivery)) {
             return delivery.reply(Err(refusal));
         }
 
         let mut body = delivery.take_body();
-        let Some((message, start)) =
-            Envelope::decode(&body).map(|it| (it.message, body.len() - it.body.len()))
-        else {
-            return delivery.reply(Err(malformed()));
-        };
         body.advance(start);
 
-        let overseer = self.partition.watched.overseer();
-        if let Err(gone) = delivery.check_caller(overseer.callers(), message) {
-            return delivery.reply(Err(gone));
-        }
         let activation = &mut self.active[place];
-        let turn =
-            activation.backlog.as_ref().map_or(Ok(()), |backlog| delivery.begin_turn(backlog, message));
-        if let Err(refusal) = turn.and_then(|()| delivery.join_crowd(overseer, activation.kind.name, message))
-        {
-            overseer.record_overload(&ActorName::entity(&activation.id));
-            return delivery.reply(Err(refusal));
-        }
-
         self.last_method = Some(message);
         activation.method = message;
         activation.running = Some(Cause::Call(Box::new(delivery)));

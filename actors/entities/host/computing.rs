@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::entities::requests::Envelope;
-use tumen_core::supervision::ActorName;
 
 use super::EntityHost;
 use crate::backlog::LONG_FROM;
 use crate::calls::delivery::Delivery;
+use crate::calls::delivery::turns::{Turn, TurnEntity};
 
 impl EntityHost {
     /// Starts the measurements if a batch of `len` messages has taken long. A single call that delays none reads no clock.
@@ -31,20 +31,21 @@ impl EntityHost {
     #[cold]
     pub(super) fn handle_measured_call(&mut self, mut delivery: Delivery) {
         let body = delivery.body.clone();
-        let Some(Envelope { id, message, .. }) = Envelope::decode(&body) else {
+        let Some(Envelope { id, kind, message, .. }) = Envelope::decode(&body) else {
             return self.handle_call(delivery);
         };
-        if let Err(refusal) = delivery.begin_turn(self.partition.watched.backlog(), message) {
-            self.partition.watched.overseer().record_overload(&ActorName::entity(id));
+        let entity = TurnEntity { id, kind, backlog: None };
+        let turn = Turn::new(&self.partition.watched, message).of_entity(&entity);
+        if let Err(refusal) = turn.leave_queue(&mut delivery) {
             return delivery.reply(Err(refusal));
         }
 
-        let turn = delivery.turn.take();
+        let place = delivery.turn.take();
         let begun_at = Instant::now();
         self.handle_call(delivery);
         self.run_batch();
         self.read_clocks();
-        drop(turn);
+        drop(place);
 
         // Shorter handlers count as free, because they gain more from batches.
         let took = self.partition.now.instant - begun_at;

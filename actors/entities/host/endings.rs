@@ -12,6 +12,7 @@ use super::activations::{ActivationPlace, Cause, InboxLetter};
 use super::handler_batch::{Ended, EndedCall};
 use super::verdicts::Verdict;
 use super::{EntityHost, verdicts};
+use crate::calls::delivery::turns::Turn;
 use crate::entities::handler::{HandlerResult, Update};
 use crate::entities::oversight::Ending;
 
@@ -26,9 +27,6 @@ impl EntityHost {
         let HandlerResult { mut reply, update, entity, mut ending, has_changed_others } = result;
         if has_changed_others && let Some(Cause::Call(delivery)) = &mut self.active[place].running {
             delivery.has_changed_others = true;
-            if let Err(failure) = &reply {
-                delivery.note_failure(failure);
-            }
         }
         if ending == Ending::Abandoned {
             return self.handle_abandoned(place, reply);
@@ -143,13 +141,12 @@ impl EntityHost {
 
         if let Some(Cause::Call(mut delivery)) = call {
             let took = self.partition.now.instant - activation.used_at;
-            let overseer = self.partition.watched.overseer();
-            delivery.leave_crowd(overseer, activation.kind.name, activation.method, took);
-            if delivery.end_turn(took) {
-                activation.backlog.get_or_insert_default().record(activation.method, took);
-            }
+            let entity = activation.for_turn();
+            let turn = Turn::new(&self.partition.watched, activation.method).of_entity(&entity);
+            turn.measure(&mut delivery, reply.as_ref().err(), took);
+
             if self.partition.now.instant > delivery.deadline {
-                overseer.record_late_reply(&ActorName::entity(&activation.id));
+                self.partition.watched.overseer().record_late_reply(&ActorName::entity(&activation.id));
             }
             delivery.is_refused = matches!(ending, Ending::Refused | Ending::Blocked);
             ended.request = Some(EndedCall { delivery, reply });

@@ -7,7 +7,6 @@ use smallvec::SmallVec;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::request::CallError;
-use tumen_core::supervision::ActorName;
 
 use super::EntityHost;
 use super::activations::{ActivationPlace, Cause};
@@ -15,6 +14,7 @@ use super::handler_batch::BATCH_LEN;
 use super::lanes::Work;
 use super::partition::SLEEP_MAX;
 use crate::calls::delivery::Delivery;
+use crate::calls::delivery::turns::Turn;
 use crate::entities::kind::Trigger;
 use crate::entities::store::malformed;
 use crate::table::{Lookup, TableError, from_caches};
@@ -41,10 +41,12 @@ impl EntityHost {
         };
 
         let activation = &mut self.active[place];
-        if let Some(backlog) = &activation.backlog
+        if let Some(backlog) = activation.backlog.get()
             && let Err(refusal) = delivery.enter(backlog, method)
         {
-            self.partition.watched.overseer().record_overload(&ActorName::entity(&activation.id));
+            Turn::new(&self.partition.watched, method)
+                .of_entity(&activation.for_turn())
+                .note_refusal(&refusal);
             return delivery.reply(Err(refusal));
         }
         if activation.running.is_some() {

@@ -4,10 +4,8 @@
 //!  slot open? ─▶ in time? ─▶ leased? ─▶ handle ─▶ not replaced? still leased? ─▶ reply
 //! ```
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -15,22 +13,18 @@ use tokio::task::coop;
 use tokio::time::Instant;
 use tumen_core::Moment;
 use tumen_core::admission::SLOW_FROM;
-use tumen_core::call_chain::CallChain;
-use tumen_core::crashes::fingerprint;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::request_stats::Ending;
-use tumen_core::supervision::Activity;
 
 use super::life::Life;
 use super::{PartitionWorker, PartitionWorkerState};
 use crate::backlog::LONG_FROM;
 use crate::call_chain;
-use crate::caller;
-use crate::caller::changes::HandlerChanges;
 use crate::calls::cast_order::{BATCH_WITHIN, CastOrder};
-use crate::calls::cast_run::failure_of;
 use crate::calls::delivery::Delivery;
+use crate::calls::delivery::turns::{Handlers, Permission, Turn};
 use crate::calls::inbox::CastSteps;
+use crate::calls::kept_reply::KeptReply;
 use crate::calls::request_counters::BatchCounters;
 use crate::calls::{ChangeBuffer, RunningWorker};
 use crate::cluster::LeaseGuard;
@@ -46,26 +40,6 @@ const REPLIES_TOGETHER_MAX: usize = 8;
 pub(super) struct ReadyReply {
     at: usize,
     reply: Reply,
-}
-
-/// Whether the replies that are ready may leave.
-#[derive(Clone, Copy)]
-enum Permission {
-    Granted,
-    Fenced,
-    NoLease,
-}
-
-impl Permission {
-    #[inline]
-    fn apply(self, reply: Reply) -> Reply {
-        let has_changed = || reply.as_ref().map_or_else(CallError::maybe_changed, |_| true);
-        match self {
-            Self::Granted => reply,
-            Self::Fenced => Err(CallError::Fenced { changed: has_changed() }),
-            Self::NoLease => Err(CallError::Timeout { maybe_applied: has_changed() }),
-        }
-    }
 }
 
 impl PartitionWorker {
@@ -125,7 +99,7 @@ impl PartitionWorker {
             let took = context.now.since(begun_at);
             if took >= SLOW_FROM && !self.watched.backlog().is_measured() {
                 let mean = took / group.len() as u32;
-                group[0].end_at(&self.watched, mean);
+                Turn::new(&self.watched, group[0].message).measure_slow(&mut group[0], None, mean);
             }
         }
         context.failure.take().map_or(Ok(()), Err)
@@ -145,78 +119,48 @@ impl PartitionWorker {
         context: &mut BatchContext,
     ) {
         for at in 0..group.len() {
-            if group[at].is_run() {
-                self.send_ready_replies(slot, group, ready, context);
-                Box::pin(self.handle_run(worker, slot, &mut group[at], context)).await;
-                continue;
-            }
-            if let Err(refusal) =
-                self.admit(slot, &group[at], context).and_then(|()| group[at].begin_at(&self.watched))
-            {
-                context.reply(&mut group[at], Err(refusal));
+            let (earlier, rest) = group.split_at_mut(at);
+            let delivery = &mut rest[0];
+            if delivery.is_run() {
+                self.send_ready_replies(slot, earlier, ready, context);
+                Box::pin(self.handle_run(worker, slot, delivery, context)).await;
                 continue;
             }
 
+            let turn = Turn::new(&self.watched, delivery.message);
+            if let Err(refusal) = self.admit(slot, delivery, context).and_then(|()| turn.admit(delivery)) {
+                context.reply(delivery, Err(refusal));
+                continue;
+            }
             // The sender takes this kind for a replicated one. It then sends the cast again, alone.
-            if group[at].batch_place.is_some() {
-                context.reply(&mut group[at], Err(CallError::NotReady));
+            if delivery.batch_place.is_some() {
+                context.reply(delivery, Err(CallError::NotReady));
                 continue;
             }
 
             context.counters.record_started();
-            let body = group[at].take_body();
-            let message = group[at].message;
-            let callers = std::mem::take(&mut group[at].callers);
-            let content = self.content_of(&body);
-            let key = group[at].key.take();
             let begun_at = context.now;
-
-            let mut changes = HandlerChanges::default();
-            let handled = {
-                let handler = pin!(async {
-                    call_chain::called_by(
-                        &callers,
-                        begin_handler(&mut **worker, &callers, message, key, body),
-                    )
-                    .await
-                });
-                let mut handler = self
-                    .watched
-                    .run(Activity::Message(message), caller::scope(group[at].caller(), &mut changes, handler))
-                    .content(content)
-                    .answering_by(group[at].deadline);
-                match futures_util::poll!(&mut handler) {
-                    Poll::Ready(handled) => handled,
-                    Poll::Pending => {
-                        self.send_ready_replies(slot, group, ready, context);
-                        context.counters.record_started();
-                        // Borrowed, because the future would otherwise have room for it twice.
-                        let handled = (&mut handler).await;
-                        context.now = self.lease_guard.now();
-                        handled
-                    }
-                }
-            };
-
-            group[at].has_changed_others = changes.has_any();
-            if let Ok(Err(failure)) = &handled {
-                group[at].note_failure(failure);
-            }
-            let is_measured = group[at].turn.is_some();
-            group[at].end_at(&self.watched, context.now.since(begun_at));
-
-            if let Ok(Err(failure)) = &handled {
-                if let Some(kept) = worker.take_kept_reply() {
-                    let mut delivery = group[at].detach();
-                    delivery.count_with(context.counters.detach_request());
-                    kept.attach(delivery, &self.watched, &self.lease_guard);
-                    continue;
-                }
-                if *failure == CallError::Overloaded {
-                    self.watched.record_overload();
-                }
+            let mut has_waited = false;
+            let handled = turn
+                .run(worker, delivery, || {
+                    self.send_ready_replies(slot, earlier, ready, context);
+                    context.counters.record_started();
+                    has_waited = true;
+                })
+                .await;
+            if has_waited {
+                context.now = self.lease_guard.now();
             }
 
+            let is_measured = delivery.turn.is_some();
+            let failure = error_of(&handled);
+            turn.measure(delivery, failure, context.now.since(begun_at));
+
+            if let Some(kept) = failure.and_then(|failure| turn.handle_failure(worker, failure)) {
+                delivery.count_with(context.counters.detach_request());
+                kept.attach(delivery.detach(), &self.watched, &self.lease_guard);
+                continue;
+            }
             let reply = handled.unwrap_or_else(|why| Err(context.handle_interrupted(why)));
             ready.push(ReadyReply { at, reply });
             if is_measured {
@@ -243,29 +187,20 @@ impl PartitionWorker {
 
             context.counters.record_started();
             let message = run.message;
-            let body = run.take_body();
-            let content = self.content_of(&body);
+            let turn = Turn::new(&self.watched, message);
             let has_key = run.key.is_some();
             if has_key {
                 worker.set_key(run.key.take().map(|key| *key));
             }
-            let handled = {
-                // A query runs at once, so its call belongs in the watched future too.
-                let handler = pin!(async { failure_of(worker.handle_cast(message, body).await) });
-                self.watched.run(Activity::Message(message), handler).content(content).await
-            };
+            let handled = turn.run_cast(worker, run.take_body(), || ()).await;
             if has_key {
                 worker.set_key(None);
             }
 
-            let failure = match handled {
-                Ok(None) => None,
-                Ok(Some(failure)) => failure_of(self.handle_failed_cast(&mut **worker, *failure)),
-                Err(why) => Some(Box::new(context.handle_interrupted(why))),
-            };
             context.now = self.lease_guard.now();
+            let failure = handled.unwrap_or_else(|why| Some(Box::new(context.handle_interrupted(why))));
             let permission = self.permission_to_reply(slot, context.now);
-            let has_succeeded = failure.is_none() && matches!(permission, Permission::Granted);
+            let has_succeeded = failure.is_none() && permission == Permission::Granted;
 
             // In the sender's version of the program, a message may belong to another kind.
             let is_own = |next| next == message || self.kind.messages.iter().any(|(own, _)| *own == next);
@@ -281,31 +216,11 @@ impl PartitionWorker {
         }
     }
 
-    /// The error of a handler that has kept its reply is void.
-    #[cold]
-    fn handle_failed_cast(&self, worker: &mut dyn RunningWorker, failure: CallError) -> Reply {
-        if let Some(kept) = worker.take_kept_reply() {
-            return kept.end_cast();
-        }
-        if failure == CallError::Overloaded {
-            self.watched.record_overload();
-        }
-        Err(failure)
-    }
-
-    /// Tells a message that crashes the process from others of its type. That is needed only after a crash.
-    #[inline]
-    fn content_of(&self, body: &[u8]) -> u64 {
-        if self.watched.overseer().crashes().is_alert() { fingerprint(body) } else { 0 }
-    }
-
     /// Returns an error if the message must not be handled.
     #[inline(always)]
     fn admit(&self, slot: &WorkerSlot, delivery: &Delivery, context: &BatchContext) -> Result<(), CallError> {
         if let Err(refusal) = slot.admit(&self.lease_guard, delivery, context.instant(), context.now) {
-            if matches!(refusal, CallError::Timeout { .. }) {
-                self.watched.record_overload();
-            }
+            Turn::new(&self.watched, delivery.message).note_refusal(&refusal);
             return Err(refusal);
         }
 
@@ -374,8 +289,9 @@ impl PartitionWorker {
     ) -> Result<(), Interrupted> {
         for mut delivery in batch {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
+            let turn = Turn::new(&self.watched, delivery.message);
             if let Err(refusal) =
-                self.admit(slot, &delivery, context).and_then(|()| delivery.begin_at(&self.watched))
+                self.admit(slot, &delivery, context).and_then(|()| turn.admit(&mut delivery))
             {
                 context.reply(&mut delivery, Err(refusal));
                 continue;
@@ -413,38 +329,11 @@ impl PartitionWorker {
                 }
             };
 
-            let mut changes = HandlerChanges::default();
-            let handled = {
-                let body = delivery.take_body();
-                let message = delivery.message;
-                let key = delivery.key.take();
-                let callers = &delivery.callers;
-                let content = self.content_of(&body);
-                let handler = pin!(async {
-                    call_chain::called_by(callers, begin_handler(&mut **worker, callers, message, key, body))
-                        .await
-                });
-                let mut handler = self
-                    .watched
-                    .run(Activity::Message(message), caller::scope(delivery.caller(), &mut changes, handler))
-                    .content(content)
-                    .answering_by(delivery.deadline);
-                match futures_util::poll!(&mut handler) {
-                    Poll::Ready(handled) => handled,
-                    Poll::Pending => {
-                        log.flush();
-                        (&mut handler).await
-                    }
-                }
-            };
-
+            let handled = turn.run(worker, &mut delivery, || log.flush()).await;
             let begun_at = std::mem::replace(&mut context.now, self.lease_guard.now());
             let took = context.now.since(begun_at);
-            delivery.has_changed_others = changes.has_any();
-            if let Ok(Err(failure)) = &handled {
-                delivery.note_failure(failure);
-            }
-            delivery.end_at(&self.watched, took);
+            turn.measure(&mut delivery, error_of(&handled), took);
+
             let has_succeeded = finish_replicated(context, &mut **worker, request, delivery, handled);
             if has_succeeded && let Some(place) = batch_place {
                 cast_order.handle_succeeded(place);
@@ -463,21 +352,35 @@ impl PartitionWorker {
     }
 }
 
+impl Handlers for Box<dyn RunningWorker> {
+    #[inline]
+    fn begin(&mut self, delivery: &mut Delivery, body: Bytes) -> BoxFuture<'_, Reply> {
+        let message = delivery.message;
+        let Some(key) = delivery.key.take() else {
+            return call_chain::answering(&delivery.callers, move || self.handle(message, body));
+        };
+        Box::pin(async move {
+            self.set_key(Some(*key));
+            let reply = self.handle(message, body).await;
+            self.set_key(None);
+            reply
+        })
+    }
+
+    #[inline]
+    fn begin_cast(&mut self, message: MessageId, body: Bytes) -> BoxFuture<'_, Reply> {
+        self.handle_cast(message, body)
+    }
+
+    fn take_kept(&mut self) -> Option<Arc<KeptReply>> {
+        self.take_kept_reply()
+    }
+}
+
+/// Returns the error with which a handler has returned.
 #[inline]
-fn begin_handler<'a>(
-    worker: &'a mut dyn RunningWorker,
-    callers: &CallChain,
-    message: MessageId,
-    key: Option<Box<Bytes>>,
-    body: Bytes,
-) -> BoxFuture<'a, Reply> {
-    let Some(key) = key else { return call_chain::answering(callers, move || worker.handle(message, body)) };
-    Box::pin(async move {
-        worker.set_key(Some(*key));
-        let reply = worker.handle(message, body).await;
-        worker.set_key(None);
-        reply
-    })
+fn error_of(handled: &Result<Reply, Interrupted>) -> Option<&CallError> {
+    handled.as_ref().ok()?.as_ref().err()
 }
 
 /// Logs the changes and the reply of a handler. Returns whether both the handler and that have succeeded.

@@ -1,25 +1,22 @@
 //! Runs the handlers of the messages that have waited for a child, and replies only while its node has a lease.
 
-use std::task::Poll;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use ractor::{ActorProcessingErr, ActorRef};
 use tokio::task::coop;
 use tokio::time::Instant;
 use tumen_core::Moment;
 use tumen_core::admission::{CastPace, SLOW_FROM};
-use tumen_core::crashes::fingerprint;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::supervision::Activity;
 
 use super::{Arrival, ChildActor, ChildMsg, ChildState, Next};
-use crate::call_chain;
-use crate::caller;
-use crate::caller::changes::HandlerChanges;
-use crate::calls::cast_run::failure_of;
 use crate::calls::delivery::Delivery;
+use crate::calls::delivery::turns::{Handlers, Permission, Turn};
 use crate::calls::inbox::{CastSteps, Ticket, Waiting};
+use crate::calls::kept_reply::KeptReply;
 use crate::names::child::ChildHost;
 use crate::names::mailbox;
 use crate::names::messenger::CastBatch;
@@ -39,6 +36,11 @@ impl Lease {
     async fn share_thread(&mut self) {
         self.is_confirmed &= coop::has_budget_remaining();
         coop::consume_budget().await;
+    }
+
+    #[inline]
+    const fn permission(&self) -> Permission {
+        if self.is_confirmed { Permission::Granted } else { Permission::NoLease }
     }
 }
 
@@ -136,22 +138,9 @@ impl ChildActor {
             }
 
             let (message, body) = casts.begin_next();
-            let handled = {
-                let content = self.content_of(&body);
-                let handler = state.host.handle_cast(message, body).map(failure_of);
-                let mut handler =
-                    self.control.watched.run(Activity::Message(message), handler).content(content);
-                match futures_util::poll!(&mut handler) {
-                    Poll::Ready(handled) => handled,
-                    Poll::Pending => {
-                        casts.free_places();
-                        (&mut handler).await
-                    }
-                }
-            };
-            let failure = match handled {
-                Ok(None) => None,
-                Ok(Some(failure)) => failure_of(self.handle_failed_cast(&mut *state.host, *failure)),
+            let turn = Turn::new(&self.control.watched, message);
+            let failure = match turn.run_cast(&mut state.host, body, || casts.free_places()).await {
+                Ok(failure) => failure,
                 Err(why @ Interrupted::Failed(_)) => Some(Box::new(why.call_error())),
                 Err(why) => {
                     casts.end(Err(why.call_error()));
@@ -166,7 +155,7 @@ impl ChildActor {
             self.read_lease(&mut lease);
             let ends_step = steps.count(lease.read_at);
             let result = failure.map_or(Ok(()), |failure| Err(*failure));
-            casts.end(if lease.is_confirmed { result } else { Err(without_lease(&result)) });
+            casts.end(lease.permission().apply(result));
 
             let took = lease.read_at.since(begun_at);
             self.measure_cast(state, message, took, |pace| casts.cost(pace) + later.cost(pace));
@@ -206,83 +195,55 @@ impl ChildActor {
         lease: &mut Lease,
     ) -> Result<(), Interrupted> {
         let watched = &self.control.watched;
-        if !delivery.is_cast() {
-            if Instant::now() >= delivery.deadline {
-                watched.record_overload();
-                delivery.reply_in_place(Err(CallError::Timeout { maybe_applied: false }));
-                return Ok(());
-            }
-            if !self.may_run(lease) {
-                delivery.reply_in_place(Err(self.refusal().unwrap_or(CallError::NotReady)));
-                return Ok(());
-            }
-            if let Err(refusal) = delivery.begin_at(watched) {
-                delivery.reply_in_place(Err(refusal));
-                return Ok(());
-            }
+        let turn = Turn::new(watched, delivery.message);
+        if let Err(refusal) = self.admit(delivery, lease).and_then(|()| turn.admit(delivery)) {
+            delivery.reply_in_place(Err(refusal));
+            return Ok(());
         }
 
         let begun_at = lease.read_at;
         lease.is_confirmed = false;
-        let body = delivery.take_body();
-        let message = delivery.message;
-        let content = self.content_of(&body);
-        let handler = if delivery.is_cast() {
-            state.host.handle_cast(message, body)
-        } else {
-            state.host.handle(message, body)
-        };
-        let mut changes = HandlerChanges::default();
-        let handler =
-            caller::scope(delivery.caller(), &mut changes, call_chain::called_by(&delivery.callers, handler));
-        let handler = watched.run(Activity::Message(message), handler).content(content);
-        let reply = match handler.answering_by(delivery.deadline).await {
+        let reply = match turn.run(&mut state.host, delivery, || ()).await {
             Ok(reply) => reply,
             Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
             Err(why) => {
+                turn.measure(delivery, None, self.lease_guard.now().since(begun_at));
                 delivery.reply_in_place(Err(why.call_error()));
                 return Err(why);
             }
         };
 
-        if let Err(failure) = &reply {
-            delivery.has_changed_others = changes.has_any();
-            delivery.note_failure(failure);
-            if let Some(kept) = state.host.take_kept_reply() {
-                delivery.end_at(watched, self.lease_guard.now().since(begun_at));
-                kept.attach(delivery.detach(), watched, &self.lease_guard);
-                self.stop_if_requested(&mut *state.host).await;
-                return Ok(());
-            }
-            if *failure == CallError::Overloaded {
-                watched.record_overload();
-            }
+        let failure = reply.as_ref().err();
+        if let Some(kept) = failure.and_then(|failure| turn.handle_failure(&mut state.host, failure)) {
+            turn.measure(delivery, None, self.lease_guard.now().since(begun_at));
+            kept.attach(delivery.detach(), watched, &self.lease_guard);
+            self.stop_if_requested(&mut *state.host).await;
+            return Ok(());
         }
         self.stop_if_requested(&mut *state.host).await;
 
         // The value is taken first, and the lease is checked afterwards.
         self.read_lease(lease);
-        delivery.end_at(watched, lease.read_at.since(begun_at));
-        delivery.reply_in_place(if lease.is_confirmed { reply } else { Err(without_lease(&reply)) });
+        turn.measure(delivery, failure, lease.read_at.since(begun_at));
+        delivery.reply_in_place(lease.permission().apply(reply));
         Ok(())
     }
 
-    /// Tells a message that crashes the process from others of its type. That is needed only after a crash.
+    /// Returns an error if the message must not be handled. A cast has [waited](Self::prepare) instead.
     #[inline]
-    fn content_of(&self, body: &[u8]) -> u64 {
-        if self.control.watched.overseer().crashes().is_alert() { fingerprint(body) } else { 0 }
-    }
-
-    /// The error of a handler that has kept its reply is void.
-    #[cold]
-    fn handle_failed_cast(&self, host: &mut dyn ChildHost, failure: CallError) -> Reply {
-        if let Some(kept) = host.take_kept_reply() {
-            return kept.end_cast();
+    fn admit(&self, delivery: &Delivery, lease: &mut Lease) -> Result<(), CallError> {
+        if delivery.is_cast() {
+            return Ok(());
         }
-        if failure == CallError::Overloaded {
-            self.control.watched.record_overload();
+        if Instant::now() >= delivery.deadline {
+            let refusal = CallError::Timeout { maybe_applied: false };
+            Turn::new(&self.control.watched, delivery.message).note_refusal(&refusal);
+            return Err(refusal);
         }
-        Err(failure)
+        if !self.may_run(lease) {
+            return Err(self.refusal().unwrap_or(CallError::NotReady));
+        }
+        Ok(())
     }
 
     /// Returns whether the next message may be handled. Once one has returned to its sender, no later one may overtake it.
@@ -339,7 +300,21 @@ impl ChildActor {
     }
 }
 
-/// The answer that replaces a reply if the lease has ended.
-fn without_lease<T>(reply: &Result<T, CallError>) -> CallError {
-    CallError::Timeout { maybe_applied: reply.as_ref().map_or_else(CallError::maybe_changed, |_| true) }
+impl Handlers for Box<dyn ChildHost> {
+    #[inline]
+    fn begin(&mut self, delivery: &mut Delivery, body: Bytes) -> BoxFuture<'_, Reply> {
+        if delivery.is_cast() {
+            return self.handle_cast(delivery.message, body);
+        }
+        self.handle(delivery.message, body)
+    }
+
+    #[inline]
+    fn begin_cast(&mut self, message: MessageId, body: Bytes) -> BoxFuture<'_, Reply> {
+        self.handle_cast(message, body)
+    }
+
+    fn take_kept(&mut self) -> Option<Arc<KeptReply>> {
+        self.take_kept_reply()
+    }
 }
