@@ -6,7 +6,9 @@
 mod methods;
 mod myself;
 
+use ractor::ActorProcessingErr;
 use tumen_actors::supervision::Failure;
+use tumen_actors::tasks::SpawnError;
 
 use crate::error::{Error, Result};
 
@@ -16,7 +18,20 @@ pub use myself::{Answers, AsChild, AsEntity, AsWorker, Handles, Myself};
 pub(crate) fn outcome(result: Result<()>) -> Result<(), Failure> {
     match result {
         Ok(()) | Err(Error::StreamClosed) => Ok(()),
-        Err(why) => Err(Failure::of(why)),
+        Err(why) => Err(Failure { text: why.to_string(), is_refusal: why.is_safe_to_retry() }),
+    }
+}
+
+/// Converts the error of a linked ractor actor.
+pub(crate) fn failure_of_actor(why: &ActorProcessingErr) -> Failure {
+    Failure { text: why.to_string(), is_refusal: why.downcast_ref().is_some_and(Error::is_safe_to_retry) }
+}
+
+/// Returns the error for a ractor actor that was not started. A refusal in its `pre_start` stays safe to retry.
+pub(crate) fn not_spawned(why: &SpawnError, text: String) -> Error {
+    match why {
+        SpawnError::Failed(failure) if failure.is_refusal => Error::NotRunning(text),
+        _ => Error::refused(text),
     }
 }
 
@@ -114,10 +129,12 @@ macro_rules! link_methods {
             actor: A,
             arguments: A::Arguments,
         ) -> Result<ractor::ActorRef<A::Msg>> {
-            match self.spawner.spawn_actor(name, None, actor, arguments, false).await {
+            let read_error = $crate::tasks::failure_of_actor;
+            match self.spawner.spawn_actor(name, None, actor, arguments, false, read_error).await {
                 Ok(linked) => Ok(linked.actor),
                 Err(why) => {
-                    Err($crate::Error::refused(format!("the actor {name:.255} was not started: {why}")))
+                    let text = format!("the actor {name:.255} was not started: {why}");
+                    Err($crate::tasks::not_spawned(&why, text))
                 }
             }
         }

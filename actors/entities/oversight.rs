@@ -136,7 +136,7 @@ impl Oversight {
                 self.record_failed_start(&why);
                 return CallError::Rejected(why.into()).into();
             }
-            Interrupted::Failed(why) => {
+            Interrupted::Failed(why) | Interrupted::PassedOn(why) => {
                 return Failure { error: CallError::Rejected(why.into()), ending: Ending::Handled };
             }
             Interrupted::TimedOut(_) => format!("{why} ({})", self.limit_of(activity).name),

@@ -63,13 +63,21 @@ impl ReportSender<'_> {
     fn adapt(&self, mut reports: Vec<NodeReport>, primary: &NodeBoot) -> Vec<NodeReport> {
         let snapshot = self.context.link.snapshots.newest();
         let member = snapshot.as_ref().and_then(|snapshot| snapshot.member(primary.node.as_str()));
+        if member.is_none_or(|member| !member.info.has(Feature::RefusedEnds)) {
+            reports = reports.into_iter().map(NodeReport::without_refused_end).collect();
+        }
         if member.is_none_or(|member| !member.info.has(Feature::TaggedFields)) {
             reports = reports.into_iter().map(NodeReport::without_refusal).collect();
         }
         if member.is_none_or(|member| !member.info.has(Feature::Supervision)) {
             return reports.into_iter().filter_map(NodeReport::for_older_primary).collect();
         }
-        if !reports.iter().any(|it| matches!(it, NodeReport::NotStarted { .. } | NodeReport::Ended { .. })) {
+        if !reports.iter().any(|it| {
+            matches!(
+                it,
+                NodeReport::NotStarted { .. } | NodeReport::Ended { .. } | NodeReport::Refused { .. }
+            )
+        }) {
             return reports;
         }
         let pauses = |kind: &Kind| {
@@ -98,6 +106,7 @@ fn len_of(report: &NodeReport) -> usize {
             name(of) + why + handed.as_ref().map_or(0, Bytes::len)
         }
         NodeReport::Restarted { name: of, handed, .. } => name(of) + handed.len(),
+        NodeReport::Refused { name: of, why, handed, .. } => name(of) + why.len() + handed.len(),
         NodeReport::Pauses { kind, .. } => 64 + kind.as_str().len(),
         NodeReport::Audited => 16,
     }

@@ -422,12 +422,13 @@ impl DistributedSupervisor {
                 Exit::Failed(why) => Reason::Crashed(why.clone()),
             };
             let running = self.remove_instance(state, instance, why);
-            let Outcome { handed, is_restarted, .. } =
+            let Outcome { handed, is_restarted, is_refused, .. } =
                 running.map(|it| it.take_outcome()).unwrap_or_default();
-            let effects = self.with_children(|children| match is_restarted {
-                true => children.handle_restarted(instance, handed),
+            let effects = self.with_children(|children| match exit {
+                _ if is_restarted => children.handle_restarted(instance, handed),
+                Exit::Failed(why) if is_refused => children.handle_refused(instance, why, handed),
                 // Even empty data is reported. An older primary would otherwise keep that of an earlier move.
-                false => children.handle_ended(instance, exit, Some(handed)),
+                exit => children.handle_ended(instance, exit, Some(handed)),
             });
             return self.perform(myself, state, effects);
         }

@@ -2,15 +2,20 @@
 
 use std::fmt::Display;
 
-/// Why an actor or a task can't start or continue. Its supervisor treats all causes alike, and reports this text.
+/// Why an actor or a task can't start or continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Failure(pub String);
+#[error("{text}")]
+pub struct Failure {
+    /// The text that its supervisor reports.
+    pub text: String,
+    /// True if it passes on a refusal of tumen, which a later try may not meet. That counts against no limit of restarts.
+    pub is_refusal: bool,
+}
 
 impl Failure {
     /// Keeps the text of an error.
     pub fn of(why: impl Display) -> Self {
-        Self(why.to_string())
+        Self { text: why.to_string(), is_refusal: false }
     }
 }
 

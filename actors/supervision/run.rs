@@ -21,7 +21,7 @@ use tumen_core::names::claim::Blameless;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{Activity, Supervision, shortened};
 
-use super::failure::Panic;
+use super::failure::{Failure, Panic};
 use super::ledger::Count;
 use super::overseer::{Fault, Injector};
 use super::watched::{Order, Waiter, Watched};
@@ -41,6 +41,9 @@ pub enum Interrupted {
     /// It was not run: it ends the process, or a test injected this error.
     #[error("{0}")]
     Failed(String),
+    /// A linked task or actor has ended with this [refusal](Failure::is_refusal).
+    #[error("{0}")]
+    PassedOn(String),
     /// Another instance may run.
     #[error("another instance has replaced it")]
     Replaced,
@@ -57,11 +60,23 @@ impl Interrupted {
     pub fn call_error(&self) -> CallError {
         match self {
             Self::Replaced | Self::Killed | Self::LeaseLost => CallError::Timeout { maybe_applied: true },
-            Self::Failed(why) => CallError::Rejected(why.clone().into()),
+            Self::Failed(why) | Self::PassedOn(why) => CallError::Rejected(why.clone().into()),
             Self::Panicked(_) | Self::TimedOut(_) | Self::Restarted => {
                 CallError::WorkerFailed(self.to_string().into())
             }
         }
+    }
+}
+
+impl From<Failure> for Interrupted {
+    fn from(Failure { text, is_refusal }: Failure) -> Self {
+        if is_refusal { Self::PassedOn(text) } else { Self::Failed(text) }
+    }
+}
+
+impl From<Interrupted> for Failure {
+    fn from(why: Interrupted) -> Self {
+        Self { text: why.to_string(), is_refusal: matches!(why, Interrupted::PassedOn(_)) }
     }
 }
 
@@ -350,7 +365,7 @@ impl Guard<'_> {
     #[cold]
     fn record(&self, why: &Interrupted) {
         let count = match why {
-            Interrupted::Failed(_) => return,
+            Interrupted::Failed(_) | Interrupted::PassedOn(_) => return,
             // It has never begun.
             Interrupted::Replaced if self.waiter.is_none() => return,
             Interrupted::Panicked(_) => Count::Panic,

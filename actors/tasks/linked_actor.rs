@@ -21,7 +21,7 @@ use self::registry::{NamedActors, wait_until_free};
 use super::SpawnError;
 use super::inbox::SENDER;
 use crate::alarm::LEASE_CHECK_EVERY;
-use crate::supervision::{Count, Interrupted, NamedCell, Part, StopSignal, Watched};
+use crate::supervision::{Count, Failure, Interrupted, NamedCell, Part, StopSignal, Watched};
 use crate::{task, upkeep};
 
 type Exit = Result<(), Interrupted>;
@@ -60,9 +60,10 @@ struct LinkState {
 
 struct Wrapper<A> {
     actor: A,
+    read_error: fn(&ActorProcessingErr) -> Failure,
     shared: Arc<LinkState>,
     /// The failure of an actor below it, if that was the last event. ractor's default is to stop in good order then.
-    failure_below: Mutex<Option<String>>,
+    failure_below: Mutex<Option<Failure>>,
     lease_watch: OnceLock<AbortOnDropHandle<()>>,
 }
 
@@ -73,6 +74,7 @@ impl<M: ractor::Message> LinkedActor<M> {
         registry_name: Option<String>,
         actor: A,
         arguments: A::Arguments,
+        read_error: fn(&ActorProcessingErr) -> Failure,
     ) -> Result<Self, SpawnError> {
         if let Some(registry_name) = &registry_name {
             wait_until_free(registry_name).await?;
@@ -88,17 +90,19 @@ impl<M: ractor::Message> LinkedActor<M> {
         });
         let wrapper = Wrapper {
             actor,
+            read_error,
             shared: Arc::clone(&shared),
             failure_below: Mutex::default(),
             lease_watch: OnceLock::new(),
         };
-        let why = match Actor::spawn(registry_name, wrapper, arguments).await {
+        let text = match Actor::spawn(registry_name, wrapper, arguments).await {
             Ok((actor, _)) => return Ok(Self { actor, shared }),
             Err(SpawnErr::StartupFailed(why)) => why.to_string(),
             Err(why) => why.to_string(),
         };
         shared.named_below.wait_until_ended().await;
-        Err(SpawnError::Failed(why))
+        let is_refusal = matches!(shared.exit(), Err(Interrupted::PassedOn(_)));
+        Err(SpawnError::Failed(Failure { text, is_refusal }))
     }
 
     /// Waits until the actor has handled the messages that are in its mailbox now, or has ended.
@@ -218,7 +222,7 @@ impl<A> Wrapper<A> {
 
         let why = match result {
             Ok(Ok(value)) => return Ok(value),
-            Ok(Err(why)) => Interrupted::Failed(why.to_string()),
+            Ok(Err(why)) => (self.read_error)(&why).into(),
             Err(why) => why,
         };
         self.shared.exit.get_or_init(|| Err(why.clone()));
@@ -280,7 +284,9 @@ impl<A: Actor> Actor for Wrapper<A> {
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
         *self.failure_below.lock() = match &event {
-            SupervisionEvent::ActorFailed(_, why) => Some(format!("an actor below it failed: {why}")),
+            SupervisionEvent::ActorFailed(_, why) => {
+                Some(Failure { text: format!("an actor below it failed: {why}"), ..(self.read_error)(why) })
+            }
             _ => None,
         };
         self.run(myself.get_cell(), Activity::Other, async {
@@ -297,7 +303,7 @@ impl<A: Actor> Actor for Wrapper<A> {
         self.run(myself.get_cell(), Activity::Stop, async { self.actor.post_stop(myself, state).await })
             .await?;
         let failure = self.failure_below.lock().take();
-        self.shared.exit.get_or_init(|| failure.map_or(Ok(()), |why| Err(Interrupted::Failed(why))));
+        self.shared.exit.get_or_init(|| failure.map_or(Ok(()), |why| Err(why.into())));
         Ok(())
     }
 }

@@ -110,7 +110,7 @@ impl Alive {
         if let Some(policy) = &entity_policy {
             run = run.of_entity(&label, policy);
         }
-        run.task().await?.map_err(|Failure(why)| Interrupted::Failed(why))
+        run.task().await?.map_err(Interrupted::from)
     }
 
     /// Ends the owner, unless it has cancelled this member or is stopping anyway.
@@ -122,7 +122,9 @@ impl Alive {
             Err(Interrupted::Panicked(why)) => {
                 Err(Interrupted::Panicked(format!("in its {noun} {name:?}: {why}")))
             }
-            Err(why) => Err(Interrupted::Failed(format!("its {noun} {name:?} failed: {why}"))),
+            Err(why) => {
+                Err(Failure { text: format!("its {noun} {name:?} failed: {why}"), ..why.into() }.into())
+            }
         };
 
         let owner = self.tasks.update(|state| {

@@ -1,5 +1,7 @@
 //! Why a task or a linked actor was not started.
 
+use crate::supervision::Failure;
+
 /// The text continues a sentence about the task or the actor.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpawnError {
@@ -17,5 +19,5 @@ pub enum SpawnError {
     NameTaken(String),
     /// The actor's own start has failed.
     #[error("{0}")]
-    Failed(String),
+    Failed(Failure),
 }

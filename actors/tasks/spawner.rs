@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use ractor::Actor;
+use ractor::{Actor, ActorProcessingErr};
 use tumen_core::SortedMap;
 
 use super::members::Job;
@@ -53,7 +53,7 @@ impl Spawner {
     }
 
     /// Starts an actor now. It is killed unless [`Self::commit`] follows. If it `is_owner`, the owner also ends when it stops
-    /// in good order.
+    /// in good order. `read_error` converts the actor's errors, because only the API knows tumen's own type.
     ///
     /// # Errors
     /// As [`Self::spawn`], or its start failed.
@@ -64,10 +64,12 @@ impl Spawner {
         actor: A,
         arguments: A::Arguments,
         is_owner: bool,
+        read_error: fn(&ActorProcessingErr) -> Failure,
     ) -> Result<LinkedActor<A::Msg>, SpawnError> {
         self.check_room(name)?;
         let owner = self.tasks().0.state.lock().owner.clone().ok_or(SpawnError::OwnerEnded)?;
-        let linked = LinkedActor::start(owner.watched, name, registry_name, actor, arguments).await?;
+        let linked =
+            LinkedActor::start(owner.watched, name, registry_name, actor, arguments, read_error).await?;
         self.staged.get_mut().insert(name.into(), Some(Job::Actor(linked.keeper(is_owner))));
         Ok(linked)
     }

@@ -78,11 +78,13 @@ pub enum Feature {
     Streams,
     /// The node reads failures and the headers of calls as [tagged fields](crate::fields).
     TaggedFields,
+    /// The node's directories read the report of a child that has ended with a refusal of tumen.
+    RefusedEnds,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 36] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -118,6 +120,7 @@ impl Feature {
         Self::ShardMappings,
         Self::Streams,
         Self::TaggedFields,
+        Self::RefusedEnds,
     ];
 }
 

@@ -67,6 +67,12 @@ impl ChildStartError {
 }
 
 impl NodeReport {
+    /// Returns the report for a primary without `Feature::RefusedEnds`, which counts such an end as a failure.
+    pub fn without_refused_end(self) -> Self {
+        let Self::Refused { name, number, why, handed } = self else { return self };
+        Self::Ended { name, number, exit: Some(Exit::Failed(why)), handed: Some(handed) }
+    }
+
     /// Returns the report for a primary without `Feature::TaggedFields`, which counts a refused start as a failure.
     pub fn without_refusal(self) -> Self {
         match self {

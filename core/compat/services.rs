@@ -230,6 +230,7 @@ impl Feature {
             Self::Streams => "streams",
             Self::TopicTraces => "topic-traces",
             Self::TaggedFields => "tagged-fields",
+            Self::RefusedEnds => "refused-ends",
         }
     }
 }

@@ -165,6 +165,17 @@ pub enum NodeReport {
         /// Longest pause.
         longest: Duration,
     },
+    /// As [`Self::Ended`] with a failure that passes on a refusal of tumen. It counts against no limit of restarts.
+    Refused {
+        /// The name.
+        name: Name,
+        /// Number of the start.
+        number: FencingToken,
+        /// Text of the failure.
+        why: String,
+        /// State that the instance received and has not used.
+        handed: Bytes,
+    },
 }
 
 /// Reason why an instance did not start.
@@ -459,6 +470,15 @@ impl RunningChildren {
             return self.handle_ended(id, Exit::Normal, None);
         };
         let report = NodeReport::Restarted { name: instance.name.clone(), number: id.number, handed };
+        self.end(id, report)
+    }
+
+    /// An instance ended with a refusal of tumen.
+    pub fn handle_refused(&mut self, id: InstanceId, why: String, handed: Bytes) -> Vec<Effect> {
+        let Some(instance) = self.instances.get(&id) else {
+            return self.handle_ended(id, Exit::Failed(why), None);
+        };
+        let report = NodeReport::Refused { name: instance.name.clone(), number: id.number, why, handed };
         self.end(id, report)
     }
 

@@ -156,7 +156,7 @@ async fn start_child<C: Child>(
             Ok(Box::new(TypedChild { child, cx, table }))
         }
         Some(Ok(())) => Err(FactoryError::Ignored),
-        Some(Err(Failure(why))) => Err(FactoryError::Failed(why)),
+        Some(Err(why)) => Err(FactoryError::Failed(why.text)),
     }
 }
 

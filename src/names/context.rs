@@ -73,7 +73,11 @@ impl<C> ChildContext<C> {
     /// Reports a failure of the child, which ends after it has answered the present message. A temporary child is not
     /// started again, others are.
     pub fn fail(&mut self, why: impl Display) {
-        self.requested_end = Some(Err(Failure::of(why)));
+        self.fail_with(Failure::of(why));
+    }
+
+    pub(super) fn fail_with(&mut self, failure: Failure) {
+        self.requested_end = Some(Err(failure));
     }
 
     pub(super) const fn is_stopped(&self) -> bool {

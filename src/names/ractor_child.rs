@@ -16,6 +16,7 @@ use super::{Child, ChildContext, Receive};
 use crate::error::{Error, Result};
 use crate::message::Message;
 use crate::replies::ReplyTo;
+use crate::tasks::{failure_of_actor, not_spawned};
 
 /// Time for which a reply port stays open after its caller has gone, because an actor may fail if it can't reply.
 const LATE_REPLY_WITHIN: Duration = Duration::from_secs(5);
@@ -80,10 +81,10 @@ impl<K: RactorChild> Child for Ractor<K> {
         let (actor, arguments) = K::create(args, cx)?;
         let registry_name = K::registry_name(cx);
         cx.spawner
-            .spawn_actor(K::KIND, registry_name, actor, arguments, true)
+            .spawn_actor(K::KIND, registry_name, actor, arguments, true, failure_of_actor)
             .await
             .map(Self)
-            .map_err(Error::refused)
+            .map_err(|why| not_spawned(&why, why.to_string()))
     }
 
     async fn on_stop(&mut self, _: &mut ChildContext<Self>) {
@@ -114,7 +115,7 @@ impl<K: Forward<M>, M: Message> Receive<M> for Ractor<K> {
         let exit = self.0.exit();
         match &exit {
             Some(Ok(())) => cx.stop(),
-            Some(Err(why)) => cx.fail(why),
+            Some(Err(why)) => cx.fail_with(why.clone().into()),
             None => {}
         }
 

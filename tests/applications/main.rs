@@ -49,6 +49,7 @@ mod purges;
 mod queue_budget;
 mod ractor_names;
 mod refused_starts;
+mod refused_tasks;
 mod registry;
 mod schedules;
 mod sending;

@@ -118,7 +118,7 @@ impl EntityHost {
                         Count::Restart,
                         u64::from(exit != Err(Interrupted::Restarted)),
                     );
-                    if let Err(Interrupted::Failed(why)) = exit {
+                    if let Err(Interrupted::Failed(why) | Interrupted::PassedOn(why)) = exit {
                         overseer.record_failure(&entity, &why);
                     }
                     self.restart_tasks(place);

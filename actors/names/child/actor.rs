@@ -244,7 +244,8 @@ impl ChildActor {
                 myself.stop(None);
                 Ok(())
             }
-            Next::Exit(Err(Failure(why))) => {
+            Next::Exit(Err(Failure { text: why, is_refusal })) => {
+                self.control.outcome.lock().is_refused = is_refusal;
                 self.end_tasks().await;
                 watched.overseer().record_failure(watched.actor(), &why);
                 Err(Blameless::escape(why).into())
@@ -273,7 +274,10 @@ impl ChildActor {
                 state.host.handle_started(state.alarm.context().waker().clone());
             }
             Err(ChildStartError::Ignored) => myself.stop(None),
-            Err(why) => return Err(why.into()),
+            Err(why) => {
+                self.control.outcome.lock().is_refused = matches!(why, ChildStartError::Refused(_));
+                return Err(why.into());
+            }
         }
         Ok(true)
     }

@@ -47,6 +47,8 @@ pub(in crate::names) struct Outcome {
     pub(in crate::names) handed: Bytes,
     /// True if an operator has ended it.
     pub(in crate::names) is_restarted: bool,
+    /// True if its failure passes on a refusal of tumen.
+    pub(in crate::names) is_refused: bool,
 }
 
 #[derive(Debug)]

@@ -151,7 +151,7 @@ impl PartitionWorker {
 
             let run = watched.run(Activity::Start, hooks).within(limit);
             let run = if group == GroupId::Users { run } else { run.without_lease() };
-            run.await?.map_err(|Failure(why)| Interrupted::Failed(why))
+            run.await?.map_err(Interrupted::from)
         });
 
         state.life = Life::Starting { start, since: Instant::now() };
@@ -244,7 +244,9 @@ impl PartitionWorker {
                 state.life = Life::Pausing { until: Instant::now() };
                 return;
             }
-            Interrupted::Failed(why) => overseer.record_failure(self.watched.actor(), why),
+            Interrupted::Failed(why) | Interrupted::PassedOn(why) => {
+                overseer.record_failure(self.watched.actor(), why)
+            }
             _ => {}
         }
 
@@ -340,7 +342,7 @@ fn create(info: WorkerInfo, log: Option<&WorkerLog>) -> Result<Box<dyn RunningWo
     let Some(log) = log else { return Ok(Box::new(AbsentWorker)) };
     match log.state_machine() {
         Ok(machine) => Ok(machine.into_worker(info, log.change_buffer())),
-        Err(CallError::WorkerFailed(why)) => Err(Failure(why.text)),
+        Err(CallError::WorkerFailed(why)) => Err(Failure::of(why.text)),
         Err(why) => Err(Failure::of(why)),
     }
 }

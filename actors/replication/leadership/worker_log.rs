@@ -120,7 +120,7 @@ impl WorkerLog {
 
     /// Returns the reason if this program can't read the replica.
     pub(crate) fn check_readable(&self) -> Result<(), Failure> {
-        self.replica.unreadable().map_or(Ok(()), |why| Err(Failure(why)))
+        self.replica.unreadable().map_or(Ok(()), |why| Err(Failure::of(why)))
     }
 
     /// This node's knowledge of the cluster's kinds.

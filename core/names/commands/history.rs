@@ -19,7 +19,7 @@ pub(super) struct Failure {
     pub(super) node: NodeBoot,
     /// True if the instance never ran.
     pub(super) is_start: bool,
-    /// True if tumen refused something that the start needed, for the time being.
+    /// True if tumen refused something that the child needed, for the time being.
     pub(super) is_refusal: bool,
     pub(super) why: String,
 }

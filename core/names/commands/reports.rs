@@ -32,8 +32,18 @@ impl StartCommands {
             NodeReport::NotStarted { name, number, why } => {
                 self.handle_end(now, directory, from, name, number, End::NotStarted(why))
             }
-            NodeReport::Ended { name, number, exit, handed } => {
-                self.handle_end(now, directory, from, name, number, End::Exited { exit, handed })
+            NodeReport::Ended { name, number, exit, handed } => self.handle_end(
+                now,
+                directory,
+                from,
+                name,
+                number,
+                End::Exited { exit, handed, is_refusal: false },
+            ),
+            NodeReport::Refused { name, number, why, handed } => {
+                let end =
+                    End::Exited { exit: Some(Exit::Failed(why)), handed: Some(handed), is_refusal: true };
+                self.handle_end(now, directory, from, name, number, end)
             }
             NodeReport::Restarted { name, number, handed } => {
                 self.handle_end(now, directory, from, name, number, End::Restarted { handed })
@@ -125,7 +135,10 @@ impl StartCommands {
 
         let handed = end.state_for_successor(child);
         let is_start = matches!(end, End::NotStarted(_));
-        let is_refusal = matches!(end, End::NotStarted(ChildStartError::Refused(_)));
+        let is_refusal = matches!(
+            end,
+            End::NotStarted(ChildStartError::Refused(_)) | End::Exited { is_refusal: true, .. }
+        );
         let failure = |mut why: String| {
             why.truncate(why.floor_char_boundary(FAILURE_LEN_MAX));
             Failure { number, node: from.clone(), is_start, is_refusal, why }
@@ -208,7 +221,7 @@ impl StartCommands {
 /// The way in which an instance ended.
 enum End {
     NotStarted(ChildStartError),
-    Exited { exit: Option<Exit>, handed: Option<Bytes> },
+    Exited { exit: Option<Exit>, handed: Option<Bytes>, is_refusal: bool },
     Restarted { handed: Bytes },
 }
 

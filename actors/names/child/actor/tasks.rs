@@ -35,7 +35,9 @@ impl ChildActor {
             }
             None => Ok(None),
             Some(News::Exit(Ok(()))) => Ok(Some(Ok(()))),
-            Some(News::Exit(Err(Interrupted::Failed(why)))) => Ok(Some(Err(Failure(why)))),
+            Some(News::Exit(Err(why @ (Interrupted::Failed(_) | Interrupted::PassedOn(_))))) => {
+                Ok(Some(Err(why.into())))
+            }
             Some(News::Exit(Err(why))) => Err(why),
         }
     }

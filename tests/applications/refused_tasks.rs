@@ -1,0 +1,117 @@
+//! A task or a linked actor that ends with tumen's own refusal doesn't use up the child's restarts.
+
+use std::cell::Cell;
+
+use tokio::time::sleep;
+use tumen::names::ChildSpec;
+use tumen::prelude::*;
+use tumen::ractor::{Actor, ActorProcessingErr, ActorRef};
+use tumen::testing::TestCluster;
+use tumen_core::cluster::feature::Feature;
+
+use crate::SECOND;
+
+const RESTARTS_MAX: u32 = 2;
+const FAILURES: u32 = 5;
+
+thread_local! {
+    static STARTS: Cell<u32> = const { Cell::new(0) };
+}
+
+/// The code that fails in the first instances.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+enum Part {
+    Task,
+    TaskWithSameText,
+    Actor,
+    StartOfActor,
+}
+
+fn refusal() -> Error {
+    CallError::Overloaded.into()
+}
+
+struct Helper;
+
+impl Actor for Helper {
+    type Msg = ();
+    type State = ();
+    type Arguments = Part;
+
+    async fn pre_start(&self, myself: ActorRef<()>, part: Part) -> Result<(), ActorProcessingErr> {
+        // The error of a first start would go to its caller.
+        if part == Part::StartOfActor && STARTS.get() > 1 {
+            return Err(refusal().into());
+        }
+        Ok(myself.cast(())?)
+    }
+
+    async fn handle(&self, _: ActorRef<()>, (): (), (): &mut ()) -> Result<(), ActorProcessingErr> {
+        sleep(SECOND).await;
+        Err(refusal().into())
+    }
+}
+
+struct Job;
+
+#[tumen::child("job")]
+impl Job {
+    async fn start(part: Part, cx: &mut ChildContext<Self>) -> Result<Self> {
+        STARTS.set(STARTS.get() + 1);
+        if STARTS.get() > FAILURES {
+            return Ok(Self);
+        }
+
+        match part {
+            Part::Task => cx.spawn("load", fail_soon(refusal()))?,
+            Part::TaskWithSameText => cx.spawn("load", fail_soon(Error::rejected(refusal().to_string())))?,
+            Part::Actor | Part::StartOfActor => drop(cx.spawn_actor("helper", Helper, part).await?),
+        }
+        Ok(Self)
+    }
+
+    fn ping(&mut self) {}
+}
+
+async fn fail_soon(error: Error) -> Result<()> {
+    sleep(SECOND).await;
+    Err(error)
+}
+
+/// Returns how often a child starts whose first instances fail in this part.
+async fn starts_with(part: Part, hidden: Option<Feature>) -> u32 {
+    let cluster = TestCluster::new(2)
+        .start(move |node| hidden.into_iter().fold(node.register::<Job>(), tumen::Builder::hide_feature))
+        .await;
+    let spec = ChildSpec::new().restarts_max(RESTARTS_MAX);
+    let job = cluster.node(0).spawn_child_with::<Job>("job", part, spec).await.unwrap();
+    sleep(20 * SECOND).await;
+
+    assert_eq!(job.ping().await.is_ok(), STARTS.get() > FAILURES);
+    STARTS.get()
+}
+
+#[tokio::test]
+async fn a_refused_task_uses_up_no_restart() {
+    assert_eq!(starts_with(Part::Task, None).await, FAILURES + 1);
+}
+
+#[tokio::test]
+async fn a_refused_actor_uses_up_no_restart() {
+    assert_eq!(starts_with(Part::Actor, None).await, FAILURES + 1);
+}
+
+#[tokio::test]
+async fn a_refused_pre_start_uses_up_no_restart() {
+    assert_eq!(starts_with(Part::StartOfActor, None).await, FAILURES + 1);
+}
+
+#[tokio::test]
+async fn a_rejection_with_the_same_text_counts() {
+    assert_eq!(starts_with(Part::TaskWithSameText, None).await, RESTARTS_MAX + 1);
+}
+
+#[tokio::test]
+async fn an_older_directory_counts_a_refusal() {
+    assert_eq!(starts_with(Part::Task, Some(Feature::RefusedEnds)).await, RESTARTS_MAX + 1);
+}
