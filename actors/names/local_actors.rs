@@ -109,12 +109,12 @@ impl LocalActor {
 }
 
 /// The right to put one message into an actor's mailbox.
-pub(super) struct Admission {
+pub(super) struct MailboxPermit {
     entrance: Entrance,
     place: MailboxPlace,
 }
 
-impl Admission {
+impl MailboxPermit {
     /// Puts the message into the mailbox, or refuses a call that the actor can't answer in time.
     #[inline(always)]
     pub(super) fn deliver(self, mut delivery: Delivery, overseer: &Overseer) {
@@ -321,7 +321,7 @@ impl LocalActors {
         entry: Entry,
         body_len: usize,
         lease_guard: &LeaseGuard,
-    ) -> Result<Admission, CallError> {
+    ) -> Result<MailboxPermit, CallError> {
         if !lease_guard.is_open() {
             return Err(lease_guard.refusal());
         }
@@ -332,7 +332,7 @@ impl LocalActors {
         let place = mailbox
             .reserve(deadline, entry, body_len, lease_guard.overseer())
             .ok_or(CallError::Overloaded)?;
-        Ok(Admission { entrance, place })
+        Ok(MailboxPermit { entrance, place })
     }
 
     /// Lends the inbox of a child, and its count. No actor begins or ends meanwhile.

@@ -38,7 +38,7 @@ pub struct RivalCluster {
 }
 
 /// A node's admission to a cluster.
-pub(super) struct Admission {
+pub(super) struct ClusterAdmission {
     clock: Clock,
     identity: Arc<ClusterIdentity>,
     /// State of the founder, if this node may found a cluster.
@@ -95,7 +95,7 @@ impl Founder {
     }
 }
 
-impl Admission {
+impl ClusterAdmission {
     /// `seeds` are those whose refusals are final. Refusals by other nodes are not.
     pub(super) fn new(
         clock: Clock,

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 
-use super::admission::Admission;
+use super::admission::ClusterAdmission;
 use super::arbiter_state::Arbitration;
 use super::cluster_config::ClusterConfig;
 use super::cluster_identity::ClusterIdentity;
@@ -45,7 +45,7 @@ pub(super) struct NodeParts {
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) view: Arc<ClusterView>,
     pub(super) identity: Arc<ClusterIdentity>,
-    pub(super) admission: Admission,
+    pub(super) admission: ClusterAdmission,
     pub(super) arbitration: Option<Arc<Arbitration>>,
     pub(super) sides: Sides,
     pub(super) raft: Arc<CurrentRaftNode>,

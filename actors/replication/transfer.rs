@@ -34,7 +34,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replication::Primary;
 use tumen_core::partitions::replication::wire::StateSnapshotHeader;
 use tumen_core::partitions::transfers::Handover;
-use tumen_core::partitions::transfers::messages::{Admission, ReplicaRequest, ReplicaRequestReply};
+use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply, TransferDecision};
 
 use self::kept::KeptCopies;
 use self::schedule::Transfers;
@@ -188,7 +188,7 @@ impl StateSender {
         &self,
         to: &NodeName,
         header: StateSnapshotHeader,
-    ) -> Result<Admission, TransferError> {
+    ) -> Result<TransferDecision, TransferError> {
         match self.peers.ask(to, ReplicaRequest::Admit(header), ADMIT_WITHIN).await? {
             ReplicaRequestReply::Admission(admission) => Ok(admission),
             _ => Err(TransferError::InvalidReply),
@@ -218,11 +218,11 @@ impl<P: Perform> OutgoingTransfer<P> {
         let partition = self.handover.partition;
         let to = self.handover.to.clone();
         let sent = match this.request_admission(&to, self.header).await {
-            Ok(Admission::Admitted) => {
+            Ok(TransferDecision::Admitted) => {
                 this.send_state(&self.driver, &replica, &self.handover, self.header, Purpose::CatchUp).await
             }
-            Ok(Admission::Busy) => return self.retry_later().await,
-            Ok(Admission::Obsolete) => Err(TransferError::NotNeeded),
+            Ok(TransferDecision::Busy) => return self.retry_later().await,
+            Ok(TransferDecision::Obsolete) => Err(TransferError::NotNeeded),
             Err(why) => Err(why),
         };
 

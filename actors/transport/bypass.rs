@@ -27,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Waits until this process has a group of the application, and opens the bypass for this node's batches.
 pub(super) async fn open_when_needed(network: Arc<Network>, link: Arc<Link>) {
-    if link.admission.greeting.info.release() < Release::V0_1_1 {
+    if link.agreement.greeting.info.release() < Release::V0_1_1 {
         return;
     }
     network.control().has_user_groups.cancelled().await;

@@ -198,7 +198,7 @@ impl GatewayState {
             Ok(SystemMessage::BypassBegins) => link.ractor.bypass_begun.cancel(),
             Ok(SystemMessage::Pass { request_id, pass }) => link.handle_pass(request_id, pass),
             // The dialler sends this only after this side has accepted its data connection.
-            Ok(SystemMessage::Ready) if link.admission.dialled.is_none() && link.lane.get().is_some() => {
+            Ok(SystemMessage::Ready) if link.agreement.dialled.is_none() && link.lane.get().is_some() => {
                 self.handle_up(link);
             }
             Ok(SystemMessage::Written(report)) => {
@@ -221,7 +221,7 @@ impl GatewayState {
         }
         // `Ready` must precede all other messages, or the acceptor drops them. The gateway sends it, so that it has
         // recorded the session before it handles the first answer.
-        if link.admission.dialled.is_some() {
+        if link.agreement.dialled.is_some() {
             link.send(&SystemMessage::Ready);
         }
         self.known.insert(link.session.peer.node.clone(), Arc::clone(link));
@@ -259,7 +259,7 @@ impl GatewayState {
 }
 
 fn session_up_event(link: &Link) -> Event {
-    Event::SessionUp { peer: link.admission.greeting.clone(), session: link.session.number }
+    Event::SessionUp { peer: link.agreement.greeting.clone(), session: link.session.number }
 }
 
 /// ractor's part of this node.
@@ -370,9 +370,9 @@ impl ControlLane {
 
 /// Passes a session's connection to ractor's node. Returns false if that accepts none any longer.
 pub(super) fn start_session(network: &Network, link: &Link) -> bool {
-    link.admission.socket.move_to(&network.control().threads.runtime);
-    let stream = Box::new(Stream { socket: link.admission.socket.clone(), label: link.label() });
-    let is_server = link.admission.dialled.is_none();
+    link.agreement.socket.move_to(&network.control().threads.runtime);
+    let stream = Box::new(Stream { socket: link.agreement.socket.clone(), label: link.label() });
+    let is_server = link.agreement.dialled.is_none();
     let accepted =
         network.control().server.cast(NodeServerMessage::ConnectionOpenedExternal { stream, is_server });
     if accepted.is_err() {
@@ -520,7 +520,7 @@ impl ControlServer {
         let link = stream.peer_label().and_then(|label| self.network.upgrade()?.link_by_label(&label));
         link.map_or_else(
             || self.fallback_cookie.clone(),
-            |link| HEXLOWER.encode(&link.admission.control_cookie),
+            |link| HEXLOWER.encode(&link.agreement.control_cookie),
         )
     }
 }

@@ -17,7 +17,7 @@ use super::handshake::{
     Decision, HandshakeError, Introduction, Lane, Opening, Proofs, Role, Verdict, control_cookie,
     decode_message, random_secret,
 };
-use super::link::Admission;
+use super::link::Agreement;
 use super::network::{Holder, Network};
 use super::socket::Socket;
 use super::{Cookie, Event, Probe, link_task};
@@ -243,8 +243,8 @@ async fn handshake(
 
     let connection = Connection { dialler: network.local.node.clone(), id: number };
     if let Holder::Itself(held) = network.holder(&peer.info.id) {
-        let both_hold = current.as_ref() == Some(&held.admission.connection);
-        if both_hold || !connection.outranks(&held.admission.connection) {
+        let both_hold = current.as_ref() == Some(&held.agreement.connection);
+        if both_hold || !connection.outranks(&held.agreement.connection) {
             proofs.send(&mut socket, Role::Dialler, &Decision::AlreadyPeers).await?;
             socket.shut_writing();
             return Ok(node);
@@ -255,8 +255,8 @@ async fn handshake(
     let key = proofs.session_key();
     let control_cookie = control_cookie(cookie);
     let closing = socket.clone();
-    let admission = Admission { socket, greeting: peer, connection, key, control_cookie, dialled };
-    if !link_task::start(network, admission, None) {
+    let agreement = Agreement { socket, greeting: peer, connection, key, control_cookie, dialled };
+    if !link_task::start(network, agreement, None) {
         closing.shut();
     }
     Ok(node)

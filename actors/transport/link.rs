@@ -59,7 +59,7 @@ pub(super) enum PassNumber {
 }
 
 /// A connection on which two nodes have agreed.
-pub(super) struct Admission {
+pub(super) struct Agreement {
     pub(super) socket: Socket,
     pub(super) greeting: Box<Greeting>,
     pub(super) connection: Connection,
@@ -73,7 +73,7 @@ pub(super) struct Admission {
 /// A session with its connections and lanes.
 pub(super) struct Link {
     pub(super) session: Session,
-    pub(super) admission: Admission,
+    pub(super) agreement: Agreement,
     pub(super) outbox: OutgoingBatches,
     pub(super) lane: OnceLock<Arc<DataLane>>,
     pub(super) connections: Mutex<Connections>,
@@ -120,19 +120,19 @@ pub(super) struct RactorSession {
 impl Link {
     /// Returns the addresses for a further connection, or none if the lookup fails. It may take longer than a pass is valid.
     pub(super) async fn addresses(&self) -> Vec<std::net::SocketAddr> {
-        let Admission { greeting, dialled, .. } = &self.admission;
+        let Agreement { greeting, dialled, .. } = &self.agreement;
         super::dialler::look_up(dialled.as_ref().unwrap_or(&greeting.info.address)).await.unwrap_or_default()
     }
 
-    pub(super) fn new(session: Session, admission: Admission, settings: &Settings) -> Self {
+    pub(super) fn new(session: Session, agreement: Agreement, settings: &Settings) -> Self {
         Self {
             session,
-            outbox: OutgoingBatches::new(admission.connection.id, settings.control_window),
-            connections: Mutex::new(Connections::new(admission.socket.clone())),
+            outbox: OutgoingBatches::new(agreement.connection.id, settings.control_window),
+            connections: Mutex::new(Connections::new(agreement.socket.clone())),
             progress: Mutex::new(Progress::new(settings.heartbeat_every, settings.silent_after)),
-            has_reports: admission.greeting.info.has(Feature::TaggedFields),
+            has_reports: agreement.greeting.info.has(Feature::TaggedFields),
             has_heartbeat: AtomicBool::new(true),
-            admission,
+            agreement,
             lane: OnceLock::new(),
             pass_requests: PassRequests::default(),
             bulk_transfers: AtomicUsize::new(0),
@@ -146,7 +146,7 @@ impl Link {
 
     /// Returns ractor's label for this session. It differs from the labels of all other sessions, past and present.
     pub(super) fn label(&self) -> String {
-        format!("{} session {} ({:x})", self.session.peer, self.session.number, self.admission.connection.id)
+        format!("{} session {} ({:x})", self.session.peer, self.session.number, self.agreement.connection.id)
     }
 
     /// Ends the session, for which only the first reason counts. The session's task does the rest.
@@ -167,7 +167,7 @@ impl Link {
     /// Adds a further connection to this session. It is shut when the session ends.
     pub(super) fn add_socket(&self, socket: &Socket, lane: Lane, pass: PassNumber) {
         // The passes of the session's dialler give odd numbers, on both nodes.
-        let is_dialler = self.admission.dialled.is_some();
+        let is_dialler = self.agreement.dialled.is_some();
         let number = match pass {
             PassNumber::Ours(pass) => pass << 1 | u64::from(is_dialler),
             PassNumber::Theirs(pass) => pass << 1 | u64::from(!is_dialler),

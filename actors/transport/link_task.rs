@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tumen_core::cluster::transport::{Connection, SilenceDetector};
 
 use super::handshake::Lane;
-use super::link::{Admission, DATA_PASS_REQUEST, Link, Pass, SystemMessage};
+use super::link::{Agreement, DATA_PASS_REQUEST, Link, Pass, SystemMessage};
 use super::network::Network;
 use super::{DownReason, bypass, control_lane, data_lane, progress};
 use crate::{task, upkeep};
@@ -25,8 +25,8 @@ const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// Makes a connection, on which both nodes have agreed, the session with that peer. Returns false if another connection that
 /// was agreed on at the same time takes precedence. `replaces` is a session that the peer certainly no longer holds.
-pub(super) fn start(network: &Arc<Network>, admission: Admission, replaces: Option<&Connection>) -> bool {
-    let Some((link, predecessor)) = network.admit(admission, replaces) else { return false };
+pub(super) fn start(network: &Arc<Network>, agreement: Agreement, replaces: Option<&Connection>) -> bool {
+    let Some((link, predecessor)) = network.admit(agreement, replaces) else { return false };
     task::spawn(run(Arc::clone(network), link, predecessor));
     true
 }
@@ -40,7 +40,7 @@ async fn run(network: Arc<Network>, link: Arc<Link>, predecessor: Option<Arc<Lin
     }
 
     // The control threads can open ractor's session and receive the pass before this task runs again.
-    let data_pass = link.admission.dialled.is_some().then(|| link.expect_pass(DATA_PASS_REQUEST));
+    let data_pass = link.agreement.dialled.is_some().then(|| link.expect_pass(DATA_PASS_REQUEST));
     let started = !link.closing.is_cancelled() && control_lane::start_session(&network, &link);
     if started {
         let opening =
@@ -147,7 +147,7 @@ async fn send_heartbeats(network: Arc<Network>, link: Arc<Link>, is_running: Arc
                 "application blocks its async runtime, session closed so that other nodes take over; use spawn_blocking"
             );
             link.close(DownReason::Disconnected);
-            return link.admission.socket.shut();
+            return link.agreement.socket.shut();
         }
     }
 }

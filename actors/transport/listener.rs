@@ -16,7 +16,7 @@ use super::handshake::{
     AuthenticatedMessage, Decision, HandshakeError, Introduction, Lane, Opening, Proofs, Role, Verdict,
     control_cookie, decode_message, random_secret,
 };
-use super::link::{Admission, PassNumber};
+use super::link::{Agreement, PassNumber};
 use super::network::{Holder, Network};
 use super::socket::Socket;
 use super::{Event, bulk, bypass, handshake, link_task};
@@ -191,7 +191,7 @@ async fn accept_peer(
     }
 
     let current = match network.holder(&peer.info.id) {
-        Holder::Itself(link) => Some(link.admission.connection.clone()),
+        Holder::Itself(link) => Some(link.agreement.connection.clone()),
         Holder::Nobody | Holder::Another(_) => None,
     };
     let welcome = Verdict::Welcome { greeting, current: current.clone() };
@@ -210,9 +210,9 @@ async fn accept_peer(
             let key = proofs.session_key();
             let closing = socket.clone();
             let control_cookie = control_cookie(cookie);
-            let admission =
-                Admission { socket, greeting: peer, connection, key, control_cookie, dialled: None };
-            if !link_task::start(network, admission, current.as_ref()) {
+            let agreement =
+                Agreement { socket, greeting: peer, connection, key, control_cookie, dialled: None };
+            if !link_task::start(network, agreement, current.as_ref()) {
                 closing.shut();
             }
             Ok(())

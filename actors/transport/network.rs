@@ -25,7 +25,7 @@ use super::data_lane::{DataLane, Servers};
 use super::handshake::{
     HandshakeError, Lane, Opening, Secret, is_equal, pass_proof, random_secret, read_welcome,
 };
-use super::link::{Admission, Link, PassNumber};
+use super::link::{Agreement, Link, PassNumber};
 use super::socket::Socket;
 use super::{
     Channel, Cookies, DownReason, Event, GreetingFactory, Handler, Handlers, SendError, Serve, ServeBulk,
@@ -235,18 +235,18 @@ impl Network {
     /// be gone yet. See [`link_task::start`](super::link_task::start).
     pub(super) fn admit(
         &self,
-        admission: Admission,
+        agreement: Agreement,
         replaces: Option<&Connection>,
     ) -> Option<(Arc<Link>, Option<Arc<Link>>)> {
-        let peer = admission.greeting.info.id.clone();
-        let connection = admission.connection.clone();
+        let peer = agreement.greeting.info.id.clone();
+        let connection = agreement.connection.clone();
 
         let mut links = self.links();
         let held = links.by_name.get(&peer.node).cloned();
         if let Some(held) = &held {
             let same_boot = held.session.peer == peer;
-            let yields = replaces == Some(&held.admission.connection)
-                || connection.outranks(&held.admission.connection);
+            let yields = replaces == Some(&held.agreement.connection)
+                || connection.outranks(&held.agreement.connection);
             if !(same_boot && yields) {
                 return None;
             }
@@ -260,7 +260,7 @@ impl Network {
 
         links.last_number += 1;
         let session = Session { peer: peer.clone(), number: links.last_number };
-        let link = Arc::new(Link::new(session, admission, &self.settings));
+        let link = Arc::new(Link::new(session, agreement, &self.settings));
         links.by_name.insert(peer.node.clone(), Arc::clone(&link));
         links.by_connection.insert(connection.id, Arc::clone(&link));
         links.by_label.insert(link.label(), Arc::clone(&link));
@@ -324,7 +324,7 @@ impl Network {
     pub(super) fn handle_gone(&self, link: &Arc<Link>) {
         let node = &link.session.peer.node;
         let mut links = self.links();
-        links.by_connection.remove(&link.admission.connection.id);
+        links.by_connection.remove(&link.agreement.connection.id);
         links.by_label.remove(&link.label());
         if links.last.get(node).is_some_and(|last| Arc::ptr_eq(last, link)) {
             links.last.remove(node);
@@ -364,7 +364,7 @@ impl Network {
     /// Returns the session that a pass was issued for. A pass is valid once.
     pub(super) fn take_pass(&self, opening: &Opening) -> Option<Arc<Link>> {
         let issued = self.passes().issued.remove(&opening.pass)?;
-        let proof = pass_proof(&issued.link.admission.key, issued.lane, opening.pass, &issued.token);
+        let proof = pass_proof(&issued.link.agreement.key, issued.lane, opening.pass, &issued.token);
         let is_valid = issued.lane == opening.lane && is_equal(&proof, &opening.secret);
         (is_valid && !issued.link.closing.is_cancelled()).then_some(issued.link)
     }
@@ -378,7 +378,7 @@ impl Network {
         pass: u64,
         token: &Secret,
     ) -> Result<Socket, HandshakeError> {
-        let Admission { greeting, key, .. } = &link.admission;
+        let Agreement { greeting, key, .. } = &link.agreement;
         let dial = async {
             let stream = tokio::net::TcpStream::connect(addresses).await?;
             let mut socket = Socket::dial(stream, self.settings.tls.as_ref()).await?;

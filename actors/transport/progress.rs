@@ -72,7 +72,7 @@ impl LaneSilence {
 fn request_report(network: &Arc<Network>, link: &Arc<Link>, dead: Option<u64>) {
     let Some(lane) = link.lane.get() else { return };
     let deadline = Deadline::after(network.settings.silent_after);
-    let body = codec::pack(&(link.admission.connection.id, dead));
+    let body = codec::pack(&(link.agreement.connection.id, dead));
     let mut encode = |buffer: &mut BytesMut| buffer.extend_from_slice(&body);
 
     let network = Arc::clone(network);

@@ -40,7 +40,7 @@ use tumen_actors::transport::tls::{TLS_HANDSHAKE, Tls};
 use super::audit_layer::Encrypted;
 use super::head_timer::HeadTimer;
 use super::shortcut::Shortcut;
-use super::slots::{Admission, ShareUsedUp, Slots, is_event_stream};
+use super::slots::{ServingTerms, ShareUsedUp, Slots, is_event_stream};
 use super::socket::{Closer, Socket, Stream};
 use crate::node::{Node, Server};
 
@@ -234,9 +234,9 @@ impl Acceptor {
         let service = service_fn(move |mut request: Request<Incoming>| {
             is_streaming.store(false, Ordering::Relaxed);
             let short = match slots.admit(&request, has_slot) {
-                Admission::Free => None,
-                Admission::Short(short) => Some(short),
-                Admission::Refused => return Either::Left(ready(Ok(slots.refuse().into_response()))),
+                ServingTerms::Free => None,
+                ServingTerms::Short(short) => Some(short),
+                ServingTerms::Refused => return Either::Left(ready(Ok(slots.refuse().into_response()))),
             };
 
             request.extensions_mut().insert(ConnectInfo(client));

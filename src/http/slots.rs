@@ -49,7 +49,7 @@ pub(super) struct Slots {
 }
 
 /// The terms on which a request is served.
-pub(super) enum Admission {
+pub(super) enum ServingTerms {
     Free,
     Short(ShortRequest),
     Refused,
@@ -77,20 +77,20 @@ impl Slots {
         Arc::clone(&self.permits).try_acquire_owned().ok()
     }
 
-    pub(super) fn admit<B>(self: &Arc<Self>, request: &Request<B>, has_slot: bool) -> Admission {
+    pub(super) fn admit<B>(self: &Arc<Self>, request: &Request<B>, has_slot: bool) -> ServingTerms {
         let path = request.uri().path();
         if (has_slot && !self.is_reserve_used()) || PROBES.contains(&path) {
-            return Admission::Free;
+            return ServingTerms::Free;
         }
 
         let is_timed = self.is_almost_full();
         let may_stream = !is_timed && OPERATOR_STREAMS.contains(&path);
         if !has_slot || (asks_for_stream(request) && !may_stream) {
-            return Admission::Refused;
+            return ServingTerms::Refused;
         }
 
         let is_get = request.method() == Method::GET;
-        Admission::Short(ShortRequest { slots: Arc::clone(self), is_get, may_stream, is_timed })
+        ServingTerms::Short(ShortRequest { slots: Arc::clone(self), is_get, may_stream, is_timed })
     }
 
     /// Records a refusal, and returns its response.

@@ -21,7 +21,7 @@ use crate::calls::delivery::{AttemptOutcome, Delivery, has_fields};
 use crate::calls::mailbox::Mailbox;
 use crate::cluster::LeaseGuard;
 use crate::names::child::Arrival;
-use crate::names::local_actors::{Admission, LocalActors};
+use crate::names::local_actors::{LocalActors, MailboxPermit};
 use crate::names::table::NameTable;
 use crate::queue_budget::Entry;
 use crate::transport::{DATA_LEN_MAX, Deadline, IncomingRequest, Responder, ServeError};
@@ -194,7 +194,7 @@ impl Arrivals {
 impl Inbound {
     fn deliver(
         self: Arc<Self>,
-        admission: Admission,
+        admission: MailboxPermit,
         offered: Offered,
         deadline: Option<Instant>,
         now: Instant,

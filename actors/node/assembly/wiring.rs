@@ -22,7 +22,7 @@ use crate::cluster::snapshots::Snapshots;
 use crate::cluster::{LeaseGuard, ServingLog};
 use crate::exchange::Exchange;
 use crate::names::{AppliedCallback, Dependencies, NameTable, Names, directory_worker};
-use crate::node::admission::{Admission, Founder};
+use crate::node::admission::{ClusterAdmission, Founder};
 use crate::node::arbiter_state::Arbitration;
 use crate::node::cluster_config::ClusterConfig;
 use crate::node::cluster_identity::ClusterIdentity;
@@ -143,10 +143,10 @@ pub(super) fn admission(
     network: &Network,
     founder: Option<Founder>,
     members_store: Option<MembersStore>,
-) -> Admission {
+) -> ClusterAdmission {
     // Discovery may find another seed at any time, so refusals by the known ones are not final.
     let refusing = if settings.discover.is_some() { Vec::new() } else { settings.seeds.clone() };
-    Admission::new(
+    ClusterAdmission::new(
         settings.clock,
         Arc::clone(&network.identity),
         founder,
@@ -163,7 +163,7 @@ pub(super) fn node_parts(
     common: &CommonParts,
     network: Network,
     replicas: LoadedReplicas,
-    admission: Admission,
+    admission: ClusterAdmission,
     arbitration: Option<Arc<Arbitration>>,
 ) -> Arc<Opaque<NodeParts>> {
     let applied_snapshot = AppliedSnapshot::default();

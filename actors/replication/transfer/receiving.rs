@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, StateSnapshotHeader};
 use tumen_core::partitions::transfers::Handover;
-use tumen_core::partitions::transfers::messages::{Admission, HeldRows, RowsHeader};
+use tumen_core::partitions::transfers::messages::{HeldRows, RowsHeader, TransferDecision};
 
 use super::frames::{ReplySlot, SlottedReply};
 use super::kept::{KeptCopies, PartialCopy};
@@ -318,21 +318,25 @@ impl StateReceiver {
     }
 
     /// Decides whether another node may send a state now.
-    pub(in crate::replication) fn admit(&self, from: NodeName, header: StateSnapshotHeader) -> Admission {
+    pub(in crate::replication) fn admit(
+        &self,
+        from: NodeName,
+        header: StateSnapshotHeader,
+    ) -> TransferDecision {
         if !self.replicas.is_confirmed() || !self.replicas.is_of_this_side(&header.fence) {
             // This node doesn't know its cluster yet, or belongs to another one.
-            return Admission::Busy;
+            return TransferDecision::Busy;
         }
         let replica = self.replicas.get_or_create(header.fence.partition);
         if !replica.read_log(|log| log.would_accept_snapshot(&header)) {
-            return Admission::Obsolete;
+            return TransferDecision::Obsolete;
         }
         // Several copies at once could share the reserve so that none of them fits.
         if self.capacity.is_full()
             && (replica.read_log(|log| log.last().sequence == 0)
                 || self.transfers.is_expecting_any(self.local.now()))
         {
-            return Admission::Busy;
+            return TransferDecision::Busy;
         }
         replica.handle_left_behind();
         self.transfers.admit(self.local.now(), from, &header)

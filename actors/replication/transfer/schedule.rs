@@ -17,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, broadcast};
 use tumen_core::ids::NodeName;
 use tumen_core::partitions::replication::wire::StateSnapshotHeader;
-use tumen_core::partitions::transfers::messages::{Admission, Shown};
+use tumen_core::partitions::transfers::messages::{Shown, TransferDecision};
 use tumen_core::partitions::transfers::progress::Meters;
 use tumen_core::partitions::transfers::{
     Allowance, Handover, Limits, TokenBucket, TransferProgress, TransferQueue,
@@ -273,7 +273,12 @@ impl Transfers {
     }
 
     /// Decides whether another node may send a state now.
-    pub(super) fn admit(&self, now: Moment, from: NodeName, header: &StateSnapshotHeader) -> Admission {
+    pub(super) fn admit(
+        &self,
+        now: Moment,
+        from: NodeName,
+        header: &StateSnapshotHeader,
+    ) -> TransferDecision {
         let handover = Handover { partition: header.fence.partition, from, to: self.me.clone() };
         let mut receiving = self.receiving.lock();
         let IncomingTransfers { scheduler, reserved } = &mut *receiving;
@@ -283,17 +288,17 @@ impl Transfers {
         }
         if reserved.contains_key(&handover) {
             // The first answer was lost.
-            return Admission::Admitted;
+            return TransferDecision::Admitted;
         }
         if scheduler.handle_requested(now, handover.clone()).contains(&handover) {
             reserved.insert(handover, now);
-            return Admission::Admitted;
+            return TransferDecision::Admitted;
         }
         // The sender asks again. A request that stayed queued would later take a place that never expires.
         if !scheduler.is_running(&handover) {
             scheduler.handle_ended(now, &handover);
         }
-        Admission::Busy
+        TransferDecision::Busy
     }
 
     /// A state begins to arrive. If it wasn't admitted, this node requested it to become primary.
@@ -450,16 +455,26 @@ mod tests {
     fn a_receiver_enforces_its_limit_and_expires_reservations() {
         let transfers = new_transfers(2);
         let admit = |now, from, partition| transfers.admit(at(now), node(from), &header(partition, 1));
-        assert_eq!((admit(0, 2, 1), admit(0, 3, 2)), (Admission::Admitted, Admission::Admitted));
-        assert_eq!((admit(1, 2, 1), admit(1, 3, 3)), (Admission::Admitted, Admission::Busy));
+        assert_eq!(
+            (admit(0, 2, 1), admit(0, 3, 2)),
+            (TransferDecision::Admitted, TransferDecision::Admitted)
+        );
+        assert_eq!((admit(1, 2, 1), admit(1, 3, 3)), (TransferDecision::Admitted, TransferDecision::Busy));
         let incoming = Handover { partition: PartitionId::user(1), from: node(2), to: node(1) };
         transfers.handle_receive_started(at(2), &incoming);
         transfers.handle_receive_progress(&incoming, 1, 2);
         assert_eq!(transfers.list(at(2)).len(), 1);
-        assert_eq!((admit(3, 2, 1), admit(3, 3, 3)), (Admission::Busy, Admission::Busy), "it comes already");
+        assert_eq!(
+            (admit(3, 2, 1), admit(3, 3, 3)),
+            (TransferDecision::Busy, TransferDecision::Busy),
+            "it comes already"
+        );
         // The transfer from node 3 never began. The other one is still running.
-        assert_eq!((admit(5000, 4, 4), admit(5000, 4, 5)), (Admission::Admitted, Admission::Busy));
+        assert_eq!(
+            (admit(5000, 4, 4), admit(5000, 4, 5)),
+            (TransferDecision::Admitted, TransferDecision::Busy)
+        );
         transfers.handle_receive_ended(at(5001), &incoming);
-        assert_eq!(admit(5002, 4, 5), Admission::Admitted);
+        assert_eq!(admit(5002, 4, 5), TransferDecision::Admitted);
     }
 }

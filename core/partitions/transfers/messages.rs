@@ -74,7 +74,7 @@ pub enum ReplicaRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaRequestReply {
     /// Decision about a state snapshot.
-    Admission(Admission),
+    Admission(TransferDecision),
     /// Transfers from and to the replying node.
     Transfers(Vec<Shown>),
     /// Position up to which the log was applied. `None`: the node has no usable replica.
@@ -138,7 +138,7 @@ pub struct RowsHeader {
 
 /// Decision about a state snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Admission {
+pub enum TransferDecision {
     /// The snapshot is admitted. Its place is reserved for a few seconds.
     Admitted,
     /// The limit of concurrent transfers to this node is reached. Retry later.
