@@ -56,8 +56,9 @@ class Item:
 
     @property
     def is_internal(self) -> bool:
-        """Former names are hidden too, but they are deprecated."""
-        return "doc(hidden)" in str(self.json["attrs"]) and not self.json["deprecation"]
+        """Former names are hidden too, but they are deprecated, or their docs begin with the spelling to prefer."""
+        is_former_name = self.json["deprecation"] or (self.json["docs"] or "").startswith("Prefer [")
+        return "doc(hidden)" in str(self.json["attrs"]) and not is_former_name
 
 
 class Api:

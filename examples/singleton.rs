@@ -26,7 +26,7 @@ impl Tickets {
         let next = self.0 + 1;
         cx.save(&next).await?; // a majority has the number before anyone sees it
         self.0 = next;
-        Ok(format!("ticket {next}, given out on {} under the fence {}", cx.node(), cx.fence()))
+        Ok(format!("ticket {next}, given out on {} under the fence {}", cx.node(), cx.fencing_token()))
     }
 }
 

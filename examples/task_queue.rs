@@ -1,4 +1,4 @@
-//! A task queue with leases, retries and dead letters. Each queue is an entity, and each lease is a reminder. A completed task
+//! A task queue with leases, retries and dead letters. Each queue is an entity, and each lease is a schedule. A completed task
 //! can send its successor to another queue, which gets it once.
 //!
 //! ```sh
@@ -27,7 +27,7 @@ const TASKS_MAX: usize = 1000;
 pub(crate) struct Queue {
     last_id: u64,
     ready: VecDeque<Task>,
-    /// By the name of the reminder that ends the lease.
+    /// By the name of the schedule that ends the lease.
     leased: BTreeMap<String, Task>,
     dead: Vec<Task>,
 }
@@ -68,7 +68,7 @@ impl Queue {
         task.attempt += 1;
 
         let lease = lease_name(task.id, task.attempt);
-        cx.remind(&lease, Duration::from_millis(millis))?;
+        cx.schedule_once(&lease, Duration::from_millis(millis)).expire(lease.clone())?;
         self.leased.insert(lease, task.clone());
         Ok(Some(task))
     }
@@ -86,7 +86,7 @@ impl Queue {
         if self.leased.remove(&lease).is_none() {
             return Err(Error::rejected("this lease has ended"));
         }
-        cx.cancel_reminder(&lease);
+        cx.cancel_schedule(&lease);
 
         if let Some(Successor { queue, payload }) = then {
             cx.send_to::<Queue>(queue).enqueue(payload)?;
@@ -107,8 +107,8 @@ impl Queue {
         std::mem::take(&mut self.dead)
     }
 
-    fn on_reminder(&mut self, lease: &str) {
-        let Some(task) = self.leased.remove(lease) else { return };
+    fn expire(&mut self, lease: String) {
+        let Some(task) = self.leased.remove(&lease) else { return };
 
         if task.attempt < ATTEMPTS_MAX {
             self.ready.push_back(task);

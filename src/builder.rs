@@ -77,6 +77,7 @@ macro_rules! setters {
     )*};
 }
 
+/// # Building a node
 impl Node {
     /// Starts to build a node named `name` in the cluster `cluster`. The name survives restarts and must be unique among the
     /// running nodes of a cluster. [`Builder::start`] checks both names, as it does all settings.
@@ -90,6 +91,7 @@ impl Node {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias("NodeID", "NODE_ID", "ClusterName"))]
     pub fn builder(cluster: impl Into<String>, name: impl Into<String>) -> Builder {
         Builder::new(cluster.into()).set_text("name", name.into())
     }
@@ -112,6 +114,7 @@ impl Node {
     }
 }
 
+/// # Settings
 impl Builder {
     fn new(cluster: String) -> Self {
         let config = Settings { code: Layer::new(Source::Builder), others: Vec::new() };
@@ -139,11 +142,13 @@ impl Builder {
     /// ```
     /// let builder = tumen::Node::builder("shop", "node-1").http("127.0.0.1:8101");
     /// ```
+    #[doc(alias("HTTPAddr", "HTTP_ADDR"))]
     pub fn http(self, address: impl Into<String>) -> Self {
         self.set_text("http", address.into())
     }
 
     /// Sets the nodes to join, as `HOST:PORT` of a cluster port or `http://HOST:PORT`. See [`Config::join`].
+    #[doc(alias = "add_node")]
     pub fn join<S: Into<String>>(self, seeds: impl IntoIterator<Item = S>) -> Self {
         self.set_texts("join", seeds)
     }
@@ -204,6 +209,7 @@ impl Builder {
     }
 
     /// Selects a built-in strategy: `balanced`, `rotation`, `consistent-hash` or `rendezvous`. See [`Config::strategy`].
+    #[doc(alias("consistent hashing", "rotation"))]
     pub fn strategy(self, name: impl Into<String>) -> Self {
         self.set_text("strategy", name.into())
     }
@@ -362,6 +368,7 @@ impl Builder<Config> {
     }
 }
 
+/// # Actors, resources and routes
 impl<C> Builder<C> {
     /// Registers a kind of [entity](macro@crate::entity), [child](macro@crate::child) or [worker](macro@crate::worker) with
     /// all its methods and routes. All nodes need the same entities and workers.
@@ -407,17 +414,6 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Registers a kind of entity with hand-written messages: `.entity::<Cart>(|e| e.handles::<Add>())`. If it has methods too,
-    /// they are registered as by [`Self::register`].
-    pub fn entity<E: Entity>(
-        mut self,
-        messages: impl FnOnce(EntityHandlers<E>) -> EntityHandlers<E>,
-    ) -> Self {
-        let registered = entity::register(&mut self.application, messages);
-        self.application.problems.extend(registered.err().map(|why| why.to_string()));
-        self
-    }
-
     #[cfg(feature = "testing")]
     pub(crate) const fn running_handlers_twice(mut self, runs_twice: bool) -> Self {
         self.application.runs_handlers_twice = runs_twice;
@@ -427,102 +423,6 @@ impl<C> Builder<C> {
     #[cfg(feature = "testing")]
     pub(crate) fn simulated(mut self, simulation: simulation::Simulation) -> Self {
         self.hooks.surroundings = Some(Box::new(|| simulation.into_surroundings()));
-        self
-    }
-
-    /// Registers a kind of worker. The worker of each partition starts as the default value.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # #[derive(Serialize, Deserialize)]
-    /// # struct Add { n: u32 }
-    /// # impl Message for Add { type Reply = u32; }
-    /// # #[derive(Default)]
-    /// # struct Counter(u32);
-    /// # impl Worker for Counter { const KIND: &'static str = "counter"; }
-    /// # impl Handle<Add> for Counter {
-    /// #     async fn handle(&mut self, add: Add, _: &mut Context<Self>) -> Result<u32> { Ok(add.n) }
-    /// # }
-    /// Node::builder("shop", "node-1").worker::<Counter>(|w| w.handles::<Add>());
-    /// ```
-    pub fn worker<W: Worker + Default>(
-        self,
-        handlers: impl FnOnce(WorkerHandlers<W>) -> WorkerHandlers<W>,
-    ) -> Self {
-        self.worker_with(|_| async { Ok(W::default()) }, handlers)
-    }
-
-    /// Registers a kind of worker with a start function. The function receives the place of the worker. It may take a while,
-    /// and it may fail. A failed start is repeated with growing delays.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # struct Counter(u32);
-    /// # impl Worker for Counter { const KIND: &'static str = "counter"; }
-    /// Node::builder("shop", "node-1").worker_with(|place| async move { Ok(Counter(place.partition().index)) }, |w| w);
-    /// ```
-    pub fn worker_with<W, S, F>(
-        mut self,
-        start: S,
-        handlers: impl FnOnce(WorkerHandlers<W>) -> WorkerHandlers<W>,
-    ) -> Self
-    where
-        W: Worker,
-        S: Fn(WorkerInfo) -> F + Send + Sync + 'static,
-        F: Future<Output = Result<W>> + Send + 'static,
-    {
-        self.kinds.push(worker_kind(&mut self.application, start, handlers));
-        self
-    }
-
-    /// Registers a kind of worker whose state is kept on all replicas of its partition. The state of each partition starts
-    /// as the default value.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # #[derive(Serialize, Deserialize)]
-    /// # struct Add { n: u32 }
-    /// # impl Message for Add { type Reply = u32; }
-    /// # #[derive(Default, Serialize, Deserialize)]
-    /// # struct Counter(u32);
-    /// # impl Worker for Counter { const KIND: &'static str = "counter"; }
-    /// # impl Replicated for Counter { type Change = u32; fn apply(&mut self, n: u32) { self.0 = n; } }
-    /// # impl Handle<Add> for Counter {
-    /// #     async fn handle(&mut self, add: Add, _: &mut Context<Self>) -> Result<u32> { Ok(add.n) }
-    /// # }
-    /// Node::builder("shop", "node-1").replicated::<Counter>(|w| w.handles::<Add>());
-    /// ```
-    pub fn replicated<W: Replicated>(
-        mut self,
-        handlers: impl FnOnce(WorkerHandlers<W>) -> WorkerHandlers<W>,
-    ) -> Self {
-        self.kinds.push(replicated_kind(&mut self.application, handlers));
-        self
-    }
-
-    /// Registers a kind of child and the messages that it receives. This node can then run children of the kind `K`. It
-    /// starts none by itself: see [`Node::start_child`] and [`Builder::singleton`].
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # #[derive(Serialize, Deserialize)]
-    /// # struct Charge { cents: u64 }
-    /// # impl Message for Charge { type Reply = u64; }
-    /// # struct Billing;
-    /// # impl Child for Billing {
-    /// #     const KIND: &'static str = "billing";
-    /// #     type Args = String;
-    /// #     async fn start(_: String, _: &mut ChildContext<Self>) -> Result<Self> { Ok(Self) }
-    /// # }
-    /// # impl Receive<Charge> for Billing {
-    /// #     async fn receive(&mut self, charge: Charge, _: &mut ChildContext<Self>) -> Result<u64> { Ok(charge.cents) }
-    /// # }
-    /// Node::builder("shop", "node-1")
-    ///     .child::<Billing>(|c| c.receives::<Charge>())
-    ///     .singleton::<Billing>("billing", "EUR".into());
-    /// ```
-    pub fn child<K: Child>(mut self, receives: impl FnOnce(ChildHandlers<K>) -> ChildHandlers<K>) -> Self {
-        self.children.kinds.push(child_kind(&mut self.application, receives));
         self
     }
 
@@ -542,6 +442,7 @@ impl<C> Builder<C> {
     /// let builder = builder.register::<Billing>().singleton::<Billing>("billing", "EUR".into());
     /// # Ok(()) }
     /// ```
+    #[doc(alias("Cluster Singleton", "start_singleton"))]
     pub fn singleton<K: Child>(self, name: impl AsRef<[u8]>, args: K::Args) -> Self {
         self.singleton_with::<K>(name, args, ChildSpec::new())
     }
@@ -815,6 +716,7 @@ impl<C> Builder<C> {
     /// }
     /// Node::builder("shop", "node-1").discover(ask_the_directory);
     /// ```
+    #[doc(alias("libcluster", "Membership", ":net_kernel", "net_kernel"))]
     pub fn discover<D, F>(mut self, find: D) -> Self
     where
         D: Fn() -> F + Send + Sync + 'static,
@@ -892,6 +794,118 @@ impl<C> Builder<C> {
     /// Registers the built-in kind of child [`echo`](crate::names::echo). `POST /children/{name}/echo` uses it.
     pub fn echo(self) -> Self {
         self.child::<Echo>(Echo::handlers)
+    }
+}
+
+/// # Hand-written messages
+///
+/// These methods register an actor together with a list of its messages. For one that a macro defines, use [`Self::register`].
+impl<C> Builder<C> {
+    /// Registers a kind of entity with hand-written messages: `.entity::<Cart>(|e| e.handles::<Add>())`. If it has methods too,
+    /// they are registered as by [`Self::register`].
+    pub fn entity<E: Entity>(
+        mut self,
+        messages: impl FnOnce(EntityHandlers<E>) -> EntityHandlers<E>,
+    ) -> Self {
+        let registered = entity::register(&mut self.application, messages);
+        self.application.problems.extend(registered.err().map(|why| why.to_string()));
+        self
+    }
+
+    /// Registers a kind of worker. The worker of each partition starts as the default value.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Serialize, Deserialize)]
+    /// # struct Add { n: u32 }
+    /// # impl Message for Add { type Reply = u32; }
+    /// # #[derive(Default)]
+    /// # struct Counter(u32);
+    /// # impl Worker for Counter { const KIND: &'static str = "counter"; }
+    /// # impl Handle<Add> for Counter {
+    /// #     async fn handle(&mut self, add: Add, _: &mut Context<Self>) -> Result<u32> { Ok(add.n) }
+    /// # }
+    /// Node::builder("shop", "node-1").worker::<Counter>(|w| w.handles::<Add>());
+    /// ```
+    pub fn worker<W: Worker + Default>(
+        self,
+        handlers: impl FnOnce(WorkerHandlers<W>) -> WorkerHandlers<W>,
+    ) -> Self {
+        self.worker_with(|_| async { Ok(W::default()) }, handlers)
+    }
+
+    /// Registers a kind of worker with a start function. The function receives the place of the worker. It may take a while,
+    /// and it may fail. A failed start is repeated with growing delays.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # struct Counter(u32);
+    /// # impl Worker for Counter { const KIND: &'static str = "counter"; }
+    /// Node::builder("shop", "node-1").worker_with(|place| async move { Ok(Counter(place.partition().index)) }, |w| w);
+    /// ```
+    pub fn worker_with<W, S, F>(
+        mut self,
+        start: S,
+        handlers: impl FnOnce(WorkerHandlers<W>) -> WorkerHandlers<W>,
+    ) -> Self
+    where
+        W: Worker,
+        S: Fn(WorkerInfo) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<W>> + Send + 'static,
+    {
+        self.kinds.push(worker_kind(&mut self.application, start, handlers));
+        self
+    }
+
+    /// Registers a kind of worker whose state is kept on all replicas of its partition. The state of each partition starts
+    /// as the default value.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Serialize, Deserialize)]
+    /// # struct Add { n: u32 }
+    /// # impl Message for Add { type Reply = u32; }
+    /// # #[derive(Default, Serialize, Deserialize)]
+    /// # struct Counter(u32);
+    /// # impl Worker for Counter { const KIND: &'static str = "counter"; }
+    /// # impl Replicated for Counter { type Change = u32; fn apply(&mut self, n: u32) { self.0 = n; } }
+    /// # impl Handle<Add> for Counter {
+    /// #     async fn handle(&mut self, add: Add, _: &mut Context<Self>) -> Result<u32> { Ok(add.n) }
+    /// # }
+    /// Node::builder("shop", "node-1").replicated::<Counter>(|w| w.handles::<Add>());
+    /// ```
+    pub fn replicated<W: Replicated>(
+        mut self,
+        handlers: impl FnOnce(WorkerHandlers<W>) -> WorkerHandlers<W>,
+    ) -> Self {
+        self.kinds.push(replicated_kind(&mut self.application, handlers));
+        self
+    }
+
+    /// Registers a kind of child and the messages that it receives. This node can then run children of the kind `K`. It
+    /// starts none by itself: see [`Node::spawn_child`] and [`Builder::singleton`].
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Serialize, Deserialize)]
+    /// # struct Charge { cents: u64 }
+    /// # impl Message for Charge { type Reply = u64; }
+    /// # struct Billing;
+    /// # impl Child for Billing {
+    /// #     const KIND: &'static str = "billing";
+    /// #     type Args = String;
+    /// #     async fn start(_: String, _: &mut ChildContext<Self>) -> Result<Self> { Ok(Self) }
+    /// # }
+    /// # impl Receive<Charge> for Billing {
+    /// #     async fn receive(&mut self, charge: Charge, _: &mut ChildContext<Self>) -> Result<u64> { Ok(charge.cents) }
+    /// # }
+    /// Node::builder("shop", "node-1")
+    ///     .child::<Billing>(|c| c.receives::<Charge>())
+    ///     .singleton::<Billing>("billing", "EUR".into());
+    /// ```
+    pub fn child<K: Child>(mut self, receives: impl FnOnce(ChildHandlers<K>) -> ChildHandlers<K>) -> Self {
+        self.children.kinds.push(child_kind(&mut self.application, receives));
+        self
     }
 }
 

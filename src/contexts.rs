@@ -1,5 +1,9 @@
 //! Methods that the contexts of workers, children and entities have in common.
 
-mod callers;
-mod monitors;
+// rustdoc lists methods in the order of these modules.
 pub(crate) mod timers;
+
+mod monitors;
+
+mod callers;
+mod hand_written;

@@ -31,19 +31,23 @@
 //! [`EntityQuery`]. You can write those by hand too, and register them with [`Builder::entity`](crate::Builder::entity).
 
 mod address;
-mod context;
-pub(crate) mod effects;
-mod entity_ref;
-pub(crate) mod events;
 mod handlers;
 pub(crate) mod indexes;
-mod listing;
-pub(crate) mod methods;
 mod registration_error;
-mod schedules;
-mod sending;
 mod state;
 mod traits;
+
+// rustdoc lists methods in the order of these modules.
+pub(crate) mod context;
+pub(crate) mod methods;
+
+pub(crate) mod effects;
+pub(crate) mod events;
+mod schedules;
+
+mod entity_ref;
+mod listing;
+mod sending;
 
 pub use crate::node::entity_events::Watched;
 pub(crate) use address::check_understood;

@@ -78,34 +78,26 @@ mod address;
 pub mod admin;
 pub mod arbiter;
 mod audit;
-mod builder;
 pub mod cluster;
 pub mod collections;
 mod compat;
 pub mod config;
-mod contexts;
-pub mod entity;
 pub mod error;
-pub mod http;
 /// Only for the package `tumen-cli`; it may change in every version.
 #[doc(hidden)]
 pub mod https;
-pub mod index;
 mod index_values;
 mod json;
 pub mod kv;
 pub mod logs;
 mod message;
 pub mod methods;
-pub mod names;
-pub mod node;
 mod old_names;
 pub mod partitions;
 pub mod prelude;
 mod replies;
 mod reports;
 pub mod shards;
-pub mod state;
 mod stored_state;
 pub mod streams;
 pub mod supervision;
@@ -117,8 +109,22 @@ pub mod testing;
 #[doc(hidden)]
 pub mod text;
 mod timers;
-pub mod topics;
+
+// rustdoc lists methods in the order of their modules. The blank lines keep rustfmt from sorting these.
+mod builder;
+pub mod entity;
+pub mod index;
 pub mod worker;
+
+pub mod names;
+
+pub mod http;
+pub mod topics;
+
+pub mod node;
+pub mod state;
+
+mod contexts;
 
 /// The version of axum that this crate uses. Routers that you pass to [`Builder::routes`] must come from it.
 pub use axum;

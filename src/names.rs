@@ -13,21 +13,28 @@
 pub(crate) mod arguments;
 mod balance;
 mod child;
-pub(crate) mod child_client;
 mod child_handlers;
 mod child_ref;
-mod context;
 pub mod echo;
-mod hosted;
 mod ractor_child;
-mod replies;
+mod spec;
+
+// rustdoc lists methods in the order of these modules.
+pub(crate) mod child_client;
+pub(crate) mod context;
 mod saved;
+
+mod replies;
+mod spawning;
+mod starting;
+
+mod children;
+mod tree;
+
 mod schedules;
 mod shards;
-mod spawning;
-mod spec;
-mod starting;
-mod tree;
+
+mod hosted;
 
 pub use balance::ChildBalance;
 pub use child::{Child, Receive};

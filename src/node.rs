@@ -7,7 +7,7 @@
 //!                                                         drop: nothing stops, `stop` does
 //! ```
 //!
-//! [`Node`] and [`Admin`] have the public methods, in `api`. The work behind them is done by parts, which `assembly.rs` creates
+//! [`Node`] and [`Admin`] have the public methods, in `api` and `hand_written`. The work behind them is done by parts, which `assembly.rs` creates
 //! and `handle.rs` lists. A part has private fields and holds the parts that it needs, never the node. The modules form no circle:
 //! parts, then the handle, the tasks that hold it, the API, and the assembly.
 
@@ -60,8 +60,6 @@ mod topic;
 pub(crate) mod topic_traces;
 mod views;
 
-mod handle;
-
 // The tasks and registrations that hold the node.
 pub(crate) mod application;
 mod certificates;
@@ -72,8 +70,13 @@ mod rollout;
 mod shard_keeper;
 pub(crate) mod singletons;
 
-mod api;
 mod assembly;
+
+// rustdoc lists the methods of `Node` in the order of these modules.
+mod api;
+mod handle;
+
+mod hand_written;
 
 pub use crate::builder::{Builder, Settings};
 #[doc(hidden)]
@@ -109,7 +112,6 @@ pub(crate) use self::server::Server;
 #[doc(hidden)]
 pub use self::{
     api::admin::Admin,
-    api::calls::ReplicaRead,
     api::cluster::{CreateOutcome, RebalanceOutcome},
     api::configuration::ClusterConfig,
     api::message_check::{MessageCheck, MessageGap},
@@ -126,6 +128,7 @@ pub use self::{
     },
     cluster_settings::SettingChanged,
     cluster_wide::{ConfigEvent, ConfigValue, ConfigWriteEvent},
+    hand_written::calls::ReplicaRead,
     letters::{MessageBacklog, PendingEffect, UndeliveredMessage},
     name_client::{ChildInfo, Registration},
     partition::{Location, Partition, PartitionStats, Replicas},

@@ -1,13 +1,12 @@
 //! Partitions and their replicas: which one has a key, which nodes have it, and how far its log is.
 //!
 //! ```no_run
-//! use tumen::partitions::{Fence, PartitionId};
+//! use tumen::partitions::PartitionId;
 //!
 //! # fn report<W: tumen::Worker>(cx: &tumen::Context<W>) {
 //! // In a worker:
 //! let partition: PartitionId = cx.partition();
-//! let fence: Fence = cx.fence();
-//! println!("partition {} in epoch {}", partition.index, fence.epoch);
+//! println!("partition {} in epoch {}", partition.index, cx.epoch());
 //! # }
 //! ```
 

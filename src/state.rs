@@ -174,6 +174,7 @@ impl ClusterState {
     }
 }
 
+/// # Export and import
 impl Admin<'_> {
     /// Returns the members and partitions that this node knows, without any data. It sends no request to other nodes.
     pub fn state(self) -> ClusterState {

@@ -9,7 +9,7 @@
 
 mod any_state;
 pub(crate) mod backup;
-mod context;
+pub(crate) mod context;
 mod handle;
 mod handlers;
 pub(crate) mod kv;

@@ -45,14 +45,17 @@ macro_rules! caller_methods {
     };
 }
 
+/// # The caller
 impl<C: 'static> ChildContext<C> {
     caller_methods!(C);
 }
 
+/// # The caller
 impl<W: 'static> Context<W> {
     caller_methods!(W);
 }
 
+/// # The caller
 impl<E: Entity> EntityContext<E> {
     caller_methods!(E);
 }

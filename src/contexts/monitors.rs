@@ -91,14 +91,17 @@ macro_rules! monitor_methods {
     };
 }
 
+/// # Monitors and subscriptions
 impl<C: 'static> ChildContext<C> {
     monitor_methods!(C);
 }
 
+/// # Monitors and subscriptions
 impl<W: 'static> Context<W> {
     monitor_methods!(W);
 }
 
+/// # Monitors and subscriptions
 impl<E: Entity> EntityContext<E> {
     monitor_methods!(E);
 }

@@ -1,4 +1,4 @@
-//! Methods as the messages of timers and schedules.
+//! Methods as the messages of timers.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::error::Result;
 use crate::message::Message;
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{Deliver, Deliveries, deliveries};
-use crate::names::{Child, ChildContext, Receive, Schedule};
+use crate::names::{Child, ChildContext, Receive};
 use crate::worker::{Context, Handle, Worker};
 
 /// A timer of the context `X` that isn't set yet. See [`Context::timer`].
@@ -26,9 +26,16 @@ pub struct Timed<'a, X> {
 
 macro_rules! typed_timers {
     ($($context:ident: $actor:ident, $handles:ident;)*) => {$(
+        /// # Timers
         impl<A: $actor + ActorMethods> $context<A> {
-            /// Sets a timer that calls a method: `cx.timer("tick").every(period).tick()?`. See [`Self::after`] for its
-            /// rules and errors.
+            /// Sets a timer that calls a method: `cx.timer("tick").every(period).tick()?`. It replaces one with the same name.
+            ///
+            /// Timers are not stored: they end with this instance of the actor, and they pause while its node has no lease. The
+            /// method's reply is dropped, and an error is logged.
+            ///
+            /// If a handler fails, the timers that it set, replaced or cancelled are as before. Workers and children have two
+            /// exceptions: a handler that has committed a change keeps its timers too, and the handler of a timer keeps what it
+            /// did to that timer.
             ///
             /// ```no_run
             /// # use {std::time::Duration, tumen::prelude::*};
@@ -41,8 +48,19 @@ macro_rules! typed_timers {
             /// fn poll(&mut self) { println!("polling") }
             /// # }
             /// ```
+            ///
+            /// # Errors
+            /// The parameters cannot be encoded, the period is zero, or the actor has 1,024 timers. The timer was not set.
+            #[doc(alias("Process.send_after", "send_after", "TimerScheduler", "grain timer"))]
             pub const fn timer<'a>(&'a mut self, name: &'a str) -> Timer<'a, Self> {
                 Timer { cx: self, name }
+            }
+        }
+
+        impl<A> $context<A> {
+            /// Cancels a timer, so that it delivers no further message. Returns whether it existed.
+            pub fn cancel_timer(&mut self, name: &str) -> bool {
+                self.timers.cancel(name)
             }
         }
 
@@ -82,44 +100,4 @@ typed_timers! {
     Context: Worker, Handle;
     ChildContext: Child, Receive;
     EntityContext: Entity, EntityHandler;
-}
-
-impl<C: Child + ActorMethods> ChildContext<C> {
-    /// Calls a method at a period, or at the times of a cron expression, also across moves, deploys and failovers:
-    /// `cx.schedule("report", "0 3 * * *").report()?`. See [`Self::schedule_message`] for its rules and errors.
-    ///
-    /// ```no_run
-    /// # use {std::time::Duration, tumen::prelude::*};
-    /// # #[derive(Default)] struct Importer;
-    /// # #[tumen::child("importer")] impl Importer {
-    /// fn start(cx: &mut ChildContext<Self>) -> Result<Self> {
-    ///     cx.schedule("hourly", Duration::from_secs(3600)).import()?;
-    ///     Ok(Self)
-    /// }
-    ///
-    /// fn import(&mut self) { println!("importing") }
-    /// # }
-    /// ```
-    pub fn schedule<'a>(
-        &'a mut self,
-        name: &'a str,
-        times: impl Into<Schedule>,
-    ) -> Deliveries<C, Scheduled<'a, C>> {
-        deliveries::<C, _>(Scheduled { cx: self, name, times: times.into() })
-    }
-}
-
-/// A schedule that lacks only its message.
-pub struct Scheduled<'a, C> {
-    cx: &'a mut ChildContext<C>,
-    name: &'a str,
-    times: Schedule,
-}
-
-impl<M: Message, C: Receive<M>> Deliver<M> for Scheduled<'_, C> {
-    type Output = Result<()>;
-
-    fn deliver(self, message: M) -> Result<()> {
-        self.cx.schedule_message(self.name, self.times, message)
-    }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select};
@@ -23,7 +23,7 @@ use crate::error::{Error, Result};
 use crate::message::{AnyHandler, Message, encode_named, reply_to, unreadable_message};
 use crate::node::{Node, OwnNode};
 use crate::tasks::task_methods;
-use crate::timers::{Schedule, Timers, timer_methods};
+use crate::timers::Timers;
 
 /// Handles a message of one type.
 pub(super) type RunHandler<E> =
@@ -33,10 +33,11 @@ pub(super) type RunHandler<E> =
 pub struct EntityContext<E> {
     pub(super) scope: EntityScope,
     pub(super) node: OwnNode,
-    pub(super) timers: Timers,
+    pub(crate) timers: Timers,
     pub(super) entity: PhantomData<fn(&mut E)>,
 }
 
+/// # This entity and its node
 impl<E: Entity> EntityContext<E> {
     /// Returns the key of the entity.
     ///
@@ -93,13 +94,15 @@ impl<E: Entity> EntityContext<E> {
         self.node_handle().existing_entity(key)
     }
 
-    /// Returns the fencing token of the entity's partition. Send it with every write to a system outside the cluster, and
-    /// let that system reject lower tokens.
+    /// Prefer [`Self::fencing_token`], which is one number and also rises in a cluster that replaces this one.
+    #[doc(hidden)]
     pub const fn fence(&self) -> Fence {
         self.scope.fence
     }
 
-    /// Returns a fencing token that fits a `BIGINT`. Unlike [`Self::fence`], it also rises in a cluster that replaces this one.
+    /// Returns the fencing token of the entity's partition, which fits a `BIGINT`. Each later primary has a larger one.
+    /// Send it with every write to a system outside the cluster, and let that system reject lower tokens.
+    #[doc(alias = "fence")]
     pub fn fencing_token(&self) -> FencingToken {
         self.node_handle().runtime().worker_table().fencing_token(self.fence())
     }
@@ -129,53 +132,27 @@ impl<E: Entity> EntityContext<E> {
         }
     }
 
-    /// Sets a reminder: the runtime calls [`Entity::on_reminder`] after this delay, on whichever node serves the key then.
-    /// The reminder is stored with the state, and replaces one with the same name. It follows the nodes' wall clocks.
-    /// With the macro, prefer [`Self::schedule_once`], which calls a method.
-    ///
-    /// # Errors
-    /// The name is empty or longer than 255 bytes, the entity has [`REMINDERS_MAX`](super::REMINDERS_MAX) reminders, or this
-    /// handler has [deleted](Self::delete) it. Names that begin with `tumen.schedule/` are reserved.
-    pub fn remind(&mut self, name: &str, delay: Duration) -> Result<()> {
-        check_not_reserved(name)?;
-        self.set_reminder(name, delay, false)
-    }
-
-    /// Sets a reminder that fires at an interval until it is cancelled. Times that were missed count as one.
-    ///
-    /// # Errors
-    /// As [`Self::remind`], or the period is zero.
-    pub fn remind_every(&mut self, name: &str, period: Duration) -> Result<()> {
-        check_not_reserved(name)?;
-        self.set_reminder(name, period, true)
-    }
-
-    /// Returns the time at which a reminder or a schedule fires next, or `None` if it isn't set.
-    pub fn reminder(&self, name: &str) -> Option<SystemTime> {
-        Some(SystemTime::UNIX_EPOCH + Duration::from_millis(self.find_reminder(name)?.due.0))
-    }
-
-    /// Cancels a reminder. Returns whether it was set.
-    pub fn cancel_reminder(&mut self, name: &str) -> bool {
+    /// Cancels a reminder or a schedule. Returns whether it was set.
+    pub(crate) fn remove_reminder(&mut self, name: &str) -> bool {
         let stored = self.find_reminder(name).map(|reminder| reminder.name.clone());
         stored.is_some_and(|stored| self.scope.reminders.take(&stored).is_some())
     }
 
-    pub(super) fn set_reminder(&mut self, stored: &str, delay: Duration, repeats: bool) -> Result<()> {
+    pub(crate) fn set_reminder(&mut self, stored: &str, delay: Duration, repeats: bool) -> Result<()> {
         self.check_not_deleted("a reminder")?;
         if repeats && delay.is_zero() {
             return Err(reminder_error(&ReminderError::Period));
         }
 
         // The former one may be stored with another message. If there is one, `set` can no longer fail.
-        self.cancel_reminder(schedules::name_of(stored));
+        self.remove_reminder(schedules::name_of(stored));
         self.scope
             .reminders
             .set(self.scope.clock.unix(), stored, delay, repeats)
             .map_err(|why| reminder_error(&why))
     }
 
-    fn find_reminder(&self, name: &str) -> Option<&Reminder> {
+    pub(super) fn find_reminder(&self, name: &str) -> Option<&Reminder> {
         self.scope.reminders.iter().find(|reminder| schedules::name_of(&reminder.name) == name)
     }
 
@@ -213,7 +190,6 @@ impl<E: Entity> EntityContext<E> {
         error.into_call_error()
     }
 
-    task_methods!(E, scope.spawner, check_not_deleted);
     /// Refuses to begin something that the deletion would end before it runs.
     pub(crate) fn check_not_deleted(&self, what: &str) -> Result<()> {
         if !self.scope.is_deleted {
@@ -223,8 +199,11 @@ impl<E: Entity> EntityContext<E> {
             "{what} would never run, because this handler has deleted its entity; nothing changed; delete it in a later handler"
         )))
     }
+}
 
-    timer_methods!(E: EntityHandler, handler_of, check_not_deleted);
+/// # Tasks
+impl<E: Entity> EntityContext<E> {
+    task_methods!(E, scope.spawner, check_not_deleted);
 }
 
 impl<E> fmt::Debug for EntityContext<E> {
@@ -234,7 +213,7 @@ impl<E> fmt::Debug for EntityContext<E> {
 }
 
 /// A name can come from a client, and must not select a method.
-fn check_not_reserved(name: &str) -> Result<()> {
+pub(crate) fn check_not_reserved(name: &str) -> Result<()> {
     if name.starts_with(schedules::PREFIX) {
         return Err(Error::invalid(format!(
             "the name {name:?} is reserved; the reminder was not set; choose another"
@@ -249,7 +228,7 @@ fn reminder_error(why: &ReminderError) -> Error {
 }
 
 /// Returns [`run_handler`] without its types.
-pub(super) const fn handler_of<E: EntityHandler<M>, M: Message>() -> AnyHandler {
+pub(crate) const fn handler_of<E: EntityHandler<M>, M: Message>() -> AnyHandler {
     const { AnyHandler::new(&(run_handler::<E, M> as RunHandler<E>)) }
 }
 

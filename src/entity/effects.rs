@@ -6,6 +6,9 @@
 //!
 //! Both are sent messages, and are stored with these field names.
 
+// rustdoc lists the methods of this module first.
+mod starting;
+
 mod cancelling;
 mod context;
 mod emitting;
@@ -31,7 +34,7 @@ pub use self::cancelling::{CancelEffects, CancelledEffects};
 pub use self::context::EffectContext;
 pub use self::emitting::EffectContextOf;
 use super::registration_error::RegistrationError;
-use super::{Entity, EntityContext, EntityMethods};
+use super::{Entity, EntityContext};
 use crate::error::{Error, Result, TypedError};
 use crate::message::Message;
 use crate::methods::errors::MethodError;
@@ -58,32 +61,6 @@ pub trait Effect: Serialize + DeserializeOwned + Send + 'static {
 
     /// Runs one attempt.
     fn run(self, cx: &EffectContext) -> impl Future<Output = Result<Self::Value, Self::Error>> + Send;
-}
-
-impl<E: EntityMethods> EntityContext<E> {
-    /// Starts a function with `#[effect]` as a part of this transaction: `cx.effect().charge(cents)?`. It runs once a majority
-    /// of the replicas has this handler's changes, while the entity continues. See [`EffectContext`].
-    ///
-    /// That call fails with [`Error::BacklogFull`] if too many of the entity's effects of this kind wait.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # #[derive(Default, Serialize, Deserialize)] struct Cart { items: Vec<String> }
-    /// # #[tumen::entity("cart")] impl Cart {
-    /// fn order(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
-    ///     cx.effect().confirm(self.items.len()) // starts only if this handler commits
-    /// }
-    ///
-    /// #[effect]
-    /// async fn confirm(cx: &tumen::EffectContext, count: usize) -> Result<()> {
-    ///     println!("mail to {}: {count} items", cx.key());
-    ///     Ok(())
-    /// }
-    /// # }
-    /// ```
-    pub fn effect(&mut self) -> E::Methods<Effects<'_, E>> {
-        E::methods(Effects(self))
-    }
 }
 
 /// See [`EntityContext::effect`].

@@ -24,6 +24,7 @@ pub struct EntityRef<E> {
     entity: PhantomData<fn() -> E>,
 }
 
+/// # Entities
 impl Node {
     /// Returns a reference to an entity. This sends nothing: the entity starts with its first message. A key has 1 to
     /// [`KEY_LEN_MAX`](super::KEY_LEN_MAX) bytes, which calls check.
@@ -38,6 +39,7 @@ impl Node {
     /// cart.once_for("request-7")?.add("milk".into()).await?; // a retry with this key adds nothing
     /// # Ok(()) }
     /// ```
+    #[doc(alias("entityRefFor", "GetGrain", "grain", "via tuple", "sharded entity"))]
     pub fn entity<E: Entity>(&self, key: impl Into<String>) -> EntityRef<E> {
         EntityRef { address: EntityAddress::new(self, &key.into(), Condition::Always), entity: PhantomData }
     }
@@ -61,12 +63,18 @@ impl Node {
     }
 }
 
+/// # The entity's key
 impl<E: Entity> EntityRef<E> {
     /// Returns the key.
     pub fn key(&self) -> &str {
         self.address.key()
     }
+}
 
+/// # Hand-written messages
+///
+/// These methods take a type that implements [`Message`]. With the macro, call the entity's own methods: `cart.add(item).await?`.
+impl<E: Entity> EntityRef<E> {
     /// Sends a message and waits for the reply. The node repeats the call through moves and failovers, within
     /// [`Config::call_deadline`](crate::config::Config). It changes the entity once.
     ///

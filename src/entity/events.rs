@@ -30,6 +30,7 @@ pub trait EntityEvents: Entity {
     const EVENTS_KEPT: u32 = 1024;
 }
 
+/// # Events
 impl<E: EntityEvents> EntityContext<E> {
     /// Emits an event. It is stored with this handler's changes, or not at all. No reader can delay the handler.
     ///
@@ -64,6 +65,7 @@ pub trait WithoutEvents {
 
 impl<E> WithoutEvents for &mut EntityContext<E> {}
 
+/// # Events
 impl<E: EntityEvents> EntityRef<E> {
     /// Returns the entity's events after this one, in order and without gaps, through moves and failovers. Pass
     /// [`EventId::START`], the last id that you have seen, or that of [`Self::query_for_watch`].

@@ -43,6 +43,7 @@ impl<E: EntityMethods> Deref for EntityRef<E> {
     }
 }
 
+/// # Calls with options
 impl<E: EntityMethods> EntityRef<E> {
     /// Calls a method with another deadline, or with an idempotency key: `account.with_options(options).deposit(5)`.
     pub fn with_options(&self, options: CallOptions) -> E::Methods<WithOptions<'_, E>> {

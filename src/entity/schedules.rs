@@ -4,7 +4,7 @@
 //!  tumen.schedule/abandoned/<parameters in base64>/cart.expire
 //! ```
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
@@ -26,6 +26,7 @@ pub(super) const PREFIX: &str = "tumen.schedule/";
 /// Maximum length of a reminder's name, in bytes.
 const STORED_LEN_MAX: usize = 255;
 
+/// # Schedules
 impl<E: Entity + ActorMethods> EntityContext<E> {
     /// Calls a method at a period, on whichever node has the entity then. Times that were missed count as one.
     ///
@@ -48,6 +49,7 @@ impl<E: Entity + ActorMethods> EntityContext<E> {
     /// # Errors
     /// As [`Self::remind_every`], or the name has other characters than letters, digits and `._-@:`, or a member is too old for
     /// schedules. The name, the method's name and its parameters share about 180 bytes; keep larger values in the state.
+    #[doc(alias("reminder", "durable timer"))]
     pub fn schedule<'a>(&'a mut self, name: &'a str, period: Duration) -> Deliveries<E, Scheduled<'a, E>> {
         deliveries::<E, _>(Scheduled { cx: self, name, delay: period, repeats: true })
     }
@@ -85,7 +87,14 @@ impl<E: Entity + ActorMethods> EntityContext<E> {
     /// # }
     /// ```
     pub fn cancel_schedule(&mut self, name: &str) -> bool {
-        self.cancel_reminder(name)
+        self.remove_reminder(name)
+    }
+}
+
+impl<E: Entity> EntityContext<E> {
+    /// Returns the time at which a reminder or a schedule fires next, or `None` if it isn't set.
+    pub fn reminder(&self, name: &str) -> Option<SystemTime> {
+        Some(SystemTime::UNIX_EPOCH + Duration::from_millis(self.find_reminder(name)?.due.0))
     }
 }
 

@@ -30,48 +30,7 @@ pub trait MessageFor<E>: Message {}
 impl<M: Message, E: EntityHandler<M>> MessageFor<E> for M {}
 
 impl<E: Entity> EntityContext<E> {
-    /// Sends a message to the entity of the kind `O` with this key, which may be this entity. Nobody waits for it.
-    ///
-    /// The message is stored with this handler's changes, or not at all. It changes its receiver once, through all failovers
-    /// and restarts, and after the messages that this entity has sent there before. Its reply is dropped. If the receiver
-    /// rejects it, it comes back to [`Entity::on_returned`].
-    ///
-    /// # Errors
-    /// [`Error::BacklogFull`]: too many messages wait for the receiver or its partition. [`Error::EntityKey`]: the key is
-    /// invalid. Otherwise the message has more than 1 MiB, or its handler isn't registered. Nothing was sent.
-    pub fn send<O: Entity>(&mut self, key: impl AsRef<str>, message: impl MessageFor<O>) -> Result<()> {
-        self.send_after::<O>(key, Duration::ZERO, message)
-    }
-
-    /// As [`Self::send`], after a delay by the wall clock. Only an operator can drop the message, and later ones may overtake it.
-    ///
-    /// # Errors
-    /// As [`Self::send`].
-    pub fn send_after<O: Entity>(
-        &mut self,
-        key: impl AsRef<str>,
-        delay: Duration,
-        message: impl MessageFor<O>,
-    ) -> Result<()> {
-        self.send_on::<O>(Condition::Always, key.as_ref(), delay, message)
-    }
-
-    /// As [`Self::send_after`], but the message never creates its receiver. If that isn't stored when the message has its
-    /// turn, the message comes back to [`Entity::on_returned`] with [`Error::NoSuchEntity`]. It is dropped if this entity
-    /// doesn't take it back, or is the receiver itself.
-    ///
-    /// # Errors
-    /// As [`Self::send`].
-    pub fn send_if_exists<O: Entity>(
-        &mut self,
-        key: impl AsRef<str>,
-        delay: Duration,
-        message: impl MessageFor<O>,
-    ) -> Result<()> {
-        self.send_on::<O>(Condition::IfExists, key.as_ref(), delay, message)
-    }
-
-    pub(super) fn send_on<O: Entity>(
+    pub(crate) fn send_on<O: Entity>(
         &mut self,
         condition: Condition,
         key: &str,

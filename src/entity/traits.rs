@@ -26,6 +26,7 @@ use crate::tasks::{Answers, AsEntity, Handles};
     label = "not an entity",
     note = "put #[tumen::entity(\"kind\")] on its `impl` block, or write `impl Entity for {Self}`"
 )]
+#[doc(alias("Effect.persist", "persist", "WriteStateAsync"))]
 pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     /// Name of the kind, unique among entities, such as `cart`: 1 to 128 letters, digits and `._-@:`. Stored entities are
     /// found by this name.
@@ -36,6 +37,7 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     const STATE_VERSION: u32 = 0;
 
     /// Time without a message after which the entity is deactivated, unless it has timers. Default: 2 minutes.
+    #[doc(alias("passivation", "activation collection"))]
     const IDLE_AFTER: Duration = Duration::from_secs(120);
 
     /// Time after which a handler or hook is cancelled and rolled back. Default: 30 s.

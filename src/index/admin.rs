@@ -75,6 +75,7 @@ impl IndexStatus {
     }
 }
 
+/// # Indexes
 impl Admin<'_> {
     /// Returns the state of each [index](crate::index) that this node registers. A partition that is silent for 2 s is not ready.
     pub async fn indexes(&self) -> Vec<IndexStatus> {

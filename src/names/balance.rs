@@ -49,6 +49,7 @@ impl Node {
     }
 }
 
+/// # Balance of children
 impl Admin<'_> {
     /// Returns how the running children are spread over the nodes. This is a local read.
     pub fn child_balance(self) -> ChildBalance {

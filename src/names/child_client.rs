@@ -33,6 +33,10 @@ pub struct ChildClient<C> {
     child: PhantomData<fn() -> C>,
 }
 
+/// # Children and singletons
+///
+/// [`Builder::singleton`](crate::Builder::singleton) declares a singleton, and [`Self::spawn_child`] starts a child while the
+/// program runs. [`Self::child`] reaches both.
 impl Node {
     /// Returns a reference to the child or singleton with this name: `node.child::<Importer>("importer").report().await?`.
     /// This sends and starts nothing. Calls check the name.

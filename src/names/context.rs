@@ -5,7 +5,6 @@ use std::fmt::{self, Display};
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -25,7 +24,7 @@ use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, failure_of};
 use crate::shards::Shard;
 use crate::tasks::{link_methods, task_methods};
-use crate::timers::{Checkpoint, Schedule, Timers, timer_methods};
+use crate::timers::{Checkpoint, Timers};
 
 /// Handles a message of one type. A plain function pointer is enough, because its type contains all information.
 pub(super) type RunHandler<C> =
@@ -38,7 +37,7 @@ pub struct ChildContext<C> {
     requested_end: Option<Result<(), Failure>>,
     pub(super) node: OwnNode,
     pub(super) spawner: Spawner,
-    pub(super) timers: Timers,
+    pub(crate) timers: Timers,
     pub(crate) replies: Replies,
     pub(super) schedules: Schedules,
     /// Number of saves that this instance has begun.
@@ -46,6 +45,7 @@ pub struct ChildContext<C> {
     child: PhantomData<fn(&mut C)>,
 }
 
+/// # This child and its node
 impl<C> ChildContext<C> {
     pub(super) fn new(info: ChildStartInfo, node: OwnNode) -> Self {
         let spawner = Spawner::of(info.tasks.clone());
@@ -133,6 +133,12 @@ impl<C> ChildContext<C> {
         self.shard.clone()
     }
 
+    /// Prefer [`Self::fencing_token`], which returns the same token and has this type in all contexts.
+    #[doc(hidden)]
+    pub const fn fence(&self) -> FencingToken {
+        self.info.fence
+    }
+
     /// Returns the fencing token of this instance. Each later start under this name has a larger one. Send it with every
     /// write to a system outside the cluster, and let that system reject lower tokens. An instance that was replaced without
     /// noticing it then does no harm there.
@@ -140,14 +146,11 @@ impl<C> ChildContext<C> {
     /// ```no_run
     /// # use tumen::prelude::*;
     /// # async fn f(cx: &mut ChildContext<impl Child>) -> Result<()> {
-    /// let statement = format!("UPDATE jobs SET is_done = true, fence = {0} WHERE fence <= {0}", cx.fence());
+    /// let token = cx.fencing_token();
+    /// let statement = format!("UPDATE jobs SET is_done = true, fence = {token} WHERE fence <= {token}");
     /// # Ok(()) }
     /// ```
-    pub const fn fence(&self) -> FencingToken {
-        self.info.fence
-    }
-
-    /// The same as [`Self::fence`], under the name that workers and entities have for it.
+    #[doc(alias = "fence")]
     pub const fn fencing_token(&self) -> FencingToken {
         self.info.fence
     }
@@ -185,29 +188,6 @@ impl<C> ChildContext<C> {
         self.node_handle().resource()
     }
 
-    task_methods!(C, spawner);
-    link_methods!();
-    timer_methods!(C: Receive, handler_of);
-
-    /// Delivers a message to this child at the times of a cron expression in UTC, as [`Self::every`] does at an interval.
-    /// `"30 4 * * MON"` is each Monday at 04:30, and a sixth field in front is the second. A time at which no instance of
-    /// the child runs is skipped; [`Self::schedule_message`] makes it up. Needs the feature `cron`.
-    /// `"CRON_TZ=Europe/Berlin 30 4 * * MON"` follows a [time zone](crate::Schedule::cron_in).
-    ///
-    /// # Errors
-    /// As [`Self::after`], or the expression is invalid, ambiguous or matches no date. Dates that have passed are no error.
-    #[cfg(feature = "cron")]
-    pub fn cron<M: Message>(&mut self, name: &str, expression: &str, message: M) -> Result<()>
-    where
-        C: Receive<M>,
-    {
-        let clock = self.node_handle().runtime().lease_guard().clock();
-        let schedule = crate::timers::cron::CronSchedule::new(expression, clock)?;
-        self.timers.set(name, Schedule::Cron(Box::new(schedule.clone())), message, handler_of::<C, M>())?;
-        schedule.log(self.node_handle().schedule_log(), &self.info.name.to_string(), name, expression);
-        Ok(())
-    }
-
     /// Returns the bytes that the instance before this one has handed over. `None` if there was none, if it did not move in
     /// good order, or if it handed over nothing. Starts that failed in between don't count.
     pub fn handed(&self) -> Option<&Bytes> {
@@ -224,6 +204,12 @@ impl<C> ChildContext<C> {
     }
 }
 
+/// # Tasks
+impl<C> ChildContext<C> {
+    task_methods!(C, spawner);
+    link_methods!();
+}
+
 impl<C> fmt::Debug for ChildContext<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The output contains neither the arguments nor the handed bytes, which may be private.
@@ -236,7 +222,7 @@ impl<C> fmt::Debug for ChildContext<C> {
 }
 
 /// Returns [`run_handler`] without its types.
-pub(super) const fn handler_of<C: Receive<M>, M: Message>() -> AnyHandler {
+pub(crate) const fn handler_of<C: Receive<M>, M: Message>() -> AnyHandler {
     const { AnyHandler::new(&(run_handler::<C, M> as RunHandler<C>)) }
 }
 

@@ -107,6 +107,7 @@ pub struct RemoteRef<M> {
     message_type: PhantomData<fn(M)>,
 }
 
+/// # Actors and servers of your own
 impl Node {
     /// Makes an actor of this process reachable from all nodes. `into` converts each received message into the actor's own
     /// message type. When the actor ends, its names become free, and callers of [`monitor`](RemoteRef::monitor) receive the

@@ -4,6 +4,7 @@ use super::ChildContext;
 use crate::error::{Error, Result};
 use crate::replies::ReplyTo;
 
+/// # Later replies
 impl<C> ChildContext<C> {
     /// Passes the reply of the present call to `keep`, and returns the result for the handler. The caller waits until its
     /// deadline, while the child handles other messages.

@@ -28,6 +28,7 @@ pub struct SavedState {
     saves: Arc<AtomicU64>,
 }
 
+/// # Saved state
 impl<C> ChildContext<C> {
     /// Replaces the child's saved state, and waits until a majority of its replicas has it. Each later instance reads it with
     /// [`Self::saved`], also after a crash. It is part of backups, and is deleted when the child or its owner is terminated, or

@@ -1,7 +1,7 @@
 //! The durable schedules of a child. A task stores their progress, so the child's mailbox never waits for its directory.
 //!
 //! ```text
-//!  schedule_message ─▶ Board ◀─ driver: wait ─▶ store "begun" ─▶ offer ─▶ the child runs it as a timer ─▶ store "ended"
+//!  schedule ─▶ Board ◀─ driver: wait ─▶ store "begun" ─▶ offer ─▶ the child runs it as a timer ─▶ store "ended"
 //! ```
 
 mod driver;
@@ -26,10 +26,12 @@ use tumen_core::partitions::request::Reply;
 
 use self::driver::{Board, Driver, Offer, Outcome, SCHEDULES_MAX, stored_names, stored_times};
 pub use self::times::{Schedule, ScheduledRun};
-use super::child::Receive;
+use super::child::{Child, Receive};
 use super::context::{ChildContext, RunHandler, handler_of};
 use crate::error::{Error, Result};
 use crate::message::{AnyHandler, Message, encode_named};
+use crate::methods::ActorMethods;
+use crate::methods::delivery::{Deliver, Deliveries, deliveries};
 
 /// The part of a context that has the schedules.
 pub(super) struct Schedules {
@@ -52,10 +54,11 @@ struct ScheduledMessage {
     body: Bytes,
 }
 
-impl<C> ChildContext<C> {
-    /// Delivers a message to this child at a period, or at the times of a cron expression. The cluster stores the last run under
+/// # Schedules
+impl<C: Child + ActorMethods> ChildContext<C> {
+    /// Calls a method at a period, or at the times of a cron expression. The cluster stores the last run under
     /// the schedule's name, so moves, deploys and failovers neither skip a run nor restart the wait. Each instance has to set
-    /// the schedule, so call this in [`Child::start`](super::Child::start).
+    /// the schedule, so call this in [`Child::start`].
     ///
     /// A run ends with its reply, which the handler may [keep](Self::reply_later) for a task. A dropped reply is a failure.
     ///
@@ -63,11 +66,50 @@ impl<C> ChildContext<C> {
     /// next one is due. The last of several missed runs is made up, unless [`Schedule::skip_if_later_than`] forbids it.
     /// That holds too once all dates of a cron expression have passed, which is no error.
     ///
+    /// ```no_run
+    /// # use {std::time::Duration, tumen::prelude::*};
+    /// # #[derive(Default)] struct Importer;
+    /// # #[tumen::child("importer")] impl Importer {
+    /// fn start(cx: &mut ChildContext<Self>) -> Result<Self> {
+    ///     cx.schedule("hourly", Duration::from_secs(3600)).import()?;
+    ///     Ok(Self)
+    /// }
+    ///
+    /// fn import(&mut self) { println!("importing") }
+    /// # }
+    /// ```
+    ///
     /// # Errors
-    /// The schedule was not set: its times or its name (1 to 128 letters, digits and `._-@:`) are invalid, the message cannot be
+    /// The schedule was not set: its times or its name (1 to 128 letters, digits and `._-@:`) are invalid, the parameters cannot be
     /// encoded, the child has 32 schedules with those of its former instances, or it has stored none yet and a
     /// member is too old for schedules.
-    pub fn schedule_message<M: Message>(
+    pub fn schedule<'a>(
+        &'a mut self,
+        name: &'a str,
+        times: impl Into<Schedule>,
+    ) -> Deliveries<C, Scheduled<'a, C>> {
+        deliveries::<C, _>(Scheduled { cx: self, name, times: times.into() })
+    }
+}
+
+/// A schedule that lacks only its message.
+pub struct Scheduled<'a, C> {
+    cx: &'a mut ChildContext<C>,
+    name: &'a str,
+    times: Schedule,
+}
+
+impl<M: Message, C: Receive<M>> Deliver<M> for Scheduled<'_, C> {
+    type Output = Result<()>;
+
+    fn deliver(self, message: M) -> Result<()> {
+        self.cx.set_schedule(self.name, self.times, message)
+    }
+}
+
+impl<C> ChildContext<C> {
+    /// Sets a schedule that delivers this message.
+    pub(crate) fn set_schedule<M: Message>(
         &mut self,
         name: &str,
         times: impl Into<Schedule>,

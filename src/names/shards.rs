@@ -7,6 +7,7 @@ use super::{Child, ChildClient};
 use crate::error::Result;
 use crate::node::Node;
 
+/// # Shards
 impl Node {
     /// Returns a reference to the shard of a set that owns a key. Each message finds the owner when it is delivered, so the
     /// reference stays valid through a resize. Messages wait meanwhile.

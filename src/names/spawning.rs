@@ -5,6 +5,8 @@ use futures_util::future::BoxFuture;
 use super::{Child, ChildClient, ChildContext, ChildSpec};
 use crate::error::Result;
 use crate::node::Node;
+#[cfg(doc)]
+use crate::{Error, names::NameFailure};
 
 impl Node {
     /// Starts a child under a name, waits until it runs, and returns a reference with its methods. The cluster chooses the
@@ -21,7 +23,17 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::start_child`].
+    /// [`Error::BadName`]: the name is invalid. [`Error::Name`]: the name is in use, no node can start the child, the start
+    /// failed, or the child is not to run ([`NameFailure::Ignored`]). Nothing is tracked then. The start has to finish
+    /// within [`Config::start_deadline`](crate::config::Config). After a [`NameFailure::StartTimeout`] the cluster still
+    /// tries to start the child, as it does after [`Error::ChildWaits`].
+    #[doc(alias(
+        "start_child",
+        "start_singleton",
+        "Horde.DynamicSupervisor",
+        "DynamicSupervisor",
+        "remembered entity"
+    ))]
     pub async fn spawn_child<C: Child>(
         &self,
         name: impl AsRef<[u8]>,
@@ -41,7 +53,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::start_child`].
+    /// As [`Self::spawn_child`].
+    #[doc(alias = "start_child_with")]
     pub async fn spawn_child_with<C: Child>(
         &self,
         name: impl AsRef<[u8]>,
@@ -52,8 +65,15 @@ impl Node {
     }
 }
 
+/// # Owned children
 impl<C> ChildContext<C> {
-    /// Starts a child that this one [owns](Self::start_child), waits until it runs, and returns a reference with its methods.
+    /// Starts a child that this one owns, on any node, waits until it runs, and returns a reference with its methods.
+    /// It ends when its owner has ended for good: the owner was terminated or given up, or stopped and is not restarted.
+    ///
+    /// Owned children keep running while their owner moves or restarts. So the next instance can make the same call, which
+    /// then changes nothing. With other arguments or another specification, the child starts again with those.
+    ///
+    /// The future doesn't borrow the context, so several children can start at the same time.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -63,7 +83,8 @@ impl<C> ChildContext<C> {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::start_child`].
+    /// As [`Node::spawn_child`]. A name is in use unless it is free or this child owns it, so a tree has no cycle. The start
+    /// is also refused below [`DEPTH_MAX`](super::DEPTH_MAX) owners, and while a member is too old for trees.
     pub fn spawn_child<K: Child>(
         &self,
         name: impl AsRef<[u8]>,
@@ -83,7 +104,7 @@ impl<C> ChildContext<C> {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::start_child`].
+    /// As [`Self::spawn_child`].
     pub fn spawn_child_with<K: Child>(
         &self,
         name: impl AsRef<[u8]>,

@@ -19,7 +19,7 @@ use super::child::Child;
 use super::child_handlers::kind_of;
 use crate::error::{Error, Result};
 
-/// Specification of a child, for [`Node::start_child_with`](crate::Node::start_child_with).
+/// Specification of a child, for [`Node::spawn_child_with`](crate::Node::spawn_child_with).
 ///
 /// ```
 /// # use std::time::Duration;
@@ -147,7 +147,7 @@ impl ChildSpec {
         self
     }
 
-    /// Restarts this [owned child](super::ChildContext::start_child) together with its siblings that have the same setting.
+    /// Restarts this [owned child](super::ChildContext::spawn_child) together with its siblings that have the same setting.
     /// If one of them fails or loses its node and is to restart, all of them end, and then all start again. The failure
     /// counts only against the limit of that one. By default each child restarts alone.
     ///
@@ -164,7 +164,7 @@ impl ChildSpec {
         self
     }
 
-    /// Passes the failure of this [owned child](super::ChildContext::start_child) up when it is not restarted any more. The
+    /// Passes the failure of this [owned child](super::ChildContext::spawn_child) up when it is not restarted any more. The
     /// owner then fails, and all its children end. Without [`Self::restarts_max`] or [`Self::window`], this happens at the
     /// child's first failure.
     ///

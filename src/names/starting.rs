@@ -15,46 +15,14 @@ use crate::error::{Error, Result};
 use crate::node::Node;
 
 impl Node {
-    /// Starts a child of the kind `C` under a name and waits until it runs. The cluster chooses the node. The child is
-    /// always restarted when it ends; use [`Node::start_child_with`] for other policies. If several nodes start the same
-    /// child, it runs only once.
-    ///
-    /// The reference takes hand-written messages. [`Self::spawn_child`] returns one with the child's methods.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # struct Billing;
-    /// # impl Child for Billing {
-    /// #     const KIND: &'static str = "billing";
-    /// #     type Args = String;
-    /// #     async fn start(_: String, _: &mut ChildContext<Self>) -> Result<Self> { Ok(Self) }
-    /// # }
-    /// # #[derive(Serialize, Deserialize)]
-    /// # struct Charge { cents: u64 }
-    /// # impl Message for Charge { type Reply = u64; }
-    /// # impl Receive<Charge> for Billing {
-    /// #     async fn receive(&mut self, charge: Charge, _: &mut ChildContext<Self>) -> Result<u64> { Ok(charge.cents) }
-    /// # }
-    /// # async fn bill(node: &Node) -> Result<()> {
-    /// let billing = node.start_child::<Billing>("billing/eu", "EUR".into()).await?;
-    /// let total = billing.call(node, Charge { cents: 250 }).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// [`Error::BadName`]: the name is invalid. [`Error::Name`]: the name is in use, no node can start the child, the start
-    /// failed, or the child is not to run ([`NameFailure::Ignored`]). Nothing is tracked then. The start has to finish
-    /// within [`Config::start_deadline`](crate::config::Config). After a [`NameFailure::StartTimeout`] the cluster still
-    /// tries to start the child, as it does after [`Error::ChildWaits`].
+    /// Prefer [`Self::spawn_child`], which does the same and returns a reference with the child's methods.
+    #[doc(hidden)]
     pub async fn start_child<C: Child>(&self, name: impl AsRef<[u8]>, args: C::Args) -> Result<ChildRef<C>> {
         self.start_child_with(name, args, ChildSpec::new()).await
     }
 
-    /// Starts a child with a specification of its restart policy and placement.
-    ///
-    /// # Errors
-    /// As [`Node::start_child`].
+    /// Prefer [`Self::spawn_child_with`], which does the same and returns a reference with the child's methods.
+    #[doc(hidden)]
     pub async fn start_child_with<C: Child>(
         &self,
         name: impl AsRef<[u8]>,
@@ -73,7 +41,7 @@ impl Node {
     /// a child that exists keeps its own arguments. For a child that this node knows, no request is sent.
     ///
     /// # Errors
-    /// As [`Node::start_child`]. The name is in use only if an actor or a child of another kind holds it.
+    /// As [`Node::spawn_child`]. The name is in use only if an actor or a child of another kind holds it.
     pub async fn get_or_start_child<C: Child>(
         &self,
         name: impl AsRef<[u8]>,
@@ -118,11 +86,8 @@ impl Node {
         }
     }
 
-    /// Starts a singleton, which is a child that is always restarted. The method is the same as [`Node::start_child`] under
-    /// a familiar name. Concurrent starts from any nodes result in one instance.
-    ///
-    /// # Errors
-    /// As [`Node::start_child`].
+    /// Prefer [`Self::spawn_child`]: a singleton is a child that is always restarted. This method also writes an audit record.
+    #[doc(hidden)]
     pub async fn start_singleton<C: Child>(
         &self,
         name: impl AsRef<[u8]>,
@@ -134,11 +99,8 @@ impl Node {
         started
     }
 
-    /// Returns a reference to the child or singleton with this name. The method does not check that it exists. Calls wait
-    /// while it moves.
-    ///
-    /// # Errors
-    /// [`Error::BadName`]: the name is invalid.
+    /// Prefer [`Self::child`], which returns a reference with the child's methods.
+    #[doc(hidden)]
     pub fn singleton<C: Child>(&self, name: impl AsRef<[u8]>) -> Result<ChildRef<C>> {
         ChildRef::named(name)
     }

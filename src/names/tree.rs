@@ -11,17 +11,8 @@ use crate::error::{Error, Result};
 use crate::node::Node;
 
 impl<C> ChildContext<C> {
-    /// Starts a child that this one owns, on any node, and waits until it runs. It ends when this child has ended for good:
-    /// it was terminated or given up, or stopped and is not restarted.
-    ///
-    /// Owned children keep running while their owner moves or restarts. So the next instance can make the same call, which
-    /// then changes nothing. With other arguments or another specification, the child starts again with those.
-    ///
-    /// The future doesn't borrow the context, so several children can start at the same time.
-    ///
-    /// # Errors
-    /// As [`Node::start_child`]. A name is in use unless it is free or this child owns it, so a tree has no cycle. The start
-    /// is also refused below [`DEPTH_MAX`](super::DEPTH_MAX) owners, and while a member is too old for trees.
+    /// Prefer [`Self::spawn_child`], which does the same and returns a reference with the child's methods.
+    #[doc(hidden)]
     pub fn start_child<K: Child>(
         &self,
         name: impl AsRef<[u8]>,
@@ -30,10 +21,8 @@ impl<C> ChildContext<C> {
         self.start_child_with(name, args, ChildSpec::new())
     }
 
-    /// Like [`Self::start_child`], with a specification. See [`ChildSpec::all_for_one`] and [`ChildSpec::escalate_keeping_state`].
-    ///
-    /// # Errors
-    /// As [`Self::start_child`].
+    /// Prefer [`Self::spawn_child_with`], which does the same and returns a reference with the child's methods.
+    #[doc(hidden)]
     pub fn start_child_with<K: Child>(
         &self,
         name: impl AsRef<[u8]>,
@@ -71,7 +60,10 @@ impl<C> ChildContext<C> {
             async move { Ok(node.names().trees().owner_of(&instance, node.config().call_deadline).await?) },
         )
     }
+}
 
+/// # Groups
+impl<C> ChildContext<C> {
     /// Adds this instance to a [group](Node::group) until it leaves or ends. Call it in
     /// [`Child::start`], so that each instance joins. Returns `false` if it was a member before.
     ///
@@ -97,12 +89,12 @@ impl<C> ChildContext<C> {
 }
 
 impl Node {
-    /// Returns the name of a child's [owner](ChildContext::start_child), if it has one. This is a local read.
+    /// Returns the name of a child's [owner](ChildContext::spawn_child), if it has one. This is a local read.
     pub fn owner_of(&self, child: impl AsRef<[u8]>) -> Option<Name> {
         self.names().table().owner_of(&Name::new(child).ok()?)
     }
 
-    /// Returns the names of the children that a child [owns](ChildContext::start_child), sorted. This is a local read.
+    /// Returns the names of the children that a child [owns](ChildContext::spawn_child), sorted. This is a local read.
     pub fn children_of(&self, owner: impl AsRef<[u8]>) -> Vec<Name> {
         self.name_client().children_of(owner)
     }

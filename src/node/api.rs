@@ -2,17 +2,16 @@
 //!
 //! rustdoc lists the methods in the order of these modules.
 
-// Messages and their receivers.
-pub(super) mod calls;
-mod casts;
-pub(super) mod name_events;
+pub(super) mod topics;
+
 pub(super) mod names;
+
+pub(super) mod name_events;
 
 // Shared values and events.
 pub(super) mod configuration;
 pub(super) mod event_record;
 pub(super) mod subscriptions;
-pub(super) mod topics;
 
 // Running a cluster.
 pub(super) mod admin;

@@ -55,6 +55,22 @@ const HTTP_STOP_MIN: Duration = Duration::from_millis(500);
 /// dropped.
 ///
 /// A process has at most one node on the real network.
+///
+/// | To | Write |
+/// |---|---|
+/// | [start a node](#building-a-node) | `Node::builder("shop", "node-1").register::<Cart>().start().await?` |
+/// | [call an entity](#entities) | `node.entity::<Cart>(key).add(item).await?` |
+/// | [call a worker](#workers) | `node.worker::<Limiter>(key).take().await?` |
+/// | [start a child](#children-and-singletons) | `node.spawn_child::<Importer>(name, args).await?` |
+/// | [call a child or a singleton](Self::child) | `node.child::<Importer>(name).report().await?` |
+/// | [send to a worker or child without a reply](crate::ChildClient::cast) | `node.child::<Importer>(name).cast().line(text)?` |
+/// | [publish to all nodes](#groups-and-topics) | `node.topic::<u64>("prices")?.publish(&250).await?` |
+/// | [find who holds a name](#names) | `node.lookup(name)` |
+/// | [share a value with all nodes](#shared-configuration) | `node.cluster_config().set("feature", true).await?` |
+/// | [watch and operate the cluster](#the-cluster) | `node.health()`, `node.admin()` |
+/// | [serve until Ctrl-C or SIGTERM](#this-node) | `node.run_until_signal().await` |
+///
+/// The [last section](#hand-written-messages) is for messages that you define without the macros.
 #[derive(Clone)]
 pub struct Node {
     pub(super) inner: Arc<Opaque<Inner>>,
@@ -287,7 +303,7 @@ impl Node {
     }
 
     /// Returns the newest snapshot that this node knows. `None` before the first one.
-    #[doc(alias = "GetCluster")]
+    #[doc(alias("GetCluster", "partition map"))]
     pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
         self.runtime().snapshots().newest()
     }

@@ -71,6 +71,7 @@ pub struct TestClusterBuilder {
 ///
 /// Nodes are numbered from 0 and named `node-0`, `node-1` and so on. They open no ports. Methods panic
 /// for a number that doesn't exist. The output of a failed test contains the seed and the faults.
+#[doc(alias = "multi-node tests")]
 pub struct TestCluster {
     seed: u64,
     network: SimulatedNetwork,

@@ -69,6 +69,7 @@ pub struct CastReport {
     pub not_sent: usize,
 }
 
+/// # Groups and topics
 impl Node {
     /// Returns the group with this name of 1 to 1,024 bytes. A group exists as long as it has members. A member is removed
     /// when its actor ends or its node is gone.
@@ -99,6 +100,7 @@ impl Node {
     ///
     /// # Errors
     /// The name is empty or too long.
+    #[doc(alias(":pg", "pg"))]
     pub fn group<M: Message>(&self, name: impl AsRef<[u8]>) -> Result<Group<M>> {
         Ok(Group { node: self.clone(), name: Name::new(name)?, message_type: PhantomData })
     }
@@ -136,6 +138,7 @@ impl Node {
     }
 }
 
+/// # Groups and topics
 impl Admin<'_> {
     /// Returns the groups with members that this node knows, sorted.
     pub fn groups(self) -> Vec<GroupInfo> {

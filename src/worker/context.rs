@@ -5,7 +5,6 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select};
@@ -25,7 +24,7 @@ use crate::message::{AnyHandler, Message, decode_message};
 use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, failure_of};
 use crate::tasks::{link_methods, task_methods};
-use crate::timers::{Checkpoint, Schedule, Timers, timer_methods};
+use crate::timers::{Checkpoint, Timers};
 
 /// Handles a message of one type. A plain function pointer is enough, because its type contains all information.
 pub(super) type RunHandler<W> =
@@ -46,7 +45,7 @@ pub struct Context<W> {
     /// Raised when the partition stops on this node.
     pub(super) stop_signal: StopSignal,
     pub(super) spawner: Spawner,
-    pub(super) timers: Timers,
+    pub(crate) timers: Timers,
     pub(crate) replies: Replies,
     /// True once the application's handler has received the present message.
     pub(super) has_handler_begun: bool,
@@ -55,6 +54,7 @@ pub struct Context<W> {
     worker: PhantomData<fn(&mut W)>,
 }
 
+/// # This worker and its node
 impl<W> Context<W> {
     pub(super) fn new(info: WorkerInfo, node: OwnNode) -> Self {
         Self {
@@ -128,13 +128,15 @@ impl<W> Context<W> {
         &self.info.partition_name
     }
 
-    /// Returns the fencing token of this worker. Send it with every write to a system outside the cluster, and let that
-    /// system reject lower tokens. A worker that was replaced without noticing it then does no harm there.
+    /// Prefer [`Self::fencing_token`], which is one number and also rises in a cluster that replaces this one.
+    #[doc(hidden)]
     pub const fn fence(&self) -> Fence {
         self.info.fence
     }
 
-    /// Returns a fencing token that fits a `BIGINT`. Unlike [`Self::fence`], it also rises in a cluster that replaces this one.
+    /// Returns the fencing token of this worker, which fits a `BIGINT`. Each later primary has a larger one.
+    /// Send it with every write to a system outside the cluster, and let that system reject lower tokens.
+    #[doc(alias = "fence")]
     pub fn fencing_token(&self) -> FencingToken {
         self.node_handle().runtime().worker_table().fencing_token(self.fence())
     }
@@ -203,10 +205,6 @@ impl<W> Context<W> {
         }
     }
 
-    task_methods!(W, spawner);
-    link_methods!();
-    timer_methods!(W: Handle, handler_of);
-
     /// Keeps what a handler has set up, or undoes it if the handler has failed without a change.
     fn end_handler(&mut self, timers: Checkpoint, failure: Option<&Error>) {
         if let Some(why) = failure
@@ -221,6 +219,12 @@ impl<W> Context<W> {
     }
 }
 
+/// # Tasks
+impl<W> Context<W> {
+    task_methods!(W, spawner);
+    link_methods!();
+}
+
 impl<W> fmt::Debug for Context<W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Context").field("place", &self.info).finish_non_exhaustive()
@@ -228,7 +232,7 @@ impl<W> fmt::Debug for Context<W> {
 }
 
 /// Returns [`run_handler`] without its types.
-pub(super) const fn handler_of<W: Handle<M>, M: Message>() -> AnyHandler {
+pub(crate) const fn handler_of<W: Handle<M>, M: Message>() -> AnyHandler {
     const { AnyHandler::new(&(run_handler::<W, M> as RunHandler<W>)) }
 }
 

@@ -197,6 +197,7 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// Changes that it has committed until then are still
     /// handed over. The method is not called if the node dies, or if the partition is reassigned after the node's lease has
     /// expired.
+    #[doc(alias = "partition migration")]
     fn on_handover(&mut self, cx: &mut Context<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;
         async {}
@@ -225,6 +226,7 @@ pub trait Query<M: Message>: Replicated {
     fn query(&self, message: M) -> Result<M::Reply>;
 }
 
+/// # Replicated state
 impl<W: Replicated> Context<W> {
     /// Applies a change to the worker's state, and then to every other replica in the same order. The present reply and all
     /// later ones are sent when the guarantee of the durability mode holds for the change.

@@ -4,6 +4,7 @@ use super::Context;
 use crate::error::{Error, Result};
 use crate::replies::ReplyTo;
 
+/// # Later replies
 impl<W> Context<W> {
     /// As [`ChildContext::reply_later`](crate::ChildContext::reply_later).
     ///

@@ -65,6 +65,7 @@ impl Address {
     }
 }
 
+/// # Workers
 impl Node {
     /// Returns a reference to the worker that serves a key: `node.worker::<Carts>("ann").add(item).await?`. This sends
     /// nothing. Calls check the key.
@@ -77,6 +78,7 @@ impl Node {
     /// let is_admitted = node.worker::<Limiter>("ann").admit().await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias("Router", ":persistent_term", "persistent_term"))]
     pub fn worker<W: Worker>(&self, key: impl AsRef<[u8]>) -> WorkerRef<W> {
         WorkerRef::new(self, Address::Key(SmallVec::from_slice(key.as_ref())))
     }

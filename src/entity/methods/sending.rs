@@ -14,9 +14,14 @@ use crate::error::{Error, Result};
 use crate::message::Message;
 use crate::methods::message::{Method, MethodMessage};
 
+/// # Messages to other entities
 impl<E: Entity> EntityContext<E> {
-    /// [Sends](Self::send) a call of a method as a part of this transaction: `cx.send_to::<Account>(to).deposit(5)?`. If the
-    /// receiver rejects it, it comes back to this entity's method with `#[returned(Account::deposit)]`.
+    /// Sends a call of a method to an entity, and doesn't wait for it: `cx.send_to::<Account>(to).deposit(5)?`. To use this
+    /// entity's own key, pass `cx.key().to_owned()`.
+    ///
+    /// The message is stored with this handler's changes, or not at all. It changes its receiver once, through all failovers
+    /// and restarts, and after the messages that this entity has sent there before. Its reply is dropped. If the receiver
+    /// rejects it, it comes back to this entity's method with `#[returned(Account::deposit)]`.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -30,17 +35,23 @@ impl<E: Entity> EntityContext<E> {
     /// fn add_all(&mut self, items: Vec<String>) { self.items.extend(items) }
     /// # }
     /// ```
+    ///
+    /// # Errors
+    /// [`Error::BacklogFull`]: too many messages wait for the receiver or its partition. [`Error::EntityKey`]: the key is
+    /// invalid. Otherwise the message has more than 1 MiB, or its handler isn't registered. Nothing was sent.
+    #[doc(alias = "send_to_same_key")]
     pub fn send_to<O: EntityMethods>(&mut self, key: impl Into<String>) -> O::Methods<Outbox<'_, E, O>> {
         self.send_to_after::<O>(key, Duration::ZERO)
     }
 
-    /// As [`Self::send_to`], to the entity of the kind `O` that has this entity's key: `cx.send_to_same_key::<Invoice>().open()?`.
-    /// With `Self` as the kind, the entity sends to itself.
+    /// Prefer [`Self::send_to`] with `cx.key().to_owned()`, which does the same.
+    #[doc(hidden)]
     pub fn send_to_same_key<O: EntityMethods>(&mut self) -> O::Methods<Outbox<'_, E, O>> {
         self.send_to_same_key_after::<O>(Duration::ZERO)
     }
 
-    /// As [`Self::send_to_same_key`], with the delay of [`Self::send_after`].
+    /// Prefer [`Self::send_to_after`] with `cx.key().to_owned()`, which does the same.
+    #[doc(hidden)]
     pub fn send_to_same_key_after<O: EntityMethods>(
         &mut self,
         delay: Duration,
@@ -49,7 +60,8 @@ impl<E: Entity> EntityContext<E> {
         self.send_to_after::<O>(key, delay)
     }
 
-    /// As [`Self::send_to`], with the delay of [`Self::send_after`].
+    /// As [`Self::send_to`], after a delay by the wall clock. Only an operator can drop the message, and later ones may
+    /// overtake it.
     pub fn send_to_after<O: EntityMethods>(
         &mut self,
         key: impl Into<String>,
@@ -64,7 +76,9 @@ impl<E: Entity> EntityContext<E> {
         })
     }
 
-    /// As [`Self::send_to`], but the message never creates its receiver. See [`Self::send_if_exists`].
+    /// As [`Self::send_to`], but the message never creates its receiver. If that isn't stored when the message has its turn,
+    /// the message comes back with [`Error::NoSuchEntity`]. It is dropped if this entity doesn't take it back, or is the
+    /// receiver itself.
     pub fn send_to_existing<O: EntityMethods>(
         &mut self,
         key: impl Into<String>,
@@ -72,7 +86,7 @@ impl<E: Entity> EntityContext<E> {
         self.send_to_existing_after::<O>(key, Duration::ZERO)
     }
 
-    /// As [`Self::send_to_existing`], with the delay of [`Self::send_after`].
+    /// As [`Self::send_to_existing`], with the delay of [`Self::send_to_after`].
     pub fn send_to_existing_after<O: EntityMethods>(
         &mut self,
         key: impl Into<String>,
@@ -88,6 +102,7 @@ impl<E: Entity> EntityContext<E> {
     }
 }
 
+/// # Messages without a reply
 impl<E: EntityMethods> EntityRef<E> {
     /// [Stores](Self::send) a call of a method, and doesn't wait for its handler: `account.sender().deposit(5).await?`. In a
     /// handler use [`EntityContext::send_to`].

@@ -26,6 +26,7 @@ impl Node {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "SuperCache.Cluster.Manager")]
     pub const fn admin(&self) -> Admin<'_> {
         Admin { node: self }
     }

@@ -73,6 +73,7 @@ impl Node {
     }
 }
 
+/// # Members, placement and recovery
 impl Admin<'_> {
     /// Creates the partitions if [`Config::create`](crate::config::Config::create) is manual. Repeated and concurrent calls
     /// create them only once. Returns the version of the snapshot that contains them, and whether this call created them.

@@ -20,6 +20,7 @@ pub struct ClusterConfig<'a> {
     node: &'a Node,
 }
 
+/// # Shared configuration
 impl Node {
     /// Returns the configuration that all nodes share, for values such as feature switches. [`Node::config`] has this node's
     /// settings.

@@ -20,6 +20,7 @@ use crate::node::draining::{DRAIN_WITHIN, POLL_EVERY, drain_text};
 /// Time to wait for the node's other replicas to move. They keep moving after that.
 const REPLICAS_WITHIN: Duration = Duration::from_secs(10);
 
+/// # Drains and weights
 impl Admin<'_> {
     /// Hands over the primaries of this node, and its replicas that other nodes can hold instead. The node receives no new
     /// partitions. It keeps running as a member. See [`Admin::drain_node`].

@@ -36,6 +36,7 @@ pub(crate) struct GivenUp {
     pub(crate) rows: Vec<String>,
 }
 
+/// # Lost data
 impl Admin<'_> {
     /// Returns the lost partitions that this node knows, by index. Too few of their replicas are left to know the last
     /// writes. Such a partition is not served until a replica returns or [`Admin::accept_loss`] is called.

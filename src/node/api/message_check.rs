@@ -43,6 +43,7 @@ pub struct MessageGap {
     pub missing: u64,
 }
 
+/// # Messages and effects
 impl Admin<'_> {
     /// Compares the outboxes and inboxes of all partitions. They differ only if acknowledged writes were lost, as in a recovery
     /// or an accepted loss. The numbers cover all losses since the last restore. The application may run meanwhile.

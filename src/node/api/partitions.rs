@@ -44,6 +44,7 @@ impl Node {
     }
 }
 
+/// # Partitions
 impl Admin<'_> {
     /// Returns the version of the newest snapshot that this node knows. Zero before the first one. Do not confuse it with
     /// [`Partition::epoch`], which counts the primaries of one partition.

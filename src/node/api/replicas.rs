@@ -52,6 +52,7 @@ impl Future for SyncTask {
     }
 }
 
+/// # Replicas
 impl Admin<'_> {
     /// Brings every replica of each partition that this node leads up to date, and compares them. The method returns
     /// immediately. Await its result to get the report.

@@ -80,6 +80,7 @@ impl LeaseReason {
     }
 }
 
+/// # Settings, upgrades and secrets
 impl Admin<'_> {
     /// Changes a setting of the running cluster: the mode, the number of replicas, or the strategy that places them. The
     /// voters commit the change with a snapshot, and it survives restarts. From then on it takes precedence over the values

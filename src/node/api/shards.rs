@@ -14,6 +14,7 @@ use crate::node::shards::Sets;
 use crate::node::shards::sets::{FOLLOW_EVERY, KnownSet, Progress};
 use crate::shards::ShardSet;
 
+/// # Shards
 impl Admin<'_> {
     /// Returns all [sets of shards](crate::shards), sorted by name. This is a local read.
     pub fn shard_sets(&self) -> Vec<ShardSet> {

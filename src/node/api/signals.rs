@@ -61,6 +61,7 @@ fn signal_error(why: io::Error) -> Error {
     Error::System { what: "cannot receive signals", why }
 }
 
+/// # This node
 impl Node {
     /// Waits for Ctrl-C or SIGTERM and then stops the node in good order. A second signal meanwhile ends the process
     /// immediately. After SIGHUP the node reads its files with secrets again

@@ -26,6 +26,7 @@ pub(super) mod sealed {
     }
 }
 
+/// # The cluster
 impl Node {
     /// Subscribes to events of one type from now on.
     ///

@@ -15,6 +15,7 @@ use crate::node::supervision::restart::ActorId;
 use crate::node::supervision::tree::{ClusterTree, NodeTree};
 use crate::node::supervision::troubled::TroubledActor;
 
+/// # Running actors
 impl Admin<'_> {
     /// Returns each member's supervision tree, with its actors grouped by kind.
     ///

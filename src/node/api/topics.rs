@@ -71,6 +71,7 @@ impl Node {
     ///
     /// # Errors
     /// The name is empty or too long.
+    #[doc(alias("PubSub", "distributed topics"))]
     pub fn topic<T: Serialize + DeserializeOwned>(&self, name: &str) -> Result<Topic<T>> {
         Ok(Topic { node: self.clone(), name: parse_name(name)?, value_type: PhantomData })
     }

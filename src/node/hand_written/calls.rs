@@ -28,6 +28,10 @@ pub struct ReplicaRead<R> {
     pub age: Duration,
 }
 
+/// # Hand-written messages
+///
+/// These methods take a type that implements [`Message`]. To call the methods of an actor that a macro defines, use
+/// [`Self::entity`], [`Self::worker`] or [`Self::child`].
 impl Node {
     /// Sends a message to the worker that serves `key`, on whichever node it runs, and waits for the reply.
     ///

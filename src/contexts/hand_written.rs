@@ -1,0 +1,165 @@
+//! The methods of contexts that take hand-written messages. rustdoc lists them last.
+
+use std::time::Duration;
+
+use tumen_core::entities::condition::Condition;
+
+use crate::entity::context::check_not_reserved;
+use crate::entity::{self, Entity, EntityContext, EntityHandler, MessageFor};
+use crate::error::Result;
+use crate::message::Message;
+use crate::names::{self, ChildContext, Receive};
+use crate::timers::Schedule;
+use crate::worker::{self, Context, Handle};
+
+/// Defines the timer methods of a context with the field `timers`, for actors `$actor` with handlers of the trait `$handles`.
+macro_rules! timer_methods {
+    ($actor:ident: $handles:ident, $module:ident $(, $check:ident)?) => {
+        /// Sets a [timer](Self::timer) that delivers a message once, after a delay. The message's type needs no registration.
+        ///
+        /// # Errors
+        /// The message cannot be encoded, or the actor has 1,024 timers. The timer was not set.
+        pub fn after<M: Message>(&mut self, name: &str, delay: Duration, message: M) -> Result<()>
+        where
+            $actor: $handles<M>,
+        {
+            $(self.$check("a timer")?;)?
+            self.timers.set(name, Schedule::After(delay), message, $module::context::handler_of::<$actor, M>())
+        }
+
+        /// Delivers a message to this actor at an interval, as [`Self::after`] does once. Missed times count as one.
+        ///
+        /// # Errors
+        /// As [`Self::after`], or the period is zero.
+        pub fn every<M: Message>(&mut self, name: &str, period: Duration, message: M) -> Result<()>
+        where
+            $actor: $handles<M>,
+        {
+            $(self.$check("a timer")?;)?
+            self.timers.set(name, Schedule::Every(period), message, $module::context::handler_of::<$actor, M>())
+        }
+    };
+}
+
+/// # Hand-written messages
+///
+/// These methods are for messages and hooks that you write without the macro. With it, use [`Self::timer`].
+impl<W> Context<W> {
+    timer_methods!(W: Handle, worker);
+}
+
+/// # Hand-written messages
+///
+/// These methods are for messages and hooks that you write without the macro. With it, use [`Self::timer`] and
+/// [`Self::schedule`].
+impl<C> ChildContext<C> {
+    timer_methods!(C: Receive, names);
+
+    /// As [`Self::schedule`], with a hand-written message.
+    ///
+    /// # Errors
+    /// As [`Self::schedule`].
+    pub fn schedule_message<M: Message>(
+        &mut self,
+        name: &str,
+        times: impl Into<names::Schedule>,
+        message: M,
+    ) -> Result<()>
+    where
+        C: Receive<M>,
+    {
+        self.set_schedule(name, times, message)
+    }
+
+    /// Delivers a message to this child at the times of a cron expression in UTC, as [`Self::every`] does at an interval.
+    /// `"30 4 * * MON"` is each Monday at 04:30, and a sixth field in front is the second. A time at which no instance of
+    /// the child runs is skipped; [`Self::schedule_message`] makes it up. Needs the feature `cron`.
+    /// `"CRON_TZ=Europe/Berlin 30 4 * * MON"` follows a [time zone](crate::Schedule::cron_in).
+    ///
+    /// # Errors
+    /// As [`Self::after`], or the expression is invalid, ambiguous or matches no date. Dates that have passed are no error.
+    #[cfg(feature = "cron")]
+    pub fn cron<M: Message>(&mut self, name: &str, expression: &str, message: M) -> Result<()>
+    where
+        C: Receive<M>,
+    {
+        let clock = self.node_handle().runtime().lease_guard().clock();
+        let schedule = crate::timers::cron::CronSchedule::new(expression, clock)?;
+        self.timers.set(
+            name,
+            Schedule::Cron(Box::new(schedule.clone())),
+            message,
+            names::context::handler_of::<C, M>(),
+        )?;
+        schedule.log(self.node_handle().schedule_log(), &self.name().to_string(), name, expression);
+        Ok(())
+    }
+}
+
+/// # Hand-written messages
+///
+/// These methods are for messages and hooks that you write without the macro. With it, use [`Self::send_to`],
+/// [`Self::schedule`] and [`Self::timer`].
+impl<E: Entity> EntityContext<E> {
+    /// As [`Self::send_to`], with a hand-written message. If the receiver rejects it, it comes back to [`Entity::on_returned`].
+    ///
+    /// # Errors
+    /// As [`Self::send_to`].
+    pub fn send<O: Entity>(&mut self, key: impl AsRef<str>, message: impl MessageFor<O>) -> Result<()> {
+        self.send_after::<O>(key, Duration::ZERO, message)
+    }
+
+    /// As [`Self::send_to_after`], with a hand-written message.
+    ///
+    /// # Errors
+    /// As [`Self::send_to`].
+    pub fn send_after<O: Entity>(
+        &mut self,
+        key: impl AsRef<str>,
+        delay: Duration,
+        message: impl MessageFor<O>,
+    ) -> Result<()> {
+        self.send_on::<O>(Condition::Always, key.as_ref(), delay, message)
+    }
+
+    /// As [`Self::send_to_existing_after`], with a hand-written message.
+    ///
+    /// # Errors
+    /// As [`Self::send_to`].
+    pub fn send_if_exists<O: Entity>(
+        &mut self,
+        key: impl AsRef<str>,
+        delay: Duration,
+        message: impl MessageFor<O>,
+    ) -> Result<()> {
+        self.send_on::<O>(Condition::IfExists, key.as_ref(), delay, message)
+    }
+
+    /// Sets a reminder: the runtime calls [`Entity::on_reminder`] after this delay, on whichever node serves the key then.
+    /// The reminder is stored with the state, and replaces one with the same name. It follows the nodes' wall clocks.
+    /// With the macro, prefer [`Self::schedule_once`], which calls a method.
+    ///
+    /// # Errors
+    /// The name is empty or longer than 255 bytes, the entity has [`REMINDERS_MAX`](entity::REMINDERS_MAX) reminders, or this
+    /// handler has [deleted](Self::delete) it. Names that begin with `tumen.schedule/` are reserved.
+    pub fn remind(&mut self, name: &str, delay: Duration) -> Result<()> {
+        check_not_reserved(name)?;
+        self.set_reminder(name, delay, false)
+    }
+
+    /// Sets a reminder that fires at an interval until it is cancelled. Times that were missed count as one.
+    ///
+    /// # Errors
+    /// As [`Self::remind`], or the period is zero.
+    pub fn remind_every(&mut self, name: &str, period: Duration) -> Result<()> {
+        check_not_reserved(name)?;
+        self.set_reminder(name, period, true)
+    }
+
+    /// Cancels a reminder. Returns whether it was set.
+    pub fn cancel_reminder(&mut self, name: &str) -> bool {
+        self.remove_reminder(name)
+    }
+
+    timer_methods!(E: EntityHandler, entity, check_not_deleted);
+}

@@ -1,0 +1,53 @@
+//! The methods with which a node terminates, lists and counts children.
+
+use tumen_actors::names::NameEntry;
+use tumen_core::names::Name;
+
+use crate::error::Result;
+use crate::node::knowledge::Explained;
+use crate::node::{ChildCounts, ChildInfo, KnownChild, Node};
+
+impl Node {
+    /// Terminates a child and waits until it has ended. Its saved state is deleted, and its name becomes free. A child that was
+    /// given up is no longer reported in health. For a name without a child, this deletes its
+    /// [kept state](crate::Admin::kept_states).
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// node.terminate_child("import/7").await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The name has neither a child nor a kept state, or the directory of the name does not answer.
+    pub async fn terminate_child(&self, name: impl AsRef<[u8]>) -> Result<()> {
+        let name = Name::new(name)?;
+        self.names().terminate(&name, self.config().call_deadline).await.explained(self.runtime())
+    }
+
+    /// Returns at most `limit` children whose names have this prefix, ordered by name. This is a local read: see
+    /// [`Node::informed`].
+    pub fn which_children(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Vec<ChildInfo> {
+        let children = self.name_client().children_where(prefix.as_ref(), limit, |_| true);
+        children.into_iter().map(KnownChild::into_public).collect()
+    }
+
+    /// Returns the number of children in the cluster. This is a local read: see [`Node::informed`].
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let counts = node.count_children();
+    /// println!("{} of {} children run", counts.running, counts.children);
+    /// # Ok(()) }
+    /// ```
+    pub fn count_children(&self) -> ChildCounts {
+        let table = self.names().table();
+        let runs = |_: &Name, it: &NameEntry| it.child().is_some_and(|child| child.status.holder().is_some());
+        ChildCounts {
+            children: table.count(b"", |_, standing| standing.child().is_some()),
+            running: table.count(b"", runs),
+        }
+    }
+}
