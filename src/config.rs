@@ -117,7 +117,7 @@ settings_table! {
         /// HTTP interfaces of nodes to join. The list may contain the node's own interface.
         plain known_nodes: Vec<HttpSeed> = "" [also "KNOWN_NODES"];
         /// Number of nodes that create the cluster together at its first start. Each of them needs the others among its
-        /// seeds, and they wait while any seed is silent. Without `replication`, a cluster of this size is healthy. If
+        /// seeds, and they wait while any seed is silent. Unless you set `replication`, this many nodes count as healthy. If
         /// missing: a node without seeds founds a cluster alone.
         maybe bootstrap_expect: u32 [in "1" to "1000"];
         /// Number of nodes that must be present before the partitions are first assigned.
@@ -127,7 +127,7 @@ settings_table! {
         plain initial_format: u32 = "3" [in "2" to "3"];
     }
     "Settings of the whole cluster" {
-        /// Number of partitions, fixed when the cluster is founded. Fewer than four per node cannot be distributed evenly.
+        /// Number of partitions, fixed when the cluster is founded. With fewer than four per node, the load may be unbalanced.
         plain partitions: u32 = "64" [in "1" to "65536"];
         /// Wanted number of replicas of each partition, including the primary. A cluster with fewer nodes has fewer
         /// replicas.
@@ -171,7 +171,7 @@ settings_table! {
         /// Time for which a node that has failed twice in a row gets no primaries after its return. It doubles with each
         /// further failure, up to 32 times this. The node's replicas count meanwhile. 0s turns the pause off.
         plain failback_pause: Duration = "10s" [in "0s" to "1h"];
-        /// Time that a node that stopped in good order stays a member and keeps its replicas, so that a rolling restart
+        /// Time for which a gracefully stopped node stays a member and keeps its replicas, so that a rolling restart
         /// moves no data. It applies only with `data_dir`; with 0s the node leaves immediately. The default is twice the 30
         /// s that orchestrators give a process to stop, so that a stop and a start both fit. It is usually longer than
         /// `rebuild_after`, because the node has announced that it will return.
@@ -287,10 +287,10 @@ settings_table! {
         /// `optional` also serves plain HTTP if `tls_mode` is `require`, for a proxy that terminates TLS. `GET /health` and
         /// `GET /ready` never need TLS.
         plain http_tls: HttpTls = "required";
-        /// Interval at which the node looks for changes of the three TLS files. It loads them when two looks find the same
+        /// Interval at which the node looks for changes of the three TLS files. It loads them when two checks find the same
         /// valid contents. With `0s` only SIGHUP and `tumen reload` load them.
         plain tls_reload_interval: Duration = "2s" [in "0s" to "24h"];
-        /// Time before the end of the node's certificate or its authority from which health is `degraded`. The default is
+        /// Time before the expiry of the node's certificate or its authority from which health is `degraded`. The default is
         /// 14 days. Lower it for short-lived certificates that are renewed automatically.
         plain tls_expiry_warning: Duration = "336h" [in "0s" to "8760h"];
     }

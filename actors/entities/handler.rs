@@ -253,7 +253,8 @@ fn next_update(
     if entity.scope().is_deleted {
         if !events.is_empty() {
             return Err(refused(unchanged(
-                "nobody could read the events of a handler that deletes its entity; delete it in a later one",
+                "a handler that deletes its entity can't emit events, because they would be deleted too; \
+                 delete it in a later handler",
             )));
         }
         if awaits_result {

@@ -159,9 +159,10 @@ impl ClusterAdmission {
                     names.join(", ")
                 ))
             }
-            FoundingAction::WaitForSeeds(Search::Unfinished) => {
-                Some("this node founds no cluster before the discovery of its seeds has succeeded".to_owned())
-            }
+            FoundingAction::WaitForSeeds(Search::Unfinished) => Some(
+                "this node does not found a cluster until the discovery of its seeds has succeeded"
+                    .to_owned(),
+            ),
             FoundingAction::WaitForSeeds(Search::Unanswered(seeds)) => Some(format!(
                 "a cluster may run at seeds that have not accepted this node: {}. If none runs there, \
                  `tumen cluster found{http}` founds a new, empty cluster without them",

@@ -114,7 +114,7 @@ async fn dial_one(network: Arc<Network>, dial: Dial) {
                     "the connection was closed without an answer, a proxy or another program may listen there"
                 }
                 _ => {
-                    "the address is no cluster port of tumen, write http://HOST:PORT if it is a node's HTTP port"
+                    "the address is not a cluster port of tumen, write http://HOST:PORT if it is a node's HTTP port"
                 }
             };
             if matches!((&error, &dial.target), (HandshakeError::Tls(_), Target::Node(_))) {

@@ -124,7 +124,7 @@ proptest! {
                 }
                 Ok(value) => prop_assert_eq!(value, expected, "{}", setting.name),
                 Err(why) => {
-                    let has_cause = ["minutes or months", "not the URL of an arbiter", "no level and no module"].iter().any(|cause| why.contains(cause));
+                    let has_cause = ["minutes or months", "not the URL of an arbiter", "neither a level nor a module"].iter().any(|cause| why.contains(cause));
                     prop_assert!(has_cause && why.to_lowercase().replace('-', "_").contains(setting.name), "{}", why);
                 }
             }

@@ -31,7 +31,7 @@ pub(super) fn mistake(filter: &str) -> Option<String> {
     if let Some(wrong) = directives.iter().find(|directive| is_mistaken(directive)) {
         let levels = LEVELS.join(", ");
         return Some(format!(
-            "{wrong:?} is no level and no module; write {levels} or MODULE=LEVEL, with commas between them"
+            "{wrong:?} is neither a level nor a module; write {levels} or MODULE=LEVEL, with commas between them"
         ));
     }
     EnvFilter::builder().parse(directives.join(",")).err().map(|why| why.to_string())

@@ -60,7 +60,7 @@ pub(super) fn flaw(text: &str) -> Option<&'static str> {
     if has_quote {
         Some("has a quote in its name")
     } else if cleaned(text) != text || text.contains(char::is_control) {
-        Some("has a space at its edge, or an invisible character")
+        Some("begins or ends with a space, or has an invisible character")
     } else if text.starts_with('~') {
         Some("begins with a ~ that is not replaced by a home directory")
     } else if has_variable {

@@ -121,7 +121,7 @@ pub fn tokens_to_try(text: &str) -> Vec<&str> {
 pub(super) fn doubt_about(secret: &str) -> Option<&'static str> {
     let secret = cleaned(secret);
     if secret.contains(" #") {
-        Some("contains a # after a space, which begins no comment; all of it is the secret")
+        Some("contains a # after a space, which does not begin a comment; all of it is the secret")
     } else if ["${", "$(", "{{"].iter().any(|start| secret.starts_with(start)) && secret.ends_with(['}', ')'])
     {
         Some("looks like a placeholder that was not replaced, and is itself the secret")

@@ -34,9 +34,9 @@ pub enum Warning {
         /// Number of nodes that are expected or present.
         nodes: u32,
     },
-    /// The number of partitions is too small for an even distribution.
+    /// The cluster has fewer than four partitions for each node.
     #[error(
-        "{partitions} partitions cannot be distributed evenly over {nodes} nodes; choose at least {} for a new cluster",
+        "with only {partitions} partitions for {nodes} nodes, the load may be unbalanced; choose at least {} for a new cluster",
         u64::from(*nodes) * 4
     )]
     FewPartitions {

@@ -178,7 +178,7 @@ pub(crate) fn check_understood(condition: Condition, reply: &Reply) -> Result<()
             if condition == Condition::IfExists && Refusal::of(why) == Some(Refusal::UnreadableMessage) =>
         {
             Err(Error::refused(format!(
-                "a call only if the entity exists needs a primary with tumen 0.1.7 or later that can read the message; \
+                "a call that must not create its entity needs a primary with tumen 0.1.7 or later that can read the message; \
                  retry after the deploy ({why})"
             )))
         }

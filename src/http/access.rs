@@ -356,7 +356,7 @@ impl AccessRules {
     pub(crate) fn check(&self) -> Result<()> {
         let Some(wrong) = self.origins.iter().find(|origin| !is_origin(origin)) else { return Ok(()) };
         Err(Error::Registration(format!(
-            "{wrong:?} is no origin; write each as a browser sends it, such as \"https://shop.example\" or \
+            "{wrong:?} is not an origin; write each as a browser sends it, such as \"https://shop.example\" or \
              \"http://localhost:5173\", without a wildcard, a path, a final slash or the default port"
         )))
     }

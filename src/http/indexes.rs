@@ -160,7 +160,7 @@ fn find_query<'a>(node: &'a Node, uri: &Uri) -> Result<&'a JsonRoute, ErrorRespo
 fn encode_query(route: &JsonRoute, arguments: &str) -> Result<EncodedQuery, ErrorResponse> {
     let body = route.read_message(arguments.as_bytes(), Encoding::Named).map_err(|why| {
         ErrorResponse::bad_request(format!(
-            "the parameter arguments is no valid {:?}: {why}; GET /openapi.json describes it",
+            "the parameter arguments is not a valid {:?}: {why}; GET /openapi.json describes it",
             route.name
         ))
     })?;

@@ -73,7 +73,7 @@ async fn answer_on(
     };
     let body = route.read_message(json.as_bytes(), encoding).map_err(|why| {
         ErrorResponse::bad_request(format!(
-            "the body is no valid {:?}: {why}; GET /openapi.json describes it",
+            "the body is not a valid {:?}: {why}; GET /openapi.json describes it",
             route.name
         ))
     })?;
@@ -194,7 +194,7 @@ pub(super) fn sending_delay(route: &JsonRoute, uri: &Uri) -> Result<Option<Durat
     match query(uri)? {
         SendQuery { send: false, delay_ms: None } => Ok(None),
         _ if route.is_stream => Err(ErrorResponse::bad_request(
-            "nobody would read the stream of a sent message; omit send and delay_ms",
+            "a sent message has no reply, so it can't open a stream; omit send and delay_ms",
         )),
         SendQuery { send: true, delay_ms } if route.receiver == Receiver::EntityHandler => {
             Ok(Some(Duration::from_millis(delay_ms.unwrap_or(0))))

@@ -122,7 +122,7 @@ fn put_round_trips(page: &mut Page, node: &Node) {
 }
 
 fn put_process(page: &mut Page, node: &Node) {
-    page.family("process_cpu_seconds_total", Kind::Counter, "Processor time, user and system.");
+    page.family("process_cpu_seconds_total", Kind::Counter, "CPU time, user and system.");
     page.sample(&[], platform::processor_time().as_secs_f64());
     let expires_at = node.secrets().tls().map(|tls| tls.credentials().expiry.at);
     for (name, help, value) in [
@@ -132,7 +132,7 @@ fn put_process(page: &mut Page, node: &Node) {
         ("process_max_fds", "Limit of open file descriptors.", platform::open_files::limit()),
         (
             "tumen_certificate_expiry_timestamp_seconds",
-            "Earliest end of this node's certificate, its intermediate ones and its authority.",
+            "Earliest expiry of this node's certificate, its intermediate ones and its authority.",
             expires_at,
         ),
     ] {

@@ -60,7 +60,7 @@ pub(super) async fn delete(State(app): State<AppState>, uri: Uri) -> Result<Stat
     let DeleteQuery { force } = query(&uri)?;
     let record = find(&app, &uri).await?;
     if !force && app.node.entity_client().check_readable(&record).is_ok() {
-        let message = "this entity can be read, so the application may need it; to delete it all the same, use --force \
+        let message = "this entity can be read, so the application may need it; to delete it anyway, use --force \
                        or force=true";
         return Err(ErrorResponse::new(StatusCode::CONFLICT, "readable", message));
     }

@@ -238,7 +238,7 @@ impl ChildSpec {
         }
         if rules != Rules::default() {
             return Err(Error::refused(
-                "`escalate` and `all_for_one` need an owner; nothing changed; start the child with `cx.start_child_with`",
+                "`escalate` and `all_for_one` need an owner; nothing changed; start the child with `cx.spawn_child_with`",
             ));
         }
         let placing =

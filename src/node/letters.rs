@@ -353,7 +353,8 @@ fn parse_delayed_id(id: &str) -> Result<(u32, (UnixMillis, Number))> {
 }
 
 fn key_of(entity: &str) -> Result<&str> {
-    let wrong = || Error::invalid(format!("{entity:?} is no entity; write its kind and key as in cart/7"));
+    let wrong =
+        || Error::invalid(format!("{entity:?} is not an entity; write its kind and key as in cart/7"));
     split_id(entity).map(|(_, key)| key).ok_or_else(wrong)
 }
 
@@ -363,6 +364,6 @@ pub(super) fn needs_release() -> Error {
 
 fn no_such_letter(id: &str) -> Error {
     Error::NotFound(format!(
-        "no message that this applies to has the id {id:?}; nothing was changed; list the messages again"
+        "there is no message with the id {id:?}, or this command does not apply to it; nothing was changed; list the messages again"
     ))
 }

@@ -60,10 +60,10 @@ impl CronSchedule {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InvalidCron {
     #[error(
-        "{expression:?} is no cron expression: {why}; \"30 4 * * MON\" and \"CRON_TZ=Asia/Tokyo 0 8 * * *\" are examples"
+        "{expression:?} is not a cron expression: {why}; \"30 4 * * MON\" and \"CRON_TZ=Asia/Tokyo 0 8 * * *\" are examples"
     )]
     Fields { expression: String, why: CronError },
-    #[error("{0:?} is no time zone; use a name of the IANA database, such as \"Europe/Berlin\"")]
+    #[error("{0:?} is not a time zone; use a name of the IANA database, such as \"Europe/Berlin\"")]
     Zone(String),
     #[error("its cron expression is ambiguous: {0}")]
     Ambiguous(String),

@@ -103,7 +103,7 @@ impl<W> Context<W> {
             )
         })?;
         std::str::from_utf8(key)
-            .map_err(|_| Error::refused("the key is no UTF-8 text; read it with `key_bytes`"))
+            .map_err(|_| Error::refused("the key is not UTF-8 text; read it with `key_bytes`"))
     }
 
     /// Returns the bytes of [`Self::key`], if there is one.

@@ -411,7 +411,7 @@ fn valid_but_unusual_settings_give_a_warning() {
             "the cookie has only 5 bytes and can be guessed; use at least 16 bytes",
             "--rejoin-grace 5s has no effect without --data-dir",
             "replication 3 requires 3 nodes, and the cluster has 2; until more nodes join, each partition has fewer replicas",
-            "4 partitions cannot be distributed evenly over 2 nodes; choose at least 8 for a new cluster",
+            "with only 4 partitions for 2 nodes, the load may be unbalanced; choose at least 8 for a new cluster",
         ]
     );
     assert_eq!(config.warnings_for(1), [Warning::CopiesExceedNodes { replication: 3, nodes: 1 }]);

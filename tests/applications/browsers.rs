@@ -137,7 +137,7 @@ async fn a_node_without_a_token_stays_closed_to_pages_until_it_lists_them() {
     for wrong in
         ["*", "null", "shop.example", "https://*.example", "https://a.example/", "https://a.example:443"]
     {
-        assert_fails(Node::builder("shop", "a").allow_origins([wrong]).start().await, "is no origin");
+        assert_fails(Node::builder("shop", "a").allow_origins([wrong]).start().await, "is not an origin");
     }
 }
 

@@ -260,7 +260,7 @@ async fn mistakes_are_refused_and_the_largest_record_is_stored() {
     };
     assert_fails(set("a", Duration::ZERO.into()).await, "period");
     assert_fails(set("a", Duration::MAX.into()).await, "never");
-    assert_fails(set("a", "at noon".into()).await, "no cron expression");
+    assert_fails(set("a", "at noon".into()).await, "not a cron expression");
     assert_fails(set("a", "0 0 30 2 *".into()).await, "never");
     assert_fails(set("", HOUR.into()).await, "name");
     for nth in 1..32 {

@@ -52,7 +52,7 @@ async fn a_time_of_day_runs_once_when_the_clocks_change_and_a_wildcard_follows_t
     for (midnight, times, minutes) in cases {
         cluster.set_clock(0, UNIX_EPOCH + Duration::from_secs(midnight));
         node.start_child::<Bell>("bell", ()).await.unwrap();
-        assert_fails(bell.set("Europe/Atlantis".into(), times.into()).await, "is no time zone");
+        assert_fails(bell.set("Europe/Atlantis".into(), times.into()).await, "is not a time zone");
         bell.set("Europe/Berlin".into(), times.into()).await.unwrap();
 
         cluster.advance(Duration::from_secs(7200)).await;

@@ -131,7 +131,7 @@ async fn timers_stop_with_the_lease_and_their_changes_are_replicated() {
 async fn a_singleton_follows_its_cron_expression_on_one_node_at_a_time() {
     let cluster = TestCluster::new(3).seed(7).start(|node| node.child::<Ticker>(|c| c)).await;
     let node = cluster.node(0);
-    assert_fails(node.start_singleton::<Ticker>("bad", "daily".into()).await, "is no cron expression");
+    assert_fails(node.start_singleton::<Ticker>("bad", "daily".into()).await, "is not a cron expression");
     node.start_singleton::<Ticker>("clock", "*/2 * * * * *".into()).await.unwrap();
     assert_eq!(ticks("once", 3).await.len(), 1);
     let former = node.lookup("clock").unwrap().node.node;

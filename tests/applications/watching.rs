@@ -19,7 +19,7 @@ async fn a_reader_does_not_take_the_events_of_a_new_entity_for_those_of_a_delete
     let id = ticker.last_event().await.unwrap();
     let mut waiting = ticker.watch(id);
     assert_eq!(take(&mut waiting).await, []);
-    assert_fails(ticker.call(Close(true)).await, "delete it in a later one");
+    assert_fails(ticker.call(Close(true)).await, "delete it in a later handler");
     ticker.call(Close(false)).await.unwrap();
     assert_eq!(take(&mut waiting).await, [None]);
     ticker.call(Tick(3)).await.unwrap();

@@ -73,7 +73,7 @@ fn an_address_that_leads_to_no_node_is_named_with_its_cause_until_one_answers() 
         (founder.clone(), "connection refused"),
         (dark.address.to_string(), "no answer within 1s"),
         (silent_at, "nothing is sent"),
-        (web_at, "no cluster port"),
+        (web_at, "not a cluster port"),
         (unknown, "the host name has no address"),
     ];
     for (address, cause) in &causes {

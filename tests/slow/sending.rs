@@ -29,7 +29,7 @@ async fn a_rejected_message_returns_once_and_is_then_a_dead_letter_for_an_operat
     ann.call(pass("ben", ["2"])).await.unwrap();
     ben.send(Note("3".into())).await.unwrap();
     ben.send(Note("4".into())).await.unwrap();
-    assert!(health(&cluster).await.contains("nobody took 3 messages"));
+    assert!(health(&cluster).await.contains("no handler accepted 3 messages"));
     cluster.crash(cluster.primary_of("ben")).await;
     cluster.rolling_restart().await;
     let node = cluster.node(1);

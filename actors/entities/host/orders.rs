@@ -143,7 +143,9 @@ fn plan(
     let rejected = |why: &str| Err(CallError::Rejected(why.into()));
     let moves = match order {
         Order::Retry => Moves::default(),
-        Order::Discard => return rejected("this message is still tried; nothing changed; skip it first"),
+        Order::Discard => {
+            return rejected("this message is still being retried; nothing changed; skip it first");
+        }
         // The handler's entry takes the letter too, so it would be both handled and dead (O8).
         Order::Skip if active.is_handling_letter(letter.to) || is_taken => {
             return rejected(

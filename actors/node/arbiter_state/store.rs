@@ -20,9 +20,7 @@ pub(in crate::node) enum Failure {
     Timeout(Duration),
     #[error("the arbiter's code has panicked")]
     Panicked,
-    #[error(
-        "the arbiter's record is none that this version of tumen can read; give this cluster a record of its own"
-    )]
+    #[error("this version of tumen can't read the arbiter's record; give this cluster a record of its own")]
     Unreadable,
     #[error("the arbiter's record belongs to the cluster {0}; give this cluster a record of its own")]
     Foreign(ClusterName),

@@ -91,7 +91,7 @@ fn list(client: &Client, json: bool) -> Result<(), CliError> {
     let response = client.get::<TroubledActors>(PATH)?;
     for node in &response.value.unreported {
         print_error(&format!(
-            "actors of {node} may be missing: it is not reached, or runs a version before 0.1.6"
+            "actors of {node} may be missing: it is unreachable, or runs a version before 0.1.6"
         ));
     }
     show(&response, json, |list| list_text(&list.actors))
@@ -133,7 +133,7 @@ fn restart(client: &Client, restarted: &Restarted, json: bool) -> Result<(), Cli
     show(&response, json, |restarted| {
         let nodes: Vec<&str> = restarted.nodes.iter().map(|node| node.as_str()).collect();
         format!(
-            "{} accepted the restart of {actor}; `tumen actors` shows whether a trouble remains",
+            "{} accepted the restart of {actor}; `tumen actors` shows whether a problem remains",
             nodes.join(", ")
         )
     })

@@ -109,7 +109,7 @@ pub(super) fn create(
     // This comes first, because a closed stdout counts as success.
     if !manifest.missing.is_empty() {
         return Err(CliError::Backup(format!(
-            "the backup is INCOMPLETE. It lacks:{}\nAll else is saved, and {dir}/{INCOMPLETE} has this list. Keep your older \
+            "the backup is INCOMPLETE. It lacks:{}\nEverything else is saved, and {dir}/{INCOMPLETE} has this list. Keep your older \
              backups. `tumen restore {dir} --incomplete` restores this one",
             missing_text(&manifest.missing)
         )));

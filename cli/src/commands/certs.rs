@@ -38,7 +38,7 @@ enum CertsCommand {
         /// Host name or IP address under which HTTPS clients reach the node, besides localhost. May be repeated.
         #[arg(long, value_delimiter = ',', value_parser = host)]
         host: Vec<String>,
-        /// Validity in days. It ends earlier if the authority does.
+        /// Validity in days. The certificate expires no later than its authority.
         #[arg(long, default_value_t = 365, value_parser = value_parser!(u32).range(1..=36_500))]
         days: u32,
         /// Replace the node's files if they exist.

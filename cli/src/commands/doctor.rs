@@ -365,8 +365,11 @@ fn findings(
     }
 
     if u64::from(config.partitions) < 4 * u64::from(holders) {
-        let what =
-            format!("{} partitions cannot be distributed evenly over {holders} nodes.", config.partitions);
+        let what = format!(
+            "The cluster has only {} partitions for {holders} nodes, so the load may be unbalanced, especially \
+             after a node joins or fails.",
+            config.partitions
+        );
         add(
             "few_partitions",
             what,
@@ -384,7 +387,7 @@ fn findings(
         && most - least > 1
         && stats.partitions_per_node.len() == weights.len()
     {
-        let what = format!("The primaries are distributed unevenly: one node has {least}, another {most}.");
+        let what = format!("The primaries are unbalanced: one node has {least}, another {most}.");
         add("uneven", what, "Wait until all moves are complete, then run `tumen rebalance`.");
     }
 
@@ -470,8 +473,8 @@ fn stalled_disks(survey: &Survey) -> Vec<Finding> {
     let stalled = reasons.filter(|reason| reason.code == "disk_stalled");
     let by_node: std::collections::BTreeMap<_, _> =
         stalled.filter_map(|reason| Some((reason.node.as_ref()?, &reason.message))).collect();
-    let advice = "Check that disk. The node takes its share again once the disk works. If it stays stalled, kill the node \
-                  and replace the disk.";
+    let advice = "Check that disk. The node receives its share of the partitions again once the disk works. If it stays \
+                  stalled, kill the node and replace the disk.";
     let finding = |(node, message): (&String, &String)| {
         Finding::new("disk_stalled", format!("A write hung for 3 s or more: {message}."), advice).about(node)
     };
@@ -488,11 +491,11 @@ fn shortages(survey: &Survey) -> Vec<Finding> {
             continue;
         };
         let advice = if codes[at].starts_with("disk") {
-            "Delete data, enlarge the disk or --disk-limit, or add nodes. `tumen status` shows what is stored. The node takes \
-             writes again by itself once it has room."
+            "Delete data, enlarge the disk or --disk-limit, or add nodes. `tumen status` shows what is stored. \
+             The node accepts writes again once it has room."
         } else {
             "Delete data, give the node more memory or raise --memory-limit, or add nodes. `tumen status` shows what is \
-             stored. The node takes writes again by itself once it has room."
+             stored. The node accepts writes again once it has room."
         };
         let what = format!("Room is short: {}.", reason.message.split(';').next().unwrap_or_default());
         found.insert((at, node), Finding::new(codes[at], what, advice).about(node));

@@ -14,9 +14,9 @@ pub(super) const HELD: &str = "effects are held until `tumen effects release`";
 /// Subcommands of `tumen effects`.
 #[derive(Debug, Subcommand)]
 pub(super) enum EffectsCommand {
-    /// List the effects that wait or run. `tumen messages retry ID` ends a pause, and `skip ID` makes one a dead letter.
+    /// List the effects that wait or run. `tumen messages retry ID` retries one now, and `skip ID` makes it a dead letter.
     List(SearchArgs),
-    /// Let no attempt begin, also after restarts and restores. Running attempts end, and new effects wait.
+    /// Put all effects on hold. Running attempts finish, and no new one begins, even after a restart or a restore.
     Hold(CommonArgs),
     /// Let the held effects run.
     Release(CommonArgs),

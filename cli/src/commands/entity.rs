@@ -43,7 +43,7 @@ pub(super) enum EntityCommand {
     /// Show an entity as it is stored, as JSON: all fields of its state, its STATE_VERSION, node, size, reminders and first 100
     /// unfinished effects.
     Show(EntityArgs),
-    /// Delete an entity with its reminders. One that the contacted node can read needs --force. No handler or hook runs.
+    /// Delete an entity with its reminders. If the contacted node can read the entity, this needs --force. No handler or hook runs.
     ///
     /// This can't be undone. Save the output of `tumen entity show` first. Another version of the application may be able to
     /// read the entity.
@@ -106,7 +106,7 @@ pub(super) struct CallArgs {
     /// Never create the entity. If it doesn't exist, a call fails and a sent message is dropped.
     #[arg(long)]
     if_exists: bool,
-    /// Store the message and don't wait for its handler. The entity handles it once, and nobody gets the reply.
+    /// Store the message and don't wait for its handler. The entity handles it once, and the reply is discarded.
     #[arg(long)]
     send: bool,
     /// With --send: deliver the message after this time, such as 10m.
@@ -180,7 +180,7 @@ impl EntityCommand {
             Self::Show(entity) => show(&client.get::<IgnoredAny>(&path(entity))?, true, |_| String::new()),
             Self::Delete { entity, force, consent } => {
                 let id = format!("{}/{}", entity.kind, entity.key);
-                consent.ask(&format!("This deletes the entity {id:?} with its reminders for good."))?;
+                consent.ask(&format!("This permanently deletes the entity {id:?} with its reminders."))?;
                 client.delete(&format!("{}?force={force}", path(entity)))?;
                 let text = if entity.common.json {
                     serde_json::json!({ "deleted": id }).to_string()

@@ -34,7 +34,7 @@ pub(super) struct FoundArgs {
 /// Options of `tumen cluster former-copies`.
 #[derive(Debug, Args)]
 pub(super) struct FormerCopiesArgs {
-    /// Delete the copy in this place for good.
+    /// Permanently delete the copy in this place.
     #[arg(long, value_name = "PLACE")]
     delete: Option<usize>,
     #[command(flatten)]

@@ -24,17 +24,17 @@ pub(super) enum MessagesCommand {
     /// Compare outboxes and inboxes after a loss of data. Exits with 1 if messages have arrived without their cause or are
     /// missing, or if a partition does not answer.
     Check(CommonArgs),
-    /// List the messages whose handlers have failed. They are tried again, and their senders' later ones wait.
+    /// List the messages whose handlers have failed. The cluster retries them, and later messages of the same sender wait.
     Failing(ListArgs),
-    /// List the dead letters: messages that nobody took. They stay until you retry or drop them.
+    /// List the dead letters: messages that no handler accepted. They stay until you retry or drop them.
     Dead(ListArgs),
     /// List the messages whose delay hasn't ended.
     Delayed(SearchArgs),
-    /// Deliver dead letters again, or end the pause of failing messages.
+    /// Deliver dead letters again, or retry failing messages now.
     Retry(OrderArgs),
-    /// Make failing messages or waiting effects dead letters, so that the next ones can begin.
+    /// Turn failing messages or waiting effects into dead letters, so that the next ones can begin.
     Skip(OrderArgs),
-    /// Delete dead letters or delayed messages. This can't be undone: what their senders have done stays without its counterpart.
+    /// Delete dead letters or delayed messages. This can't be undone, and their senders' changes are not rolled back.
     Drop {
         #[command(flatten)]
         args: OrderArgs,
@@ -59,7 +59,7 @@ pub(super) struct ListArgs {
 /// Options of a list that can be limited to one entity.
 #[derive(Debug, Args)]
 pub(super) struct SearchArgs {
-    /// Only those of this entity, such as cart/7. It may be deleted.
+    /// Only those of this entity, such as cart/7, even if it was deleted.
     #[arg(long, value_name = "KIND/KEY")]
     pub(super) entity: Option<String>,
     #[command(flatten)]

@@ -113,9 +113,9 @@ pub(super) enum ChildrenCommand {
     /// Start a child and wait until it runs. A repeated start changes nothing. If the child starts slowly, increase
     /// --timeout.
     Start(Box<StartArgs>),
-    /// Stop a child for good and wait until it has ended. For a child that was given up, remove its report from health.
+    /// Stop a child permanently and wait until it has ended. For a child that was given up, remove its report from health.
     ///
-    /// This deletes the saved state and the schedules of the child and of all children below it, also those that are only kept.
+    /// This deletes the saved state and the schedules of the child and of all children below it, including children that have ended.
     Stop {
         #[command(flatten)]
         one: NameArgs,
@@ -155,7 +155,7 @@ pub(super) struct NameArgs {
 pub(super) struct StartArgs {
     /// Name of the child, 1 to 1,024 bytes.
     name: String,
-    /// Kind of the child. The contacted node must have a factory for it.
+    /// Kind of the child. The contacted node's program must register it.
     #[arg(long, default_value = "echo")]
     kind: String,
     /// Start arguments as text.

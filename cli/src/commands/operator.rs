@@ -41,7 +41,7 @@ pub(super) enum OperatorCommand {
         #[arg(long, conflicts_with = "node")]
         moves: bool,
         /// Bring all replicas up to date and compare them instead, and compare the indexes of entities with their states. The
-        /// exit code is 1 if anything could not be found equal. Increase --timeout if there is much data.
+        /// exit code is 1 if anything differs or could not be compared. Increase --timeout if there is much data.
         #[arg(long, conflicts_with_all = ["node", "moves"])]
         verify: bool,
         /// Only lost partitions and name directories: those with too few replicas left to determine what was written.
@@ -132,12 +132,12 @@ pub(super) enum OperatorCommand {
         #[command(subcommand)]
         command: configuration::ConfigCommand,
     },
-    /// List, find, read, call, watch or delete entities, also those that the application can't read.
+    /// List, find, read, call, watch or delete entities, including those that the application can't read.
     Entity {
         #[command(subcommand)]
         command: entity::EntityCommand,
     },
-    /// Look after the messages that entities send: their backlog, those that fail, and dead letters.
+    /// List, retry or drop the messages that entities send, including failing messages and dead letters.
     Messages {
         #[command(subcommand)]
         command: messages::MessagesCommand,
@@ -177,7 +177,7 @@ pub(super) enum OperatorCommand {
     Actors(actors::ActorsArgs),
     /// Show each node's supervision tree: actors and tasks with their mailboxes, messages, restarts and last errors.
     ///
-    /// Actors are grouped by kind, and the troubled ones come first.
+    /// Actors are grouped by kind, and those with problems come first.
     Tree(tree::TreeArgs),
     /// List or remove the data that nodes have set aside, such as damaged files and replicas that were given up.
     #[command(subcommand)]

@@ -20,7 +20,7 @@ pub(super) enum PartitionCommand {
     },
     /// Let a lost, stalled or damaged partition continue with the data that is left.
     ///
-    /// A lost partition continues from the best replica on any running node, whether that counts or not, or empty if there is
+    /// A lost partition continues from the best replica on any running node, even an outdated one, or starts empty if there is
     /// none. Later writes are lost, so first start all nodes that may have its data. A better replica that returns afterwards is
     /// set aside.
     ///

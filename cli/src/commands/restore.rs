@@ -63,13 +63,13 @@ pub(super) struct RestoreArgs {
     /// `names-3` gets its metadata and children. Repeatable, or a list with commas.
     #[arg(long, value_name = "ID", value_delimiter = ',')]
     partition: Vec<String>,
-    /// Accept a backup that lacks data, because that could not be read.
+    /// Accept a backup that lacks some data because it was unreadable.
     #[arg(long)]
     incomplete: bool,
     /// With --overwrite: drop the messages that wait in the cluster, and its dead letters. Those of the backup take their place.
     #[arg(long, requires = "overwrite")]
     drop_messages: bool,
-    /// Let no effect run until `tumen effects release`. Use it for a drill: otherwise the backup's unfinished charges and mails
+    /// Hold all effects until `tumen effects release`. Use it for a drill: otherwise the backup's unfinished charges and mails
     /// are sent at once.
     #[arg(long)]
     hold_effects: bool,

@@ -23,12 +23,12 @@ pub(super) enum SetAsideCommand {
     },
     /// Bring back the keys and entities that `accept-loss` or `cluster recover` gave up, as far as any node has set them aside.
     ///
-    /// It copies the directories of all nodes here, and takes the newest intact version of each row. Rows that no loss has hit, or
+    /// It copies the directories of all nodes here, and takes the newest intact version of each row. Rows that were not lost, or
     /// that have changed since, stay. The application pauses while the affected partitions are compared and written.
     ///
     /// It restores no messages, metadata, children or workers of your own: `tumen data salvage` saves those.
     Restore(LostRowsArgs),
-    /// Remove data that was set aside, for good.
+    /// Permanently remove data that was set aside.
     ///
     /// It may be the last copy of some writes. `tumen set-aside restore` brings lost rows back, and `tumen data salvage PATH`, on
     /// the node's machine, saves everything as a backup.

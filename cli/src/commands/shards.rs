@@ -46,10 +46,10 @@ enum ShardsCommand {
     Pause(SetArgs),
     /// Start a paused set with the count that it had, and wait until all its shards run.
     Resume(SetArgs),
-    /// Delete the saved state and the schedules of the shards that a resize has removed and of their children, for good. In a
-    /// paused set those are all.
+    /// Permanently delete the saved state and schedules of the shards that a resize has removed, and of their children. In a
+    /// paused set, this applies to all shards.
     Purge(DeleteArgs),
-    /// Stop all shards of a set and delete it with their saved state, for good.
+    /// Stop all shards of a set and permanently delete it with their saved state.
     ///
     /// The cluster refuses while a node declares the set, so first deploy a version without it.
     Remove(DeleteArgs),

@@ -818,7 +818,10 @@ impl fmt::Display for Reason {
             }
             Self::DeadLetters { letters } => {
                 let noun = if *letters == 1 { "message" } else { "messages" };
-                write!(f, "nobody took {letters} {noun}; `tumen messages dead` lists the dead letters")
+                write!(
+                    f,
+                    "no handler accepted {letters} {noun}; `tumen messages dead` lists the dead letters"
+                )
             }
             Self::IndexesNotReady { kinds } => {
                 write!(f, "indexes of {} refuse lookups; `tumen status` shows their builds", kinds.join(", "))

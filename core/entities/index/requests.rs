@@ -14,8 +14,7 @@ pub const PAGE_LEN_MAX: usize = 1000;
 /// Maximum number of entities that a report names.
 pub const NAMED_MAX: usize = 10;
 /// The obstacle of a primary that doesn't know a fingerprint.
-pub const OTHER_PROGRAM: &str = "a node runs a program that lacks the index or has another version of it; finish the deploy, \
-    or take it back; to change an index without refusals, add the new one beside it, or declare a harmless edit with \
+pub const OTHER_PROGRAM: &str = "a node runs a program that lacks the index or has another version of it; finish the deploy, or roll it back; to change an index without refusals, add the new one beside it, or declare a harmless edit with \
     `#[index(was(..))]`: see \"Change an index\" in the guide";
 
 /// Reads a range of an index.

@@ -131,7 +131,7 @@ impl From<String> for Schedule {
 /// Why a schedule is refused. The text continues a sentence about it.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InvalidTimes {
-    #[error("it would skip punctual runs; allow a lateness of at least {PERIOD_MIN:?}")]
+    #[error("it would skip runs that are on time; allow a lateness of at least {PERIOD_MIN:?}")]
     Lateness,
     #[error("its period is below {PERIOD_MIN:?}; use a timer")]
     Period,

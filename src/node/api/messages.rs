@@ -30,7 +30,7 @@ impl Admin<'_> {
         self.node.letters().list_letters(false, after, limit).await
     }
 
-    /// As [`Self::failing_messages`], for the messages that nobody took.
+    /// As [`Self::failing_messages`], for the messages that no handler accepted.
     ///
     /// # Errors
     /// As [`Self::failing_messages`].

@@ -291,7 +291,7 @@ fn leads(snapshot: &Snapshot, boot: &NodeBoot, partition: PartitionId) -> bool {
 
 fn other_values(primary: &NodeName, own: &NodeName, key: &str) -> String {
     format!(
-        "{primary} has other values for the entity {key:?} than the program of {own}; finish the deploy, or take it back; if there is \
+        "{primary} has other values for the entity {key:?} than the program of {own}; finish the deploy, or roll it back; if there is \
          none, the function is not pure; to change an index without refusals, add the new one beside it: see \"Change an index\" in the guide"
     )
 }

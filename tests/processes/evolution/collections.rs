@@ -126,7 +126,7 @@ fn an_older_version_moves_items_whole_refuses_other_keys_and_shows_both() {
     }
     assert_eq!(shops.post("/entities/depot/a/ship", &json!({})), Value::Null);
     let refusal = shops.post("/entities/depot/a/accept", &json!({ "weight": 8 })).to_string();
-    assert!(refusal.contains("a key of the map is no"), "{refusal}");
+    assert!(refusal.contains("a key of the map does not have the type"), "{refusal}");
     let state = json!({ "waiting": [], "shipped": [{ "weight": 7, "note": 7 }], "shelves": { "[0,0]": 7 } });
     assert_eq!(shops.get("/entities/depot/a"), state);
 }

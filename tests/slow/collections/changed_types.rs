@@ -86,7 +86,10 @@ async fn a_map_refuses_keys_of_another_type_and_every_version_shows_it() {
             for method in
                 ["get", "insert", "remove", "contains", "from", "until"].iter().filter(|_| other != own)
             {
-                assert_fails(call(&cluster, other, method, key).await, "a key of the map is no");
+                assert_fails(
+                    call(&cluster, other, method, key).await,
+                    "a key of the map does not have the type",
+                );
             }
             let stored = stored.as_str().map_or_else(|| stored.to_string(), str::to_owned);
             let shown = http(&cluster, 0, &format!("GET /entities/ledger/{other}"), &[], "").await;

@@ -14,11 +14,12 @@ const ADVICE: [(Trouble, &str); 11] = [
     ),
     (
         Trouble::Stuck,
-        "Find what it waits for, or run `tumen actors restart child NAME`, or its form for a worker or an entity. Its kind can set `restart_after`, or a longer `stuck_after`.",
+        "Find what it waits for, or run `tumen actors restart child NAME` (or `worker`, or `entity`). \
+         Its kind can set `restart_after`, or a longer `stuck_after`.",
     ),
     (
         Trouble::KeepsFailing,
-        "Mend the cause or deploy a fix. The report ends by itself after the last failure.",
+        "Fix the cause or deploy a fix. The report ends by itself after the last failure.",
     ),
     (
         Trouble::Overloaded,
@@ -26,9 +27,9 @@ const ADVICE: [(Trouble, &str); 11] = [
     ),
     (
         Trouble::FailsToStart,
-        "Mend the cause. The start is tried again by itself, or at once by `tumen actors restart kind KIND`.",
+        "Fix the cause. The cluster retries the start. To retry now, run `tumen actors restart kind KIND`.",
     ),
-    (Trouble::GivenUp, "Mend the cause and run `tumen actors restart kind KIND`."),
+    (Trouble::GivenUp, "Fix the cause and run `tumen actors restart kind KIND`."),
     (Trouble::Undeclared, "Declare it again, or delete it. `tumen actors` has the command for each."),
     (Trouble::LacksKind, "Register the kind on that node, or drain the node."),
     (

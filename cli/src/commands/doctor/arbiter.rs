@@ -24,7 +24,7 @@ const ADVICE: &[(&str, &str)] = &[
     ("arbiter_off", "Finish the deploy that adds or removes the arbiter."),
     (
         "arbiter_went_back",
-        "The cluster writes the record again. Keep it from deletion, and replicate its store synchronously.",
+        "The cluster writes the record again. Protect it from deletion, and replicate its store synchronously.",
     ),
     (
         "arbiter_copy_behind",
@@ -32,7 +32,7 @@ const ADVICE: &[(&str, &str)] = &[
     ),
     (
         "arbiter_copy_large",
-        "Remove children or metadata that you no longer need, before the copy stops fitting.",
+        "Remove children or metadata that you no longer need, before the copy exceeds the arbiter's limit.",
     ),
     ("arbiter_takeover", "Check what your application changed last. This notice ends after 10 minutes."),
 ];

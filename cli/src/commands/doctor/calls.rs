@@ -80,8 +80,8 @@ fn finding(first: Suspect<'_>, others: &[Suspect<'_>], explained: &[Path<'_>]) -
     );
     let advice = match first {
         _ if names.len() > 1 => {
-            "No other calls tell these apart. Read the callers' errors and `tumen actors`, or send the same calls through \
-             another node."
+            "The recent calls don't show which of these is the cause. Read the callers' errors and `tumen actors`, or send \
+             the same calls through another node."
         }
         Suspect::Kind { .. } | Suspect::KindOnNode { .. } => {
             "Check what its handlers and its start wait for, such as a pool or another service, and its last deploy. Read the \

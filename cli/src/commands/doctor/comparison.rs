@@ -47,7 +47,7 @@ pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> V
             add(
                 "leader_differs",
                 what,
-                "Retry in a moment. If elections go on, check the round trips between the voters.",
+                "Retry in a moment. If elections continue, check the round trips between the voters.",
             );
         }
     }
@@ -85,7 +85,10 @@ pub(super) fn local_problems(survey: &Survey) -> Vec<Finding> {
     let mut found = Vec::new();
     for NodeView { name, reasons, violations, lacks_crash_record, .. } in survey.views.values() {
         if *lacks_crash_record {
-            let what = format!("{name} has no writable directory, so code that crashes it is never blocked.");
+            let what = format!(
+                "{name} has no writable directory, so it can't record which code crashed it, and \
+                 runs that code again after a restart."
+            );
             let advice = "Give it a --state-dir that outlives its process. In a pod without volumes, mount an emptyDir at \
                           $XDG_RUNTIME_DIR instead.";
             found.push(Finding::new("crash_record_off", what, advice).about(name));

@@ -13,7 +13,7 @@ const ADVICE: [(Stage, &str); 4] = [
         Stage::Lost,
         "All other rows are served. If you have a copy of the file, put it back; the node notices that by itself. Otherwise \
          `tumen partition accept-loss --all` gives up only the unreadable rows in these ranges, and sets the files aside. With \
-         --dry-run it lists the ranges. Rows of older files go too, if the damaged part may have replaced them.",
+         --dry-run it lists the ranges. It also drops rows of older files, if the damaged part may have replaced them.",
     ),
     (
         Stage::Waiting,
@@ -23,7 +23,7 @@ const ADVICE: [(Stage, &str); 4] = [
     (
         Stage::ReadErrors,
         "Check that disk. The data may be intact: the node keeps retrying, and fetches the rows from other replicas if there are \
-         any. If the errors stay, stop the node, copy what is readable of its data directory to another disk, and start it there.",
+         any. If the errors persist, stop the node, copy what is readable of its data directory to another disk, and start it there.",
     ),
     (
         Stage::Repairing,

@@ -21,7 +21,7 @@ pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>
     let mut found = Vec::new();
     if effects::are_held(client)? {
         let advice = "`tumen effects list` shows them, and `tumen effects release` lets them run.";
-        found.push(Finding::new("effects_held", "An operator holds all effects.".into(), advice));
+        found.push(Finding::new("effects_held", "An operator has put all effects on hold.".into(), advice));
     }
 
     if let Some(reason) = health::reasons(client, "messages_stuck")?.pop() {
@@ -39,8 +39,12 @@ pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>
     }
 
     if let Some(reason) = health::reasons(client, "dead_letters")?.pop() {
-        let advice = "Mend the cause and run `tumen messages retry --all`, or give them up with `tumen messages drop --all`.";
-        found.push(Finding::new("dead_letters", format!("Work is left undone: {}.", reason.message), advice));
+        let advice = "Fix the cause and run `tumen messages retry --all`, or delete them with `tumen messages drop --all`.";
+        found.push(Finding::new(
+            "dead_letters",
+            format!("Some messages or effects were not handled: {}.", reason.message),
+            advice,
+        ));
     }
     Ok(found)
 }
@@ -73,6 +77,7 @@ fn failing(client: &Client) -> Option<Finding> {
         shown(&entity),
         shown(&first.error)
     );
-    let advice = "They are tried again. `tumen messages failing` lists them, and `tumen messages skip ID` ends the attempts of one.";
+    let advice = "The cluster retries them. `tumen messages failing` lists them, and \
+                  `tumen messages skip ID` ends the attempts of one.";
     Some(Finding::new("messages_failing", what, advice))
 }

@@ -9,7 +9,7 @@ pub(super) fn findings(client: &Client) -> Result<Vec<Finding>, CliError> {
     let mut found = Vec::new();
     if let Some(reason) = health::reasons(client, "partitions_stalled")?.pop() {
         let advice = "Start the missing nodes, or add others. To write to fewer replicas until then, run \
-                      `tumen partition accept-loss --all`. A stalled partition loses no write by that.";
+                      `tumen partition accept-loss --all`. For a stalled partition, that command loses no writes.";
         found.push(Finding::new("stalled", format!("{}.", reason.message), advice));
     }
     if let Some(reason) = health::reasons(client, "single_replica")?.pop() {

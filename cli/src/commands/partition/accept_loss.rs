@@ -18,7 +18,7 @@ pub(in crate::commands) struct AcceptLossArgs {
     /// Id of the partition, such as `partition-7`.
     #[arg(required_unless_present = "all")]
     id: Option<String>,
-    /// Take all lost, stalled and damaged partitions, including those of the name registry.
+    /// Select all lost, stalled and damaged partitions, including those of the name registry.
     #[arg(long, conflicts_with = "id")]
     all: bool,
     /// Only show from which replica each partition would continue, and what would be given up.
