@@ -77,6 +77,8 @@ enum Cut {
         "its sender was dropped without `finish()`, as when its task fails, or another with the same name replaces it"
     )]
     Dropped,
+    #[error("its task has failed")]
+    TaskFailed,
     #[error("its sender's node has no lease")]
     NoLease,
     #[error("the node at its other end does not answer")]

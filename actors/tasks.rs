@@ -35,7 +35,7 @@ use self::inbox::Inbox;
 pub(crate) use self::inbox::TaskMessage;
 pub use self::linked_actor::LinkedActor;
 pub(crate) use self::linked_actor::send_marker;
-pub(crate) use self::linked_streams::LinkedStream;
+pub(crate) use self::linked_streams::{LinkedStream, STREAM_TASK};
 use self::members::Member;
 pub use self::spawn_error::SpawnError;
 pub use self::spawner::Spawner;

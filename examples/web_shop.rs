@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use tumen::StreamTo;
 use tumen::http::Access;
 use tumen::prelude::*;
 
@@ -25,6 +26,14 @@ enum CartError {
 #[derive(Default, Serialize, Deserialize)]
 struct Cart {
     items: Vec<String>,
+    #[serde(default)]
+    orders: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct OrderLine {
+    order: u64,
+    item: String,
 }
 
 #[tumen::entity("cart")]
@@ -42,6 +51,16 @@ impl Cart {
         cx.emit(&item)?;
         self.items.push(item);
         Ok(self.items.len())
+    }
+
+    /// Orders the items, and streams the lines of the order.
+    #[http]
+    fn order(&mut self, out: StreamTo<OrderLine>) -> Result<()> {
+        self.orders += 1;
+        for item in self.items.drain(..) {
+            out.send_now(OrderLine { order: self.orders, item })?;
+        }
+        out.finish()
     }
 
     #[http]

@@ -10,7 +10,7 @@ pub use tumen_core::entities::mail::effect::EffectPolicy;
 pub use crate::contexts::timers::Timed;
 pub use crate::entity::effects::{Arguments, CancelEffects, Effect, Effects, Finished};
 pub use crate::entity::methods::sending::{Outbox, Sender, not_taken_back, returned_parameters};
-pub use crate::entity::methods::{Replica, WithOptions, keyed_options};
+pub use crate::entity::methods::{Replica, WithOptions, check_partition_stays, keyed_options};
 pub use crate::index::matching::{PlainPart, equal_rows};
 pub use crate::index::query::EachFound;
 pub use crate::index::variants::{read_variant, variant_name};

@@ -45,6 +45,7 @@ macro_rules! task_methods {
         /// - It is not polled while the node has no lease.
         /// - Its panic or error is a failure of the actor, and aborts the actor's other tasks.
         ///   [`Error::StreamClosed`](crate::Error::StreamClosed) only ends the task.
+        ///   A task with the [name of a stream](crate::StreamTo::name) fails only that stream.
         /// - Before a move or a stop, [`Self::stopping`] completes. The task then has half of the kind's stop time, 4 s by
         ///   default, in which it can still call the actor. After that it is aborted.
         /// - It is not stored: the next instance starts its own tasks. An entity stays active while it has a task.

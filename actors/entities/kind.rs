@@ -261,6 +261,8 @@ pub struct EntityScope {
     pub post: Post,
     /// Raised when the partition is about to leave this node.
     pub stop_signal: StopSignal,
+    /// Raised earlier, when the partition's tasks and streams have to end.
+    pub tasks_signal: StopSignal,
     /// The tasks that begin if the handler succeeds.
     pub spawner: Spawner,
     /// The values of the stored state in each index, once a handler has derived them.
@@ -278,6 +280,7 @@ impl EntityScope {
             former_timers: None,
             post: self.post.empty_copy(),
             stop_signal: self.stop_signal.clone(),
+            tasks_signal: self.tasks_signal.clone(),
             spawner: Spawner::default(),
             index_values: None,
             ..*self

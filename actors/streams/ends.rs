@@ -10,8 +10,8 @@ use tokio::task::coop;
 
 use super::pipe::{Peer, Pipe};
 use super::{Cut, End, Streams, Ticket};
-use crate::tasks::{LinkedStream, Tasks};
-use crate::upkeep;
+use crate::tasks::{LinkedStream, STREAM_TASK, Tasks};
+use crate::{caller, upkeep};
 
 /// Interval at which a sender outside of its actor's tasks looks for the next lease.
 const LEASE_CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -46,7 +46,7 @@ impl Opening {
     /// The handler has succeeded. Returns its reply.
     pub fn into_ticket(mut self) -> Ticket {
         self.has_ticket = true;
-        self.pipe.handle_opened();
+        self.pipe.handle_opened(caller::current());
         Ticket { node: self.pipe.streams.transport.local().clone(), pipe: self.pipe.id }
     }
 }
@@ -60,9 +60,9 @@ impl Drop for Opening {
 }
 
 impl Sender {
-    /// A number that no other stream of this boot has.
-    pub fn id(&self) -> u64 {
-        self.pipe.id
+    /// The name for the task that serves this stream. No other stream of this boot has it.
+    pub fn task_name(&self) -> String {
+        format!("{STREAM_TASK}{}", self.pipe.id)
     }
 
     /// Waits for room and for the lease, and appends an item. Returns false if the stream has ended.

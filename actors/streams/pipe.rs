@@ -11,6 +11,7 @@ use tumen_core::NodeBoot;
 
 use super::link::{self, Chunk, Credit, Frame, Message};
 use super::{BUSY_TICKS_MAX, Cut, End, SILENT_TICKS_MAX, Streams, Ticket, WINDOW_MIN};
+use crate::caller::Caller;
 use crate::tasks::LinkedStream;
 use crate::transport::Session;
 
@@ -52,6 +53,8 @@ pub(super) struct Backlog {
 #[derive(Default)]
 struct State {
     peer: Peer,
+    /// The caller to which the ticket goes.
+    caller: Option<Caller>,
     /// The oldest items. Once they are taken, `newer` takes their place.
     older: Bytes,
     older_capacity: usize,
@@ -158,8 +161,10 @@ impl Pipe {
         }
     }
 
-    pub(super) fn handle_opened(&self) {
-        self.state.lock().peer = Peer::Unclaimed;
+    pub(super) fn handle_opened(&self, caller: Option<Caller>) {
+        let mut state = self.state.lock();
+        state.peer = Peer::Unclaimed;
+        state.caller = caller;
     }
 
     /// Returns false if the stream has a reader. An idempotency key can give one ticket to several callers.
@@ -208,7 +213,7 @@ impl Pipe {
     pub(super) fn handle_tick(self: &Arc<Self>, is_lease_lost: bool, sessions: &[Session]) {
         let is_silent = self.update(|state| {
             state.stalled_ticks += u32::from(state.has_items());
-            state.silent_ticks += u32::from(!matches!(state.peer, Peer::Opening(_) | Peer::LocalReader));
+            state.silent_ticks += u32::from(self.expects_news(state));
             if is_lease_lost && !matches!(state.peer, Peer::Sender(_)) {
                 self.record_cut(state, Cut::NoLease);
             }
@@ -260,6 +265,19 @@ impl Pipe {
         (bytes > 4 * WINDOW_MIN).then_some(Backlog { stalled_ticks: state.stalled_ticks, bytes })
     }
 
+    /// Returns whether the silence of the other end counts.
+    fn expects_news(&self, state: &State) -> bool {
+        match state.peer {
+            Peer::Opening(_) | Peer::LocalReader => false,
+            // The ticket may take the call's whole time, as when its entry waits for a replica.
+            Peer::Unclaimed => {
+                let callers = self.streams.lease_guard.overseer().callers();
+                state.caller.is_none_or(|caller| callers.is_gone(caller))
+            }
+            Peer::Reader(_) | Peer::Sender(_) => true,
+        }
+    }
+
     /// Changes the state, counts its memory, and wakes each party that can continue.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
@@ -306,12 +324,20 @@ impl Pipe {
 }
 
 impl LinkedStream for Pipe {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
     fn is_open(&self) -> bool {
         self.state.lock().end.is_none()
     }
 
     fn handle_owner_ended(self: Arc<Self>) {
         self.cut(Cut::ActorEnded);
+    }
+
+    fn handle_task_failed(self: Arc<Self>) {
+        self.cut(Cut::TaskFailed);
     }
 }
 

@@ -7,12 +7,14 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{StateAndSignals, Tasks};
+use crate::supervision::StopSignal;
 use crate::task;
 
 #[derive(Debug, Default)]
 pub(crate) struct TaskGroup {
     entries: Mutex<Vec<Entry>>,
     stopping_since: OnceLock<Instant>,
+    signal: StopSignal,
 }
 
 #[derive(Clone, Debug)]
@@ -38,9 +40,15 @@ impl TaskGroup {
         }
     }
 
+    /// Raised at the first step of the partition's stop, before the signals of its workers.
+    pub(crate) fn signal(&self) -> StopSignal {
+        self.signal.clone()
+    }
+
     /// See [`Tasks::finish`]. An owner without tasks only loses its streams. Later tasks begin with their signal raised, and a
     /// further call waits for them.
     pub(crate) async fn finish(&self) {
+        self.signal.request();
         let spent = self.stopping_since.get_or_init(Instant::now).elapsed();
         let entries = self.entries.lock().clone();
         task::join_all(entries.into_iter().map(|entry| entry.finish(spent))).await;

@@ -2,16 +2,29 @@
 
 use std::sync::Arc;
 
-use super::{State, Tasks};
+use super::{State, Stop, Tasks};
+
+/// Beginning of the name of a task that serves one stream. The stream's id follows.
+pub(crate) const STREAM_TASK: &str = "tumen.stream-";
 
 /// A stream, as its owner sees it.
 pub(crate) trait LinkedStream: Send + Sync {
+    fn id(&self) -> u64;
+
     fn is_open(&self) -> bool;
 
     fn handle_owner_ended(self: Arc<Self>);
+
+    fn handle_task_failed(self: Arc<Self>);
 }
 
 impl Tasks {
+    /// Returns false once the owner has begun to end, so that a new stream would be cut.
+    pub fn accepts_streams(&self) -> bool {
+        let state = self.0.state.lock();
+        !state.is_closed && state.stop == Stop::NotBegun && !self.signal().is_stopping()
+    }
+
     pub(crate) fn link_stream(&self, stream: Arc<dyn LinkedStream>) {
         let mut state = self.0.state.lock();
         if state.is_closed || self.signal().is_stopping() {
@@ -40,7 +53,19 @@ impl Tasks {
     }
 }
 
+/// Returns the id of the stream that a task with this name serves.
+pub(super) fn stream_of_task(name: &str) -> Option<u64> {
+    name.strip_prefix(STREAM_TASK)?.parse().ok()
+}
+
 impl State {
+    /// The task of this stream has failed. The owner may hold its sender, so no drop ends it.
+    pub(super) fn cut_stream(&mut self, id: u64) {
+        if let Some(at) = self.streams.iter().position(|stream| stream.id() == id) {
+            self.streams.swap_remove(at).handle_task_failed();
+        }
+    }
+
     pub(super) fn cut_streams(&mut self) {
         for stream in self.streams.drain(..) {
             stream.handle_owner_ended();

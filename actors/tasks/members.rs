@@ -7,6 +7,7 @@ use tumen_core::supervision::Activity;
 
 use super::inbox::SENDER;
 use super::linked_actor::{ActorKeeper, KillOnDrop};
+use super::linked_streams::stream_of_task;
 use super::{Owner, State, Stop, Tasks};
 use crate::supervision::{Count, Failure, Interrupted, Part, StopSignal};
 use crate::task;
@@ -113,7 +114,7 @@ impl Alive {
         run.task().await?.map_err(Interrupted::from)
     }
 
-    /// Ends the owner, unless it has cancelled this member or is stopping anyway.
+    /// Ends the owner, unless it has cancelled this member or is stopping anyway. The task of a stream ends only that stream.
     fn report(&self, noun: &str, exit: Result<(), Interrupted>) {
         let name = &*self.name;
         let exit = match exit {
@@ -127,12 +128,15 @@ impl Alive {
             }
         };
 
+        let stream = stream_of_task(name);
         let owner = self.tasks.update(|state| {
             if !self.is_member_of(state) {
                 return None;
             }
             let owner = state.owner.as_ref()?.name();
-            if !state.is_closed && !self.tasks.signal().is_stopping() {
+            if let Some(stream) = stream {
+                state.cut_stream(stream);
+            } else if !state.is_closed && !self.tasks.signal().is_stopping() {
                 state.close();
                 state.exit = Some(exit.clone());
             }
@@ -141,7 +145,9 @@ impl Alive {
         let Some(actor) = owner else { return };
 
         // A handler that waits for the signal would otherwise delay the restart.
-        self.tasks.signal().request();
+        if stream.is_none() {
+            self.tasks.signal().request();
+        }
         // The drop itself is logged, with a limit.
         if let Err(error) = exit
             && error != Interrupted::LeaseLost

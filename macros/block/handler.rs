@@ -107,7 +107,7 @@ impl Method {
         });
         let call = function::fallible_call(target, &self.signature, &arguments.collect::<Vec<_>>());
         if self.stream_item.is_some() {
-            return stream::handler_body(&self.signature, &call);
+            return stream::handler_body(target.actor, &self.signature, &call);
         }
         if self.later_reply.is_none() {
             return call;

@@ -38,8 +38,12 @@ pub(super) fn item_type(target: &Target, signature: &Signature) -> Result<Option
 }
 
 /// Returns the body of the handler. `call` passes the variable `stream` to the method.
-pub(super) fn handler_body(signature: &Signature, call: &TokenStream) -> TokenStream {
-    quote_spanned! {function::output_span(signature)=>
+pub(super) fn handler_body(actor: Actor, signature: &Signature, call: &TokenStream) -> TokenStream {
+    let span = function::output_span(signature);
+    let check = (actor == Actor::Entity)
+        .then(|| quote_spanned!(span=> ::tumen::__private::check_partition_stays(cx)?;));
+    quote_spanned! {span=>
+        #check
         let (opening, stream) = ::tumen::__private::open_stream(cx.node_handle(), &cx.myself())?;
         ::tumen::__private::OnlyStreams::check(#call?);
         ::core::result::Result::Ok(opening.into_ticket())

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
 
+use super::context::EntityContext;
 use super::entity_ref::EntityRef;
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
@@ -130,4 +131,12 @@ impl<'a, E: Entity> Replica<'a, E> {
 pub fn keyed_options<E: Entity>(entity: &EntityRef<E>, key: &[u8]) -> Result<CallOptions> {
     let idempotency_key = Some(IdempotencyKey::new(key).map_err(Error::invalid)?);
     Ok(CallOptions { idempotency_key, ..entity.address.options() })
+}
+
+/// Lets the call for a stream wait while its partition stops. An entity's own tasks show that only after their first use.
+pub fn check_partition_stays<E>(cx: &EntityContext<E>) -> Result<()> {
+    if cx.scope.tasks_signal.is_stopping() {
+        return Err(Error::not_ready());
+    }
+    Ok(())
 }

@@ -127,6 +127,11 @@ impl Error {
         Self::Handler(Box::new(HandlerError::new(CallError::Overloaded)))
     }
 
+    /// As [`Self::overloaded`], but the caller's node repeats the message until its deadline.
+    pub(crate) fn not_ready() -> Self {
+        Self::Handler(Box::new(HandlerError::new(CallError::NotReady)))
+    }
+
     /// Converts a handler's error into the failure that its caller receives.
     ///
     /// The failure of a call that the handler made becomes the source of another one. If the runtime received `NotReady` from the

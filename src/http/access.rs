@@ -282,6 +282,8 @@ pub(super) struct Target {
     message: Option<&'static str>,
     delay: Option<Duration>,
     lookup: Option<LookupTarget>,
+    /// True for a message whose reply is a stream.
+    pub(super) is_stream: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -309,7 +311,15 @@ impl Target {
         let name = segment(uri, 3).ok()?;
         if method == Method::GET && root == "entities" && name == "events" {
             let (&kind, _) = json.events.get_key_value(kind.as_str())?;
-            return Some(Self { role: Role::Entity, kind, key, message: None, delay: None, lookup: None });
+            return Some(Self {
+                role: Role::Entity,
+                kind,
+                key,
+                message: None,
+                delay: None,
+                lookup: None,
+                is_stream: false,
+            });
         }
         if method != Method::POST {
             return None;
@@ -322,7 +332,15 @@ impl Target {
         };
         // The handler refuses invalid parameters.
         let delay = sending_delay(route, uri).unwrap_or_default();
-        Some(Self { role, kind: route.kind, key, message: Some(route.name), delay, lookup: None })
+        Some(Self {
+            role,
+            kind: route.kind,
+            key,
+            message: Some(route.name),
+            delay,
+            lookup: None,
+            is_stream: route.is_stream,
+        })
     }
 
     fn of_lookup(uri: &Uri, node: &Node) -> Option<Self> {
@@ -333,7 +351,15 @@ impl Target {
         // The handler refuses invalid parameters.
         let lookup =
             Some(LookupTarget { index: index.name, values: indexes::values(uri).unwrap_or_default() });
-        Some(Self { role: Role::Entity, kind, key: String::new(), message: None, delay: None, lookup })
+        Some(Self {
+            role: Role::Entity,
+            kind,
+            key: String::new(),
+            message: None,
+            delay: None,
+            lookup,
+            is_stream: false,
+        })
     }
 }
 

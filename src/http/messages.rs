@@ -22,7 +22,7 @@ use super::entities::query;
 use super::entity_events::{too_many_watchers, with_event_id};
 use super::error_response::ErrorResponse;
 use super::role::MayChange;
-use super::streams::StreamSlot;
+use super::streams::{StreamSlot, answer_reconnect, opening_for};
 use super::{child_messages, kv};
 use crate::entity::check_understood;
 use crate::error::Error;
@@ -56,6 +56,13 @@ async fn answer_on(
     request: Request,
 ) -> Result<Response, ErrorResponse> {
     let route = find_route(app, request.uri())?;
+    if route.is_stream
+        && let Some(response) = answer_reconnect(request.headers())
+    {
+        return Ok(response);
+    }
+
+    let opening = route.is_stream.then(|| opening_for(request.headers()));
     let key = segment(request.uri(), 2)?;
     let delay = sending_delay(route, request.uri())?;
     let shard = child_messages::shard_address(route, request.uri())?;
@@ -78,7 +85,7 @@ async fn answer_on(
         ))
     })?;
 
-    let stream = if route.is_stream { StreamSlot::take(app)? } else { None };
+    let stream = if let Some(opening) = opening { StreamSlot::take(app, opening)? } else { None };
     if route.is_stream && stream.is_none() {
         return Ok(too_many_watchers(app));
     }

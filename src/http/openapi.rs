@@ -63,7 +63,7 @@ fn describe(application: &JsonInterface, indexes: &[(&str, IndexInfo)]) -> Value
     }
     for (kind, events) in &application.events {
         let path = format!("/entities/{kind}/{{key}}/events");
-        let stream = json!({ "text/event-stream": { "schema": (events.schema)() } });
+        let stream = event_content(&(events.schema)(), "The event `start` or `missed`.", "unreadable:string");
         let operation =
             operation(&path, WATCH_PARAMETERS, [None, Some(stream)], &format!("Follow the events of {kind}"));
         paths.add("get", &path, &format!("{kind} events"), operation);
@@ -102,7 +102,7 @@ fn message(route: &JsonRoute) -> Value {
     if route.is_stream {
         operation["responses"]["2XX"] = json!({
             "description": "An event for each item. Only a stream that ends with the event `end` is complete; `failed` has an error.",
-            "content": { "text/event-stream": { "schema": reply } },
+            "content": event_content(&reply, "The event `end`: the stream is complete.", ""),
         });
     }
     let is_value = request.get("type").is_some_and(|it| it != "object" && it != "null");
@@ -115,6 +115,18 @@ fn message(route: &JsonRoute) -> Value {
     }
     add_docs(&mut operation, &route.docs);
     operation
+}
+
+/// Describes the data of all events of a response, because generated clients yield it whatever the event's name is. Beside
+/// items and `failed` there is a mark, with a description and fields.
+fn event_content(item: &Value, mark_description: &str, mark_fields: &str) -> Value {
+    let mut mark = object(mark_fields);
+    mark["description"] = mark_description.into();
+    mark["additionalProperties"] = false.into();
+
+    let mut failed = error_body(&error_fields("type:string value"));
+    failed["description"] = "The event `failed`, which ends the response.".into();
+    json!({ "text/event-stream": { "schema": { "anyOf": [item, mark, failed] } } })
 }
 
 fn operation(path: &str, parameters: &str, [request, response]: [Option<Value>; 2], summary: &str) -> Value {
@@ -180,8 +192,11 @@ fn error_fields(further: &str) -> Value {
 }
 
 fn error_content(error: &Value) -> Value {
-    let schema = json!({ "type": "object", "properties": { "error": error }, "required": ["error"] });
-    json!({ "application/json": { "schema": schema } })
+    json!({ "application/json": { "schema": error_body(error) } })
+}
+
+fn error_body(error: &Value) -> Value {
+    json!({ "type": "object", "properties": { "error": error }, "required": ["error"] })
 }
 
 fn content(body: &str) -> Option<Value> {

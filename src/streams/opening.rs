@@ -30,9 +30,13 @@ pub trait OnlyStreams: Sized {
 
 impl OnlyStreams for () {}
 
-/// Opens the stream for a handler that is about to run.
+/// Opens the stream for a handler that is about to run. If its instance is ending, the call waits for the next one.
 pub fn open_stream<A, T>(node: &Node, owner: &Myself<A>) -> Result<(Opening, StreamTo<T>)> {
     check_members(node)?;
+    if !owner.tasks.accepts_streams() {
+        return Err(Error::not_ready());
+    }
+
     let (opening, sender) =
         Opening::begin(node.reply_streams(), &owner.tasks).ok_or_else(Error::overloaded)?;
     let reads_fields = node.snapshot().is_some_and(|it| it.all_have(Feature::TaggedFields));

@@ -49,9 +49,9 @@ impl<T> StreamTo<T> {
     /// ```no_run
     /// # use tumen::StreamTo;
     /// # use tumen::prelude::*;
-    /// # fn f(mut members: Vec<StreamTo<String>>, text: String) {
-    /// members.retain(|member| member.send_now(text.clone()).is_ok());
-    /// # }
+    /// # fn f(out: StreamTo<u32>) -> Result<()> {
+    /// out.send_now(7)?;
+    /// # Ok(()) }
     /// ```
     ///
     /// # Errors
@@ -63,6 +63,27 @@ impl<T> StreamTo<T> {
         let encoded = check_item(&self.sender, encode_named(&item))?;
         drop(item);
         check_open(self.sender.send_now(&encoded))
+    }
+
+    /// Sends an item to each stream as [`Self::send_now`] does, and removes those that are closed.
+    ///
+    /// ```no_run
+    /// # use tumen::StreamTo;
+    /// # use tumen::prelude::*;
+    /// # fn f(mut members: Vec<StreamTo<String>>, text: String) -> Result<()> {
+    /// StreamTo::broadcast(&mut members, &text)?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The item exceeds 1 MiB or can't be encoded. No reader has received it, and all streams stay open.
+    pub fn broadcast(streams: &mut Vec<Self>, item: &T) -> Result<()>
+    where
+        T: Serialize,
+    {
+        let item = sendable(encode_named(item)).map_err(Error::invalid)?;
+        streams.retain(|stream| stream.sender.send_now(&item));
+        Ok(())
     }
 
     /// Completes the stream. The reader still receives the items that were sent.
@@ -94,9 +115,10 @@ impl<T> StreamTo<T> {
     }
 
     /// Returns a name that no other stream of this instance has. Give it to the stream's task: with a fixed name, the task for
-    /// a second reader would replace that for the first.
+    /// a second reader would replace that for the first. If a task with this name fails or panics, this stream is cut, and the
+    /// actor continues.
     pub fn name(&self) -> String {
-        format!("stream-{}", self.sender.id())
+        self.sender.task_name()
     }
 }
 
@@ -113,13 +135,20 @@ async fn send_encoded(sender: &Sender, encoded: Result<Bytes, EncodeError>) -> R
 
 /// Ends a stream whose item can't be sent, so that it has no gap.
 fn check_item(sender: &Sender, encoded: Result<Bytes, EncodeError>) -> Result<Bytes> {
-    let why = match encoded {
-        Ok(item) if item.len() <= ITEM_LEN_MAX => return Ok(item),
-        Ok(_) | Err(EncodeError::TooLong(_)) => "exceeds 1 MiB; split it".to_owned(),
-        Err(why) => why.to_string(),
-    };
-    fail(sender, Error::failed(format!("an item of the stream {why}")), false)?;
-    Err(Error::StreamClosed)
+    sendable(encoded).or_else(|why| {
+        fail(sender, Error::failed(why), false)?;
+        Err(Error::StreamClosed)
+    })
+}
+
+fn sendable(encoded: Result<Bytes, EncodeError>) -> Result<Bytes, String> {
+    match encoded {
+        Ok(item) if item.len() <= ITEM_LEN_MAX => Ok(item),
+        Ok(_) | Err(EncodeError::TooLong(_)) => {
+            Err("an item of the stream exceeds 1 MiB; split it".to_owned())
+        }
+        Err(why) => Err(format!("an item of the stream {why}")),
+    }
 }
 
 fn fail(sender: &Sender, error: Error, reads_fields: bool) -> Result<()> {

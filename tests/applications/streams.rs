@@ -2,10 +2,12 @@
 
 #[allow(dead_code, reason = "other programs use the rest")]
 mod application;
+mod over_http;
 
+use std::pin::pin;
 use std::sync::Arc;
 
-use serde_json::Value;
+use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 use tumen::prelude::*;
 use tumen::streams::ReplyStream;
@@ -220,7 +222,8 @@ async fn an_entitys_stream_opens_only_if_its_handler_commits() {
     assert_fails(room.set_topic(0).await, "no topic");
     assert_fails(room.set_topic(3 << 20).await, "the entity is unchanged");
     assert_complete(room.set_topic(1).await.unwrap(), 1).await;
-    sleep(6 * SECOND).await;
+    // A ticket is kept for 5 s after its call's deadline.
+    sleep(11 * SECOND).await;
     assert_all_freed(&cluster).await;
 }
 
@@ -257,33 +260,107 @@ async fn an_item_without_room_ends_its_stream() {
 }
 
 #[tokio::test]
-async fn http_clients_pass_the_hook_and_receive_events() {
-    let guarded = |node| setup(node).authorize(async |access| Ok(access.cookie("user") == Some("ann")));
-    let cluster = TestCluster::new(2).seed(1).start(guarded).await;
-    cluster.wait_for_shards().await;
-    let ann = [("cookie", "user=ann"), ("content-type", "application/json")];
-    for path in ["entities/room/a/count", "workers/feed/a/count", "children/build/builds/count?shard_key=a"] {
-        let request = format!("POST /{path}");
-        let finish = r#"{"len":2,"then":"Finish"}"#;
-        assert_eq!(http(&cluster, 0, &request, &ann[1..], finish).await.0, 403);
+async fn a_call_during_a_move_waits_for_the_next_instance() {
+    let cluster = start(3).await;
+    let (key, owner, other) = places(&cluster);
+    let node = cluster.node(other);
+    // One room has a task, one has had a stream, and the others are not active.
+    let keys = (0..200).map(|it| it.to_string());
+    let keys = keys.filter(|it| node.partition_of(it).unwrap() == node.partition_of(&key).unwrap());
+    let rooms: Vec<_> = keys.take(4).map(|key| node.entity::<Room>(key)).collect();
+    rooms[0].linger().await.unwrap();
+    let mut member = rooms[1].join().await.unwrap();
 
-        let (_, events) = http(&cluster, 0, &request, &ann, finish).await;
-        assert_eq!(events, ": open\n\ndata: 0\n\ndata: 1\n\nevent: end\ndata: {}\n\n");
-        let (_, events) = http(&cluster, 1, &request, &ann, r#"{"len":1,"then":"Drop"}"#).await;
-        assert!(
-            events.contains("data: 0\n\nevent: failed\ndata: {\"error\":{\"code\":\"stream_cut\""),
-            "{events}"
+    let len = 3;
+    let open = async {
+        assert_fails(member.next().await.unwrap(), "moved, restarted or stopped");
+        let begun = Instant::now();
+        let keyed = rooms[3].once_for("key").unwrap();
+        let feed = node.worker::<Feed>(&key);
+        let ledger = node.worker::<Ledger>(&key);
+        let (mut streams, of_keyed, of_feed, of_ledger) = tokio::join!(
+            join_all(rooms[..3].iter().map(|room| room.count(len, Then::Finish))),
+            keyed.count(len, Then::Finish),
+            feed.count(len, Then::Finish),
+            ledger.count(len),
         );
+        assert!(begun.elapsed() > 3 * SECOND, "{:?}", begun.elapsed());
+        streams.extend([of_keyed, of_feed, of_ledger]);
+        streams
+    };
+    let (streams, ()) = tokio::join!(open, cluster.stop(owner));
+
+    for numbers in streams {
+        assert_complete(numbers.unwrap(), len).await;
+    }
+    for room in rooms {
+        assert_eq!(room.opened().await.unwrap(), 1);
     }
 }
 
 #[tokio::test]
-async fn openapi_describes_the_items_and_a_stream_cannot_be_sent() {
+async fn a_call_that_cannot_wait_for_a_move_has_changed_nothing() {
+    let cluster = start(3).await;
+    let (key, owner, other) = places(&cluster);
+    let room = cluster.node(other).entity::<Room>(&key);
+    room.linger().await.unwrap();
+    let mut member = room.join().await.unwrap();
+
+    let open = async {
+        member.next().await.unwrap().unwrap_err();
+        room.within(SECOND).count(1, Then::Finish).await.unwrap_err()
+    };
+    let (refusal, ()) = tokio::join!(open, cluster.stop(owner));
+    assert_eq!(refusal.code(), "not_ready");
+    assert_eq!(refusal.changed(), Some(false));
+    assert_eq!(room.opened().await.unwrap(), 0);
+}
+
+#[tokio::test]
+async fn a_stream_waits_for_its_reader_as_long_as_the_call_does() {
+    let cluster = start(2).await;
+    for node in cluster.ready_nodes() {
+        let room = node.entity::<Room>("a").within(60 * SECOND);
+        // This opens the node's session, so that one poll sends a call.
+        room.say(String::new()).await.unwrap();
+        let mut late = pin!(room.join());
+        let mut dropped = Box::pin(room.join());
+        assert!(futures_util::poll!(&mut late).is_pending());
+        assert!(futures_util::poll!(&mut dropped).is_pending());
+        sleep(20 * SECOND).await;
+        assert_eq!(room.say("one".into()).await.unwrap(), 2);
+
+        drop(dropped);
+        sleep(6 * SECOND).await;
+        assert_eq!(room.say("two".into()).await.unwrap(), 1);
+        assert_eq!(late.await.unwrap().next().await.unwrap().unwrap(), "one");
+    }
+}
+
+#[tokio::test]
+async fn an_oversized_broadcast_fails_only_its_call() {
     let cluster = start(1).await;
-    let (_, text) = http(&cluster, 0, "GET /openapi.json", &[], "").await;
-    let description: Value = serde_json::from_str(&text).unwrap();
-    let responses = &description["paths"]["/entities/room/{key}/join"]["post"]["responses"];
-    assert_eq!(responses["200"]["content"]["text/event-stream"]["schema"]["type"], "string");
-    assert_eq!(responses.get("202"), None);
-    assert_eq!(http(&cluster, 0, "POST /entities/room/a/join?send=true", &[], "{}").await.0, 400);
+    let room = cluster.node(0).entity::<Room>("a");
+    let mut member = room.join().await.unwrap();
+    drop(room.join().await.unwrap());
+
+    assert_fails(room.broadcast("x".repeat(2 << 20)).await, "exceeds 1 MiB");
+    assert_eq!(room.broadcast("next".into()).await.unwrap(), 1);
+    assert_eq!(member.next().await.unwrap().unwrap(), "next");
+}
+
+#[tokio::test]
+async fn a_failing_task_cuts_only_its_own_stream() {
+    let cluster = start(1).await;
+    let node = cluster.node(0);
+    let others = open_each(&node, "a", 0, Then::Wait).await;
+    for then in [Then::Fail, Then::Panic] {
+        assert_cut(open_each(&node, "a", 1, then).await).await;
+    }
+    let mut kept = node.entity::<Room>("a").join_with_failing_task().await.unwrap();
+    assert_fails(kept.next().await.unwrap(), "its task has failed");
+
+    for mut numbers in others {
+        timeout(2 * SECOND, numbers.next()).await.unwrap_err();
+    }
 }

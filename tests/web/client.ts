@@ -2,7 +2,7 @@
 
 import createClient from "openapi-fetch";
 
-import { cartAdd, type CartAddResponses, cartItems } from "./generated/hey/index.js";
+import { cartAdd, type CartAddResponses, cartItems, cartOrder } from "./generated/hey/index.js";
 import type { paths } from "./generated/paths.js";
 
 export async function withOpenapiFetch(baseUrl: string, headers: Record<string, string>, key: string) {
@@ -37,4 +37,17 @@ export async function withHeyApi(baseUrl: string, headers: Record<string, string
     const limit: number = "type" in error ? error.value.Full.limit : 0;
     return { count, sent: sent.response.status, incomplete: incomplete.error?.error.code, limit };
   }
+}
+
+/** Yields the items of a stream, and throws unless it is complete. */
+export async function* orderWithHeyApi(baseUrl: string, headers: Record<string, string>, key: string, onSseEvent: () => void) {
+  const { stream } = await cartOrder({ baseUrl, headers, path: { key }, onSseEvent, sseDefaultRetryDelay: 100 });
+  for await (const data of stream) {
+    // @ts-expect-error: the data may be an ending.
+    void data.item;
+    if ("error" in data) throw new Error(data.error.message);
+    if (!("item" in data)) return;
+    yield data;
+  }
+  throw new Error("the stream has no ending");
 }

@@ -5,8 +5,12 @@ import { execFileSync } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { createServer } from "node:http";
+import { createServer, request as httpRequest } from "node:http";
+import { text } from "node:stream/consumers";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { EventSource as NpmEventSource } from "eventsource";
 
 import { eventually, open, shows, start } from "../console/support.js";
 import { startNginx } from "./nginx.js";
@@ -104,7 +108,81 @@ test("a page of another origin watches its user's cart, and is refused everythin
   assert.deepEqual(await asOperator("/entities/cart/ann/items", {}), ["tea", "milk"]);
 });
 
-test("generated TypeScript clients call, send and read a typed error", LIMIT, async (t) => {
+/** A proxy that passes only `proxy.blocks` blocks of the next response, if that is set, and then waits for `proxy.cut()`. */
+async function startCuttingProxy(t) {
+  const proxy = { url: "http://localhost:8001", statuses: [] };
+  const server = createServer(async (request, response) => {
+    const [answer] = await once(request.pipe(httpRequest(API + request.url, { method: "POST", headers: request.headers })), "response");
+    proxy.statuses.push(answer.statusCode);
+    response.writeHead(answer.statusCode, answer.headers);
+    if (!proxy.blocks) return answer.pipe(response);
+
+    response.write((await text(answer)).split(/(?<=\n\n)/).slice(0, proxy.blocks).join(""));
+    proxy.blocks = undefined;
+    proxy.cut = (how) => response[how]();
+  });
+  await once(server.listen(8001, "127.0.0.1"), "listening");
+  t.after(() => server.close().closeAllConnections());
+  return proxy;
+}
+
+/** Never closes its source, so it ends only once the node has stopped the reconnects. */
+async function* orderWithEventSource(url, headers, key, onOpen) {
+  const post = (input, init) => fetch(input, { ...init, method: "POST", headers: { ...init.headers, ...headers } });
+  const source = new NpmEventSource(`${url}/entities/cart/${key}/order`, { fetch: post });
+  const events = [];
+  source.addEventListener("start", onOpen);
+  for (const name of ["message", "end", "failed"]) source.addEventListener(name, (event) => events.push(event));
+  await eventually(() => assert.equal(source.readyState, source.CLOSED));
+
+  const last = events.pop();
+  yield* events.map(({ data }) => JSON.parse(data));
+  if (last.type !== "end") throw new Error(JSON.parse(last.data).error.message);
+}
+
+async function* orderWithGuide(url, headers, key, onOpen) {
+  const [source] = readFileSync("../../docs/guide/web.md", "utf8").match(/^export async function\* readStream.*?^}/ms);
+  const { readStream } = await import(`data:text/javascript,${encodeURIComponent(source)}`);
+  const response = await fetch(`${url}/entities/cart/${key}/order`, { method: "POST", headers });
+  onOpen();
+  yield* readStream(response);
+}
+
+/** Reads a whole stream, and streams whose connections end in several ways. The number of an order counts the handler's runs. */
+async function checkReader(t, proxy, read) {
+  const headers = { cookie: await logIn(read.name) };
+  const cuts = [[], [1, "destroy"], [2, "destroy"], [2, "end"], []];
+  for (const [at, [blocks, how]] of cuts.entries()) {
+    const lines = ["tea", "crème\n\nbrûlée"].map((item) => ({ order: at + 1, item }));
+    for (const { item } of lines) await asOperator(`/entities/cart/${read.name}/add`, { item });
+    Object.assign(proxy, { blocks, statuses: [] });
+
+    const seen = [];
+    const opened = new EventTarget();
+    if (blocks) once(opened, "open").then(() => sleep(200)).then(() => proxy.cut(how));
+    const collect = async () => {
+      for await (const line of read(proxy.url, headers, read.name, () => opened.dispatchEvent(new Event("open")))) seen.push(line);
+    };
+    await (blocks ? assert.rejects(collect, /incomplete|no ending|terminated/) : collect());
+    assert.deepEqual(seen, blocks ? lines.slice(0, blocks - 1) : lines);
+    t.diagnostic(`${read.name}, ${how ?? "whole"}, ${seen.length} items: ${proxy.statuses}`);
+  }
+}
+
+test("eventsource and the guide's reader notice each cut, and repeat no handler", LIMIT, async (t) => {
+  await startShop(t);
+  const proxy = await startCuttingProxy(t);
+  await checkReader(t, proxy, orderWithEventSource);
+  await checkReader(t, proxy, orderWithGuide);
+
+  const first = (headers) => orderWithGuide(API, headers, "ann", () => {}).next();
+  await assert.rejects(first({}), /403.*does not allow/);
+  const keyed = { cookie: await logIn("ann"), "idempotency-key": "first" };
+  assert.equal((await first(keyed)).done, true);
+  await assert.rejects(first(keyed), /had a reader already/);
+});
+
+test("generated TypeScript clients call, send, and read a typed error and a stream", LIMIT, async (t) => {
   await startShop(t);
   rmSync("generated", { recursive: true, force: true });
   mkdirSync("generated");
@@ -118,4 +196,5 @@ test("generated TypeScript clients call, send and read a typed error", LIMIT, as
     const results = await clients[name](API, { cookie: await logIn(name) }, name);
     assert.deepEqual(results, { count: 1, sent: 202, incomplete: "bad_request", limit: 5 }, name);
   }
+  await checkReader(t, await startCuttingProxy(t), clients.orderWithHeyApi);
 });

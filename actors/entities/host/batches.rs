@@ -147,6 +147,7 @@ impl EntityHost {
                 has_rejected: false,
                 post: Post::new(self.mail.shared.clone()),
                 stop_signal: self.stop_signal.clone(),
+                tasks_signal: self.partition.slot.tasks().signal(),
                 spawner: activation.spawner(),
                 index_values: None,
             })),

@@ -43,7 +43,8 @@ impl EntityHost {
             refusal: None,
             allows_timers,
         };
-        if ended.has_failed {
+        // The caller repeats a stream that a stopping entity has refused.
+        if ended.has_failed && !matches!(reply, Err(CallError::NotReady)) {
             self.record_failure(&ended);
         }
 

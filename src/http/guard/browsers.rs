@@ -14,7 +14,7 @@ use axum::http::header::{ACCESS_CONTROL_REQUEST_METHOD, HeaderMap, HeaderName, O
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use futures_util::StreamExt;
+use futures_util::{StreamExt, stream};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use tokio_util::task::AbortOnDropHandle;
@@ -22,10 +22,11 @@ use tower_http::cors::{AllowHeaders, AllowOrigin, Cors};
 use tumen_actors::{call_chain, task};
 
 use super::{AdmittedByHook, Guard, forbidden, is_of_other_origin};
+use crate::error::Error;
 use crate::http::access::{Access, AccessRules, Target};
 use crate::http::error_response::ErrorResponse;
 use crate::http::role::MayChange;
-use crate::http::{HttpOptions, content, entity_events};
+use crate::http::{HttpOptions, content, entity_events, streams};
 use crate::node::Node;
 use crate::node::token_role::Role;
 
@@ -110,7 +111,8 @@ pub(super) async fn serve(
     let identity = Arc::clone(&access.identity);
     let mut request = Request::from_parts(head, body);
     let lookup = access.index().map(|_| access.clone());
-    let watch = (access.message().is_none() && lookup.is_none()).then(|| access.clone());
+    let is_watch = access.message().is_none() && lookup.is_none();
+    let lasting = (is_watch || access.target.is_stream).then(|| access.clone());
 
     // The hook comes first, so that the application's own bearer tokens don't count as wrong ones.
     let decision = if is_trusted { access.decide().await } else { Ok(false) };
@@ -124,7 +126,7 @@ pub(super) async fn serve(
             Some(identity) => call_chain::for_client(identity, run_checked(request, next)).await,
             None => run_checked(request, next).await,
         };
-        return match watch {
+        return match lasting {
             Some(access) if response.status() == StatusCode::OK => while_allowed(response, access),
             _ => response,
         };
@@ -151,7 +153,7 @@ pub(super) async fn serve(
             }
             let message =
                 format!("the application could not decide whether it allows this request ({code}); retry");
-            if watch.is_some() {
+            if is_watch {
                 return entity_events::connect_again("not_ready", message);
             }
             ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", message)
@@ -176,16 +178,36 @@ fn is_of_other_page(headers: &HeaderMap) -> bool {
     }
 }
 
-/// Ends a stream once the hook no longer allows it. The client then connects again, with its present cookies.
+/// Ends a watch or a streamed reply once the hook no longer allows it. A watcher then connects again, with its present cookies.
 fn while_allowed(response: Response, access: Access) -> Response {
+    let is_stream = access.target.is_stream;
     // In a task, because the stream of a client that doesn't read is not polled.
-    let refused = AbortOnDropHandle::new(task::spawn(async move {
-        loop {
-            tokio::time::sleep(DECIDE_AGAIN_EVERY).await;
-            if !matches!(access.clone().decide().await, Ok(true)) {
-                return;
-            }
+    let refused = AbortOnDropHandle::new(task::spawn(wait_for_refusal(access)));
+
+    response.map(|body| {
+        let allowed = body.into_data_stream().take_until(refused);
+        if !is_stream {
+            return Body::from_stream(allowed);
         }
-    }));
-    response.map(|body| Body::from_stream(body.into_data_stream().take_until(refused)))
+        Body::from_stream(stream::unfold(allowed, |mut allowed| async move {
+            if let Some(event) = allowed.next().await {
+                return Some((event, allowed));
+            }
+            let why = allowed.take_result()?.ok()?;
+            let failure = streams::only_failure(Error::StreamCut(why.to_owned()).into());
+            Some((failure.into_body().into_data_stream().next().await?, allowed))
+        }))
+    })
+}
+
+/// Returns the reason for the client.
+async fn wait_for_refusal(access: Access) -> &'static str {
+    loop {
+        tokio::time::sleep(DECIDE_AGAIN_EVERY).await;
+        match access.clone().decide().await {
+            Ok(true) => {}
+            Ok(false) => return "the application no longer allows it",
+            Err(_) => return "the application has not confirmed that it still allows it",
+        }
+    }
 }

@@ -61,6 +61,8 @@ pub(super) async fn read(mut numbers: ReplyStream<u64>) -> (u64, Result<()>) {
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Room {
     topic: String,
+    #[serde(default)]
+    opened: u64,
     #[serde(skip)]
     members: Vec<StreamTo<String>>,
 }
@@ -77,6 +79,7 @@ impl Room {
         then: Then,
         out: StreamTo<u64>,
     ) -> Result<()> {
+        self.opened += 1;
         cx.spawn(&out.name(), count(len, then, out))
     }
 
@@ -89,6 +92,30 @@ impl Room {
     pub(super) fn say(&mut self, text: String) -> usize {
         self.members.retain(|member| member.send_now(text.clone()).is_ok());
         self.members.len()
+    }
+
+    pub(super) fn broadcast(&mut self, text: String) -> Result<usize> {
+        StreamTo::broadcast(&mut self.members, &text)?;
+        Ok(self.members.len())
+    }
+
+    pub(super) fn join_with_failing_task(
+        &mut self,
+        cx: &mut EntityContext<Self>,
+        out: StreamTo<String>,
+    ) -> Result<()> {
+        cx.spawn(&out.name(), async { Err(Error::failed("as ordered")) })?;
+        self.members.push(out);
+        Ok(())
+    }
+
+    /// Delays the stop of its partition.
+    pub(super) fn linger(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        cx.spawn("linger", std::future::pending())
+    }
+
+    pub(super) fn opened(&self) -> u64 {
+        self.opened
     }
 
     pub(super) fn set_topic(&mut self, len: usize, out: StreamTo<u64>) -> Result<()> {
