@@ -1,14 +1,22 @@
 //! The actor. A running answer exists only as events, and a finished one enters the history.
 
+use std::time::Duration;
+
 use tumen::EffectContextOf;
 use tumen::collections::List;
 use tumen::prelude::*;
 
 use crate::ANSWER_WITHIN;
-use crate::model::{Model, Turn};
+use crate::model::{Completion, Model};
+use crate::response::Ending;
+use crate::turn::{Answer, Turn};
 
 /// Number of turns that the model and a new page receive.
 const RECENT: usize = 20;
+/// Number of answers that one node writes at a time. Each has a thread. Further ones wait, and their pages show that.
+const ANSWERS_MAX: u16 = 256;
+/// Number of texts between two recaps. An entity keeps 1,024 events, so a new page finds the beginning or a recap.
+const RECAP_EVERY: u32 = 500;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Conversation {
@@ -19,9 +27,16 @@ pub(crate) struct Conversation {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Progress {
+    /// The answer waits for a place on its node, or for its next attempt.
+    Waiting(Turn),
     /// An attempt begins. Its text replaces that of an earlier one.
     Begun(Turn),
     Text(String),
+    /// All text of this attempt so far.
+    Recap {
+        turn: Turn,
+        text: String,
+    },
     Ended(Turn),
 }
 
@@ -39,6 +54,7 @@ impl Conversation {
         let turn = Turn::new(self.turns.len(), question)?;
         let earlier = self.history().await?;
         self.open = Some(turn.clone());
+        cx.emit(&Progress::Waiting(turn.clone()))?;
         cx.effect().answer(earlier, turn)
     }
 
@@ -56,27 +72,66 @@ impl Conversation {
         Ok(turns)
     }
 
-    #[effect(then = answered, within = ANSWER_WITHIN, attempts = 5, finishes_in_place)]
-    async fn answer(cx: &EffectContextOf<Self>, earlier: Vec<Turn>, turn: Turn) -> Result<String> {
+    #[effect(
+        then = answered,
+        within = ANSWER_WITHIN,
+        attempts = 5,
+        first_pause = Duration::from_secs(1),
+        retry_for = Duration::from_secs(600),
+        concurrency = ANSWERS_MAX,
+        finishes_in_place
+    )]
+    async fn answer(cx: &EffectContextOf<Self>, earlier: Vec<Turn>, turn: Turn) -> Result<Answer> {
         cx.emit(&Progress::Begun(turn.clone())).await?;
-        let mut completion = cx.get::<Model>()?.complete(&earlier, &turn.question);
-        let mut answer = String::new();
-        loop {
-            let text = tokio::select! {
-                biased;
-                () = cx.cancelled() => None,
-                text = completion.next() => text?,
-            };
-            let Some(text) = text else { return Ok(answer) };
-            answer += &text;
-            cx.emit(&Progress::Text(text)).await?;
-        }
+        let completion = cx.get::<Model>()?.complete(&earlier, &turn.question);
+        let (text, ending) = relay(cx, &turn, completion).await?;
+
+        let why = match ending {
+            Ending::Complete => return Ok(Answer { text, cut: None }),
+            Ending::Cut(why) => return Ok(Answer { text, cut: Some(why) }),
+            Ending::Failed(why) => why,
+            Ending::Busy { why, pause } => {
+                cx.retry_after(pause);
+                why
+            }
+        };
+        cx.emit(&Progress::Waiting(turn)).await?;
+        Err(why)
     }
 
-    fn answered(&mut self, cx: &mut EntityContext<Self>, turn: Turn, result: Result<String>) -> Result<()> {
+    fn answered(&mut self, cx: &mut EntityContext<Self>, turn: Turn, result: Result<Answer>) -> Result<()> {
         let turn = turn.ended(result);
         self.open = None;
         self.turns.push(&turn)?;
         cx.emit(&Progress::Ended(turn))
+    }
+}
+
+/// Emits the text until it ends or is stopped, and returns all of it.
+async fn relay(
+    cx: &EffectContextOf<Conversation>,
+    turn: &Turn,
+    mut completion: Completion,
+) -> Result<(String, Ending)> {
+    let mut text = String::new();
+    let mut emitted = 0_u32;
+    loop {
+        let (more, ending) = tokio::select! {
+            biased;
+            () = cx.cancelled() => return Ok((text, Ending::Cut("it was stopped".to_owned()))),
+            next = completion.next() => next,
+        };
+
+        if !more.is_empty() {
+            text += &more;
+            cx.emit(&Progress::Text(more)).await?;
+            emitted += 1;
+            if emitted.is_multiple_of(RECAP_EVERY) {
+                cx.emit(&Progress::Recap { turn: turn.clone(), text: text.clone() }).await?;
+            }
+        }
+        if let Some(ending) = ending {
+            return Ok((text, ending));
+        }
     }
 }

@@ -11,7 +11,9 @@
 
 mod conversation;
 mod model;
+mod response;
 mod stand_in;
+mod turn;
 
 use std::time::Duration;
 

@@ -1,49 +1,20 @@
-//! A client for streamed chat completions: lines of `data: {"choices": [{"delta": {"content": ".."}}]}`, and `data: [DONE]`.
+//! A client for streamed chat completions.
 
 use std::env;
-use std::io::{BufRead, BufReader, Read};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::sync::mpsc::{Receiver, channel};
 use tumen::prelude::*;
 use ureq::Agent;
 use ureq::tls::{PemItem, TlsConfig, parse_pem};
 
+use crate::response::{self, Ending, Piece};
+use crate::turn::Turn;
 use crate::{ANSWER_WITHIN, stand_in};
 
-// With these limits in bytes, a turn fits into an event, and the recent ones into the parameters of an effect.
-const QUESTION_LEN_MAX: usize = 8000;
-const ANSWER_LEN_MAX: usize = 32_000;
-/// Length of a response with its JSON, in bytes.
-const RESPONSE_LEN_MAX: u64 = 16 << 20;
 /// Number of pieces that may wait for their reader.
 const WAITING_MAX: usize = 256;
-
-/// A question. Once it has ended, it has an answer or an error.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Turn {
-    number: usize,
-    pub(crate) question: String,
-    answer: Option<String>,
-    error: Option<String>,
-}
-
-impl Turn {
-    pub(crate) fn new(number: usize, question: String) -> Result<Self> {
-        if question.trim().is_empty() || question.len() > QUESTION_LEN_MAX {
-            return Err(Error::rejected(format!("a question has 1 to {QUESTION_LEN_MAX} bytes")));
-        }
-        Ok(Self { number, question, answer: None, error: None })
-    }
-
-    pub(crate) fn ended(self, result: Result<String>) -> Self {
-        match result {
-            Ok(answer) => Self { answer: Some(answer), ..self },
-            Err(why) => Self { error: Some(why.to_string()), ..self },
-        }
-    }
-}
 
 pub(crate) struct Model {
     /// `None`: the stand-in answers.
@@ -53,13 +24,16 @@ pub(crate) struct Model {
     agent: Agent,
 }
 
-/// A running request. Once this is dropped, the server's next line closes the connection.
-pub(crate) struct Completion(Receiver<Result<String>>);
+/// A running request. Once this is dropped, the server's next bytes close the connection.
+pub(crate) struct Completion(Receiver<Piece>);
 
 impl Model {
     pub(crate) fn from_env() -> Result<Self> {
         let url = env::var("MODEL_URL").ok();
-        let mut config = Agent::config_builder().timeout_global(Some(ANSWER_WITHIN)).max_redirects(0);
+        let mut config = Agent::config_builder()
+            .timeout_global(Some(ANSWER_WITHIN))
+            .max_redirects(0)
+            .http_status_as_error(false);
         if url.as_ref().is_some_and(|url| url.starts_with("https:")) {
             config = config.tls_config(system_trust()?);
         }
@@ -81,74 +55,44 @@ impl Model {
             request = request.header("Authorization", format!("Bearer {key}"));
         }
 
+        let key = self.key.clone();
         // This client blocks its thread.
         std::thread::spawn(move || {
-            let response = request.send_json(body).map_err(classify);
-            if let Err(why) = response.and_then(|it| read(it.into_body().into_reader(), &pieces)) {
-                drop(pieces.blocking_send(Err(why)));
-            }
+            let response = request.send_json(body).map_err(Error::failed);
+            let ending = response.and_then(|it| response::read(it, key.as_deref(), &pieces));
+            drop(pieces.blocking_send(Piece::End(ending.unwrap_or_else(Ending::Failed))));
         });
         Completion(completion)
     }
 }
 
 impl Completion {
-    /// Returns all the text that has arrived, so a fast model causes fewer events. `None`: the answer is complete.
-    pub(crate) async fn next(&mut self) -> Result<Option<String>> {
+    /// Returns all the text that has arrived, so a fast model causes fewer events, and the ending if that follows.
+    pub(crate) async fn next(&mut self) -> (String, Option<Ending>) {
+        let mut text = String::new();
         let mut pieces = Vec::new();
         if self.0.recv_many(&mut pieces, WAITING_MAX).await == 0 {
-            return Ok(None);
+            return (text, Some(Ending::Failed(Error::failed("the model's client has panicked"))));
         }
-        pieces.into_iter().collect::<Result<String>>().map(Some)
+
+        for piece in pieces {
+            match piece {
+                Piece::Text(more) => text += &more,
+                Piece::End(ending) => return (text, Some(ending)),
+            }
+        }
+        (text, None)
     }
 }
 
 fn messages(earlier: &[Turn], question: &str) -> Vec<Value> {
     let mut messages = Vec::new();
-    for turn in earlier.iter().filter(|turn| turn.answer.is_some()) {
+    for turn in earlier.iter().filter(|turn| turn.answer.as_ref().is_some_and(|it| !it.is_empty())) {
         messages.push(json!({ "role": "user", "content": turn.question }));
         messages.push(json!({ "role": "assistant", "content": turn.answer }));
     }
     messages.push(json!({ "role": "user", "content": question }));
     messages
-}
-
-fn read(response: impl Read, pieces: &Sender<Result<String>>) -> Result<()> {
-    let mut len = 0;
-    for line in BufReader::new(response.take(RESPONSE_LEN_MAX)).lines() {
-        let line = line.map_err(Error::failed)?;
-        let data = line.strip_prefix("data:").unwrap_or_default().trim();
-        if data == "[DONE]" || pieces.is_closed() {
-            return Ok(());
-        }
-        if data.is_empty() {
-            continue;
-        }
-
-        let chunk: Value = serde_json::from_str(data).map_err(Error::failed)?;
-        if !chunk["error"].is_null() {
-            return Err(Error::failed("the model reported an error in the middle of its answer"));
-        }
-        let text = chunk["choices"][0]["delta"]["content"].as_str().unwrap_or_default();
-        len += text.len();
-        if len > ANSWER_LEN_MAX {
-            return Err(Error::rejected(format!("the answer has more than {ANSWER_LEN_MAX} bytes")));
-        }
-        if !text.is_empty() {
-            drop(pieces.blocking_send(Ok(text.to_owned())));
-        }
-    }
-    Err(Error::failed("the model's answer ended before `data: [DONE]`"))
-}
-
-/// Only a rejection ends the attempts.
-fn classify(error: ureq::Error) -> Error {
-    match error {
-        ureq::Error::StatusCode(status @ 400..500) if status != 408 && status != 429 => Error::rejected(
-            format!("the model's server returned {status}; check MODEL_URL, MODEL_NAME and MODEL_KEY"),
-        ),
-        other => Error::failed(other),
-    }
 }
 
 /// With its default features, `ureq` needs none of this.

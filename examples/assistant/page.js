@@ -31,7 +31,7 @@ function connect() {
   };
   events.addEventListener("missed", ({ lastEventId }) => {
     after = lastEventId;
-    // This answer has a gap, so it appears when it has ended.
+    // This answer has a gap, so it continues at its next recap.
     running = undefined;
     showHistory();
   });
@@ -43,19 +43,23 @@ function connect() {
   };
 }
 
-function receive({ begun, text, ended }) {
+function receive({ waiting, begun, recap, text, ended }) {
   const turns = byId("turns");
   const isAtEnd = turns.scrollHeight - turns.scrollTop - turns.clientHeight < 40;
 
-  if (begun) {
-    const answer = showTurn(begun);
-    running = answer.ariaBusy === "true" ? answer : undefined;
-    running?.replaceChildren();
-  }
+  if (waiting) showRunning(waiting, "Waiting for the model");
+  if (begun) showRunning(begun, "");
+  if (recap) showRunning(recap.turn, recap.text);
   if (text && running?.ariaBusy === "true") running.append(text);
   if (ended) showTurn(ended);
 
   if (isAtEnd) turns.scrollTop = turns.scrollHeight;
+}
+
+/** Replaces the text of an answer, unless the history has its end already. */
+function showRunning(turn, text) {
+  running = showTurn(turn);
+  if (running.ariaBusy === "true") running.textContent = text;
 }
 
 /** Returns the paragraph of the answer. Questions and answers only ever become text, never markup. */
@@ -68,7 +72,8 @@ function showTurn({ number, question, answer, error }) {
     byId("turns").insertBefore(turn, answers.slice(number + 1).find(Boolean)?.parentNode ?? null);
   }
   if (answer !== null || error !== null) {
-    Object.assign(answers[number], { textContent: answer ?? `No answer: ${error}`, ariaBusy: "false" });
+    const note = error === null ? "" : `\n\nThis answer is incomplete: ${error}`;
+    Object.assign(answers[number], { textContent: answer ? answer + note : `No answer: ${error}`, ariaBusy: "false" });
   }
 
   const isBusy = answers.at(-1).ariaBusy === "true";

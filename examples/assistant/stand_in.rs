@@ -3,20 +3,22 @@
 use std::time::Duration;
 
 use tokio::sync::mpsc::Sender;
-use tumen::Result;
+
+use crate::response::{Ending, Piece};
 
 const WORD_EVERY: Duration = Duration::from_millis(250);
 
-pub(crate) async fn answer(question: String, pieces: Sender<Result<String>>) {
+pub(crate) async fn answer(question: String, pieces: Sender<Piece>) {
     let text = format!(
         "I am a stand-in, not a language model, so I cannot answer \"{question:.80}\". Set MODEL_URL to talk to a real one. \
          While I write, you can press Stop, reload this page, or open it in a second window. In a cluster you can also \
          stop my node: I finish there, and each word arrives once. If you kill it, another node begins again."
     );
     for word in text.split_inclusive(' ') {
-        if pieces.send(Ok(word.to_owned())).await.is_err() {
+        if pieces.send(Piece::Text(word.to_owned())).await.is_err() {
             return;
         }
         tokio::time::sleep(WORD_EVERY).await;
     }
+    drop(pieces.send(Piece::End(Ending::Complete)).await);
 }

@@ -45,7 +45,7 @@ async function answerDuring(t, { cluster, requests, answer }, name, disturb) {
   const keys = Array.from({ length: ANSWERS }, (_, at) => `${name}-${at}`);
   const watchers = keys.map((key, at) => watch(t, cluster.urls, at, `conversation/${key}`, (event) => event));
   await Promise.all(keys.map((key) => cluster.call(`conversation/${key}/ask`, key, { question: key })));
-  await eventually(() => assert.ok(watchers.every((seen) => seen.length > 1)));
+  await eventually(() => assert.ok(watchers.every((seen) => seen.some((event) => event.text))));
   await disturb();
 
   for (const seen of watchers) {

@@ -33,7 +33,8 @@ test("24 long answers and a page behind nginx outlive a deploy and a kill", { ti
   await checkDeploy(t, assistant, await cluster.primary("first"));
   await showsAnswers(page, [answer]);
   assert.equal(requests.filter((it) => it.question.startsWith("Does")).length, 1);
-  const texts = await page.evaluate(() => window.texts);
+  const shown = await page.evaluate(() => window.texts);
+  const texts = shown.slice(shown.findIndex((text) => text.startsWith("wörd0")));
   assert.deepEqual(texts.filter((text, at) => !text.startsWith(texts[at - 1] ?? "")), []);
   assert.ok(texts.length > 40, `the answer came in ${texts.length} steps`);
 
