@@ -2,6 +2,7 @@
 
   cargo build --profile fastest -p tumen-cli -p tumen-compare
   python3 bench/compare install
+  python3 bench/compare page        # measures and writes docs/reference/benchmarks.md
   python3 bench/compare run         # writes and failover of three nodes, beside etcd, Valkey and Restate
   python3 bench/compare messages    # calls and casts to one actor, beside Erlang/OTP, ractor and kameo
   python3 bench/compare overload    # more calls than an actor can answer, beside Erlang/OTP and kameo
@@ -22,6 +23,7 @@ import isolation
 import machine
 import messages
 import overload
+import page
 import peers
 import report
 from errors import CompareError
@@ -46,6 +48,8 @@ def main() -> int:
             messages.compare(options)
         elif options.command == "overload":
             overload.compare(options)
+        elif options.command == "page":
+            page.write(options, arguments.TARGET)
         else:
             compare(options)
     except (CompareError, OSError) as error:

@@ -4,6 +4,7 @@ import os
 from argparse import ArgumentParser, ArgumentTypeError, Namespace, RawDescriptionHelpFormatter
 from pathlib import Path
 
+from page import SECTIONS
 from systems import SYSTEMS
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).resolve().parents[2] / "target")).absolute()
@@ -13,6 +14,7 @@ def parse(description: str) -> Namespace:
     parser = ArgumentParser("bench/compare", description=description, formatter_class=RawDescriptionHelpFormatter)
     commands = parser.add_subparsers(dest="command", required=True)
     install = commands.add_parser("install", help="install Erlang, etcd, Valkey, Node.js and Restate; needs micromamba")
+    add_page_options(commands.add_parser("page", help="measure the sections of the page of benchmarks, and write them"))
     run = commands.add_parser(
         "run",
         help="measure writes and failover, and print a Markdown table",
@@ -53,6 +55,22 @@ def parse(description: str) -> Namespace:
     return parser.parse_args()
 
 
+def add_page_options(page: ArgumentParser) -> None:
+    sections = f"any of {', '.join(SECTIONS)} (default: all)"
+    page.add_argument("sections", nargs="*", type=section_name, metavar="SECTION", help=sections)
+    page.add_argument("--rounds", type=positive, default=3, help="runs of each section (default: %(default)s)")
+    page.add_argument("--trial", action="store_true", help="run one tiny round, and write only to target/compare/trial")
+    page.add_argument("--profile", default="release", help="Cargo profile of the programs (default: %(default)s)")
+    programs = "folder with tumen, compare-counter and compare-messages (default: Cargo builds them)"
+    page.add_argument("--programs", type=absolute, metavar="PATH", help=programs)
+    add_path(page, "--data", "folder for the servers' data, on the disk to measure", TARGET / "compare/data")
+    add_path(page, "--peers", "folder of the installed peers", TARGET / "compare/peers")
+    add_path(page, "--erl", "Erlang's erl, with erlc beside it")
+    add_path(page, "--etcd", "etcd")
+    add_path(page, "--valkey", "valkey-server")
+    page.set_defaults(restate=None, node=None, node_modules=None)
+
+
 def add_path(parser: ArgumentParser, flag: str, meaning: str, default: Path | None = None) -> None:
     shown = "%(default)s" if default else "from --peers"
     parser.add_argument(flag, type=absolute, metavar="PATH", default=default, help=f"{meaning} (default: {shown})")
@@ -79,4 +97,10 @@ def positive(text: str) -> int:
 def system_name(text: str) -> str:
     if text not in SYSTEMS:
         raise ArgumentTypeError(f"{text} is not one of {', '.join(SYSTEMS)}")
+    return text
+
+
+def section_name(text: str) -> str:
+    if text not in SECTIONS:
+        raise ArgumentTypeError(f"{text} is not one of {', '.join(SECTIONS)}")
     return text

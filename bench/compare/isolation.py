@@ -17,7 +17,7 @@ def enter() -> None:
     """Starts this program again in a new namespace, and returns only there."""
     if sys.platform != "linux":
         raise CompareError("the comparison needs Linux, for its network namespace")
-    if MARKER not in os.environ:
+    if not has_entered():
         unshare = [tools.find("unshare", "util-linux"), "--net"]
         if os.geteuid() != 0:
             unshare.append("--map-root-user")
@@ -29,3 +29,7 @@ def enter() -> None:
     if [name for _, name in socket.if_nameindex()] != ["lo"]:
         raise CompareError("the network namespace has other interfaces than lo; no server was started")
     tools.output(tools.find("ip", "iproute2"), "link", "set", "lo", "up")
+
+
+def has_entered() -> bool:
+    return MARKER in os.environ

@@ -3,6 +3,7 @@
 import os
 import platform
 import re
+import time
 from pathlib import Path
 
 import tools
@@ -21,3 +22,20 @@ def describe() -> dict[str, str]:
 
 def describe_with_disk(data: Path) -> dict[str, str]:
     return describe() | {"filesystem": tools.output("df", "--output=fstype", data).split()[-1]}
+
+
+def busy_percent() -> float:
+    """Waits for a second, and returns how much of this process's cores other programs have used meanwhile."""
+    idle_before, all_before = ticks()
+    time.sleep(1)
+    idle_after, all_after = ticks()
+    return 100 - 100 * (idle_after - idle_before) / max(1, all_after - all_before)
+
+
+def ticks() -> tuple[int, int]:
+    """Returns the idle time and the total time of this process's cores."""
+    names = {f"cpu{number}" for number in os.sched_getaffinity(0)}
+    lines = map(str.split, Path("/proc/stat").read_text().splitlines())
+    # user, nice, system, idle, iowait, irq, softirq, steal
+    cores = [[int(word) for word in words[1:9]] for words in lines if words[0] in names]
+    return sum(core[3] + core[4] for core in cores), sum(map(sum, cores))

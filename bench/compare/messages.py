@@ -5,8 +5,8 @@ import sys
 import tempfile
 from argparse import Namespace
 from collections import defaultdict
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -33,7 +33,7 @@ class Row:
     reference_load: str | None = None
 
 
-ROWS = [
+RATES = [
     Row("same process, one call at a time", "local", "calls-1"),
     Row("same process, 64 calls at once", "local", "calls-64"),
     Row("same process, casts", "local", "casts"),
@@ -41,8 +41,8 @@ ROWS = [
     Row("two processes, 64 calls at once", "remote", "calls-64"),
     Row("two processes, casts", "remote", "casts"),
     Row("two processes, casts with `stream_casts`", "remote", "streamed-casts", reference_load="casts"),
-    Row("bytes of an idle actor", "idle", "bytes"),
 ]
+ROWS = [*RATES, Row("bytes of an idle actor", "idle", "bytes")]
 
 
 @dataclass(frozen=True)
@@ -66,6 +66,9 @@ class Figures:
             actor, load, figure = line.split()
             self._values[place, load, actor].append(float(figure))
 
+    def of(self, place: str, load: str, actor: str) -> list[float]:
+        return self._values[place, load, actor]
+
     def as_markdown(self) -> str:
         titles = ["", *ACTORS]
         return "\n".join([row(titles), row("---" for _ in titles), *(row(self._cells(each)) for each in ROWS)])
@@ -81,16 +84,28 @@ class Figures:
 
 def compare(options: Namespace) -> None:
     isolation.enter()
-    program, erl = locate(options)
+    _, erl = locate(options)
 
-    with tempfile.TemporaryDirectory() as build:
-        compile_erlang(erl, Path(__file__).with_suffix(".erl"), build)
-        figures = measure([rust_roles(program, options), erlang_roles(erl, Path(build), options)], options)
+    figures = Figures()
+    with both_languages(options) as languages:
+        for number in range(1, options.rounds + 1):
+            print(f"round {number} of {options.rounds}", file=sys.stderr)
+            measure_rates(languages, options, figures)
+        print("idle actors", file=sys.stderr)
+        measure_idle(languages, options, figures)
 
     print("- Machine: " + ", ".join(f"{name} {value}" for name, value in machine.describe().items()))
     print(f"- Erlang/OTP {erlang_release(erl)}; {options.millis} ms for each rate; rounds: {options.rounds}")
     print(f"- Median of the messages a second (ratio to {REFERENCE}); in the last row less is better\n")
     print(figures.as_markdown())
+
+
+@contextmanager
+def both_languages(options: Namespace) -> Iterator[list[Roles]]:
+    program, erl = locate(options)
+    with tempfile.TemporaryDirectory() as build:
+        compile_erlang(erl, Path(__file__).with_suffix(".erl"), build)
+        yield [rust_roles(program, options), erlang_roles(erl, Path(build), options)]
 
 
 def locate(options: Namespace) -> tuple[Path, Path]:
@@ -114,7 +129,7 @@ def rust_roles(program: Path, options: Namespace) -> Roles:
         local=[program, "local", options.millis],
         server=[program, "server", PORT],
         client=[program, "client", PORT, options.millis],
-        idle=[[program, "idle", actor, options.idle] for actor in ("child", "ractor", "kameo")],
+        idle=[[program, "idle", actor, options.idle] for actor in ("child", "entity", "ractor", "kameo")],
     )
 
 
@@ -134,24 +149,23 @@ def erlang_roles(erl: Path, build: Path, options: Namespace) -> Roles:
     )
 
 
-def measure(languages: list[Roles], options: Namespace) -> Figures:
-    figures = Figures()
-    # No program measures more than 20 rates, or starts fewer than 100 actors a second.
-    seconds = 60 + 20 * options.millis / 1000 + 2 * options.idle / 100
+def measure_rates(languages: list[Roles], options: Namespace, figures: Figures) -> None:
+    # No program measures more than 20 rates.
+    seconds = 60 + 20 * options.millis / 1000
 
     # The systems take turns, so that a slow phase of the machine affects all of them.
-    for number in range(1, options.rounds + 1):
-        print(f"round {number} of {options.rounds}", file=sys.stderr)
-        for roles in languages:
-            figures.add("local", run(roles.local, seconds))
-        for roles in languages:
-            figures.add("remote", run_beside_server(roles, seconds))
+    for roles in languages:
+        figures.add("local", run(roles.local, seconds))
+    for roles in languages:
+        figures.add("remote", run_beside_server(roles, seconds))
 
-    print("idle actors", file=sys.stderr)
+
+def measure_idle(languages: list[Roles], options: Namespace, figures: Figures) -> None:
+    # No program starts fewer than 100 actors a second.
+    seconds = 60 + 2 * options.idle / 100
     for roles in languages:
         for command in roles.idle:
             figures.add("idle", run(command, seconds))
-    return figures
 
 
 def run_beside_server(roles: Roles, seconds: float) -> str:

@@ -17,7 +17,7 @@ use adders::{Adder, CastAdder, InChild, InEntity, InKameo, InRactor, InStreaming
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "the arguments are `local MILLISECONDS`, `server PORT`, `client PORT MILLISECONDS`, \
-                     `idle child|ractor|kameo COUNT` or `overload worker|child|entity|kameo LOAD SECONDS`";
+                     `idle child|entity|ractor|kameo COUNT` or `overload worker|child|entity|kameo LOAD SECONDS`";
 /// Number of calls between two readings of the clock.
 const CALLS: u64 = 16;
 /// Number of casts before a call waits for them, so that no mailbox grows without limit.
@@ -82,6 +82,10 @@ async fn idle(actor: &str, count: usize) -> Result {
                 node.spawn_child::<InChild>(number.to_string(), ()).await.expect("the child starts")
             };
             bytes_of_each(count, start).await?
+        }
+        "entity" => {
+            let node = start_node(0, None).await?;
+            bytes_of_each(count, async |number: usize| node.entity::<InEntity>(number.to_string())).await?
         }
         "ractor" => bytes_of_each(count, async |_| InRactor::start().await).await?,
         "kameo" => bytes_of_each(count, async |_| InKameo::start()).await?,

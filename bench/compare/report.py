@@ -43,7 +43,7 @@ COLUMNS = [
     Column(f"writes/s, {CONNECTIONS} connections", "many_connections.rate"),
     Column("p99, ms", "many_connections.p99_ms", decimals=1),
     Column("failed writes", "many_connections.failed"),
-    Column("processor, µs a write", "processor_us"),
+    Column("CPU, µs a write", "processor_us"),
     Column("memory, MiB", "memory_mib"),
     Column("pause after the kill, ms", "failover.pause_ms"),
 ]

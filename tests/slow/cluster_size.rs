@@ -84,7 +84,7 @@ async fn a_node_joins_a_single_founder_over_a_slow_link() {
 }
 
 #[tokio::test]
-#[ignore = "takes minutes; prints the table of docs/reference/benchmarks.md"]
+#[ignore = "takes minutes; prints a table, see bench/README.md"]
 async fn clusters_of_up_to_100_nodes_settle() {
     for nodes in [10, 30, 100] {
         measure(nodes).await;

@@ -1,0 +1,92 @@
+"""The sections on single actors, beside Erlang/OTP, ractor and kameo."""
+
+import statistics
+import sys
+import tempfile
+import tomllib
+from argparse import Namespace
+from collections.abc import Callable
+from pathlib import Path
+
+import messages
+import tools
+from messages import ACTORS, REFERENCE, Figures, Roles
+from page.section import Run, Section, median, median_and_range, table
+
+COMPARE = Path(__file__).resolve().parents[1]
+
+
+def rates(run: Run) -> Section:
+    figures = measure(run, messages.measure_rates)
+
+    rows = []
+    deviations: list[float] = []
+    for row in messages.RATES:
+        reference = figures.of(row.place, row.reference_load or row.load, REFERENCE)
+        others = [figures.of(row.place, row.load, actor) for actor in ACTORS[1:]]
+        rows.append([row.title, median(reference), *(with_ratio(values, reference) for values in others)])
+        for values in (reference, *others):
+            deviations.extend(abs(value / statistics.median(values) - 1) for value in values)
+
+    conditions = peers(run)
+    if run.size.rounds > 1:
+        conditions += f" A single round differed from its median by up to {100 * max(deviations):.0f} %."
+
+    calls = ["calls-1", "calls-64"]
+    return Section(
+        table(["messages a second", *ACTORS], rows),
+        conditions,
+        [
+            headline("calls/s to a worker on another node: one at a time; 64 at once", figures, "remote", calls),
+            headline("calls/s to a local worker: one at a time; 64 at once", figures, "local", calls),
+            headline("casts/s to a local worker", figures, "local", ["casts"]),
+        ],
+    )
+
+
+def memory(run: Run) -> Section:
+    figures = measure(run, messages.measure_idle)
+    rows = [[actor, median_and_range(values)] for actor in ACTORS if (values := figures.of("idle", "bytes", actor))]
+    return Section(table(["idle actor", "bytes"], rows), peers(run))
+
+
+def overload(run: Run) -> Section:
+    program, erl = messages.locate(run.options)
+    with tempfile.TemporaryDirectory() as folder:
+        plot = Path(folder) / "overload.svg"
+        flags = ["--program", program, "--erl", erl, "--plot", plot, "--rounds", run.size.rounds]
+        printed = tools.output(sys.executable, COMPARE, "overload", *flags, *run.size.overload_flags, seconds=None)
+        svg = plot.read_text()
+
+    tables = "\n".join(line for line in printed.splitlines() if not line.startswith("- Machine:"))
+    image = "![Answers in time and their 99th percentile, as the load rises](../images/overload.svg)"
+    return Section(f"{image}\n\n{tables.strip()}", "", plots={"docs/images/overload.svg": svg})
+
+
+def measure(run: Run, one_round: Callable[[list[Roles], Namespace, Figures], None]) -> Figures:
+    options = Namespace(**vars(run.options), millis=run.size.message_millis, idle=run.size.idle_actors)
+    figures = Figures()
+    with messages.both_languages(options) as languages:
+        for _ in run.rounds():
+            one_round(languages, options, figures)
+    return figures
+
+
+def peers(run: Run) -> str:
+    _, erl = messages.locate(run.options)
+    packages = tomllib.loads((COMPARE / "../../Cargo.lock").read_text())["package"]
+    versions = {package["name"]: package["version"] for package in packages}
+    erlang = messages.erlang_release(erl)
+    return f"The others are Erlang/OTP {erlang}, ractor {versions['ractor']} and kameo {versions['kameo']}."
+
+
+def with_ratio(values: list[float], reference: list[float]) -> str:
+    if not values:
+        return ""
+    return f"{median(values)} ({statistics.median(values) / statistics.median(reference):.2f})"
+
+
+def headline(title: str, figures: Figures, place: str, loads: list[str]) -> list[str]:
+    ours = "; ".join(median(figures.of(place, load, "worker")) for load in loads)
+    theirs = "; ".join(median(figures.of(place, load, REFERENCE)) for load in loads)
+    return [title, ours, f"Erlang's `gen_server`: {theirs}"]
