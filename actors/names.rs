@@ -36,6 +36,7 @@ mod directory_client;
 pub mod directory_worker;
 pub mod distributed_supervisor;
 mod failure;
+mod handovers;
 mod local_actors;
 mod log_follower;
 pub mod mailbox;
@@ -83,6 +84,7 @@ use self::directory_client::DirectoryClient;
 pub(crate) use self::distributed_supervisor::AppliedCallback;
 use self::distributed_supervisor::DistributedSupervisor;
 pub use self::failure::{NameFailure, WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
+use self::handovers::Handovers;
 use self::local_actors::LocalActors;
 use self::log_follower::LogFollower;
 use self::mailbox::hosted::{Converted, HostedMailbox};
@@ -131,6 +133,7 @@ struct Parts {
     children: Children,
     trees: Trees,
     mover: Mover,
+    handovers: Arc<Handovers>,
     supervisor: DistributedSupervisor,
     supervision_link: Arc<SupervisionLink>,
     reclaimer: Reclaimer,
@@ -209,7 +212,17 @@ impl Names {
             router: router.clone(),
             reclaims: Arc::clone(&reclaims),
         };
+        let supervision_link = Arc::new(SupervisionLink {
+            me: me.clone(),
+            snapshots: snapshots.clone(),
+            transport: transport.clone(),
+            supervisor: ActorPort::default(),
+            agents: DashMap::new(),
+            start_gate: StartGate::default(),
+        });
         let peers = PeerRequests {
+            link: Arc::clone(&supervision_link),
+            handovers: Arc::default(),
             running_children: Arc::clone(&running_children),
             stop_stage: Arc::default(),
             reclaims: Arc::clone(&reclaims),
@@ -221,14 +234,7 @@ impl Names {
             each_side_serves,
         };
 
-        let supervision_link = Arc::new(SupervisionLink {
-            me: me.clone(),
-            snapshots: snapshots.clone(),
-            transport: transport.clone(),
-            supervisor: ActorPort::default(),
-            agents: DashMap::new(),
-            start_gate: StartGate::default(),
-        });
+        let handovers = Arc::new(Handovers::new(peers.clone(), directories.clone(), overseer.clone()));
         let registry =
             Registry::new(me.clone(), actors.clone(), directories.clone(), lease_guard.clone(), clock);
         let messenger = Messenger::new(
@@ -258,6 +264,7 @@ impl Names {
             rebalance_after,
             restore_pause: lease_guard.restore_pause().clone(),
             stop_time: Arc::default(),
+            memory: Arc::default(),
         };
         let trees = Trees {
             table: table.clone(),
@@ -268,6 +275,8 @@ impl Names {
         };
 
         let context = SupervisionContext {
+            handovers: Arc::clone(&handovers),
+            messenger: messenger.clone(),
             roll_call: RollCall { peers: peers.clone(), directories: directories.clone() },
             invariant_monitor,
             link: Arc::clone(&supervision_link),
@@ -317,6 +326,7 @@ impl Names {
             children,
             trees,
             mover,
+            handovers,
             supervisor,
             supervision_link,
             reclaimer,
@@ -391,9 +401,20 @@ impl Names {
         self.parts.messenger.flush_casts().await;
     }
 
+    /// Returns whether a cast of this node to another one has not ended, so that it may still return.
+    pub(crate) fn has_open_casts(&self) -> bool {
+        self.parts.messenger.has_open_casts()
+    }
+
+    /// Returns whether a child that has left this node may still fetch its handover.
+    pub(crate) fn keeps_handovers(&self) -> bool {
+        self.parts.handovers.are_pending()
+    }
+
     /// Ends all waits for a name, because this node stops.
     pub(crate) fn handle_stopped(&self) {
         self.parts.messenger.handle_stopped();
+        self.parts.handovers.handle_stopped();
     }
 
     /// Returns whether this node's stop has ended its waits for names. A failure then says nothing about the name.

@@ -61,6 +61,7 @@ mod power_cuts;
 mod raft_events;
 mod raft_node;
 mod recovering;
+mod releases;
 mod restores;
 mod retained_report;
 mod runtime;

@@ -36,4 +36,5 @@ pub use self::stop_signal::StopSignal;
 pub use self::survey::{DEFAULT_LIMIT, ENTRIES_MAX};
 pub use self::tree::{TreeEntry, TreeQuery, TreeRole};
 pub use self::watchdog::Watchdog;
+pub(crate) use self::watched::KeptCall;
 pub use self::watched::Watched;

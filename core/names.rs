@@ -11,6 +11,7 @@
 //! given_up            the record of a child that exceeded its limit of restarts
 //! schedules           the record of a child's schedules, and when their runs begin
 //! saved               the record of a child's saved state
+//! handover            the record of a handover that is too large for the log
 //! ending              the one rule for when saved state and schedules end
 //! declaration         the record of a builder's singleton, and its rename
 //! shards              the record of a set of shards, and its resize
@@ -56,6 +57,7 @@ pub mod ending;
 pub mod era;
 pub mod fences;
 pub mod given_up;
+pub mod handover;
 pub mod kept;
 pub mod meta;
 pub mod needs;

@@ -194,6 +194,11 @@ impl Builder {
         files.into_iter().fold(self, |builder, (name, path)| builder.set(name, path.to_string_lossy()))
     }
 
+    /// Names the release of the application. See [`Config::release`].
+    pub fn release(self, name: impl Into<String>) -> Self {
+        self.set_text("release", name.into())
+    }
+
     /// Sets the failure domain of the node. See [`Config::zone`].
     pub fn zone(self, zone: impl Into<String>) -> Self {
         self.set_text("zone", zone.into())

@@ -312,10 +312,14 @@ settings_table! {
         plain silence_grace: Duration = "3s" [in "0s" to "10m"];
     }
     "Children" {
-        /// Keeps the children balanced. Those of a node that leaves go to the emptiest nodes. Others, shards included, move once no
-        /// node has joined or left for this time, so choose more than the pause between two steps of a deploy. Give all nodes
-        /// the same value. Without it, a node that joins gets running children only from `tumen rebalance`.
+        /// Keeps the children balanced. Those of a node that leaves go to the emptiest nodes. A node that joins gets its share,
+        /// shards included, once it has stayed for this time, so choose more than the pause between two steps of a deploy. Give
+        /// all nodes the same value. Without it, a node that joins gets running children only from `tumen rebalance`.
         maybe rebalance_children_after: Duration [in "0s" to "24h"];
+        /// Names the release of your application, with any text that changes with each deploy. `/ready?actors=tried` moves a
+        /// child only to try a new release. It notices another executable by itself, but a change of the environment only
+        /// through this setting.
+        maybe release: String;
     }
     "Role" {
         /// Joins the cluster only to call it, as a web server does. A caller has no data, no vote and no children, and no

@@ -61,6 +61,7 @@ pub use tumen_core::cluster::labels::NodeTraits;
 pub use tumen_core::compat::spec::Spec;
 pub use tumen_core::names::conflict::{Claimant, Conflict, ConflictPolicy, Resolution};
 pub use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
+pub use tumen_core::names::handover::HANDOVER_LEN_MAX;
 pub use tumen_core::names::name::NAME_LEN_MAX;
 pub use tumen_core::names::needs::Needs;
 pub use tumen_core::names::placement::{Candidate, Placement, PlacementRequest, PlacementStrategy};

@@ -19,7 +19,7 @@ use tumen_core::supervision::Role;
 
 use super::delivery::Delivery;
 use crate::cluster::LeaseGuard;
-use crate::supervision::Watched;
+use crate::supervision::{KeptCall, Watched};
 use crate::task;
 
 /// Number of callers that can wait for the later replies of one actor. It is half of the messages that a node may have on
@@ -55,6 +55,7 @@ struct WaitingCall {
     watched: Watched,
     lease_guard: LeaseGuard,
     _room: Option<OwnedSemaphorePermit>,
+    _counted: KeptCall,
 }
 
 impl Default for KeptReplies {
@@ -132,8 +133,13 @@ impl KeptReply {
         }
 
         let deadline = delivery.deadline;
-        let call =
-            WaitingCall { delivery, watched: watched.clone(), lease_guard: lease_guard.clone(), _room: None };
+        let call = WaitingCall {
+            delivery,
+            watched: watched.clone(),
+            lease_guard: lease_guard.clone(),
+            _room: None,
+            _counted: watched.keep_call(),
+        };
         let mut stage = self.stage.lock();
         match std::mem::replace(&mut *stage, Stage::Over) {
             Stage::Handling(room) => {

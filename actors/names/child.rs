@@ -2,6 +2,7 @@
 
 mod actor;
 mod control;
+mod offers;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -31,6 +31,8 @@ use tumen_core::partitions::fence::Fence;
 
 use super::child_troubles::ChildTroubles;
 use super::directory_worker::{encode_body, log_message};
+use super::handovers::Handovers;
+use super::messenger::Messenger;
 use super::roll_call::RollCall;
 use super::supervision_link::{DirectoryAgentMsg, SupervisionLink, SupervisionMessage};
 use super::table::{NameTable, Step};
@@ -67,6 +69,8 @@ pub(super) struct SupervisionContext {
     pub(super) lease_guard: LeaseGuard,
     pub(super) clock: Clock,
     pub(super) roll_call: RollCall,
+    pub(super) handovers: Arc<Handovers>,
+    pub(super) messenger: Messenger,
     pub(super) invariant_monitor: InvariantMonitor,
 }
 

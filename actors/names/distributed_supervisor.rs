@@ -10,6 +10,7 @@
 //! The record of running children (`RunningChildren`) belongs to the node, so a restarted supervisor still knows its
 //! commands. The children themselves end with the supervisor, and their directories start them again.
 
+mod offers;
 mod strays;
 
 use std::collections::BTreeSet;
@@ -81,6 +82,8 @@ struct Instance {
     /// Number of the child's actor on this boot of the node.
     actor: u64,
     control: Arc<ChildControl>,
+    name: Name,
+    tasks: Tasks,
 }
 
 impl Instance {
@@ -296,10 +299,11 @@ impl DistributedSupervisor {
         let child = ChildActor {
             gate,
             kind,
-            tasks,
+            tasks: tasks.clone(),
             table,
+            handovers: Arc::clone(&self.shared.context.handovers),
             epoch,
-            name,
+            name: name.clone(),
             lease_guard,
             factory,
             control: Arc::clone(&control),
@@ -320,7 +324,7 @@ impl DistributedSupervisor {
                 drop(before_start);
 
                 state.by_actor.insert(child.get_id(), instance);
-                state.instances.insert(instance, Instance { child, actor, control });
+                state.instances.insert(instance, Instance { child, actor, control, name, tasks });
                 task::spawn(report_not_started(myself.clone(), instance, started));
             }
             Err(error) => {
@@ -692,6 +696,8 @@ impl Actor for DistributedSupervisor {
             DistributedSupervisorMsg::StartFailed(instance, why) => {
                 self.handle_start_failed(&myself, state, instance, why);
             }
+            DistributedSupervisorMsg::Offers(orders) => self.handle_offers(state, orders),
+            DistributedSupervisorMsg::ListBusy(reply) => drop(reply.send(self.busy_children(state))),
             DistributedSupervisorMsg::CheckInstances => self.check_instances(&myself, state),
             DistributedSupervisorMsg::Tick => {
                 let effects = self.with_children(|children| children.handle_tick());

@@ -137,6 +137,8 @@ impl LogFollower {
             | PeerReply::Reached
             | PeerReply::ActorEnded(_)
             | PeerReply::Present { .. }
+            | PeerReply::BusyChildren(_)
+            | PeerReply::Handed(_)
             | PeerReply::StopStage(_) => {}
         }
         None

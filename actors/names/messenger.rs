@@ -189,6 +189,16 @@ impl Messenger {
         }
     }
 
+    /// Returns whether a cast waits here, or has not ended on another node.
+    pub(super) fn has_open_casts(&self) -> bool {
+        self.shared.links.has_unfinished() || self.shared.queue_usage.has_casts()
+    }
+
+    /// Returns whether a mailbox of this node has casts of a node that is gone.
+    pub(super) fn has_casts_without_sender(&self) -> bool {
+        self.shared.arrivals.has_casts_without_sender()
+    }
+
     /// Waits until this node stops.
     pub(super) async fn wait_until_stopped(&self) {
         // The sender lives as long as `self`, so this can't fail.

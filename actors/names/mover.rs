@@ -5,11 +5,14 @@
 //!      ▲─────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! A node that [leaves](leaving) moves its own children. One node [keeps the rest even](balancing), and an operator's request
+//! A node that [leaves](leaving) moves its own children. One node [rebalances the rest](balancing), and an operator's request
 //! runs where it arrives. Nothing is stored: after a change of members the next plan starts from the table.
+//!
+//! An [optional] move goes to the child's node as an offer, and that node orders it between two handlers.
 
 mod balancing;
 mod leaving;
+mod optional;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,20 +20,19 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use tumen_core::SortedMap;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::member::Member;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::{NodeBoot, NodeName, PartitionId};
+use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::names::commands::MemberFacts;
 use tumen_core::names::pace::{Outcome, Pace, StopTime};
 use tumen_core::names::planner::{self, ChildFacts, Goal, Move, MoveOrder};
 use tumen_core::names::{Name, directories, directory_of, shards};
 
+use self::optional::Memory;
 use super::children::Children;
 use super::directory_agent::member_facts;
 use super::peer_requests::PeerRequests;
-use super::supervision_link::{SupervisionLink, SupervisionMessage};
+use super::supervision_link::{SupervisionLink, primary_for_orders};
 use super::table::NameTable;
 use crate::clock::Clock;
 use crate::restore_pause::RestorePause;
@@ -40,10 +42,10 @@ use crate::task;
 const TICK_EVERY: Duration = Duration::from_millis(10);
 /// Interval at which moves look for the end of a restore.
 const RESTORE_CHECK_EVERY: Duration = Duration::from_millis(500);
-/// Maximum number of orders in one message.
-const ORDERS_MAX: usize = 1024;
-/// Time in which one step of an operator's rebalance begins moves.
+/// Time in which one step of an operator's rebalance begins moves, once the first has ended.
 const STEP_FOR: Duration = Duration::from_secs(2);
+/// Time for that first move. Busy children may decline it.
+const FIRST_MOVE_WITHIN: Duration = Duration::from_secs(8);
 /// Number of moves in such a step for primaries of older versions, which take no orders.
 const OLDER_MOVES_MAX: usize = 25;
 
@@ -59,6 +61,7 @@ pub struct Mover {
     /// The setting `rebalance_children_after`.
     pub(super) rebalance_after: Option<Duration>,
     pub(super) stop_time: Arc<Mutex<Option<StopTime>>>,
+    pub(super) memory: Arc<Mutex<Memory>>,
 }
 
 /// The distribution of the children.
@@ -66,8 +69,10 @@ pub struct Mover {
 pub struct Balance {
     /// Their number on each node that accepts children, or has some.
     pub counts: BTreeMap<NodeName, usize>,
-    /// The moves that make it even.
+    /// The moves that rebalance them.
     pub moves: Vec<Move>,
+    /// A child that runs nowhere, and so holds back some of these moves.
+    pub waits_for: Option<Name>,
 }
 
 /// The work of this node's mover while the members stay the same.
@@ -111,22 +116,29 @@ impl Mover {
 
         let mut moves = planner::plan(&members, &children, Goal::Even);
         moves.retain(|planned| !planned.is_forced);
-        Balance { counts, moves }
+        let waits_for = self.children_down(&moves).into_iter().next().map(|(name, _)| name);
+        Balance { counts, moves, waits_for }
     }
 
     /// Begins the moves of [`Self::balance`] for some seconds, and waits for those.
     pub async fn take_rebalance_step(&self) -> Outcome {
         let Some(snapshot) = self.link.snapshots.newest() else { return Outcome::default() };
-        let (mut moves, older): (Vec<_>, Vec<_>) = self
-            .balance()
-            .moves
-            .into_iter()
-            .partition(|planned| takes_orders(&snapshot, &planned.order.name));
+        let members = member_facts(&snapshot);
+        let children = pin_older_sets(&snapshot, self.table.child_facts(|_| true));
+        let mut moves = self.plan_idle_first(children, &|all| planner::plan(&members, all, Goal::Even)).await;
+        moves.retain(|planned| !planned.is_forced);
+        let down = self.hold_back(&mut moves).await;
+        if moves.is_empty() {
+            return Outcome { down, ..Outcome::default() };
+        }
+
+        let (mut moves, older): (Vec<_>, Vec<_>) =
+            moves.into_iter().partition(|planned| takes_orders(&snapshot, &planned.order.name));
         let older = &older[..older.len().min(OLDER_MOVES_MAX)];
         moves
             .extend(older.iter().cloned().map(|it| Move { order: MoveOrder { to: None, ..it.order }, ..it }));
 
-        let until = Instant::now() + STEP_FOR;
+        let mut until = Instant::now() + FIRST_MOVE_WITHIN;
         let mut requests: Vec<&Name> = older.iter().map(|planned| &planned.order.name).collect();
         let mut pace = Pace::new(self.clock.now(), moves);
         while !pace.is_done() {
@@ -136,6 +148,9 @@ impl Mover {
                     drop(self.children.relocate(requests.swap_remove(at), STEP_FOR).await);
                 }
             }
+            if pace.outcome().moved > 0 {
+                until = until.min(Instant::now() + STEP_FOR);
+            }
             if Instant::now() >= until {
                 pace.cancel_queued();
             }
@@ -143,8 +158,17 @@ impl Mover {
         pace.outcome().clone()
     }
 
-    /// Begins to move a child to this node. Returns false if it has no node, or its directory takes no orders.
+    /// Begins to move a child to a node, even if it is busy. Returns false if it has no node, or its directory takes no orders.
     pub fn move_to(&self, name: &Name, to: NodeBoot) -> bool {
+        self.begin_move(name, to, true)
+    }
+
+    /// The same as an optional move, which a busy child may decline.
+    pub fn offer_move_to(&self, name: &Name, to: NodeBoot) -> bool {
+        self.begin_move(name, to, false)
+    }
+
+    fn begin_move(&self, name: &Name, to: NodeBoot, is_forced: bool) -> bool {
         let Some(claim) = self.table.claim(name) else { return false };
         let Some(kind) = claim.kind() else { return false };
         let Some(from) = claim.node() else { return false };
@@ -153,13 +177,13 @@ impl Mover {
         }
 
         let order = MoveOrder { name: name.clone(), number: claim.number, to: Some(to) };
-        let moves = vec![Move { order, kind: kind.clone(), from: from.clone(), is_forced: false }];
+        let moves = vec![Move { order, kind: kind.clone(), from: from.clone(), is_forced }];
         let mover = self.clone();
-        task::spawn(async move { drop(mover.carry_out(moves).await) });
+        task::spawn(async move { drop(mover.follow(moves).await) });
         true
     }
 
-    /// Moves a shard, and others in exchange if the sets would be uneven. Returns true once its directory has recorded the move,
+    /// Moves a shard, and others in exchange if the sets would be unbalanced. Returns true once its directory has recorded the move,
     /// and false if that has not answered.
     ///
     /// # Errors
@@ -177,11 +201,13 @@ impl Mover {
             return Err("it does not run at present; retry when it does");
         }
         let shards = pin_older_sets(&snapshot, self.table.shard_facts());
-        let moves = planner::plan_swap(&member_facts(&snapshot), &shards, name)
-            .ok_or("no other node can take it while the sets stay even; add a node, or drain this one")?;
+        let mut moves = planner::plan_swap(&member_facts(&snapshot), &shards, name)
+            .ok_or("no other node can take it while the sets stay balanced; add a node, or drain this one")?;
+        // Half of a swap would be undone.
+        moves.iter_mut().for_each(|planned| planned.is_forced = true);
 
         let mover = self.clone();
-        let moving = task::spawn(async move { drop(mover.carry_out(moves).await) });
+        let moving = task::spawn(async move { drop(mover.follow(moves).await) });
         while self.table.child_status(name) == before {
             if moving.is_finished() {
                 return Ok(false);
@@ -195,13 +221,21 @@ impl Mover {
         let Some(snapshot) = self.link.snapshots.newest() else { return Duty::Idle };
         let me = &self.link.me;
         let members = member_facts(&snapshot);
+        self.memory.lock().handle_members(&members);
         if members.iter().any(|it| it.node == *me && it.serves && !it.accepts_children) {
             return Duty::Leave(members);
         }
 
         // Unlike the leader, this node has a mover as soon as any directory relies on one.
-        let mut primaries = directories().filter_map(|id| primary_for_orders(&snapshot, id));
-        let is_balancer = primaries.find(|it| it.status.may_lead()).is_some_and(|it| it.id() == me);
+        let mut primaries = directories()
+            .filter_map(|id| primary_for_orders(&snapshot, id))
+            .filter(|it| it.status.may_lead());
+        // The oldest knows best which members have stayed. Older versions expect the first.
+        let balancer = match snapshot.all_have(Feature::OptionalMoves) {
+            true => primaries.min_by_key(|it| it.id().boot),
+            false => primaries.next(),
+        };
+        let is_balancer = balancer.is_some_and(|it| it.id() == me);
         let has_silent = snapshot.servers().any(|it| snapshot.is_silent(it));
         if !is_balancer || has_silent {
             return Duty::Idle;
@@ -214,7 +248,7 @@ impl Mover {
         match duty {
             Duty::Idle => std::future::pending().await,
             Duty::Leave(members) => self.leave(members).await,
-            Duty::Balance(members) => self.keep_even(members).await,
+            Duty::Balance(members) => self.rebalance(members).await,
         }
     }
 
@@ -227,7 +261,14 @@ impl Mover {
         moves
     }
 
-    async fn carry_out(&self, moves: Vec<Move>) -> Outcome {
+    /// Makes those of these optional moves that do no harm, and waits for them.
+    pub async fn carry_out(&self, mut moves: Vec<Move>) -> Outcome {
+        let down = self.hold_back(&mut moves).await;
+        let outcome = self.follow(moves).await;
+        Outcome { down: outcome.down.clone().or(down), ..outcome }
+    }
+
+    async fn follow(&self, moves: Vec<Move>) -> Outcome {
         let mut pace = Pace::new(self.clock.now(), moves);
         while !pace.is_done() {
             // The hooks of a child could neither save nor send.
@@ -242,32 +283,17 @@ impl Mover {
     /// Sends the next orders, and pauses. Returns those that no primary takes.
     async fn tick(&self, pace: &mut Pace, stop: Option<StopTime>) -> Vec<MoveOrder> {
         let begun = Instant::now();
-        let mut by_directory: SortedMap<PartitionId, Vec<MoveOrder>> = SortedMap::new();
-        for order in pace.handle_tick(self.clock.now(), stop, &|name| self.table.child_status(name)) {
-            by_directory.entry(directory_of(&order.name)).or_default().push(order);
+        let mut orders = pace.handle_tick(self.clock.now(), stop, &|name| self.table.child_status(name));
+        if pace.is_optional() {
+            self.memory.lock().handle_outcome(pace.outcome());
+            orders = self.offer(orders);
         }
+        let unsent = self.link.send_orders(orders);
 
-        let mut unsent = Vec::new();
-        for (directory, orders) in by_directory {
-            let Some(snapshot) = self.link.snapshots.newest() else { break };
-            let Some(primary) = primary_for_orders(&snapshot, directory) else {
-                unsent.extend(orders);
-                continue;
-            };
-            for orders in orders.chunks(ORDERS_MAX).map(<[_]>::to_vec) {
-                let message = SupervisionMessage::Moves { cluster: snapshot.cluster, directory, orders };
-                self.link.send(primary.id(), message);
-            }
-        }
-
-        // Following many moves must leave the processor to them.
+        // Following many moves must leave the CPU to them.
         sleep(TICK_EVERY.max(begun.elapsed() * 2)).await;
         unsent
     }
-}
-
-fn primary_for_orders(snapshot: &Snapshot, directory: PartitionId) -> Option<&Member> {
-    snapshot.primary(snapshot.assignment(directory)?).filter(|primary| primary.info.has(Feature::Mover))
 }
 
 fn takes_orders(snapshot: &Snapshot, name: &Name) -> bool {

@@ -7,26 +7,32 @@
 //!  MonitorActor{actor}         ─▶ reason for its end          to monitor an actor of another node
 //!  RollCall{fence, era}        ─▶ Present                     before a directory starts children after a loss
 //!  StopStage                   ─▶ StopStage                   before the last copy goes to the arbiter
+//!  BusyChildren                ─▶ their names                 before a rebalance picks children
+//!  Handed{name, number}        ─▶ the bytes                   before the start that follows a large handover
 //! ```
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use tumen_core::SortedMap;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Boot, ClusterId, NodeBoot, NodeName, PartitionId};
 use tumen_core::names::era::Era;
 use tumen_core::names::running_children::RunningChildren;
-use tumen_core::names::{ActorAddress, Name, Reason, directory_of};
+use tumen_core::names::{ActorAddress, FencingToken, Name, Reason, directory_of};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
+use tumen_core::supervision::ActorName;
 
 use super::failure::NameFailure;
 use super::local_actors::LocalActors;
 use super::partial_directory::{EncodedPart, EncodedStep};
 use super::pending_reclaims::PendingReclaims;
+use super::supervision_link::{DistributedSupervisorMsg, SupervisionLink};
 use super::table::{Mark, NameTable, Progress};
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
@@ -63,6 +69,10 @@ pub(super) enum PeerRequest {
     RollCall { boot: Boot, fence: Fence, era: Era },
     /// Asks how far that node's stop has come. Needs `Mark::KeepsCopy`.
     StopStage,
+    /// Requests the children that have long work under way. Needs `Feature::OptionalMoves`.
+    BusyChildren,
+    /// Requests the bytes that this instance has handed over. Needs `Feature::OptionalMoves`.
+    Handed { name: Name, number: FencingToken },
 }
 
 /// The answer to a request.
@@ -82,6 +92,16 @@ pub(super) enum PeerReply {
     Present { is_vacated: bool },
     /// The progress of the node's stop.
     StopStage(StopStage),
+    /// The node's busy children.
+    BusyChildren(Vec<Name>),
+    /// The bytes of a handover. `None`: the node doesn't have them.
+    Handed(Option<Bytes>),
+}
+
+/// The bytes of a large [handover](super::handovers), on the node of the former instance.
+pub(super) struct KeptHandover {
+    pub(super) actor: ActorName,
+    pub(super) bytes: Bytes,
 }
 
 /// The progress of a node's stop.
@@ -105,6 +125,9 @@ pub(super) struct PeerRequests {
     pub(super) running_children: Arc<Mutex<RunningChildren>>,
     pub(super) reclaims: Arc<PendingReclaims>,
     pub(super) stop_stage: Arc<Mutex<StopStage>>,
+    pub(super) link: Arc<SupervisionLink>,
+    /// By the name and the number of their instances.
+    pub(super) handovers: Arc<Mutex<SortedMap<(Name, FencingToken), KeptHandover>>>,
     pub(super) snapshots: Snapshots,
     pub(super) transport: Transport,
     /// True if each side of a network partition keeps serving.
@@ -126,6 +149,14 @@ impl PeerRequests {
                 None
             }
         }
+    }
+
+    /// As [`Self::send`], but the node may be this one.
+    pub(super) async fn ask(&self, node: &NodeBoot, request: PeerRequest) -> Option<PeerReply> {
+        if *node == self.me {
+            return Some(self.handle_request(request).await);
+        }
+        self.send(&node.node, &request).await
     }
 
     /// Waits until every member has applied all that this node knows about a name now.
@@ -222,6 +253,14 @@ impl PeerRequests {
                 }
             }
             PeerRequest::StopStage => PeerReply::StopStage(*self.stop_stage.lock()),
+            PeerRequest::BusyChildren => {
+                let (reply, names) = tokio::sync::oneshot::channel();
+                self.link.supervisor.cast(DistributedSupervisorMsg::ListBusy(reply));
+                PeerReply::BusyChildren(names.await.unwrap_or_default())
+            }
+            PeerRequest::Handed { name, number } => {
+                PeerReply::Handed(self.handovers.lock().get(&(name, number)).map(|kept| kept.bytes.clone()))
+            }
             PeerRequest::RollCall { boot, .. } if boot != self.me.boot => PeerReply::NotYet,
             PeerRequest::RollCall { fence, era, .. } => self.answer_roll_call(fence, era),
             PeerRequest::MonitorActor { boot, .. } if boot != self.me.boot => {

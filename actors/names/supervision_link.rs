@@ -14,15 +14,18 @@ use std::time::Duration;
 use dashmap::DashMap;
 use ractor::ActorRef;
 use serde::{Deserialize, Serialize};
+use tumen_core::SortedMap;
 use tumen_core::backoff::Backoff;
 use tumen_core::call_chain::child_label;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::mark::Mark;
+use tumen_core::cluster::member::Member;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, NodeBoot, PartitionId};
 use tumen_core::names::directory::Change;
 use tumen_core::names::planner::MoveOrder;
 use tumen_core::names::running_children::{ChildStartError, CommandBatch, InstanceId, NodeReport};
-use tumen_core::names::{ChildStatus, FencingToken, Name, Reason};
+use tumen_core::names::{ChildStatus, FencingToken, Name, Reason, directory_of};
 
 use super::start_gate::{StartGate, Urgency};
 use super::table::NameTable;
@@ -35,6 +38,8 @@ use crate::{call_chain, codec};
 const SEND_WITHIN: Duration = Duration::from_secs(2);
 /// Pauses between the reports that somebody waits for a child.
 const URGE_PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
+/// Maximum number of orders in one message.
+pub(super) const ORDERS_MAX: usize = 1024;
 /// The longest message, in bytes.
 const MESSAGE_LEN_MAX: usize = 8 << 20;
 
@@ -61,6 +66,8 @@ pub(super) enum SupervisionMessage {
     Moves { cluster: ClusterId, directory: PartitionId, orders: Vec<MoveOrder> },
     /// Somebody waits for a child that the receiver is to start. Needs `Mark::LimitsStarts`.
     Awaited { name: Name, urgency: Urgency },
+    /// A mover's optional moves for children of the receiver. Needs `Feature::OptionalMoves`.
+    Offers { cluster: ClusterId, orders: Vec<MoveOrder> },
 }
 
 /// Messages of the distributed supervisor.
@@ -92,6 +99,10 @@ pub enum DistributedSupervisorMsg {
     RestartAgents,
     /// Reports of started children wait to be sent.
     SendReports,
+    /// A mover offers these moves.
+    Offers(Vec<MoveOrder>),
+    /// A mover requests the children that have long work under way.
+    ListBusy(tokio::sync::oneshot::Sender<Vec<Name>>),
 }
 
 crate::supervision::counted_message!(DistributedSupervisorMsg);
@@ -152,6 +163,30 @@ impl SupervisionLink {
         drop(self.transport.send_request(&to.node, Service::Supervision, deadline, encode));
     }
 
+    /// Sends orders to the primaries of their directories. Returns those that no primary takes.
+    pub(super) fn send_orders(&self, orders: Vec<MoveOrder>) -> Vec<MoveOrder> {
+        let Some(snapshot) = self.snapshots.newest() else { return Vec::new() };
+        let mut by_directory: SortedMap<PartitionId, Vec<MoveOrder>> = SortedMap::new();
+        for order in orders {
+            by_directory.entry(directory_of(&order.name)).or_default().push(order);
+        }
+
+        let mut unsent = Vec::new();
+        for (directory, orders) in by_directory {
+            let Some(primary) = primary_for_orders(&snapshot, directory) else {
+                unsent.extend(orders);
+                continue;
+            };
+            for orders in orders.chunks(ORDERS_MAX).map(<[_]>::to_vec) {
+                self.send(
+                    primary.id(),
+                    SupervisionMessage::Moves { cluster: snapshot.cluster, directory, orders },
+                );
+            }
+        }
+        unsent
+    }
+
     /// Runs a wait for a child. If that child waits for its turn to start, it goes before those that nobody waits for.
     pub(super) async fn urging<T>(&self, table: &NameTable, name: &Name, wait: impl Future<Output = T>) -> T {
         tokio::select! {
@@ -187,11 +222,15 @@ impl SupervisionLink {
             SupervisionMessage::Commands { cluster, .. }
             | SupervisionMessage::Reports { cluster, .. }
             | SupervisionMessage::Moves { cluster, .. }
+            | SupervisionMessage::Offers { cluster, .. }
                 if self.cluster() != Some(cluster) => {}
             SupervisionMessage::Commands { to, batch, .. } => {
                 if to == self.me {
                     self.supervisor.cast(DistributedSupervisorMsg::Commands(batch));
                 }
+            }
+            SupervisionMessage::Offers { orders, .. } => {
+                self.supervisor.cast(DistributedSupervisorMsg::Offers(orders));
             }
             SupervisionMessage::Awaited { name, urgency } => {
                 self.start_gate.urge(&child_label(&name), urgency);
@@ -228,4 +267,9 @@ impl Serve for SupervisionLink {
             incoming.reply.send(&[]);
         }
     }
+}
+
+/// Returns the primary of a directory, if its version takes orders.
+pub(super) fn primary_for_orders(snapshot: &Snapshot, directory: PartitionId) -> Option<&Member> {
+    snapshot.primary(snapshot.assignment(directory)?).filter(|primary| primary.info.has(Feature::Mover))
 }

@@ -115,7 +115,7 @@ impl CoordinatorEnvironment for NodeEnvironment {
 
     fn release_locally(&self, partitions: Vec<Release>) {
         if let Some(parts) = self.parts.upgrade() {
-            parts.runtime.ports.manager.cast(PartitionManagerMsg::RequestRelease(partitions));
+            super::releases::handle_request(&parts, partitions);
         }
     }
 

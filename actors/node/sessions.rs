@@ -17,7 +17,6 @@ use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::lease_keeper::{self, LeaseKeeperMsg};
 use crate::codec;
 use crate::opaque::Opaque;
-use crate::partitions::partition_manager::PartitionManagerMsg;
 use crate::transport::{self, Channel, DownReason};
 
 /// Deadline for a dial that is to prove a crash. A refusal arrives immediately.
@@ -90,7 +89,7 @@ pub(super) fn register_handlers(parts: &Arc<Opaque<NodeParts>>) {
                 Ok(CoordinatorFrame::RequestRelease(_))
                     if parts.identity.is_of_other_cluster(&session.peer) => {}
                 Ok(CoordinatorFrame::RequestRelease(releases)) => {
-                    parts.runtime.ports.manager.cast(PartitionManagerMsg::RequestRelease(releases));
+                    super::releases::handle_request(&parts, releases);
                 }
                 // Two founders each lead their own cluster, in unrelated terms.
                 Ok(

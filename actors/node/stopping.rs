@@ -47,6 +47,9 @@ const EMPTY_CHECKS_MAX: u32 = 4;
 /// Time for casts before the last hooks, if other nodes may be stopping too. Their receivers may never run again.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
+/// Time for other nodes to handle the last casts to their children.
+const RETURNS_WITHIN: Duration = Duration::from_secs(5);
+
 /// Deadline for a successor to lead. The other voters elect a leader in less time.
 const LEADERSHIP_WITHIN: Duration = Duration::from_secs(1);
 
@@ -136,6 +139,8 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
 
     // No code of an actor runs any more, so this covers all that hooks and tasks have sent.
     while_others_stay(parts, sleep(time_until(deadlines.all) * 3 / 4), flush_messages(parts)).await;
+    let for_returns = RETURNS_WITHIN.min(time_until(deadlines.all) / 2);
+    while_others_stay(parts, std::future::pending(), wait_for_returns(names, for_returns)).await;
     names.handle_hooks_ended();
     if successors(parts).is_empty() {
         warn_of_losses(parts);
@@ -153,6 +158,14 @@ async fn flush_messages(parts: &NodeParts) {
     let begun = Instant::now();
     while parts.runtime.exchange.is_sending() && begun.elapsed() < FLUSH_WITHIN {
         sleep(CHECK_EVERY).await;
+    }
+}
+
+/// A child that moves returns its unhandled casts, and only their sender can pass them to the next instance.
+async fn wait_for_returns(names: &Names, within: Duration) {
+    let begun = Instant::now();
+    while names.has_open_casts() && begun.elapsed() < within {
+        sleep(CHECK_CHILDREN_EVERY).await;
     }
 }
 
@@ -337,7 +350,7 @@ async fn hand_over_partitions(parts: &NodeParts) {
 
 /// Waits until the children of this node run elsewhere, if they can.
 async fn hand_over_children(names: &Names) {
-    while names.has_children_for_others() {
+    while names.has_children_for_others() || names.keeps_handovers() {
         sleep(CHECK_CHILDREN_EVERY).await;
     }
 }

@@ -298,6 +298,11 @@ impl WorkerSlot {
         !self.is_stopping.swap(true, Ordering::SeqCst)
     }
 
+    /// See [`Watched::has_work_since`].
+    pub(crate) fn has_work_since(&self, time: Duration) -> bool {
+        self.workers.iter().any(|worker| worker.watched.has_work_since(time))
+    }
+
     pub(super) fn hold_calls(&self, holds: bool) {
         self.holds_calls.store(holds, Ordering::SeqCst);
     }

@@ -31,6 +31,8 @@ pub enum Count {
     Kill,
     /// A handler, hook, task or effect was dropped because its node had no lease.
     LeaseDrop,
+    /// The bytes of a child's `on_handover` did not reach its next instance.
+    LostHandover,
 }
 
 /// The total of one event for one kind, since the node's start.

@@ -32,7 +32,13 @@ struct Registration {
     policy: Supervision,
     signal: StopSignal,
     backlog: Arc<Backlog>,
+    /// Number of callers that wait for a later reply.
+    kept_calls: AtomicUsize,
 }
+
+/// Counts a caller that waits for a later reply, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct KeptCall(Watched);
 
 /// The part of a [`Watched`] that the overseer sees.
 pub(super) struct Instance {
@@ -124,7 +130,15 @@ impl Watched {
             task_messages: AtomicUsize::new(0),
         });
         let key = overseer.0.instances.lock().insert(Arc::clone(&instance));
-        Self(Arc::new(Registration { overseer, key, instance, policy, signal, backlog: Arc::default() }))
+        Self(Arc::new(Registration {
+            overseer,
+            key,
+            instance,
+            policy,
+            signal,
+            backlog: Arc::default(),
+            kept_calls: AtomicUsize::new(0),
+        }))
     }
 
     /// Registers a task or a linked actor below this instance. It is replaced together with this one, and receives no
@@ -229,6 +243,25 @@ impl Watched {
         self.instance().is_busy()
     }
 
+    /// Notes that a caller waits for a later reply.
+    pub(crate) fn keep_call(&self) -> KeptCall {
+        self.0.kept_calls.fetch_add(1, Ordering::Relaxed);
+        KeptCall(self.clone())
+    }
+
+    /// Returns whether a caller waits for a later reply, or a handler has been running for this time.
+    pub(crate) fn has_work_since(&self, time: Duration) -> bool {
+        let is_long =
+            |it: Handling| matches!(it.activity, Activity::Message(_) | Activity::Timer) && it.age >= time;
+        self.0.kept_calls.load(Ordering::Relaxed) > 0
+            || self.instance().handling(Instant::now()).is_some_and(is_long)
+    }
+
+    /// Returns whether messages wait in its mailbox.
+    pub(crate) fn has_messages(&self) -> bool {
+        self.instance().mailbox_len().is_some_and(|len| len > 0)
+    }
+
     /// Returns whether [`Self::replace`] was called.
     #[inline]
     pub fn is_replaced(&self) -> bool {
@@ -272,6 +305,12 @@ impl Watched {
 impl fmt::Debug for Watched {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Watched({})", self.actor())
+    }
+}
+
+impl Drop for KeptCall {
+    fn drop(&mut self) {
+        self.0.0.kept_calls.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -1,8 +1,10 @@
 //! Starts each task, and passes its failure to the owner. A linked actor has a task that waits for its end.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Abortable, BoxFuture};
+use tokio::time::Instant;
 use tumen_core::supervision::Activity;
 
 use super::inbox::SENDER;
@@ -11,6 +13,11 @@ use super::linked_streams::stream_of_task;
 use super::{Owner, State, Stop, Tasks};
 use crate::supervision::{Count, Failure, Interrupted, Part, StopSignal};
 use crate::task;
+
+/// Age from which a task counts as one that never ends.
+const ENDLESS_FROM: Duration = Duration::from_secs(300);
+/// Beginning of the names of tumen's own tasks, such as monitors.
+const OWN_PREFIX: &str = "tumen.";
 
 /// The work of a member.
 pub(super) enum Job {
@@ -21,6 +28,8 @@ pub(super) enum Job {
 /// A running task or actor. Dropping this aborts it.
 pub(super) struct Member {
     id: u64,
+    /// Until this time, no optional move interrupts it.
+    spared_until: Option<Instant>,
     handle: Handle,
 }
 
@@ -63,6 +72,19 @@ impl Tasks {
         }
     }
 
+    /// The owner has started. The next instance begins these tasks again, so no move waits for them.
+    pub(crate) fn handle_owner_started(&self) {
+        self.0.state.lock().members.values_mut().for_each(|member| member.spared_until = None);
+    }
+
+    /// Returns whether a stop would cut a stream, or abort a task that may end by itself.
+    pub(crate) fn have_work(&self) -> bool {
+        let now = Instant::now();
+        let state = self.0.state.lock();
+        state.streams.iter().any(|stream| stream.is_open())
+            || state.members.values().any(|member| member.spared_until.is_some_and(|until| now < until))
+    }
+
     /// Aborts the tasks, runs the owner's stop hook, and stops the linked actors in good order.
     pub(crate) async fn stop_after(&self, hook: impl Future<Output = ()>) {
         self.close();
@@ -87,7 +109,9 @@ impl Tasks {
 
             state.alive += 1;
             state.last_id += 1;
-            state.members.insert(Arc::clone(&name), Member { id: state.last_id, handle });
+            let may_end = matches!(handle, Handle::Task(_)) && !name.starts_with(OWN_PREFIX);
+            let spared_until = may_end.then(|| Instant::now() + ENDLESS_FROM);
+            state.members.insert(Arc::clone(&name), Member { id: state.last_id, spared_until, handle });
             Some(Alive { tasks: self.clone(), name, id: state.last_id })
         })
     }

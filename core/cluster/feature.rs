@@ -66,6 +66,8 @@ pub enum Feature {
     CopyParts,
     /// The node moves its children when it leaves, and its directories take the orders of movers.
     Mover,
+    /// The node moves a child between two handlers if a mover offers that, and fetches large handovers.
+    OptionalMoves,
     /// The node reads calls that carry their id, and reports of dropped calls.
     CallIds,
     /// The node takes reports and events from the attempt of an effect that runs on another node.
@@ -84,7 +86,7 @@ pub enum Feature {
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 37] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -114,6 +116,7 @@ impl Feature {
         Self::KeptState,
         Self::CopyParts,
         Self::Mover,
+        Self::OptionalMoves,
         Self::CallIds,
         Self::DetachedAttempts,
         Self::TopicTraces,

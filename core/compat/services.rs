@@ -225,6 +225,7 @@ impl Feature {
             Self::KeptState => "kept-state",
             Self::CopyParts => "copy-parts",
             Self::Mover => "mover",
+            Self::OptionalMoves => "optional-moves",
             Self::CallIds => "call-ids",
             Self::DetachedAttempts => "detached-attempts",
             Self::Streams => "streams",

@@ -6,8 +6,11 @@
 //! ```
 //!
 //! Each kind has one such *lane* to each node. As in TCP Vegas, the delay shows a bottleneck before anything fails.
+//!
+//! An *optional* move must do no harm. Its child stops only when it has no work under way, and otherwise stays. One child of a
+//! kind goes first, and none follows while a moved one runs nowhere.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::SortedMap;
@@ -23,7 +26,9 @@ const WINDOW_MAX: usize = 4096;
 const DELAY_MAX: Duration = Duration::from_millis(450);
 /// An order is repeated until its child has a next node, because a new primary doesn't know it.
 const REPEAT_EVERY: Duration = Duration::from_millis(100);
-/// Time for a directory to accept an order.
+/// Interval at which an optional move is offered to its child.
+pub const OFFER_EVERY: Duration = Duration::from_millis(500);
+/// Time for a directory to accept an order, and for a child to accept an offer.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(3);
 /// Time for which a child whose start has failed holds back the next one.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(5);
@@ -31,6 +36,8 @@ const RECOVERS_WITHIN: Duration = Duration::from_secs(5);
 const RUNS_WITHIN: Duration = Duration::from_secs(35);
 /// Number of consecutive failures that close a lane. One failure may be the fault of its child.
 const FAILURES_MAX: u32 = 3;
+/// Number of consecutive busy children that close a lane. The next plan may find idle ones.
+const STAYS_MAX: u32 = 4;
 
 /// Returns the number and the stage of a child's present instance.
 pub type StatusOf<'a> = &'a dyn Fn(&Name) -> Option<(FencingToken, ChildStatus)>;
@@ -51,6 +58,8 @@ pub struct Outcome {
     pub moved: usize,
     /// Number of children that did not start on their planned nodes.
     pub failed: usize,
+    /// Number of children that stayed, because they had work under way.
+    pub busy: usize,
     /// A child that did not run again in time.
     pub down: Option<Name>,
     /// A child whose directory did not accept the order.
@@ -68,6 +77,8 @@ pub struct Outcome {
 pub struct Pace {
     begun: Moment,
     lanes: SortedMap<(Option<NodeBoot>, Kind), Lane>,
+    /// The kinds of which a child has arrived.
+    proven: BTreeSet<Kind>,
     outcome: Outcome,
 }
 
@@ -75,10 +86,12 @@ impl Pace {
     /// Queues the moves in their order.
     pub fn new(now: Moment, moves: Vec<Move>) -> Self {
         let mut lanes: SortedMap<_, Lane> = SortedMap::new();
-        for Move { order, kind, .. } in moves {
-            lanes.entry((order.to.clone(), kind)).or_default().queue.push_back(order);
+        for Move { order, kind, is_forced, .. } in moves {
+            let lane = lanes.entry((order.to.clone(), kind)).or_default();
+            lane.is_forced |= is_forced;
+            lane.queue.push_back(order);
         }
-        Self { begun: now, lanes, outcome: Outcome::default() }
+        Self { begun: now, lanes, proven: BTreeSet::new(), outcome: Outcome::default() }
     }
 
     /// Follows the moves that are under way, and returns the orders to send.
@@ -88,17 +101,18 @@ impl Pace {
         stop: Option<StopTime>,
         status_of: StatusOf<'_>,
     ) -> Vec<MoveOrder> {
+        self.follow(now, status_of);
+        let has_failure = self.lanes.values().flat_map(|lane| &lane.flights).any(|flight| flight.has_failed);
+        let is_halted = has_failure || self.outcome.down.is_some();
+        if !is_halted {
+            self.begin_first_move(now, status_of);
+        }
+
         let mut orders = Vec::new();
-        for ((to, kind), lane) in &mut self.lanes {
-            lane.follow(now, status_of, &mut self.outcome);
-            if lane.failures >= FAILURES_MAX
-                && !lane.queue.is_empty()
-                && let Some(to) = to
-            {
-                lane.queue.clear();
-                self.outcome.unfit.push((to.clone(), kind.clone()));
+        for ((_, kind), lane) in &mut self.lanes {
+            if lane.is_forced || (!is_halted && self.proven.contains(kind)) {
+                lane.fill(now, lane.window(), status_of);
             }
-            lane.fill(now, lane.window(), status_of);
 
             if let Some(stop) = stop
                 && !lane.queue.is_empty()
@@ -113,16 +127,65 @@ impl Pace {
             }
 
             for flight in lane.flights.iter_mut().filter(|flight| flight.send_at <= now) {
-                flight.send_at = now + REPEAT_EVERY.max(now.since(flight.begun) / 2);
+                if flight.is_offer && is_halted {
+                    continue;
+                }
+                let pause = if flight.is_offer { OFFER_EVERY } else { REPEAT_EVERY };
+                flight.send_at = now + pause.max(now.since(flight.begun) / 2);
                 orders.push(flight.order.clone());
             }
         }
         orders
     }
 
+    /// Ends the moves that have a result, and closes the lanes that should take no further ones.
+    fn follow(&mut self, now: Moment, status_of: StatusOf<'_>) {
+        for ((to, kind), lane) in &mut self.lanes {
+            lane.follow(now, status_of, &mut self.outcome);
+            if lane.fastest.is_some() {
+                self.proven.insert(kind.clone());
+            }
+
+            if lane.failures >= FAILURES_MAX
+                && !lane.queue.is_empty()
+                && let Some(to) = to
+            {
+                lane.queue.clear();
+                self.outcome.unfit.push((to.clone(), kind.clone()));
+            }
+            if !lane.is_forced && (self.outcome.down.is_some() || lane.stays >= STAYS_MAX) {
+                lane.queue.clear();
+            }
+        }
+    }
+
+    /// Begins the first move of a kind. Kinds may need the same database, so they take turns.
+    fn begin_first_move(&mut self, now: Moment, status_of: StatusOf<'_>) {
+        let mut next: Option<&mut Lane> = None;
+        for ((_, kind), lane) in &mut self.lanes {
+            if lane.is_forced || self.proven.contains(kind) {
+                continue;
+            }
+            if !lane.flights.is_empty() {
+                return;
+            }
+            if !lane.queue.is_empty() && next.as_ref().is_none_or(|next| lane.ordered < next.ordered) {
+                next = Some(lane);
+            }
+        }
+        if let Some(lane) = next {
+            lane.fill(now, 1, status_of);
+        }
+    }
+
     /// Drops the moves that have not begun.
     pub fn cancel_queued(&mut self) {
         self.lanes.values_mut().for_each(|lane| lane.queue.clear());
+    }
+
+    /// Returns whether all moves are optional. Their orders then go to the children's nodes first, as offers.
+    pub fn is_optional(&self) -> bool {
+        self.lanes.values().all(|lane| !lane.is_forced)
     }
 
     /// Returns whether an order may still have to be sent.
@@ -145,12 +208,15 @@ impl Pace {
 /// The moves of one kind to one node.
 #[derive(Debug, Default)]
 struct Lane {
+    is_forced: bool,
     queue: VecDeque<MoveOrder>,
     flights: Vec<Flight>,
     /// Growth of the window, in quarters. One round of moves doubles the window, adds a quarter to it, or halves it.
     credit: usize,
     fastest: Option<Duration>,
     failures: u32,
+    /// Number of children in a row that were busy.
+    stays: u32,
     /// Number of moves that have begun, and the time that their instances have spent stopping.
     ordered: u32,
     stopping: Duration,
@@ -163,7 +229,15 @@ impl Lane {
         {
             if status_of(&order.name).is_some_and(|(number, _)| number == order.number) {
                 self.ordered += 1;
-                self.flights.push(Flight { order, begun: now, seen_at: now, send_at: now });
+                self.flights.push(Flight {
+                    order,
+                    is_offer: !self.is_forced,
+                    has_failed: false,
+                    ordered_at: now,
+                    begun: now,
+                    seen_at: now,
+                    send_at: now,
+                });
             }
         }
     }
@@ -184,6 +258,17 @@ impl Lane {
                 self.stopping += now.since(flight.seen_at);
             }
             flight.seen_at = now;
+            flight.has_failed |= is_successor && !is_on_target;
+
+            let has_not_stopped =
+                !is_successor && matches!(status, ChildStatus::Running { .. } | ChildStatus::Starting { .. });
+            if flight.is_offer && has_not_stopped {
+                // The wait for its handler says nothing about the next node.
+                flight.begun = now;
+            } else if std::mem::take(&mut flight.is_offer) && !is_successor {
+                flight.send_at = now + REPEAT_EVERY;
+            }
+            let is_overdue = has_not_stopped && now.since(flight.ordered_at) >= ACCEPTED_WITHIN;
 
             let limit = if is_successor && !is_on_target { RECOVERS_WITHIN } else { RUNS_WITHIN };
             match status {
@@ -195,11 +280,11 @@ impl Lane {
                     outcome.moved += 1;
                     self.handle_failed(outcome);
                 }
-                ChildStatus::Running { .. } | ChildStatus::Starting { .. }
-                    if !is_successor && age >= ACCEPTED_WITHIN =>
-                {
-                    outcome.refused = Some(flight.order.name);
+                _ if is_overdue && flight.is_offer => {
+                    outcome.busy += 1;
+                    self.stays += 1;
                 }
+                _ if is_overdue => outcome.refused = Some(flight.order.name),
                 _ if age >= limit => {
                     outcome.down = Some(flight.order.name);
                     self.handle_failed(outcome);
@@ -211,6 +296,7 @@ impl Lane {
 
     fn handle_arrived(&mut self, age: Duration, may_grow: bool) {
         self.failures = 0;
+        self.stays = 0;
         let fastest = self.fastest.map_or(age, |fastest| fastest.min(age));
         self.fastest = Some(fastest);
 
@@ -229,7 +315,8 @@ impl Lane {
     }
 
     const fn window(&self) -> usize {
-        WINDOW_MIN + self.credit / 4
+        let is_doubtful = self.fastest.is_none() || self.failures > 0;
+        if is_doubtful && !self.is_forced { 1 } else { WINDOW_MIN + self.credit / 4 }
     }
 
     fn is_late(&self, age: Duration) -> bool {
@@ -246,6 +333,11 @@ impl Lane {
 #[derive(Debug)]
 struct Flight {
     order: MoveOrder,
+    /// True while the child may still stay.
+    is_offer: bool,
+    /// True once its start on the planned node has failed.
+    has_failed: bool,
+    ordered_at: Moment,
     begun: Moment,
     seen_at: Moment,
     send_at: Moment,

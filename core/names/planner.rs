@@ -40,6 +40,8 @@ pub struct ChildFacts {
     pub cost: u32,
     /// True if it must not move just to even the nodes' totals.
     pub is_pinned: bool,
+    /// True if it has long work under way, so that others give way before it.
+    pub is_busy: bool,
 }
 
 impl ChildFacts {
@@ -52,7 +54,7 @@ impl ChildFacts {
         // A temporary child is meant to run only once.
         let is_pinned =
             child.spec.restart == Restart::Temporary || matches!(child.status, ChildStatus::Starting { .. });
-        Self { name, number, spec: Arc::clone(&child.spec), node, cost: 1, is_pinned }
+        Self { name, number, spec: Arc::clone(&child.spec), node, cost: 1, is_pinned, is_busy: false }
     }
 }
 
@@ -85,7 +87,7 @@ pub struct Move {
     pub kind: Kind,
     /// Its present node.
     pub from: NodeBoot,
-    /// True if that node stops or is drained.
+    /// True if that node stops or is drained, or an operator has named the child. Any other move is *optional*.
     pub is_forced: bool,
 }
 
@@ -172,10 +174,12 @@ impl<'a> Group<'a> {
         let mut sorted = Vec::new();
         for ((_, _, set, hosts), mut drafts) in groups {
             if set.is_some() {
-                drafts.shared_sort_by_key(|draft| draft.child.number);
+                drafts.shared_sort_by_key(|draft| (!draft.child.is_busy, draft.child.number));
             } else {
                 // In the order of their names, all children that move would be of one kind or one tenant.
-                drafts.shared_sort_by_cached_key(|draft| stable_hash(draft.child.name.as_bytes()));
+                drafts.shared_sort_by_cached_key(|draft| {
+                    (!draft.child.is_busy, stable_hash(draft.child.name.as_bytes()))
+                });
             }
             sorted.push(Self { is_set: set.is_some(), hosts, drafts });
         }

@@ -8,7 +8,7 @@ use crate::encoding;
 use crate::names::directory::{Change, Refused};
 use crate::names::name::NAME_LEN_MAX;
 use crate::names::{
-    Directory, FencingToken, Meta, Name, declaration, directory_of, era, fences, given_up, tree,
+    Directory, FencingToken, Meta, Name, declaration, directory_of, era, fences, given_up, handover, tree,
 };
 use crate::wire::stable_hash;
 
@@ -16,6 +16,7 @@ use crate::wire::stable_hash;
 pub fn is_internal(key: &[u8]) -> bool {
     let prefixes = [
         given_up::KEY_PREFIX,
+        handover::KEY_PREFIX,
         tree::KEY_PREFIX,
         fences::KEY_PREFIX,
         era::KEY_PREFIX,

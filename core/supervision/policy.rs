@@ -73,7 +73,7 @@ impl Supervision {
         self
     }
 
-    /// Keeps the kind's children where they run when the nodes are evened, by an operator or by `rebalance_children_after`.
+    /// Keeps the kind's children where they run when the nodes are rebalanced, by an operator or by `rebalance_children_after`.
     /// They still leave a node that stops or is drained, and each set of shards stays even. Workers and entities ignore this.
     #[must_use]
     pub const fn never_rebalanced(mut self) -> Self {

@@ -17,6 +17,9 @@ pub struct ChildBalance {
     pub to_move: usize,
     /// Number of children that this request has moved.
     pub moved: usize,
+    /// A child that runs nowhere at present. No child of its kind moves until it runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<String>,
 }
 
 impl ChildBalance {
@@ -30,18 +33,21 @@ impl Node {
     pub(crate) fn balance_of_children(&self) -> ChildBalance {
         let balance = self.names().mover().balance();
         let nodes = balance.counts.iter().map(|(node, count)| (node.to_string(), *count)).collect();
-        ChildBalance { nodes, to_move: balance.moves.len(), moved: 0 }
+        ChildBalance {
+            nodes,
+            to_move: balance.moves.len(),
+            moved: 0,
+            waits_for: balance.waits_for.map(|name| name.to_string()),
+        }
     }
 
     /// Moves the next children, and waits until they run.
     pub(crate) async fn take_rebalance_step(&self) -> Result<ChildBalance> {
         let outcome = self.names().mover().take_rebalance_step().await;
         let why = if let Some(name) = outcome.down {
-            format!("the child {name} does not run after its move")
+            format!("the child {name} does not run")
         } else if let Some((node, kind)) = outcome.unfit.first() {
             format!("children of the kind {kind} do not start on {}", node.node)
-        } else if let Some(name) = outcome.refused {
-            format!("the name directory of the child {name} did not accept its move")
         } else {
             return Ok(ChildBalance { moved: outcome.moved, ..self.balance_of_children() });
         };
@@ -58,9 +64,10 @@ impl Admin<'_> {
 
     /// Moves children from fuller nodes to emptier ones, as fast as they can start there, and waits until they run.
     /// Temporary children stay, and so do those with a placement of your own and kinds that are `never_rebalanced`.
+    /// A child that has long work under way stays too, and still counts in [`ChildBalance::to_move`].
     ///
     /// # Errors
-    /// A directory does not answer, or a moved child does not run again. Earlier moves stay.
+    /// A child of a kind that should move does not run. Earlier moves stay.
     pub async fn rebalance_children(self) -> Result<ChildBalance> {
         let mut balance = self.child_balance();
         let moves_max = balance.moves_max();
@@ -68,6 +75,9 @@ impl Admin<'_> {
             let moved = balance.moved;
             balance = self.node.take_rebalance_step().await?;
             balance.moved += moved;
+            if balance.moved == moved {
+                break;
+            }
         }
         Ok(balance)
     }

@@ -93,7 +93,8 @@ pub trait Child: Sized + Send + 'static {
 
     /// Called when the child moves to another node in good order, because a move was requested or because this node stops.
     /// The next instance receives the returned bytes from [`ChildContext::handed`]. A value of more than
-    /// [`VALUE_LEN_MAX`](super::VALUE_LEN_MAX) bytes is dropped. [`Child::on_stop`] is called afterwards. By default each
+    /// [`HANDOVER_LEN_MAX`](super::HANDOVER_LEN_MAX) bytes is dropped, and health reports that.
+    /// [`Child::on_stop`] is called afterwards. By default each
     /// has to finish within [`STOP_WITHIN`](super::STOP_WITHIN).
     ///
     /// The method is not called if the child failed or its node died. The next instance then receives nothing.

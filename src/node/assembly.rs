@@ -132,7 +132,7 @@ impl Node {
             views: Views::new(cluster.clone(), Arc::clone(&readiness), config.is_findable()),
             indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
             purges: Purges::new(cluster.clone(), partitions.clone()),
-            declarations: Declarations::new(cluster.clone(), &singletons, &sets),
+            declarations: Declarations::new(cluster.clone(), config.release.clone(), &singletons, &sets),
             set_aside: SetAsideData::new(cluster.clone()),
             trees: Trees::new(cluster.clone(), Arc::clone(&names)),
             restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),

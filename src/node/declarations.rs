@@ -1,6 +1,8 @@
 //! The singletons that the members declare. Those of a boot never change, so a node keeps each answer.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use tumen_actors::crashes::program_id;
 use tumen_core::NodeBoot;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::names::{Name, Specification, shards};
+use tumen_core::wire::stable_hash;
 
 use super::cluster_client::ClusterClient;
 use super::question::Question;
@@ -23,6 +26,11 @@ const NAMES_WITHIN: Duration = Duration::from_secs(5);
 const CHECK_NAMES_EVERY: Duration = Duration::from_millis(5);
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+/// Number of bytes at the start of an executable that contain the linker's build id.
+const HEAD_LEN: usize = 4096;
+/// Type and owner of the ELF note with that id.
+const BUILD_ID_NOTE: &[u8] = b"\x03\0\0\0GNU\0";
 
 /// A singleton that the cluster should run.
 #[derive(Clone, Debug)]
@@ -52,6 +60,9 @@ struct Declared {
     /// Tells the builds of the program apart. Empty for an older node.
     #[serde(default)]
     build: String,
+    /// The setting `release`.
+    #[serde(default)]
+    release: Option<String>,
     /// It changes, so it counts only in a new answer.
     #[serde(default)]
     held_back: Vec<Name>,
@@ -64,15 +75,20 @@ impl Declared {
 }
 
 impl Declarations {
-    pub(super) fn new(cluster: ClusterClient, singletons: &[Singleton], sets: &[DeclaredSet]) -> Self {
+    pub(super) fn new(
+        cluster: ClusterClient,
+        release: Option<String>,
+        singletons: &[Singleton],
+        sets: &[DeclaredSet],
+    ) -> Self {
         let by = cluster.runtime().id().clone();
         let unrequested = Mutex::new(singletons.iter().map(|it| it.name.clone()).collect());
         let singletons = singletons.iter().map(|it| (it.name.clone(), hash_of(&it.spec)));
         // A set goes by the key of its record, so that it is no singleton for any version.
         let sets = sets.iter().map(|it| (shards::key_of(&it.name), hash_of_set(&it.spec, it.count)));
         let singletons = singletons.chain(sets).collect();
-        let build = format!("{:016x}", program_id());
-        let own = Arc::new(Declared { by, singletons, build, held_back: Vec::new() });
+        let build = format!("{:016x}", build_id());
+        let own = Arc::new(Declared { by, singletons, build, release, held_back: Vec::new() });
         Self { cluster, own, others: Mutex::default(), held_back: Mutex::default(), unrequested }
     }
 
@@ -139,10 +155,14 @@ impl Declarations {
         answer.is_none_or(|answer| !answer.held_back.contains(name))
     }
 
-    /// Returns whether it is certain that a boot runs another build than this node, or has other declarations.
-    pub(super) async fn has_other_release(&self, boot: &NodeBoot) -> bool {
-        let Some(other) = self.of_boot(boot).await else { return false };
-        other.build != self.own.build || self.own.singletons.iter().any(|it| !other.singletons.contains(it))
+    /// Returns whether a boot has this node's build, declarations and setting `release`. `None`: it doesn't answer.
+    pub(super) async fn has_same_release(&self, boot: &NodeBoot) -> Option<bool> {
+        if *boot == self.own.by {
+            return Some(true);
+        }
+        let other = self.of_boot(boot).await?;
+        let declares_all = self.own.singletons.iter().all(|it| other.singletons.contains(it));
+        Some(other.build == self.own.build && other.release == self.own.release && declares_all)
     }
 
     /// Returns whether it is certain that a member declares this name.
@@ -182,6 +202,14 @@ impl Declarations {
         }
         self.others.lock().get(boot).cloned()
     }
+}
+
+/// Identifies this executable. Only the linker's id is the same for copies that were installed at different times.
+fn build_id() -> u64 {
+    let mut head = [0; HEAD_LEN];
+    let read = std::env::current_exe().and_then(File::open).and_then(|mut file| file.read_exact(&mut head));
+    let has_id = read.is_ok() && head.windows(BUILD_ID_NOTE.len()).any(|bytes| bytes == BUILD_ID_NOTE);
+    if has_id { stable_hash(&head) } else { program_id() }
 }
 
 /// Refuses a name that the builder uses twice.

@@ -4,7 +4,7 @@
 //!  the first probe ─▶ workers and children start here, singletons on a newer node ─▶ passed, until this process ends
 //! ```
 //!
-//! A release may differ only in its environment. But while any node has the old one, the *eldest* has: the one that started first.
+//! While any node has the old release, the oldest node has: the one that started first.
 
 mod own_failures;
 mod trials;

@@ -9,6 +9,7 @@ pub(super) struct Dropped {
     casts: u64,
     /// Handlers, hooks, tasks and effects.
     aborted: u64,
+    handovers: u64,
 }
 
 impl Dropped {
@@ -20,6 +21,7 @@ impl Dropped {
                 Count::DroppedCast("rejected" | "handler_failed") => {}
                 Count::DroppedCast(_) => dropped.casts += kind.total,
                 Count::Kill | Count::Timeout | Count::LeaseDrop => dropped.aborted += kind.total,
+                Count::LostHandover => dropped.handovers += kind.total,
                 _ => {}
             }
         }
@@ -32,11 +34,12 @@ pub(super) fn log(runtime: &Runtime, before: &Dropped, cut_connections: usize) {
     let after = Dropped::read(runtime);
     let dropped_casts = after.casts - before.casts;
     let aborted = after.aborted - before.aborted;
+    let lost_handovers = after.handovers - before.handovers;
 
     let node = runtime.id();
-    if dropped_casts == 0 && aborted == 0 && cut_connections == 0 {
+    if dropped_casts == 0 && aborted == 0 && cut_connections == 0 && lost_handovers == 0 {
         tracing::info!(%node, "node stopped");
     } else {
-        tracing::warn!(%node, dropped_casts, aborted, cut_connections, "node stopped, unfinished work was dropped");
+        tracing::warn!(%node, dropped_casts, aborted, cut_connections, lost_handovers, "node stopped, unfinished work was dropped");
     }
 }

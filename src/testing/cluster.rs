@@ -95,6 +95,8 @@ impl std::panic::RefUnwindSafe for TestCluster {}
 
 struct State {
     setup: Setup,
+    /// Number of calls of [`TestCluster::deploy`]. Each is another release.
+    deploys: u32,
     own_settings: OwnSettings,
     members: Vec<Member>,
     /// Boots that were replaced.
@@ -229,6 +231,7 @@ impl TestClusterBuilder {
 
         let state = State {
             setup: Arc::new(setup),
+            deploys: 0,
             own_settings: self.own_settings,
             members: Vec::new(),
             former: Vec::new(),
@@ -418,7 +421,9 @@ impl TestCluster {
     /// # Ok(()) }
     /// ```
     pub fn deploy(&self, setup: impl Fn(Builder) -> Builder + Send + Sync + 'static) {
-        self.state.lock().setup = Arc::new(setup);
+        let mut state = self.state.lock();
+        state.setup = Arc::new(setup);
+        state.deploys += 1;
     }
 
     /// Replaces the [labels](TestClusterBuilder::labels) of a node, from its next start on. The node may be one that
@@ -534,6 +539,7 @@ impl TestCluster {
             builder.replication(founders.min(3) as u32).min_nodes(founders as u32)
         };
         let builder = builder
+            .release(self.state.lock().deploys.to_string())
             .initial_format(self.initial_format.number())
             .running_handlers_twice(self.runs_handlers_twice);
 

@@ -22,7 +22,6 @@ use tumen_core::call_chain::{ActorLabel, CallChain, child_label};
 use tumen_core::ids::{Epoch, Kind};
 use tumen_core::names::Name;
 use tumen_core::names::claim::Blameless;
-use tumen_core::names::directory::VALUE_LEN_MAX;
 use tumen_core::names::running_children::ChildStartError;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Activity;
@@ -34,6 +33,7 @@ use crate::calls::delivery::Delivery;
 use crate::calls::inbox::{Inbox, Ticket};
 use crate::cluster::LeaseGuard;
 use crate::names::NameTable;
+use crate::names::handovers::Handovers;
 use crate::names::messenger::CastBatch;
 use crate::names::start_gate::{Place, StartGate};
 use crate::supervision::{Failure, Interrupted};
@@ -87,6 +87,7 @@ pub(in crate::names) struct ChildActor {
     pub(in crate::names) control: Arc<ChildControl>,
     pub(in crate::names) tasks: Tasks,
     pub(in crate::names) table: NameTable,
+    pub(in crate::names) handovers: Arc<Handovers>,
     /// The directory's epoch at the command to start.
     pub(in crate::names) epoch: Epoch,
 }
@@ -212,6 +213,10 @@ impl ChildActor {
             *lease = Lease::default();
             exit = Box::pin(self.serve_tasks(state)).await;
         }
+        if self.control.offers.is_open() && matches!(exit, Ok(None)) {
+            *lease = Lease::default();
+            Box::pin(self.control.offers.consider(&self.control.watched, &self.tasks)).await;
+        }
 
         match exit {
             Err(why) => Next::Interrupted(why),
@@ -299,13 +304,18 @@ impl ChildActor {
             let fence = self.table.wait_for_claim(&self.name, number, self.epoch).await;
             let fence = fence.ok_or_else(|| FactoryError::Failed(Interrupted::Replaced.to_string()))?;
             self.control.fence.get_or_init(|| fence);
-            (self.factory)(ChildStartInfo { fence, ..start_info }).await
+
+            let fetched = Box::pin(self.handovers.fetch(watched.actor(), &self.name)).await;
+            let handed = fetched.unwrap_or_else(|| start_info.handed.clone());
+            (self.factory)(ChildStartInfo { fence, handed, ..start_info }).await
         };
         let made = Box::pin(call_chain::scope(label.clone(), CallChain::EMPTY, made));
         let why = match watched.run(Activity::Start, made).await {
             Ok(Ok(host)) => {
                 self.control.outcome.lock().handed = Bytes::new();
                 watched.overseer().own_starts().handle_started(&self.kind, &self.name);
+                self.tasks.handle_owner_started();
+                Box::pin(self.handovers.handle_started(&self.name)).await;
                 return Ok(host);
             }
             Ok(Err(FactoryError::Ignored)) => return Err(ChildStartError::Ignored),
@@ -409,13 +419,12 @@ impl ChildActor {
         self.tasks.close();
         if moves {
             match watched.run(Activity::HandOver, host.hand_over()).within(self.control.stop_limit()).await {
-                Ok(Some(handed)) if handed.len() <= VALUE_LEN_MAX => {
-                    self.control.outcome.lock().handed = handed;
+                Ok(Some(handed)) => {
+                    let within = self.control.stop_limit();
+                    let logged =
+                        Box::pin(self.handovers.send(watched.actor(), &self.name, handed, within)).await;
+                    self.control.outcome.lock().handed = logged;
                 }
-                Ok(Some(handed)) => tracing::warn!(
-                    name = %self.name, len = handed.len(), limit = VALUE_LEN_MAX,
-                    "state of a moving child is too long, dropped"
-                ),
                 Ok(None) | Err(Interrupted::Failed(_)) => {}
                 Err(_) => return,
             }

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use tumen_core::names::FencingToken;
 use tumen_core::names::running_children::ChildStartError;
 
+use super::offers::Offers;
 use crate::supervision::Watched;
 
 /// Time in which a moving child still begins waiting messages. The others return to their senders, for the next instance.
@@ -57,6 +58,7 @@ pub(in crate::names) struct ChildControl {
     pub(in crate::names) outcome: Mutex<Outcome>,
     /// Set once this node's table has had the claim of the instance.
     pub(in crate::names) fence: OnceLock<FencingToken>,
+    pub(in crate::names) offers: Offers,
     /// Set by the order to stop: the time from which no handler begins.
     backlog_until: OnceLock<Instant>,
     node_deadline: NodeDeadline,
@@ -68,6 +70,7 @@ impl ChildControl {
             watched,
             outcome: Mutex::default(),
             fence: OnceLock::new(),
+            offers: Offers::default(),
             backlog_until: OnceLock::new(),
             node_deadline,
         }
@@ -77,8 +80,15 @@ impl ChildControl {
     pub(in crate::names) fn order_stop(&self, moves: bool) {
         let now = Instant::now();
         let limit = self.stop_limit();
-        // The last handler needs time too: if it is dropped, no hook runs.
-        let backlog_for = if moves { BACKLOG_OF_MOVE_FOR.min(limit / 4) } else { limit - limit / 4 };
+        let backlog_for = if !moves {
+            // The last handler needs time too: if it is dropped, no hook runs.
+            limit - limit / 4
+        } else if self.offers.is_accepted() {
+            // The next handler could be a long one.
+            Duration::ZERO
+        } else {
+            BACKLOG_OF_MOVE_FOR.min(limit / 4)
+        };
         self.backlog_until.get_or_init(|| now + backlog_for);
         self.watched.kill_at(now + limit);
     }

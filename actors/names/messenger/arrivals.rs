@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,6 +56,8 @@ pub(super) struct Inbound {
     /// Until the sender has asked for ranges, no result has followers.
     reads_ranges: AtomicBool,
     has_ended: Notify,
+    /// Number of its messages that have not ended.
+    open: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -90,9 +92,13 @@ impl Arrivals {
 
     /// Forgets the links of nodes that are gone.
     pub(super) fn handle_snapshot(&self) {
-        self.links
-            .lock()
-            .retain(|from, known| known.used_at.elapsed() < KEPT_FOR || self.table.is_member(from));
+        self.links.lock().retain(|from, known| {
+            known.used_at.elapsed() < KEPT_FOR || known.link.is_in_use() || self.table.is_member(from)
+        });
+    }
+
+    pub(super) fn has_casts_without_sender(&self) -> bool {
+        self.links.lock().iter().any(|(from, known)| known.link.is_in_use() && !self.table.is_member(from))
     }
 
     /// `None`: the sender has a newer link.
@@ -112,6 +118,7 @@ impl Arrivals {
             ended: Mutex::default(),
             reads_ranges: AtomicBool::new(false),
             has_ended: Notify::new(),
+            open: AtomicUsize::new(0),
         });
         links.insert(from.clone(), KnownLink { link: Arc::clone(&link), used_at: Instant::now() });
         Some(link)
@@ -119,6 +126,7 @@ impl Arrivals {
 
     /// Puts messages into their mailboxes, and returns the numbers of those that the sender has to offer again.
     fn admit(&self, link: &Arc<Inbound>, batch: Vec<Offered>) -> Vec<u64> {
+        link.open.fetch_add(batch.len(), Ordering::Relaxed);
         let mut refused = Vec::new();
         let mut refusing_actors = BTreeSet::new();
         let now = Instant::now();
@@ -151,6 +159,7 @@ impl Arrivals {
                 }
             }
         }
+        link.open.fetch_sub(refused.len(), Ordering::Relaxed);
         refused
     }
 
@@ -192,6 +201,10 @@ impl Arrivals {
 }
 
 impl Inbound {
+    fn is_in_use(&self) -> bool {
+        self.open.load(Ordering::Relaxed) > 0
+    }
+
     fn deliver(
         self: Arc<Self>,
         admission: MailboxPermit,
@@ -226,6 +239,7 @@ impl Inbound {
     }
 
     fn end(&self, number: u64, reply: Reply) {
+        self.open.fetch_sub(1, Ordering::Relaxed);
         let callers = self.lease_guard.overseer().callers();
         let reply = reply.map_err(|error| error.for_peer(callers.reads_fields(self.from.boot)));
 

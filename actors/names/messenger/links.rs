@@ -203,6 +203,13 @@ impl Links {
             .any(|link| link.with_outbox(|outbox| outbox.next_due()).flatten().is_some())
     }
 
+    /// Returns whether a message has not ended yet.
+    pub(super) fn has_unfinished(&self) -> bool {
+        let members = self.members.read();
+        let mut links = members.values().filter_map(|member| member.link.as_ref());
+        links.any(|link| link.with_outbox(|outbox| outbox.is_empty()) == Some(false))
+    }
+
     fn open(&self, to: &NodeBoot, answers_in_ranges: bool) -> Arc<Link> {
         let link = Arc::new(Link {
             to: to.clone(),

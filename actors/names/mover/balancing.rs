@@ -1,7 +1,7 @@
 //! The moves that no node and no operator waits for. One node makes them for the whole cluster.
 //!
 //! ```text
-//!  members changed ─▶ `UniformActive` ─▶ `rebalance_children_after`, if set ─▶ sets, and if set all children ─▶ again
+//!  `UniformActive` ─▶ among the members that have stayed: sets, and with `rebalance_children_after` all children ─▶ again
 //! ```
 
 use std::time::Duration;
@@ -12,8 +12,9 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::names::commands::MemberFacts;
 use tumen_core::names::pace::Outcome;
 use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::planner::{Goal, Move, is_worthwhile};
+use tumen_core::names::planner::{ChildFacts, Goal, Move, is_worthwhile};
 use tumen_core::names::{directories, shards};
+use tumen_core::supervision::Restart;
 
 use super::{Mover, TICK_EVERY, pin_older_sets};
 use crate::upkeep;
@@ -31,36 +32,43 @@ const PLANS_MAX: u32 = 5;
 
 impl Mover {
     /// Never returns.
-    pub(super) async fn keep_even(&self, members: &[MemberFacts]) {
+    pub(super) async fn rebalance(&self, members: &[MemberFacts]) {
         let begun = Instant::now();
         while !self.is_table_current() && begun.elapsed() < CURRENT_WITHIN {
             sleep(TICK_EVERY).await;
         }
-        if self.move_active_children(members).await.refused.is_some() {
-            self.move_active_children(members).await;
-        }
-        if let Some(calm) = self.rebalance_after {
-            sleep(calm).await;
-        }
 
         let mut rests = Rests { plans: 0, failures: 0, ended_at: begun };
+        let mut check_active_at = Some(begun);
         let mut check_all_at = begun;
-        let mut tolerated = 0;
+        let mut stayed = Vec::new();
+        let mut was_exact = false;
         loop {
-            let mut moves = self.plan_sets(members);
-            if self.rebalance_after.is_some() && Instant::now() >= check_all_at {
-                check_all_at = Instant::now() + CHECK_ALL_EVERY;
-                if let Some(others) = self.plan_others(members, tolerated) {
-                    moves.extend(others);
-                    // From now on, a child that an operator moves displaces no other.
-                    tolerated = 1;
+            if check_active_at.is_some_and(|at| Instant::now() >= at) {
+                let outcome = self.move_active_children(members).await;
+                let is_unfinished = outcome.busy > 0 || outcome.down.is_some();
+                check_active_at = is_unfinished.then(|| Instant::now() + CHECK_ALL_EVERY);
+            }
+
+            let former = std::mem::replace(&mut stayed, self.without_newcomers(members));
+            let mut moves = self.plan_sets(&stayed).await;
+            if let Some(calm) = self.rebalance_after {
+                // One plan after each change is exact. In the others, a child that an operator moves displaces no other.
+                let is_exact = !was_exact && begun.elapsed() >= calm;
+                if is_exact || stayed != former || Instant::now() >= check_all_at {
+                    check_all_at = Instant::now() + CHECK_ALL_EVERY;
+                    was_exact |= is_exact;
+                    moves.extend(self.plan_others(&stayed, usize::from(!is_exact)).await);
                 }
             }
 
             if !moves.is_empty() {
-                tracing::info!(children = moves.len(), "moving children, to rebalance the nodes");
                 let outcome = self.carry_out(moves).await;
-                tracing::debug!(?outcome, "children moved");
+                if outcome.moved > 0 {
+                    tracing::info!(children = outcome.moved, "children moved, to rebalance the nodes");
+                }
+                tracing::debug!(?outcome, "round of a rebalance ended");
+                was_exact &= outcome.busy == 0;
                 sleep(rests.after(&outcome)).await;
             }
             upkeep::pause(CHECK_SETS_EVERY).await;
@@ -75,38 +83,57 @@ impl Mover {
     }
 
     async fn move_active_children(&self, members: &[MemberFacts]) -> Outcome {
-        let children = self.table.child_facts(|spec| *spec.strategy() == PlacementStrategy::UniformActive);
-        let mut moves = self.plan(members, &children, Goal::Placed);
+        let children = self.table.child_facts(|spec| {
+            *spec.strategy() == PlacementStrategy::UniformActive && spec.restart != Restart::Temporary
+        });
+        let mut moves = self.plan_idle_first(children, &|all| self.plan(members, all, Goal::Placed)).await;
         moves.retain(|planned| !planned.is_forced && shards::parse(&planned.order.name).is_none());
         self.carry_out(moves).await
     }
 
-    fn plan_sets(&self, members: &[MemberFacts]) -> Vec<Move> {
+    async fn plan_sets(&self, members: &[MemberFacts]) -> Vec<Move> {
         let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
-        let shards = pin_older_sets(&snapshot, self.table.shard_facts());
-        let moves = self.plan(members, &shards, Goal::Placed);
-        if is_node_leaving(&moves) { Vec::new() } else { moves }
+        let shards = hosted_by(members, pin_older_sets(&snapshot, self.table.shard_facts()));
+        self.plan_idle_first(shards, &|shards| {
+            let mut moves = self.plan(members, shards, Goal::Placed);
+            if is_node_leaving(&moves) {
+                return Vec::new();
+            }
+            moves.retain(|planned| !planned.is_forced);
+            moves
+        })
+        .await
     }
 
-    /// Plans the children that are no shards. `None`: a deploy is still under way.
-    fn plan_others(&self, members: &[MemberFacts], tolerated: usize) -> Option<Vec<Move>> {
-        if !self
-            .link
-            .snapshots
-            .newest()?
-            .servers()
-            .all(|it| !it.status.may_serve() || it.info.has(Feature::Mover))
-        {
-            return None;
+    /// Plans the children that are no shards.
+    async fn plan_others(&self, members: &[MemberFacts], tolerated: usize) -> Vec<Move> {
+        let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
+        if snapshot.servers().any(|it| it.status.may_serve() && !it.info.has(Feature::Mover)) {
+            return Vec::new();
         }
-        let children = self.table.child_facts(|_| true);
-        let mut moves = self.plan(members, &children, Goal::Even);
-        if is_node_leaving(&moves) {
-            return None;
-        }
-        moves.retain(|planned| !planned.is_forced && shards::parse(&planned.order.name).is_none());
-        Some(if is_worthwhile(&moves, &children, tolerated) { moves } else { Vec::new() })
+
+        let children = hosted_by(members, self.table.child_facts(|_| true));
+        self.plan_idle_first(children, &|children| {
+            let mut moves = self.plan(members, children, Goal::Even);
+            if is_node_leaving(&moves) {
+                return Vec::new();
+            }
+            moves.retain(|planned| !planned.is_forced && shards::parse(&planned.order.name).is_none());
+            if is_worthwhile(&moves, children, tolerated) { moves } else { Vec::new() }
+        })
+        .await
     }
+}
+
+/// Leaves out the children of other nodes. `members` are sorted by name.
+fn hosted_by(members: &[MemberFacts], mut children: Vec<ChildFacts>) -> Vec<ChildFacts> {
+    children.retain(|child| {
+        child
+            .node
+            .as_ref()
+            .is_none_or(|host| members.binary_search_by(|it| it.node.node.cmp(&host.node)).is_ok())
+    });
+    children
 }
 
 /// A user's placement may keep its child on a drained node for good, so such a child doesn't count.
@@ -129,10 +156,10 @@ impl Rests {
             self.plans = 0;
             self.failures = 0;
         }
-        self.plans += 1;
+        self.plans += u32::from(outcome.moved > 0 && outcome.busy == 0);
 
         let mut rest = Duration::ZERO;
-        if outcome.failed > 0 || self.plans > PLANS_MAX {
+        if outcome.failed > 0 || (outcome.moved > 0 && self.plans > PLANS_MAX) {
             self.failures += 1;
             rest = RESTS.after(self.failures);
         }

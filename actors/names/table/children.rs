@@ -1,7 +1,9 @@
 //! Reads the children for the mover.
 
 use tumen_core::names::planner::ChildFacts;
-use tumen_core::names::{ChildStatus, FencingToken, Name, Specification, directory_of, shards};
+use tumen_core::names::{
+    ChildStatus, Claim, FencingToken, Name, Specification, directory_of, handover, shards,
+};
 
 use super::{NameEntry, NameTable};
 
@@ -37,6 +39,29 @@ impl NameTable {
             }
         }
         found
+    }
+
+    /// Returns the children that have run or failed before, and now wait for a node or start.
+    pub(in crate::names) fn restarting_children(&self) -> Vec<(Name, Claim)> {
+        self.select(b"", usize::MAX, |_, entry| {
+            entry.child().is_some_and(|child| {
+                child.restarts > 0
+                    && matches!(child.status, ChildStatus::Waiting | ChildStatus::Starting { .. })
+            })
+        })
+    }
+
+    /// Returns whether the directory of a name has the record of any large handover.
+    pub(in crate::names) fn has_handovers_beside(&self, name: &Name) -> bool {
+        let Ok(prefix) = Name::new(handover::KEY_PREFIX) else { return false };
+        let found = self.read(directory_of(name), |shard| {
+            shard
+                .meta
+                .range(prefix.clone()..)
+                .next()
+                .is_some_and(|(key, _)| key.as_bytes().starts_with(prefix.as_bytes()))
+        });
+        found == Some(true)
     }
 
     /// Returns whether any entry is wanted.

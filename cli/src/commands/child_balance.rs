@@ -9,7 +9,7 @@ const PATH: &str = "/balance/children";
 /// `doctor` reports children if this many should move, and they are more than a tenth of all.
 const REPORTED_FROM: usize = 5;
 
-/// Moves children until they are even.
+/// Moves children until they are balanced, or only busy ones are left.
 pub(super) fn rebalance(client: &Client) -> Result<ChildBalance, CliError> {
     let mut balance = read(client)?;
     let moves_max = balance.moves_max();
@@ -20,6 +20,9 @@ pub(super) fn rebalance(client: &Client) -> Result<ChildBalance, CliError> {
         balance = client.post_bytes(PATH, b"").map_err(CliError::after_partial_change)?.value;
         moving.inc(balance.moved as u64);
         balance.moved += moved;
+        if balance.moved == moved {
+            break;
+        }
     }
     moving.finish_and_clear();
     Ok(balance)
@@ -30,16 +33,29 @@ pub(super) fn moved_text(balance: &ChildBalance) -> String {
     let text = format!("{} children moved: {}", balance.moved, counts_text(balance));
     match balance.to_move {
         0 => text,
-        left => format!("{text}; {left} more should move, so run the command again"),
+        left => format!("{text}; {left} more should move but may be busy, so run the command again later"),
     }
 }
 
-/// Describes the children if they are clearly uneven.
-pub(super) fn unevenness(client: &Client) -> Result<Option<String>, CliError> {
+/// Describes the children if they are clearly unbalanced, and returns the advice for that.
+pub(super) fn imbalance(client: &Client) -> Result<Option<(String, &'static str)>, CliError> {
     let balance = read(client)?;
     let all: usize = balance.nodes.values().sum();
-    let is_uneven = balance.to_move >= REPORTED_FROM && balance.to_move > all / 10;
-    Ok(is_uneven.then(|| format!("The children are uneven: {}.", counts_text(&balance))))
+    if balance.to_move < REPORTED_FROM || balance.to_move <= all / 10 {
+        return Ok(None);
+    }
+
+    let what = format!("The children are unbalanced: {}.", counts_text(&balance));
+    Ok(Some(match balance.waits_for {
+        Some(name) => (
+            format!("{what} The child {name:?} runs nowhere, so others of its kind stay where they are."),
+            "Find out with `tumen actors` why it doesn't start, and fix that first.",
+        ),
+        None => (
+            what,
+            "Once all nodes are back, run `tumen rebalance`. With --rebalance-children-after the cluster does that itself.",
+        ),
+    }))
 }
 
 /// A node of an older version reports no children.

@@ -105,8 +105,8 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     found.splice(..0, damage::findings(&survey));
     found.extend(actors::findings(&survey));
     found.extend(calls::findings(&survey));
-    if let Some(what) = super::child_balance::unevenness(client)? {
-        found.push(Finding::new("children_uneven", what, "Once all nodes are back, run `tumen rebalance`. With --rebalance-children-after the cluster does that itself."));
+    if let Some((what, advice)) = super::child_balance::imbalance(client)? {
+        found.push(Finding::new("children_uneven", what, advice));
     }
     found.extend(messages::findings(client, unready.is_none() && lost.is_empty())?);
     found.extend(blocked_indexes(client)?);

@@ -62,7 +62,7 @@ fn features_and_marks_keep_their_spelling() {
     let features = "+named-fields +recovery +cluster-settings +node-orders +call-chains +control-bypass +state-frames \
         +catch-up +kind-names +key-notes +restore-pause +movable-ids +tables +relays +table-files +repairs \
         +supervision +trees +lease-setting +singletons +effect-control +batches +grace +index-samples \
-        +cast-runs +shards +kept-state +copy-parts +mover +call-ids +detached-attempts +topic-traces \
+        +cast-runs +shards +kept-state +copy-parts +mover +optional-moves +call-ids +detached-attempts +topic-traces \
         +shard-mappings +streams +tagged-fields +refused-ends";
     assert_eq!(Feature::ALL.map(Feature::service).join(" "), features);
     for feature in Feature::ALL {

@@ -169,6 +169,12 @@ impl StartCommands {
             (_, End::NotStarted(why)) if is_first => {
                 self.change_after_first_start(now, directory, &name, failure(why.to_string()))
             }
+            // Only an instance that has ended in good order has moved. Another start would be a restart.
+            (ChildStatus::Stopping { .. }, End::Exited { exit: Some(Exit::Failed(why)), .. })
+                if child.spec.restart == Restart::Temporary =>
+            {
+                released(Reason::Crashed(why))
+            }
             (ChildStatus::Stopping { moves: true, .. }, _) => {
                 match directory.tree_record(&name).map(|it| it.phase) {
                     Some(Phase::Failing(why)) if child.spec.restart == Restart::Temporary => {

@@ -37,6 +37,7 @@ fn children(kind: &str, count: usize, host: u64, cost: u32) -> Vec<ChildFacts> {
         node: Some(node(host)),
         cost,
         is_pinned: false,
+        is_busy: false,
     });
     children.collect()
 }

@@ -54,7 +54,7 @@ const ADVICE = {
   actor_overloaded: "Send less to this actor, or make its handlers faster. If many actors are overloaded, check a pool or service that they share.",
   actor_fails_to_start: "Fix the cause. The cluster retries the start. To retry now, run `tumen actors restart kind KIND`.",
   actor_given_up: "Fix the cause and run `tumen actors restart kind KIND`.",
-  actor_state_dropped: "`tumen children states` lists the children. Restore a backup if you need their state, then run `tumen children dismiss`.",
+  actor_state_dropped: "`tumen children states` lists the children. Restore a backup if you need their state, then run `tumen children dismiss`. The report of a lost handover ends by itself after 10 minutes.",
   actor_undeclared: "Declare it again, or delete it. `tumen actors` has the command for each.",
   actor_lacks_kind: "Register the kind on that node, or drain the node.",
   actor_waits_for_node: "Start a node with these labels, or deploy without them. `tumen actors` lists all that wait.",

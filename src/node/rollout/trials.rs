@@ -1,17 +1,18 @@
-//! Shows that children start in a new release. Only one instance may run, so a trial is an ordinary move.
+//! Shows that children start in a new release. Only one instance may run, so a trial is an optional move.
 //!
 //! ```text
 //!  on another node ─ move ─▶ starting here ─▶ it keeps running ─▶ passed
 //!          ▲─ it failed; a pause ─┴─ it fails on every node ─▶ no fault of the release
 //! ```
 //!
-//! Each node tries one child of each set and kind. An only child, such as a singleton, would then restart with each node. So it
-//! passes on any node that may have this release, and the node that starts after that one has stopped checks it again.
+//! A release is tried once. A set, a kind or a singleton passes without a move if it runs on a node with this release, or if the
+//! oldest node has this release. Only a start that has failed here is repeated in any case.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_actors::names::child::actor_name;
+use tumen_actors::names::mover::Mover;
 use tumen_actors::supervision::Reported;
 use tumen_actors::supervision::own_starts::{Family, Starts};
 use tumen_core::NodeBoot;
@@ -30,8 +31,11 @@ use crate::node::obstacles::{Obstacle, STEADY_FOR, eldest, up_members};
 
 /// Pauses between the moves of one trial. Each move interrupts a child that works.
 const MOVES: Supervision = Supervision::new().pauses(Duration::from_secs(20), Duration::from_secs(600));
-/// Time after which a move is repeated that has not reached this node, because another one has overtaken it.
+/// Time after which a move is repeated that has not reached this node, because its child was busy or another move overtook it.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(5);
+/// Number of moves that busy children may decline. The deploy would interrupt them too, and must not wait for ever.
+const OFFERS_MAX: u32 = 24;
+/// Number of further moves that may miss this node.
 const MISSED_MOVES_MAX: u32 = 2;
 /// Number of children among which a node picks one.
 const CHOICES_MAX: usize = 64;
@@ -43,10 +47,15 @@ struct Trial {
     subject: Subject,
     /// Beginning of the time without an obstacle.
     steady_since: Instant,
+    /// Number of moves that have reached this node.
     moves: u32,
+    /// Number of moves since the last of those.
+    misses: u32,
     moved_at: Instant,
     /// The child of the last move.
     moved: Option<Name>,
+    /// Its number of restarts at that time.
+    restarts_before: u32,
     reported: Option<Reported>,
     /// The child's number of starts when it was first seen not to run.
     down_since_start: Option<u32>,
@@ -69,8 +78,10 @@ impl Trials {
             subject,
             steady_since: now,
             moves: 0,
+            misses: 0,
             moved_at: now,
             moved: None,
+            restarts_before: 0,
             reported: None,
             down_since_start: None,
         };
@@ -115,18 +126,26 @@ impl Trial {
         }
 
         let is_costly = hosts.iter().any(|host| host.info.unbalanced_kinds().contains(&first.spec.kind));
-        let old_host = if is_costly { None } else { Subject::old_host_of(node, snapshot, &first).await };
+        let Some(alike) = with_same_release(node, &hosts).await else { return Some(Obstacle::too_early()) };
+        let is_established = alike.contains(&eldest_host);
 
         // Children with other needs have other hosts.
         let needs = first.spec.needs();
         let fits = |child: &Child| can_be_tried(snapshot, &child.spec) && child.spec.needs() == needs;
-        let is_new =
-            |host: &NodeBoot| (host != eldest_host && Some(host) != old_host.as_ref()) || host == node.id();
+        let has_tried = |host: &NodeBoot| is_established || alike.contains(&host);
+        let is_tried =
+            |child: &Child| fits(child) && child.status.holder().is_some_and(|it| has_tried(&it.node));
+        // A node that has started after this one may be trying the child itself.
+        let keeps_child =
+            |host: &NodeBoot| is_costly || host.boot > node.id().boot || !snapshot.all_have(Feature::Mover);
+        let is_new = |host: &NodeBoot| has_tried(host) || (host != eldest_host && keeps_child(host));
         let runs_on_new =
             |child: &Child| fits(child) && child.status.holder().is_some_and(|it| is_new(&it.node));
 
-        let own =
-            if is_costly || eldest_host == node.id() { None } else { self.pick_own(node, snapshot, fits) };
+        let mut own = None;
+        if !is_costly && eldest_host != node.id() {
+            own = self.pick_own(node, snapshot, self.subject.find(node, is_tried).is_some(), fits);
+        }
         if own.is_none() && self.subject.find(node, runs_on_new).is_some() {
             return None;
         }
@@ -154,18 +173,21 @@ impl Trial {
         &self,
         node: &Node,
         snapshot: &Snapshot,
+        is_tried: bool,
         fits: impl Fn(&Child) -> bool,
     ) -> Option<KnownChild> {
         let Subject::Family(family) = &self.subject else { return None };
-        let can_arrive = snapshot.all_have(Feature::Mover) && self.moves <= MISSED_MOVES_MAX;
-        match node.runtime().lease_guard().overseer().own_starts().of(family) {
+        let can_arrive = snapshot.all_have(Feature::Mover) && self.misses <= OFFERS_MAX + MISSED_MOVES_MAX;
+        let failed = match node.runtime().lease_guard().overseer().own_starts().of(family) {
             Some(Starts::Succeeded) => return None,
-            None if !can_arrive => return None,
-            Some(Starts::Failed { .. }) | None => {}
-        }
+            None if is_tried || !can_arrive => return None,
+            Some(Starts::Failed { child, .. }) => Some(child),
+            None => None,
+        };
 
         // In an outage, each further move would end a child that works.
-        let moved = self.moved.as_ref().and_then(|name| node.name_client().child_info(name));
+        let moved =
+            self.moved.as_ref().or(failed.as_ref()).and_then(|name| node.name_client().child_info(name));
         if moved.as_ref().is_some_and(|child| child.stage.holder().is_none()) {
             return moved;
         }
@@ -174,8 +196,9 @@ impl Trial {
         if running.len() < 2 {
             return None;
         }
-        // Nodes that start together should pick different ones.
-        let choice = stable_hash(node.name().as_str().as_bytes()) % running.len() as u64;
+        // Nodes that start together should pick different ones, and a busy child is followed by another.
+        let turn = u64::from(self.misses + self.moves);
+        let choice = stable_hash(node.name().as_str().as_bytes()).wrapping_add(turn) % running.len() as u64;
         node.name_client().child_info(&running[choice as usize])
     }
 
@@ -185,14 +208,21 @@ impl Trial {
         let overseer = node.runtime().lease_guard().overseer();
         let own_starts = overseer.own_starts().of(&family);
 
-        let may_have_missed = own_starts.is_none() && self.moves <= MISSED_MOVES_MAX;
-        let pause = if may_have_missed { ARRIVES_WITHIN } else { MOVES.pause(self.moves, 0) };
-        if self.moves == 0 || self.moved_at.elapsed() >= pause {
-            self.moves += 1;
+        // Another singleton of the kind may have started here, so the child itself must have restarted.
+        let moved = self.moved.as_ref().and_then(|name| node.name_client().child_info(name));
+        let has_arrived = own_starts.is_some() && moved.is_some_and(|it| it.restarts != self.restarts_before);
+        let is_quick = !has_arrived && self.misses <= OFFERS_MAX + MISSED_MOVES_MAX;
+        let pause = if is_quick { ARRIVES_WITHIN } else { MOVES.pause(self.moves + 1, 0) };
+        if self.moved.is_none() || self.moved_at.elapsed() >= pause {
+            self.moves += u32::from(!is_quick);
+            self.misses = if has_arrived { 0 } else { self.misses + 1 };
             self.moved_at = Instant::now();
             self.moved = Some(child.name.clone());
+            self.restarts_before = child.restarts;
+
             tracing::info!(%actor, from = %from.node, "moving a child, to try its start on a newer node");
-            if !node.names().mover().move_to(&child.name, node.id().clone())
+            let begin = if self.misses > OFFERS_MAX { Mover::move_to } else { Mover::offer_move_to };
+            if !begin(node.names().mover(), &child.name, node.id().clone())
                 && let Err(error) = node.names().relocate(&child.name, node.config().call_deadline).await
             {
                 tracing::warn!(%actor, %error, "child not moved, retrying");
@@ -204,7 +234,9 @@ impl Trial {
             Some(Starts::Failed { why, .. }) => Some(why),
             _ => overseer.past_of(&actor).last_error,
         };
-        let error = error.as_deref().unwrap_or("if that lasts, see the logs of the other nodes");
+        let error = error
+            .as_deref()
+            .unwrap_or("it moves once it is idle; if that lasts, see the logs of the other nodes");
         let text =
             format!("{actor} runs on {}, and has not kept running on a newer node: {error}", from.node);
         Obstacle { text, is_of_release: true }
@@ -212,13 +244,6 @@ impl Trial {
 }
 
 impl Subject {
-    /// Returns the node of a child, if that is known to have an earlier release and the child can be moved here.
-    async fn old_host_of(node: &Node, snapshot: &Snapshot, child: &KnownChild) -> Option<NodeBoot> {
-        let host = &child.stage.holder()?.node;
-        let may_be_old = host.boot < node.id().boot && snapshot.all_have(Feature::Mover);
-        (may_be_old && node.inquiries().declarations.has_other_release(host).await).then(|| host.clone())
-    }
-
     fn find(&self, node: &Node, is_wanted: impl Fn(&Child) -> bool) -> Option<KnownChild> {
         let (name, claim) = match self {
             Self::Singleton(name) => {
@@ -231,6 +256,19 @@ impl Subject {
         };
         KnownChild::of(node.names(), name, claim)
     }
+}
+
+/// Returns the hosts with this node's release. `None`: one of them doesn't answer.
+async fn with_same_release<'a>(node: &Node, hosts: &[&'a Member]) -> Option<Vec<&'a NodeBoot>> {
+    let mut alike = Vec::new();
+    for host in hosts {
+        if host.info.has(Feature::Singletons)
+            && node.inquiries().declarations.has_same_release(host.id()).await?
+        {
+            alike.push(host.id());
+        }
+    }
+    Some(alike)
 }
 
 /// Returns up to `limit` running children of a family.

@@ -38,7 +38,7 @@ const ADVICE: [(Trouble, &str); 11] = [
     ),
     (
         Trouble::StateDropped,
-        "`tumen children states` lists the children. Restore a backup if you need their state, then run `tumen children dismiss`.",
+        "`tumen children states` lists the children. Restore a backup if you need their state, then run `tumen children dismiss`. The report of a lost handover ends by itself after 10 minutes.",
     ),
     (Trouble::CrashesNode, "Deploy a fix. `tumen actors restart kind KIND` lets the code run again."),
 ];
