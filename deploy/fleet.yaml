@@ -71,6 +71,8 @@ spec:
             - { name: TUMEN_STOP_DEADLINE, value: 60s }
             # Longer than the start of a pod, minReadySeconds and the stop delay together.
             - { name: TUMEN_REBALANCE_CHILDREN_AFTER, value: 25s }
+            # Changes with this template, so that `actors=tried` also checks a new environment.
+            - { name: TUMEN_RELEASE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['pod-template-hash']" } } }
             - { name: TUMEN_LOG, value: json }
             - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }

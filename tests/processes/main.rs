@@ -50,6 +50,7 @@ mod names_history;
 mod names_join;
 mod observer;
 mod open_files;
+mod optional_moves;
 mod outage;
 mod partition_loss;
 mod placement;

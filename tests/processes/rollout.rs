@@ -87,6 +87,7 @@ fn a_broken_worker_and_a_broken_singleton_stop_the_rollout_while_an_old_node_ser
         let mut command = own_process::command();
         command.env(ROLE, format!("node-{number}")).env(BROKEN, broken).env("TUMEN_JOIN", listen.join(","));
         command.env("TUMEN_LISTEN", &listen[number]).env("HTTP_ADDR", &http[number]);
+        command.env("TUMEN_RELEASE", broken);
         command.env("TUMEN_STATE_DIR", dir.path().join("state"));
         command.env("TUMEN_DATA_DIR", dir.path().join(number.to_string()));
         command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap()

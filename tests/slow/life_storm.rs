@@ -16,6 +16,7 @@ mod clients;
 mod health;
 mod long_effects;
 mod model;
+mod optional_moves;
 mod plan;
 mod promises;
 mod rest;

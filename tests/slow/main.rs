@@ -50,6 +50,7 @@ mod mailboxes;
 mod message_names;
 mod methods;
 mod moves;
+mod optional_moves;
 mod paused_code;
 mod placement;
 mod quorums;

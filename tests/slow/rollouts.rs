@@ -63,6 +63,7 @@ async fn probe(cluster: &TestCluster, number: usize, request: &str, seconds: u32
 /// Deploys a release with a fault, expects a stop before the last node, and then deploys a sound release.
 async fn assert_stops(cluster: &TestCluster, request: &str, fault: fn() -> Injection, culprit: &str) {
     let mut stop = None;
+    cluster.deploy(setup);
     for number in 0..2 {
         cluster.stop(number).await;
         cluster.inject(fault().node(number).hook(Hook::Start));
@@ -169,6 +170,7 @@ async fn a_canary_on_which_no_shard_starts_is_not_ready() {
     sleep(SECOND).await;
     let set = cluster.node(0).admin().shard_set("orders").unwrap();
     let shards: Vec<String> = set.shards.into_iter().map(|shard| shard.name).collect();
+    cluster.deploy(with_set);
     assert_canary_is_named(&cluster, &shards).await;
 }
 
@@ -179,6 +181,7 @@ async fn a_canary_tries_children_with_a_limit_and_gives_none_up() {
     for name in &names {
         cluster.node(0).start_child_with::<Tenant>(name, (), ChildSpec::new().restarts_max(0)).await.unwrap();
     }
+    cluster.deploy(setup);
     assert_canary_is_named(&cluster, &names).await;
 }
 

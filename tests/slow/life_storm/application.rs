@@ -23,6 +23,7 @@ use super::changes::{Fault, Till, transfer};
 use super::clients::{Target, expect_cast};
 use super::long_effects::Speaker;
 use super::model::{Stamp, model};
+use super::optional_moves::Thinker;
 use crate::SECOND;
 
 pub(super) const SET: &str = "orders";
@@ -83,6 +84,7 @@ impl Release {
                 .register::<Cache>()
                 .register::<Speaker>()
                 .register::<Till>()
+                .register::<Thinker>()
                 .singleton::<Part>(self.office, (Role::Office, self.edition))
                 .singleton::<Part>("import", (Role::Import, self.edition))
                 .shards::<Part>(SET, self.shards, (Role::Shard, self.edition));

@@ -16,6 +16,8 @@ pub(super) enum Step {
     BrokenDeploy(&'static [Role]),
     /// Such a release on one node, whose gate stops it.
     Canary,
+    /// A node joins, is probed and gets its share, while children are in long calls or can't start.
+    OptionalMoves,
     Operate(Operation),
     /// The count 0 pauses the set.
     Resize(u32),
@@ -83,7 +85,7 @@ impl Step {
             _ if stops_all => (Service::Interrupted, Loss::Nothing),
             Self::Operate(Operation::PauseSet) | Self::Resize(0) => (Service::WithoutSet, Loss::Nothing),
             Self::Deploy(_) | Self::Operate(_) | Self::Resize(_) => (Service::Full, Loss::Nothing),
-            Self::Canary | Self::Purge | Self::ToggleJob | Self::DumpDatabase => {
+            Self::Canary | Self::OptionalMoves | Self::Purge | Self::ToggleJob | Self::DumpDatabase => {
                 (Service::Full, Loss::Nothing)
             }
             Self::BrokenDeploy(_) | Self::Escalate(_) => (Service::Interrupted, Loss::Draft),
@@ -109,6 +111,9 @@ impl Life {
                 plan.insert(place, step);
                 earliest = place + 1;
             }
+        }
+        if self.cluster.seed() % 4 < 2 {
+            plan.push(Step::OptionalMoves);
         }
         // The removed shards show what they have kept.
         plan.push(Step::Resize(SHARDS_MAX));

@@ -37,6 +37,7 @@ impl Life {
             Step::Canary => self.try_canary().await,
             Step::Operate(operation) => self.cluster.operate(operation).await,
             Step::Resize(count) => self.resize(count).await,
+            Step::OptionalMoves => self.make_optional_moves().await,
             Step::Purge => self.purge().await,
             Step::ToggleJob if self.orders().has_job => self.terminate_job().await,
             Step::ToggleJob => self.start_job().await,
