@@ -4,7 +4,6 @@ mod application;
 mod casts;
 mod handovers;
 
-use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 use tumen::names::{ChildSpec, PlacementStrategy, Restart};
@@ -111,8 +110,8 @@ async fn a_primary_moves_after_its_long_call() {
     let cluster = start(1, 0, |node| node.partitions(2).register::<Reports>()).await;
     let node = cluster.node(0);
     let mut keys = vec!["a", "b", "c", "d", "e", "f"];
-    keys.sort_by_key(|key| node.locate(key).unwrap().partition);
-    keys.dedup_by_key(|key| node.locate(*key).unwrap().partition);
+    keys.sort_by_key(|key| node.locate(key).unwrap().id());
+    keys.dedup_by_key(|key| node.locate(*key).unwrap().id());
 
     let write = async |key: &&str| node.worker::<Reports>(*key).within(2 * LONG).write().await.unwrap();
     tokio::join!(biased; join_all(keys.iter().map(write)), cluster.add_node());

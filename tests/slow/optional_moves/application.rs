@@ -54,26 +54,26 @@ impl Game {
         Ok(Self { board: cx.handed().map(|bytes| bytes.to_vec()).unwrap_or_default() })
     }
 
-    fn fill(&mut self, len: usize) {
+    pub(super) fn fill(&mut self, len: usize) {
         self.board = vec![7; len];
     }
 
-    fn size(&self) -> usize {
+    pub(super) fn size(&self) -> usize {
         self.board.len()
     }
 
-    async fn think(&mut self, time: Duration) {
+    pub(super) async fn think(&mut self, time: Duration) {
         sleep(time).await;
     }
 
-    fn answer_later(&mut self, reply: ReplyTo<()>) {
+    pub(super) fn answer_later(&mut self, reply: ReplyTo<()>) {
         tokio::spawn(async move {
             sleep(LONG).await;
             reply.send(());
         });
     }
 
-    fn export(&mut self, cx: &mut ChildContext<Self>) -> Result<()> {
+    pub(super) fn export(&mut self, cx: &mut ChildContext<Self>) -> Result<()> {
         cx.spawn("export", async {
             sleep(LONG).await;
             world(|it| it.finished_tasks += 1);
@@ -81,7 +81,7 @@ impl Game {
         })
     }
 
-    fn replay(&mut self, out: StreamTo<u32>) {
+    pub(super) fn replay(&mut self, out: StreamTo<u32>) {
         tokio::spawn(async move {
             sleep(LONG).await;
             out.send(1).await?;
@@ -89,7 +89,7 @@ impl Game {
         });
     }
 
-    async fn score(&mut self, key: u32, number: u32) {
+    pub(super) async fn score(&mut self, key: u32, number: u32) {
         sleep(SECOND / 50).await;
         world(|it| it.scores.push((key, number)));
     }
@@ -108,7 +108,7 @@ pub(super) struct Reports;
 
 #[tumen::worker("reports")]
 impl Reports {
-    async fn write(&mut self) {
+    pub(super) async fn write(&mut self) {
         sleep(LONG).await;
     }
 }
