@@ -245,6 +245,7 @@ impl Builder {
         /// ```
         /// let builder = tumen::Node::builder("shop", "node-1").mode(tumen::Mode::Strong);
         /// ```
+        #[doc(alias(":async", ":sync", ":strong"))]
         mode(Mode) |mode| mode.show();
         consistency(SplitPolicy) |first| first.show();
         conflicts(ConflictPolicy) |rule| rule.show();

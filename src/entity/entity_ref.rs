@@ -39,7 +39,8 @@ impl Node {
     /// cart.once_for("request-7")?.add("milk".into()).await?; // a retry with this key adds nothing
     /// # Ok(()) }
     /// ```
-    #[doc(alias("entityRefFor", "GetGrain", "grain", "via tuple", "sharded entity"))]
+    #[doc(alias("entityRefFor", "GetGrain", "grain", ":via", "sharded entity"))]
+    #[doc(alias("Effect.persist", "persist", "WriteStateAsync"))]
     pub fn entity<E: Entity>(&self, key: impl Into<String>) -> EntityRef<E> {
         EntityRef { address: EntityAddress::new(self, &key.into(), Condition::Always), entity: PhantomData }
     }

@@ -26,7 +26,6 @@ use crate::tasks::{Answers, AsEntity, Handles};
     label = "not an entity",
     note = "put #[tumen::entity(\"kind\")] on its `impl` block, or write `impl Entity for {Self}`"
 )]
-#[doc(alias("Effect.persist", "persist", "WriteStateAsync"))]
 pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     /// Name of the kind, unique among entities, such as `cart`: 1 to 128 letters, digits and `._-@:`. Stored entities are
     /// found by this name.

@@ -51,7 +51,6 @@ use crate::tasks::{AsChild, Handles};
     label = "not a child",
     note = "put #[tumen::child(\"kind\")] on its `impl` block, or write `impl Child for {Self}` with its `KIND`, `Args` and `start`"
 )]
-#[doc(alias("GenServer", "gen_server"))]
 pub trait Child: Sized + Send + 'static {
     /// Name of the kind, unique in the cluster, such as `billing`: 1 to 128 letters, digits and `._-@:`. Call
     /// [`Builder::child`](crate::Builder::child) on each node that should run children of this kind.

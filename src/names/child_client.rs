@@ -49,6 +49,7 @@ impl Node {
     /// let lines = node.child::<Importer>("prices").lines().await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias("GenServer", "gen_server"))]
     pub fn child<C: Child>(&self, name: impl AsRef<[u8]>) -> ChildClient<C> {
         ChildClient::new(self, Name::new(name))
     }
@@ -61,6 +62,9 @@ impl<C: Child> ChildRef<C> {
     }
 }
 
+/// # Calls and casts
+///
+/// To call a method of the actor, call it on this reference: `importer.report().await?`.
 impl<C: Child> ChildClient<C> {
     fn new(node: &Node, name: Result<Name, NameLenError>) -> Self {
         Self { node: node.clone(), name, shard: None, options: node.call_options(), child: PhantomData }
@@ -68,26 +72,6 @@ impl<C: Child> ChildClient<C> {
 
     pub(crate) fn of_shard(node: &Node, set: &str, target: Target) -> Self {
         Self { shard: Some(target), ..Self::new(node, Name::new(set)) }
-    }
-
-    /// Sends a hand-written message and waits for the reply.
-    ///
-    /// ```no_run
-    /// # use tumen::prelude::*;
-    /// # #[derive(Serialize, Deserialize)] struct Add(u64);
-    /// # impl Message for Add { type Reply = u64; }
-    /// # async fn f<Counter: Receive<Add>>(node: Node) -> Result<()> {
-    /// let total = node.child::<Counter>("visits").call(Add(1)).await?;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// As [`Node::call_name`].
-    pub async fn call<M: Message>(&self, message: M) -> Result<M::Reply>
-    where
-        C: Receive<M>,
-    {
-        ChildCalls(self).call(message).await
     }
 
     /// Returns a reference whose calls have another deadline. They fail if the options have an idempotency key, because a
@@ -116,6 +100,29 @@ impl<C: ActorMethods> ChildClient<C> {
     /// As [`Self::cast`], but waits up to `within` for room: `importer.cast_within(within).line(text).await?`.
     pub fn cast_within(&self, within: Duration) -> Deliveries<C, CastWithin<'_, Self>> {
         deliveries::<C, _>(CastWithin { receiver: self, within })
+    }
+}
+
+/// # Hand-written messages
+impl<C: Child> ChildClient<C> {
+    /// Sends a hand-written message and waits for the reply.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Serialize, Deserialize)] struct Add(u64);
+    /// # impl Message for Add { type Reply = u64; }
+    /// # async fn f<Counter: Receive<Add>>(node: Node) -> Result<()> {
+    /// let total = node.child::<Counter>("visits").call(Add(1)).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Node::call_name`].
+    pub async fn call<M: Message>(&self, message: M) -> Result<M::Reply>
+    where
+        C: Receive<M>,
+    {
+        ChildCalls(self).call(message).await
     }
 }
 

@@ -304,6 +304,7 @@ impl Node {
 
     /// Returns the newest snapshot that this node knows. `None` before the first one.
     #[doc(alias("GetCluster", "partition map"))]
+    #[doc(alias("AssignmentCoordinator", "PartitionCoordinator", "update_state"))]
     pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
         self.runtime().snapshots().newest()
     }

@@ -16,7 +16,6 @@ use tumen_core::{ClusterId, Version};
 
 /// A snapshot was committed.
 #[derive(Clone, Debug)]
-#[doc(alias("assignments_updated", "AssignmentCoordinator", "PartitionCoordinator", "update_state"))]
 pub struct AssignmentsUpdated {
     /// The snapshot.
     pub snapshot: Arc<Snapshot>,

@@ -19,7 +19,6 @@ use crate::tasks::{AsWorker, Handles};
     label = "not a worker",
     note = "put #[tumen::worker(\"kind\")] on its `impl` block, or write `impl Worker for {Self}` with its `KIND`"
 )]
-#[doc(alias("PartitionWorker", "PartitionManager"))]
 pub trait Worker: Sized + Send + 'static {
     /// Name of the kind, unique in the cluster, such as `carts`: 1 to 128 letters, digits and `._-@:`.
     const KIND: &'static str;

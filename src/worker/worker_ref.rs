@@ -78,7 +78,7 @@ impl Node {
     /// let is_admitted = node.worker::<Limiter>("ann").admit().await?;
     /// # Ok(()) }
     /// ```
-    #[doc(alias("Router", ":persistent_term", "persistent_term"))]
+    #[doc(alias("PartitionWorker", "PartitionManager", "Router", ":persistent_term", "persistent_term"))]
     pub fn worker<W: Worker>(&self, key: impl AsRef<[u8]>) -> WorkerRef<W> {
         WorkerRef::new(self, Address::Key(SmallVec::from_slice(key.as_ref())))
     }
@@ -89,24 +89,12 @@ impl Node {
     }
 }
 
+/// # Calls and casts
+///
+/// To call a method of the actor, call it on this reference: `carts.add(item).await?`.
 impl<W: Worker> WorkerRef<W> {
     fn new(node: &Node, address: Address) -> Self {
         Self { node: node.clone(), address, options: node.call_options(), worker: PhantomData }
-    }
-
-    /// Sends a hand-written message and waits for the reply.
-    ///
-    /// # Errors
-    /// As [`Node::call`] and [`Node::call_partition`].
-    #[inline]
-    pub fn call<M: Message>(&self, message: M) -> impl Future<Output = Result<M::Reply>> + Send
-    where
-        W: Handle<M>,
-    {
-        let prepared = self.node.worker_client().prepare(self.address.key(), &message, &self.options);
-        drop(message);
-        let options = self.node.partition_client().declared(M::CALL_DEADLINE, self.options);
-        self.address.call(&self.node, prepared, options).map(read_reply::<M::Reply>)
     }
 
     /// Returns a reference whose calls have another deadline, or an idempotency key.
@@ -161,6 +149,24 @@ impl<W: Replicated> WorkerRef<W> {
         W: ActorMethods,
     {
         W::methods_via(WorkerReplica { worker: self, max_age })
+    }
+}
+
+/// # Hand-written messages
+impl<W: Worker> WorkerRef<W> {
+    /// Sends a hand-written message and waits for the reply.
+    ///
+    /// # Errors
+    /// As [`Node::call`] and [`Node::call_partition`].
+    #[inline]
+    pub fn call<M: Message>(&self, message: M) -> impl Future<Output = Result<M::Reply>> + Send
+    where
+        W: Handle<M>,
+    {
+        let prepared = self.node.worker_client().prepare(self.address.key(), &message, &self.options);
+        drop(message);
+        let options = self.node.partition_client().declared(M::CALL_DEADLINE, self.options);
+        self.address.call(&self.node, prepared, options).map(read_reply::<M::Reply>)
     }
 }
 
