@@ -25,11 +25,9 @@
 //! | `store` | the committed records on every replica, and reads |
 //! | `index` | the rows by which entities are found |
 //! | `unreadable` | which stored entities this program can't read |
-//! | `busy_keys` | which entities get the most messages |
 //! | `deadlock` | cycles between handlers that different callers started |
 
 mod backlogs;
-mod busy_keys;
 mod deadlock;
 mod effect_kind;
 mod events;
@@ -51,7 +49,6 @@ mod unreadable;
 mod worker;
 
 pub use backlogs::Backlogs;
-pub use busy_keys::BusyKeys;
 pub use effect_kind::{AttemptInfo, EffectError, EffectKind, EffectType};
 pub use in_place::InPlace;
 pub use index::changes::{IndexError, IndexValues};

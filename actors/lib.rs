@@ -52,6 +52,7 @@ pub mod tasks;
 pub mod trace;
 pub mod transport;
 pub mod upkeep;
+pub mod usage;
 
 pub use tumen_base::opaque;
 pub use tumen_base::task;

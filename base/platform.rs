@@ -6,6 +6,7 @@
 //! | id of the machine's boot | `/proc` | `sysctl` |
 //! | proof of a crash | a refused dial on loopback | none, so the lease has to expire |
 //! | limit of memory | control group, process, machine | machine |
+//! | limit of CPU | control group | none |
 //! | the scrub of tables reads | the disk | through the page cache |
 //! | acknowledgements of a TCP peer | `TCP_INFO` | none |
 //!
@@ -26,7 +27,7 @@ use rustix::time::{ClockId, clock_gettime};
 use self::linux as system;
 #[cfg(target_os = "macos")]
 use self::macos as system;
-pub use self::system::{drop_cached, memory_limits, private_memory};
+pub use self::system::{cpu_limit, drop_cached, memory_limits, private_memory};
 pub use self::system::{host_name, loopback, resident_memory, tcp_progress, threads};
 
 /// Longest id of a machine's boot that the journal stores, in bytes.

@@ -56,6 +56,7 @@ mod storage;
 mod subscription;
 pub(crate) mod supervision;
 pub(crate) mod token_role;
+mod top;
 mod topic;
 pub(crate) mod topic_traces;
 mod views;

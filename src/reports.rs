@@ -9,4 +9,5 @@ pub(crate) mod losses;
 pub(crate) mod purge;
 pub(crate) mod set_aside;
 pub(crate) mod storage;
+pub(crate) mod top;
 pub(crate) mod views;

@@ -22,3 +22,4 @@ pub use tumen_core::supervision::{Role, Supervision, Trouble};
 pub use crate::node::supervision::restart::ActorId;
 pub use crate::node::supervision::tree::{ClusterTree, NodeTree};
 pub use crate::node::supervision::troubled::TroubledActor;
+pub use crate::reports::top::{ClusterTop, TopEntry, TopNode, TopOrder, TopQuery};

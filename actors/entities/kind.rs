@@ -20,7 +20,6 @@ use tumen_core::table::CollectionId;
 use tumen_core::table::collections::ItemChanges;
 
 use super::backlogs::Backlogs;
-use super::busy_keys::BusyKeys;
 use super::effect_kind::EffectKind;
 use super::in_place::InPlace;
 use super::index::SharedIndexes;
@@ -85,8 +84,6 @@ pub struct EntityCounters {
     pub reminders: AtomicU64,
     /// Number of handlers whose changes were rolled back so far.
     pub failures: AtomicU64,
-    /// The keys that get the most messages.
-    pub busy_keys: BusyKeys,
 }
 
 /// All kinds of entity that a node hosts. Cheap to clone.

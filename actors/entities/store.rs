@@ -35,6 +35,7 @@ use crate::calls::{
 use crate::codec;
 use crate::supervision::{Count, Fault, Overseer, Panic, catch_panic};
 use crate::table::{self, Table, TableError};
+use crate::usage::Receiver;
 
 /// Maximum length of a page without its last entity, in bytes.
 pub(super) const PAGE_LEN_MAX: usize = 1 << 20;
@@ -55,7 +56,7 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
         .collect();
     let supervision = kinds.supervision();
     let create = move || -> Box<dyn StateMachine> {
-        Box::new(EntityStore { kinds: kinds.clone(), table: Table::default() })
+        Box::new(EntityStore { kinds: kinds.clone(), table: Table::default(), worker: None })
     };
     let name = Kind::new(WORKER_KIND).expect("the name is valid");
     let factory = WorkerFactory::Replicated(Arc::new(create));
@@ -84,6 +85,8 @@ pub(crate) fn kinds_in(workers: &Kinds) -> EntityKinds {
 pub(super) struct EntityStore {
     pub(super) kinds: EntityKinds,
     pub(super) table: Table,
+    /// On the primary, the worker for which queries count.
+    pub(super) worker: Option<Arc<ActorName>>,
 }
 
 impl EntityStore {
@@ -112,6 +115,8 @@ impl EntityStore {
             crashes.run(&work, answer).map_err(|why| refused(why.to_string()))?
         };
 
+        let usage = overseer.map(Overseer::usage);
+        let sample = usage.and_then(|usage| usage.sample(activity));
         let answered =
             match overseer.and_then(Overseer::injector).and_then(|inject| inject(&entity(), activity)) {
                 Some(Fault::Panic(why)) => Err(Panic(why)),
@@ -119,6 +124,11 @@ impl EntityStore {
                 // A synchronous query can't wait.
                 Some(Fault::Wait(_)) | None => catch_panic(|| changes::of_query(noted)),
             };
+        if let Some((usage, sample)) = usage.zip(sample) {
+            let receiver =
+                Receiver { actor: self.worker.as_deref(), entity: Some(query.id), method: activity };
+            usage.record(receiver, sample, None);
+        }
 
         answered.unwrap_or_else(|panic| {
             let why = format!("it panicked: {panic}");
@@ -138,7 +148,8 @@ impl EntityStore {
         let query = Envelope::decode(&body).ok_or_else(malformed)?;
         // A handler may be logged during the query, so record and items are taken at one moment.
         match self.table.entity_with_items(query.id)? {
-            Some((record, table)) => Self { kinds: self.kinds.clone(), table }.answer(&query, Some(&record)),
+            Some((record, table)) => Self { kinds: self.kinds.clone(), table, worker: self.worker.clone() }
+                .answer(&query, Some(&record)),
             None => self.answer(&query, None),
         }
     }

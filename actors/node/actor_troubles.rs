@@ -20,6 +20,7 @@ use crate::clock::Clock;
 use crate::cluster::pubsub::Hub;
 use crate::supervision::{Overseer, PauseWatch, Watchdog};
 use crate::upkeep;
+use crate::usage::ThreadMeter;
 
 /// A report whose kinds and numbers stay the same is published again after this time, for its ages and details.
 const REFRESH_EVERY: Duration = Duration::from_secs(3);
@@ -31,11 +32,12 @@ pub(super) struct ActorTroubles {
     pub(super) hub: Hub,
     pub(super) view: Arc<ClusterView>,
     pub(super) overseer: Overseer,
+    pub(super) threads: Option<ThreadMeter>,
 }
 
 impl ActorTroubles {
     /// Runs until the node stops. It belongs on the control threads, because handlers can block all others.
-    pub(super) async fn follow(self, silence_grace: Duration) {
+    pub(super) async fn follow(mut self, silence_grace: Duration) {
         let retained = RetainedReport::with_len_max(&self.hub, "actors", MESSAGE_LEN_MAX);
         let mut watchdog = Watchdog::new(self.overseer.clone());
         let mut pause_watch = PauseWatch::new(self.overseer.clone(), silence_grace);
@@ -44,6 +46,7 @@ impl ActorTroubles {
         loop {
             upkeep::pause(Watchdog::CHECK_EVERY).await;
             pause_watch.check();
+            self.overseer.usage().end_round(self.threads.as_mut().map_or(0.0, ThreadMeter::read));
             let own = watchdog.check();
 
             let now = self.clock.now();

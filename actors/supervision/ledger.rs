@@ -8,6 +8,8 @@ use tumen_core::{Moment, SortedMap};
 /// Number of kinds of one role that are kept apart. Further ones share the kind [`OTHER_KINDS`].
 const KINDS_MAX: usize = 1024;
 const OTHER_KINDS: &str = "(other)";
+/// Number of overloaded actors of one kind that are kept apart.
+const OVERLOADED_MAX: usize = 1024;
 /// Each count of each kind may cause [`LINES_MAX`] lines of the log within this time.
 const LINES_WINDOW: Duration = Duration::from_secs(10);
 const LINES_MAX: u32 = 20;
@@ -57,6 +59,8 @@ pub(super) struct Ledger {
 struct KindRecord {
     totals: SortedMap<Count, Total>,
     failures: SortedMap<Trouble, Failures>,
+    /// By the name of the actor.
+    overloads: SortedMap<String, Streak>,
 }
 
 struct Total {
@@ -92,7 +96,12 @@ impl Ledger {
     pub(super) fn add_failure(&mut self, now: Moment, actor: &ActorName, trouble: Trouble, error: &str) {
         let first =
             || Failures { streak: Streak::new(now), last_name: String::new(), last_error: String::new() };
-        let all = &mut self.record(actor).failures;
+        let record = self.record(actor);
+        if trouble == Trouble::Overloaded {
+            record.add_overload(now, &actor.name);
+        }
+
+        let all = &mut record.failures;
         if let Some(former) = all.get_mut(&trouble) {
             former.streak.handle_failure(now);
         }
@@ -125,18 +134,42 @@ impl Ledger {
         counts
     }
 
-    /// The kinds whose failures repeat, each with the actor that failed last.
-    pub(super) fn troubles(&self, now: Moment) -> Vec<(Trouble, Case)> {
+    /// The actors whose overload repeats. Other kinds whose failures repeat are listed with the actor that failed last.
+    pub(super) fn troubles(&mut self, now: Moment) -> Vec<(Trouble, Case)> {
         let mut found = Vec::new();
-        for (&role, kinds) in &self.kinds {
+        for (&role, kinds) in &mut self.kinds {
             for (kind, record) in kinds {
+                record.overloads.retain(|_, streak| !streak.is_calm(now));
                 for (&trouble, Failures { streak, last_name, last_error }) in &record.failures {
                     let Some(age) = streak.troubled_for(now) else { continue };
-                    let detail = format!("{last_error} ({} failures of its kind)", streak.failures());
-                    found.push((trouble, Case { actor: ActorName::new(role, kind, last_name), detail, age }));
+                    let mut actors =
+                        if trouble == Trouble::Overloaded { record.overloaded(now) } else { Vec::new() };
+                    if actors.is_empty() {
+                        actors.push((last_name, age));
+                    }
+
+                    for (name, age) in actors {
+                        let detail = format!("{last_error} ({} failures of its kind)", streak.failures());
+                        found.push((trouble, Case { actor: ActorName::new(role, kind, name), detail, age }));
+                    }
                 }
             }
         }
         found
+    }
+}
+
+impl KindRecord {
+    fn add_overload(&mut self, now: Moment, name: &str) {
+        if let Some(streak) = self.overloads.get_mut(name) {
+            streak.handle_failure(now);
+        } else if self.overloads.len() < OVERLOADED_MAX {
+            self.overloads.insert(name.to_owned(), Streak::new(now));
+        }
+    }
+
+    /// The names of the overloaded actors, each with the age of its trouble.
+    fn overloaded(&self, now: Moment) -> Vec<(&String, Duration)> {
+        self.overloads.iter().filter_map(|(name, streak)| Some((name, streak.troubled_for(now)?))).collect()
     }
 }

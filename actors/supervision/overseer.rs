@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use slab::Slab;
+use tokio::time::Instant;
 use tumen_core::SortedMap;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::message_names::short_name;
@@ -29,6 +30,7 @@ use crate::clock::Clock;
 use crate::crashes::Crashes;
 use crate::crowds::Crowds;
 use crate::queue_budget::QueueBudget;
+use crate::usage::{Limit, Rates, Receiver, Row, Usage, View};
 
 /// Chooses the fault, if any, that a test injects into a handler or hook.
 pub type Injector = Arc<dyn Fn(&ActorName, Activity) -> Option<Fault> + Send + Sync>;
@@ -73,6 +75,7 @@ pub(super) struct OverseerRecords {
     crowds: Arc<Crowds>,
     own_starts: OwnStarts,
     callers: Callers,
+    usage: Usage,
     message_names: Mutex<SortedMap<MessageId, &'static str>>,
     /// The clock that the application sees. It differs from the lease's in a simulation.
     pub(super) clock: Clock,
@@ -98,6 +101,7 @@ impl Overseer {
             crowds: Arc::new(Crowds::new()),
             own_starts: OwnStarts::default(),
             callers: Callers::default(),
+            usage: Usage::default(),
             message_names: Mutex::default(),
             clock: clock.running(),
             instances: Mutex::default(),
@@ -113,6 +117,38 @@ impl Overseer {
     #[inline]
     pub fn callers(&self) -> &Callers {
         &self.0.callers
+    }
+
+    /// How busy the node's actors are.
+    #[inline]
+    pub fn usage(&self) -> &Usage {
+        &self.0.usage
+    }
+
+    /// The rates of the last 5 to 10 s, with the time of the handlers that still run.
+    pub fn rates(&self, view: View) -> Vec<Row<Rates>> {
+        let now = Instant::now();
+        let busy = self.instances(|it| view != View::Keys && it.link.is_none() && it.is_busy());
+        let mut waiters = Vec::new();
+        for instance in &busy {
+            for (_, waiter) in &instance.waiting.lock().waiters {
+                waiters.push((&instance.actor, waiter.entity.clone(), waiter.activity, waiter.age(now)));
+            }
+        }
+
+        let running = waiters.iter().map(|(actor, entity, method, age)| {
+            (Receiver { actor: Some(actor), entity: entity.as_deref(), method: *method }, *age)
+        });
+        self.usage().rates(view, &running.collect::<Vec<_>>())
+    }
+
+    /// Counts a message that was refused, or has expired before its turn, and [records the overload](Self::record_overload).
+    /// For an entity, `actor` is the worker that runs it.
+    #[cold]
+    pub fn record_refusal(&self, actor: &ActorName, entity: Option<&str>, method: MessageId, limit: Limit) {
+        let receiver = Receiver { actor: Some(actor), entity, method: Activity::Message(method) };
+        self.usage().record_refusal(receiver, limit);
+        self.record_overload(entity.map(ActorName::entity).as_ref().unwrap_or(actor));
     }
 
     /// Registers one instance of an actor.
@@ -298,6 +334,15 @@ impl Overseer {
         let known = self.0.message_names.lock();
         let moved = || known.get(&message.find_moved(known.iter().map(|(id, name)| (*id, *name)))?);
         known.get(&message).or_else(moved).map_or_else(|| message.to_string(), |name| short_name(name))
+    }
+
+    /// Names a method in lists and metrics.
+    pub fn method_name(&self, method: Activity) -> String {
+        match method {
+            Activity::Message(message) => self.message_name(message),
+            Activity::Timer => "(timer)".to_owned(),
+            Activity::Start | Activity::HandOver | Activity::Stop | Activity::Other => "(other)".to_owned(),
+        }
     }
 
     /// Names a handler or hook for people.

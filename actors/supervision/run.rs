@@ -25,6 +25,7 @@ use super::failure::{Failure, Panic};
 use super::ledger::Count;
 use super::overseer::{Fault, Injector};
 use super::watched::{Order, Waiter, Watched};
+use crate::usage::{COUNTED_FROM, Receiver, Sample};
 
 /// Why a handler or hook did not return.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -99,6 +100,9 @@ struct Guard<'a> {
     /// True if its future may own a connection or a lock. Before its first poll, that of a handler or hook owns none.
     has_begun: bool,
     call_deadline: Option<Instant>,
+    arrived_at: Option<Instant>,
+    /// Set if it is measured. Few runs are, so the box keeps all futures smaller.
+    sample: Option<Box<Sample>>,
     content: u64,
     /// Its key among the instance's waiters.
     waiter: Option<usize>,
@@ -125,6 +129,8 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             needs_lease: activity != Activity::Stop,
             has_begun: false,
             call_deadline: None,
+            arrived_at: None,
+            sample: None,
             content: 0,
             waiter: None,
             timer: None,
@@ -160,6 +166,13 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
     #[inline]
     pub fn answering_by(mut self, deadline: Instant) -> Self {
         self.guard.call_deadline = Some(deadline);
+        self
+    }
+
+    /// Sets the time at which its message reached this node, for the measurement of its wait.
+    #[inline]
+    pub fn arrived_at(mut self, at: Option<Instant>) -> Self {
+        self.guard.arrived_at = at;
         self
     }
 
@@ -255,6 +268,11 @@ impl Guard<'_> {
 
         if let Some(injector) = self.watched.overseer().0.injector.get() {
             self.inject(injector)?;
+        }
+        if matches!(self.activity, Activity::Message(_) | Activity::Timer)
+            && let Some(sample) = self.watched.overseer().usage().sample(self.activity)
+        {
+            self.sample = Some(Box::new(sample));
         }
         Ok(may_poll)
     }
@@ -403,13 +421,29 @@ impl Guard<'_> {
         if let Some(key) = self.waiter.take() {
             self.end_wait(key);
         }
+        if self.sample.is_some() {
+            self.end_sample();
+        }
+    }
+
+    #[cold]
+    fn end_sample(&mut self) {
+        let Some(sample) = self.sample.take() else { return };
+        let entity = self.entity.map(|id| &**id);
+        let receiver = Receiver { actor: Some(self.watched.actor()), entity, method: self.activity };
+        self.watched.overseer().usage().record(receiver, *sample, self.arrived_at);
     }
 
     #[inline(never)]
-    fn end_wait(&self, key: usize) {
-        self.watched.instance().remove_waiter(key);
-        if self.call_deadline.is_some_and(|deadline| Instant::now() > deadline) && !self.watched.is_replaced()
-        {
+    fn end_wait(&mut self, key: usize) {
+        let since = self.watched.instance().remove_waiter(key).since;
+        let now = Instant::now();
+        if now - since >= COUNTED_FROM {
+            let begun_at = self.sample.as_ref().map_or(since, |sample| sample.begun_at);
+            self.sample = Some(Box::new(Sample { weight: 1, begun_at }));
+        }
+
+        if self.call_deadline.is_some_and(|deadline| now > deadline) && !self.watched.is_replaced() {
             self.watched.overseer().record_late_reply(self.watched.actor());
         }
     }

@@ -103,7 +103,7 @@ impl Watchdog {
 fn log_changes(before: &TroubleReport, after: &TroubleReport) {
     for kind in &after.kinds {
         let former = before.kinds.iter().find(|it| it.has_subject_of(kind));
-        // These two name whichever actor failed last.
+        // The actors that these two name keep changing.
         if former.is_some() && matches!(kind.trouble, Trouble::KeepsFailing | Trouble::Overloaded) {
             continue;
         }

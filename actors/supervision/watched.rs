@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use slab::Slab;
 use tokio::time::Instant;
 use tumen_core::crashes::Work;
+use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::{Activity, ActorName, Supervision};
 
 use super::ledger::Count;
@@ -18,6 +19,7 @@ use super::part::{Link, Part};
 use super::run::Run;
 use super::stop_signal::StopSignal;
 use crate::backlog::Backlog;
+use crate::usage::Limit;
 
 type OnRestart = Box<dyn Fn(&ActorName) + Send + Sync>;
 
@@ -203,6 +205,11 @@ impl Watched {
         self.overseer().record_overload(self.actor());
     }
 
+    /// See [`Overseer::record_refusal`].
+    pub fn record_refusal(&self, entity: Option<&str>, method: MessageId, limit: Limit) {
+        self.overseer().record_refusal(self.actor(), entity, method, limit);
+    }
+
     /// Sets, once, the function that wakes the actor when an operator restarts it or one of its entities. The function must
     /// not own this value.
     pub fn on_restart(&self, wake: impl Fn(&ActorName) + Send + Sync + 'static) {
@@ -333,10 +340,11 @@ impl Instance {
         waiting.waiters.insert(waiter)
     }
 
-    pub(super) fn remove_waiter(&self, key: usize) {
+    pub(super) fn remove_waiter(&self, key: usize) -> Waiter {
         let mut waiting = self.waiting.lock();
-        waiting.waiters.remove(key);
+        let waiter = waiting.waiters.remove(key);
         self.has_waiters.store(!waiting.waiters.is_empty(), Ordering::Release);
+        waiter
     }
 
     /// Returns whether anything will act on the order.

@@ -98,6 +98,34 @@ fn container_limit(groups: &str, root: &Path) -> Option<u64> {
     groups.lines().filter_map(limit_of).min()
 }
 
+/// Reads the number of CPUs that this process's container may use, such as 0.25.
+pub fn cpu_limit() -> Option<f64> {
+    container_cpus(&fs::read_to_string("/proc/self/cgroup").ok()?, Path::new("/sys/fs/cgroup"))
+}
+
+/// As [`container_limit`], for the CPU.
+fn container_cpus(groups: &str, root: &Path) -> Option<f64> {
+    let read = |file| fs::read_to_string(file).unwrap_or_default();
+    let mut limits = Vec::new();
+    for (controllers, group) in groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')) {
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            if controllers.is_empty() {
+                limits.push(read(root.join(group).join("cpu.max")));
+            } else if controllers.split(',').any(|it| it == "cpu") {
+                let files = ["cpu.cfs_quota_us", "cpu.cfs_period_us"];
+                limits.push(files.map(|file| read(root.join("cpu").join(group).join(file))).join(" "));
+            }
+        }
+    }
+
+    // Each text has a quota and its period. Without a limit, the quota is `max` or -1.
+    let cpus = limits.iter().filter_map(|text| {
+        let mut numbers = text.split_whitespace().map_while(|number| number.parse::<u32>().ok());
+        Some(f64::from(numbers.next()?) / f64::from(numbers.next()?))
+    });
+    cpus.min_by(f64::total_cmp)
+}
+
 fn status_field(name: &str) -> Option<u64> {
     field(&fs::read_to_string("/proc/self/status").ok()?, name)
 }
@@ -154,6 +182,10 @@ mod tests {
             ("pod/throttled/memory.high", "300\n"),
             ("pod/memory.max", "500\n"),
             ("memory/memory.limit_in_bytes", "700\n"),
+            ("pod/node/cpu.max", "max 100000\n"),
+            ("pod/cpu.max", "25000 100000\n"),
+            ("cpu/cpu.cfs_quota_us", "150000\n"),
+            ("cpu/cpu.cfs_period_us", "100000\n"),
         ] {
             let file = root.path().join(file);
             fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -164,5 +196,10 @@ mod tests {
         assert_eq!(limit("5:cpu:/pod\n4:memory:/docker/1f\n0::/\n"), Some(700));
         assert_eq!(limit("0::/pod/throttled\n"), Some(300));
         assert_eq!(limit("0::/other\n"), None);
+
+        let cpus = |groups| container_cpus(groups, root.path());
+        assert_eq!(cpus("0::/pod/node\n"), Some(0.25));
+        assert_eq!(cpus("5:cpu,cpuacct:/docker/1f\n"), Some(1.5));
+        assert_eq!(cpus("0::/other\n"), None);
     }
 }

@@ -61,3 +61,8 @@ pub const fn drop_cached(_: &std::fs::File) {}
 pub const fn tcp_progress(_: std::os::fd::BorrowedFd<'_>) -> Option<TcpProgress> {
     None
 }
+
+/// macOS has no containers that limit the CPU.
+pub const fn cpu_limit() -> Option<f64> {
+    None
+}

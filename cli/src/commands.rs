@@ -51,6 +51,7 @@ mod settings;
 mod shards;
 mod state;
 mod storage;
+mod top;
 mod transfers;
 mod tree;
 mod upgrade;

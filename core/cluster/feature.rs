@@ -82,11 +82,13 @@ pub enum Feature {
     TaggedFields,
     /// The node's directories read the report of a child that has ended with a refusal of tumen.
     RefusedEnds,
+    /// The node reports its busiest actors, keys and methods.
+    Top,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 38] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -124,6 +126,7 @@ impl Feature {
         Self::Streams,
         Self::TaggedFields,
         Self::RefusedEnds,
+        Self::Top,
     ];
 }
 

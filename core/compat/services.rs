@@ -232,6 +232,7 @@ impl Feature {
             Self::TopicTraces => "topic-traces",
             Self::TaggedFields => "tagged-fields",
             Self::RefusedEnds => "refused-ends",
+            Self::Top => "top",
         }
     }
 }

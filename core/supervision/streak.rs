@@ -38,8 +38,12 @@ impl Streak {
 
     /// Returns the age of the streak while it is a trouble.
     pub fn troubled_for(&self, now: Moment) -> Option<Duration> {
-        let is_calm = now.since(self.last) >= (2 * self.last_gap).clamp(CALM_AFTER, GAP_MAX);
-        (self.failures >= FAILURES_MIN && !is_calm).then(|| now.since(self.first))
+        (self.failures >= FAILURES_MIN && !self.is_calm(now)).then(|| now.since(self.first))
+    }
+
+    /// Returns whether the failures seem to have ended.
+    pub fn is_calm(&self, now: Moment) -> bool {
+        now.since(self.last) >= (2 * self.last_gap).clamp(CALM_AFTER, GAP_MAX)
     }
 
     /// Number of its failures.

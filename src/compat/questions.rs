@@ -10,7 +10,7 @@ use crate::node::question::Question;
 pub(crate) const SERVICE: Service = Service::Load;
 
 /// The first match counts, so longer words precede their beginnings. The question for the load has none.
-const WORDS: [(Question, &str); 12] = [
+const WORDS: [(Question, &str); 13] = [
     (Question::Ping, "ping"),
     (Question::Singletons, "singletons"),
     (Question::View, "view"),
@@ -21,6 +21,7 @@ const WORDS: [(Question, &str); 12] = [
     (Question::BeginPurge { has_all_keys: false }, "purge begin"),
     (Question::LastPurge, "purge"),
     (Question::Find, "find "),
+    (Question::Top, "top "),
     (Question::Tree, "tree "),
     (Question::Restart, "restart "),
 ];

@@ -1,4 +1,5 @@
 //! `/cluster/actors`: the actors that hang, fail or do not run, and their restart. `/cluster/tree`: all actors.
+//! `/cluster/top`: the busiest ones.
 
 use axum::Json;
 use axum::body::Body;
@@ -11,7 +12,7 @@ use super::entities::query;
 use super::error_response::ErrorResponse;
 use super::json_body;
 use super::shapes::{ActorRestarted, TroubledActors};
-use crate::supervision::ClusterTree;
+use crate::supervision::{ClusterTop, ClusterTree};
 
 pub(super) async fn list(State(app): State<AppState>) -> Json<TroubledActors> {
     let live = app.node.live_nodes();
@@ -25,6 +26,11 @@ pub(super) async fn list(State(app): State<AppState>) -> Json<TroubledActors> {
 pub(super) async fn tree(State(app): State<AppState>, uri: Uri) -> Result<Json<ClusterTree>, ErrorResponse> {
     let query = query(&uri)?;
     Ok(Json(app.node.admin().tree(query).await?))
+}
+
+pub(super) async fn top(State(app): State<AppState>, uri: Uri) -> Result<Json<ClusterTop>, ErrorResponse> {
+    let query = query(&uri)?;
+    Ok(Json(app.node.admin().top(query).await?))
 }
 
 pub(super) async fn restart(

@@ -8,6 +8,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::names::Name;
 use tumen_core::names::shards::Target;
 use tumen_core::partitions::request::Reply;
+use tumen_core::supervision::{ActorName, Role};
 use tumen_core::wire::stable_hash;
 
 use super::error_response::ErrorResponse;
@@ -18,8 +19,20 @@ use crate::node::{Address, Node, knowledge};
 
 const CHOOSE_SHARD: &str = "choose one shard with ?shard_key=KEY or ?shard_index=NUMBER";
 
+/// A shard, and the key that has chosen it, if one has.
+pub(super) struct ShardAddress {
+    target: Target,
+    key: Option<Bytes>,
+}
+
+/// Names the child or shard to which a call goes.
+pub(super) fn receiver(node: &Node, kind: &str, name: &str, shard: Option<&ShardAddress>) -> ActorName {
+    let shard = shard.and_then(|it| node.shard_client().find(&Name::new(name).ok()?, it.target).ok()?);
+    ActorName::new(Role::Child, kind, shard.map_or_else(|| name.to_owned(), |it| it.to_string()))
+}
+
 /// Returns the shard that the parameters choose, if they choose one.
-pub(super) fn shard_address(route: &JsonRoute, uri: &Uri) -> Result<Option<Target>, ErrorResponse> {
+pub(super) fn shard_address(route: &JsonRoute, uri: &Uri) -> Result<Option<ShardAddress>, ErrorResponse> {
     if route.receiver != Receiver::Child {
         return Ok(None);
     }
@@ -28,10 +41,11 @@ pub(super) fn shard_address(route: &JsonRoute, uri: &Uri) -> Result<Option<Targe
     for pair in uri.query().unwrap_or_default().split('&') {
         let address = match pair.split_once('=') {
             // A key may be any bytes.
-            Some(("shard_key", key)) => {
-                percent_decoded(key.as_bytes(), true).map(|key| Target::Key(stable_hash(&key)))
+            Some(("shard_key", key)) => percent_decoded(key.as_bytes(), true)
+                .map(|key| ShardAddress { target: Target::Key(stable_hash(&key)), key: Some(key) }),
+            Some(("shard_index", index)) => {
+                index.parse().ok().map(|index| ShardAddress { target: Target::Index(index), key: None })
             }
-            Some(("shard_index", index)) => index.parse().ok().map(Target::Index),
             _ => continue,
         };
         if address.is_none() || chosen.is_some() {
@@ -47,7 +61,7 @@ pub(super) async fn call(
     node: &Node,
     route: &JsonRoute,
     name: &str,
-    shard: Option<Target>,
+    shard: Option<&ShardAddress>,
     body: Bytes,
     encoding: Encoding,
     options: CallOptions,
@@ -68,6 +82,10 @@ pub(super) async fn call(
         return Err(Error::NotFound(format!("there is no child {name} of the kind {kind}")));
     }
 
+    if let Some(ShardAddress { key: Some(key), .. }) = shard {
+        node.shard_client().count_key(&name, key);
+    }
+    let shard = shard.map(|it| it.target);
     let call =
         |id| node.name_client().call_encoded(Recipient { name: &name, shard }, id, body.clone(), options);
     let sender = node.message_sender();

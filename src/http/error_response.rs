@@ -14,6 +14,7 @@ use tumen_core::names::directory::Refused;
 use tumen_core::partitions::failure::{Cause, Failure};
 use tumen_core::partitions::public_error::CallError;
 use tumen_core::partitions::routing::RouteError;
+use tumen_core::supervision::ActorName;
 
 use super::audit_layer::ErrorCode;
 use super::shapes::{self, ErrorBody};
@@ -71,6 +72,16 @@ impl ErrorResponse {
     pub(super) fn after_handler(mut self) -> Self {
         "stream_refused".clone_into(&mut self.body.error.code);
         self.body.error.changed = None;
+        self
+    }
+
+    /// Names the receiver of a call that was refused for its load. An error that its handler has passed on names its own actor.
+    pub(super) fn refused_by(mut self, receiver: impl FnOnce() -> ActorName) -> Self {
+        let error = &mut self.body.error;
+        if matches!(&*error.code, "overloaded" | "queue_full") && self.cause.is_none() && self.typed.is_none()
+        {
+            error.message = format!("{} (in a call to {})", error.message, receiver());
+        }
         self
     }
 

@@ -16,6 +16,7 @@ use tumen_core::entities::events::{EventId, QUERY_FOR_WATCH};
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::request::{BODY_LEN_MAX, Reply};
+use tumen_core::supervision::{ActorName, Role};
 
 use super::app::AppState;
 use super::entities::query;
@@ -91,8 +92,12 @@ async fn answer_on(
     }
 
     if route.receiver == Receiver::Child {
-        let reply = child_messages::call(&app.node, route, &key, shard, body, encoding, options).await?;
-        return respond(route, reply, encoding, stream);
+        let reply =
+            child_messages::call(&app.node, route, &key, shard.as_ref(), body, encoding, options).await;
+        let response =
+            reply.map_err(ErrorResponse::from).and_then(|reply| respond(route, reply, encoding, stream));
+        let receiver = || child_messages::receiver(&app.node, route.kind, &key, shard.as_ref());
+        return response.map_err(|error| error.refused_by(receiver));
     }
 
     let mut keyed =
@@ -168,7 +173,17 @@ async fn answer_on(
 
     check_understood(condition, &reply)?;
     node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
-    Ok(with_event_id(respond(route, reply, encoding, stream)?, last_event))
+    let response = respond(route, reply, encoding, stream);
+    Ok(with_event_id(response.map_err(|error| error.refused_by(|| receiver(app, route, key)))?, last_event))
+}
+
+/// Names the worker or entity to which a call goes.
+fn receiver(app: &AppState, route: &JsonRoute, key: &[u8]) -> ActorName {
+    if route.receiver != Receiver::Worker {
+        return ActorName::new(Role::Entity, route.kind, String::from_utf8_lossy(key));
+    }
+    let partition = app.node.partition_client().partition_of(key);
+    ActorName::new(Role::Worker, route.kind, partition.map(|it| it.to_string()).unwrap_or_default())
 }
 
 fn respond(

@@ -80,6 +80,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/child-states", get(children::states))
         .route("/cluster/child-states/dropped", delete(children::dismiss_dropped))
         .route("/cluster/storage", get(storage::list))
+        .route("/cluster/top", get(actors::top))
         .route("/cluster/tree", get(actors::tree))
         .route("/cluster/views", get(health::views))
         .route("/cluster/settings", get(settings::list))

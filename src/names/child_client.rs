@@ -9,6 +9,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tumen_actors::names::Recipient;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::usage::KeyBytes;
 use tumen_core::names::shards::Target;
 use tumen_core::names::{Name, NameLenError};
 
@@ -29,6 +30,8 @@ pub struct ChildClient<C> {
     name: Result<Name, NameLenError>,
     /// Set if `name` is that of a set of shards.
     shard: Option<Target>,
+    /// The key that has chosen the shard, or empty.
+    key: KeyBytes,
     options: CallOptions,
     child: PhantomData<fn() -> C>,
 }
@@ -67,11 +70,18 @@ impl<C: Child> ChildRef<C> {
 /// To call a method of the actor, call it on this reference: `importer.report().await?`.
 impl<C: Child> ChildClient<C> {
     fn new(node: &Node, name: Result<Name, NameLenError>) -> Self {
-        Self { node: node.clone(), name, shard: None, options: node.call_options(), child: PhantomData }
+        Self {
+            node: node.clone(),
+            name,
+            shard: None,
+            key: KeyBytes::new(),
+            options: node.call_options(),
+            child: PhantomData,
+        }
     }
 
-    pub(crate) fn of_shard(node: &Node, set: &str, target: Target) -> Self {
-        Self { shard: Some(target), ..Self::new(node, Name::new(set)) }
+    pub(crate) fn of_shard(node: &Node, set: &str, target: Target, key: &[u8]) -> Self {
+        Self { shard: Some(target), key: KeyBytes::from_slice(key), ..Self::new(node, Name::new(set)) }
     }
 
     /// Returns a reference whose calls have another deadline. They fail if the options have an idempotency key, because a
@@ -165,7 +175,7 @@ impl<C> Within for ChildClient<C> {
 
 impl<C> Clone for ChildClient<C> {
     fn clone(&self) -> Self {
-        Self { node: self.node.clone(), name: self.name.clone(), ..*self }
+        Self { node: self.node.clone(), name: self.name.clone(), key: self.key.clone(), ..*self }
     }
 }
 
@@ -195,6 +205,7 @@ impl<'a, C> ChildCalls<'a, C> {
         C: Receive<M>,
     {
         let ChildClient { node, name, shard, options, .. } = self.0;
+        count_key(self.0);
         let prepared = node.name_client().prepare(&message);
         drop(message);
         let options = node.partition_client().declared(M::CALL_DEADLINE, *options);
@@ -214,6 +225,16 @@ async fn call_prepared(
 }
 
 fn recipient_of<C>(client: &ChildClient<C>) -> Result<Recipient<'_>, NameLenError> {
+    count_key(client);
     let name = client.name.as_ref().map_err(|why| *why)?;
     Ok(Recipient { name, shard: client.shard })
+}
+
+#[inline]
+fn count_key<C>(client: &ChildClient<C>) {
+    if !client.key.is_empty()
+        && let Ok(set) = &client.name
+    {
+        client.node.shard_client().count_key(set, &client.key);
+    }
 }

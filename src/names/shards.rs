@@ -21,12 +21,12 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub fn shard<C: Child>(&self, set: impl AsRef<str>, key: impl AsRef<[u8]>) -> ChildClient<C> {
-        ChildClient::of_shard(self, set.as_ref(), Target::Key(stable_hash(key.as_ref())))
+        ChildClient::of_shard(self, set.as_ref(), Target::Key(stable_hash(key.as_ref())), key.as_ref())
     }
 
     /// Returns a reference to the shard of a set that has this index. Its calls fail while the set has no such shard.
     pub fn shard_at<C: Child>(&self, set: impl AsRef<str>, index: u32) -> ChildClient<C> {
-        ChildClient::of_shard(self, set.as_ref(), Target::Index(index))
+        ChildClient::of_shard(self, set.as_ref(), Target::Index(index), &[])
     }
 
     /// Returns a reference for each index of a set, by the count that this node knows now.

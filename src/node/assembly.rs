@@ -49,6 +49,7 @@ use super::shards::{DeclaredSet, Sets, ShardClient};
 use super::subscription::{AssignmentsUpdated, Subscription};
 use super::supervision::restart::Restarts;
 use super::supervision::tree::Trees;
+use super::top::Tops;
 use super::topic::ExchangeGate;
 use super::views::Views;
 use super::{certificates, rollout, singletons};
@@ -128,12 +129,13 @@ impl Node {
         ));
         let backups = Arc::new(Backups::new(partitions.clone(), entity_copies.clone(), replicated_kinds));
         let inquiries = Arc::new(Inquiries {
-            loads: Loads::new(cluster.clone(), entities.clone()),
+            loads: Loads::new(cluster.clone()),
             views: Views::new(cluster.clone(), Arc::clone(&readiness), config.is_findable()),
             indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
             purges: Purges::new(cluster.clone(), partitions.clone()),
             declarations: Declarations::new(cluster.clone(), config.release.clone(), &singletons, &sets),
             set_aside: SetAsideData::new(cluster.clone()),
+            tops: Tops::new(cluster.clone()),
             trees: Trees::new(cluster.clone(), Arc::clone(&names)),
             restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
         });

@@ -15,6 +15,7 @@ use super::question::Question;
 use super::set_aside::SetAsideData;
 use super::supervision::restart::Restarts;
 use super::supervision::tree::Trees;
+use super::top::Tops;
 use super::views::Views;
 use crate::compat::questions;
 
@@ -25,6 +26,7 @@ pub(crate) struct Inquiries {
     pub(crate) declarations: Declarations,
     pub(crate) set_aside: SetAsideData,
     pub(crate) purges: Purges,
+    pub(crate) tops: Tops,
     pub(crate) trees: Trees,
     pub(crate) restarts: Restarts,
     pub(crate) indexes: IndexClient,
@@ -67,6 +69,10 @@ impl Inquiries {
                 task::spawn(async move {
                     reply.send(&self.indexes.answer(&argument).await.unwrap_or_default());
                 });
+            }
+            Question::Top => {
+                let query = serde_json::from_slice(&argument).unwrap_or_default();
+                task::spawn(async move { reply.send(json!(self.tops.own(&query)).to_string().as_bytes()) });
             }
             Question::Tree => {
                 task::spawn(async move { reply.send(&self.trees.answer(&argument).await) });

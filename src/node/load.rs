@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::time::Instant;
 use tumen_actors::calls::call_durations::Outcome;
 use tumen_actors::histogram::BUCKETS;
 use tumen_actors::{platform, task};
 use tumen_core::sorting::SharedSort;
 
 use super::cluster_client::ClusterClient;
-use super::entity_records::EntityClient;
 use super::question::Question;
 use crate::reports::storage::NodeStorage;
 
@@ -24,12 +22,11 @@ const BUSY_KEYS_MAX: usize = 10;
 /// The part of a node that reports its load, and collects those of the others.
 pub(crate) struct Loads {
     cluster: ClusterClient,
-    entities: EntityClient,
 }
 
 impl Loads {
-    pub(super) const fn new(cluster: ClusterClient, entities: EntityClient) -> Self {
-        Self { cluster, entities }
+    pub(super) const fn new(cluster: ClusterClient) -> Self {
+        Self { cluster }
     }
 
     /// The loads of the live nodes that answer. An older node may lack this service.
@@ -73,6 +70,7 @@ impl Loads {
             "resident_bytes": platform::resident_memory(),
             "violations": self.cluster.runtime().invariants().violations,
             "receiving": receiving.collect::<Vec<_>>(),
+            "fullness": runtime.lease_guard().overseer().usage().fullness(),
             "busy_keys": self.busy_keys(),
             "storage": NodeStorage::of(runtime),
         })
@@ -80,15 +78,14 @@ impl Loads {
 
     /// The entities of this node that get the most messages, the busiest first.
     fn busy_keys(&self) -> Vec<Value> {
-        let now = Instant::now();
-        let mut busy = Vec::new();
-        for kind in self.entities.entity_kinds().all.iter() {
-            busy.extend(
-                kind.counters.busy_keys.rates(now).into_iter().map(|(key, rate)| (rate, kind.name, key)),
-            );
-        }
-        busy.shared_sort_by(|one, other| other.0.total_cmp(&one.0));
-        busy.truncate(BUSY_KEYS_MAX);
-        busy.iter().map(|(rate, kind, key)| json!({ "kind": kind, "key": key, "per_second": rate })).collect()
+        let mut busy = self.cluster.runtime().lease_guard().overseer().usage().entities();
+        let total: f64 = busy.iter().map(|(_, rates)| rates.per_second).sum();
+        busy.retain(|(_, rates)| 100.0 * rates.per_second >= total);
+        busy.shared_sort_by(|one, other| other.1.per_second.total_cmp(&one.1.per_second));
+
+        let busiest = busy.iter().take(BUSY_KEYS_MAX);
+        busiest
+            .map(|(it, rates)| json!({ "kind": it.kind, "key": it.name, "per_second": rates.per_second }))
+            .collect()
     }
 }

@@ -23,6 +23,8 @@ pub(crate) enum Question {
     LastPurge,
     /// The rows of an index that the argument selects.
     Find,
+    /// Its busiest actors, keys and methods. The argument is the query as JSON.
+    Top,
     /// Its supervision tree. The argument is the query as JSON.
     Tree,
     /// Restarts an actor. The argument is its id as JSON.

@@ -53,6 +53,7 @@ impl Views {
         let (health, _) = self.cluster.last_health();
         let rival = snapshot.as_ref().and_then(|it| two_clusters(self.cluster.runtime(), &it.name));
         let reasons = health.reasons.iter().map(|it| reason_shape(snapshot.as_deref(), it));
+        let usage = self.cluster.runtime().lease_guard().overseer().usage();
         NodeView {
             name: self.cluster.own_name().to_string(),
             boot: format!("{:x}", self.cluster.runtime().id().boot.0),
@@ -66,6 +67,7 @@ impl Views {
             reasons: rival.into_iter().chain(reasons).collect(),
             lacks_crash_record: self.is_findable && !self.cluster.runtime().records_crashes(),
             calls: self.recent_calls(),
+            threads_busy_percent: (100.0 * usage.threads_busy()) as u8,
         }
     }
 

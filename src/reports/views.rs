@@ -42,6 +42,9 @@ pub struct NodeView {
     /// Its own calls by receiver: those of the last 3 s, or of up to 15 s if they fail.
     #[serde(default)]
     pub calls: Vec<RecentCalls>,
+    /// Share of its threads or of its CPU limit that was in use in the last 5 s, in percent.
+    #[serde(default)]
+    pub threads_busy_percent: u8,
 }
 
 /// The recent calls of one node to the actors of one kind on one node.

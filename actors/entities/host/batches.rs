@@ -24,7 +24,6 @@ use super::lanes::{Lane, Work};
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::Turn;
 use crate::crashes::Noting;
-use crate::entities::busy_keys;
 use crate::entities::handler::{HandlerRun, Instance};
 use crate::entities::kind::{EntityScope, Trigger};
 use crate::entities::oversight::Oversight;
@@ -166,7 +165,6 @@ impl EntityHost {
                 activation.used_at = self.partition.now.instant;
             }
             Cause::Letter(letter) => {
-                busy_keys::sample_letter(&activation.kind, &activation.id, self.partition.now.instant);
                 if let Some(trace) = Letter::decode(&letter.bytes).and_then(|letter| letter.trace_context()) {
                     callers = callers.with_trace(trace);
                 }

@@ -21,7 +21,6 @@ use super::{EntityHost, arrivals, delayed, orders, queues, restores, watches};
 use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::request_counters::BatchCounters;
 use crate::codec;
-use crate::entities::busy_keys;
 use crate::entities::store::malformed;
 use crate::table::{Table, from_caches};
 
@@ -30,7 +29,6 @@ impl EntityHost {
     pub(in crate::entities) fn handle_batch(&mut self, batch: Vec<Delivery>) {
         self.read_clocks();
         self.queues.handle_received(batch.len());
-        busy_keys::sample(self.partition.records.kinds(), &batch, self.partition.now.instant);
         let mut counters = BatchCounters::accept(Arc::clone(self.partition.slot.counters()), batch.len());
 
         if batch.iter().all(|delivery| delivery.message == QUERY && self.admit(delivery).is_ok()) {

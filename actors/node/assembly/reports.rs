@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tokio::runtime::Handle;
+
 use crate::calls::KindsByGroup;
 use crate::node::actor_troubles::ActorTroubles;
 use crate::node::call_reports::CallReports;
@@ -11,6 +13,7 @@ use crate::node::link_reports::LinkReports;
 use crate::node::partition_reports::PartitionReports;
 use crate::node::parts::NodeParts;
 use crate::node::placement_reports::PlacementReports;
+use crate::usage::ThreadMeter;
 
 pub(super) fn partitions(parts: &NodeParts, kinds: &KindsByGroup) -> PartitionReports {
     PartitionReports::new(
@@ -31,6 +34,7 @@ pub(super) fn actors(parts: &NodeParts) -> ActorTroubles {
         hub: parts.hub.clone(),
         view: Arc::clone(&parts.view),
         overseer: parts.runtime.lease_guard.overseer().clone(),
+        threads: ThreadMeter::new(&Handle::current()),
     }
 }
 

@@ -151,6 +151,9 @@ pub(super) type EndedAttempt = (Version, AttemptOutcome);
 impl Router {
     #[inline(always)]
     pub(super) fn execute<'a>(&'a self, call: Call<'a>) -> impl Future<Output = Reply> + Send + use<'a> {
+        if let Target::Key(key) | Target::SentKey(key) = call.target {
+            self.count_key(key, call.message);
+        }
         let takes_detour =
             (trace::is_enabled() || !self.shared.casts.is_empty()) && call.is_from_application();
         self.run_call(call, takes_detour)

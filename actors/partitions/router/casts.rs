@@ -342,7 +342,7 @@ impl Router {
         LineId { partition, kind: self.shared.kinds.users.index_for(message) }
     }
 
-    fn receiver_of(&self, LineId { partition, kind }: LineId) -> ActorName {
+    pub(super) fn receiver_of(&self, LineId { partition, kind }: LineId) -> ActorName {
         match kind.and_then(|at| self.shared.kinds.users.iter().nth(at)) {
             Some(kind) => ActorName::worker(&kind.name, partition),
             None => ActorName::new(Role::Worker, "unknown", partition.to_string()),

@@ -5,7 +5,7 @@ use tumen_core::ids::{MessageId, NodeName};
 use tumen_core::supervision::Role;
 
 use super::Router;
-use super::call::Call;
+use super::call::{Call, Target};
 use crate::calls::outcomes::CountedCall;
 use crate::transport::Deadline;
 
@@ -33,6 +33,19 @@ impl Router {
         let learned = self.shared.unregistered.learned();
         let kind = learned.get(&message).map_or("unknown", |it| it.kind.as_str());
         outcomes.begin(node, Role::Worker, kind.as_bytes(), deadline)
+    }
+
+    /// Counts a message to a worker for the list of the busiest keys.
+    #[inline]
+    pub fn count_key(&self, key: &[u8], message: MessageId) {
+        // An entity is counted where it runs.
+        if message == CALL || message == QUERY {
+            return;
+        }
+        self.shared.lease_guard.overseer().usage().count_key(key, || {
+            let partition = self.partition_of_target(&Target::Key(key))?;
+            Some(self.receiver_of(self.line_of(partition, message)))
+        });
     }
 
     /// As [`Self::count`], for a call that has not looked up its primary.

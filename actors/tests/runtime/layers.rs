@@ -16,7 +16,7 @@ const CORE_ORDER: &str = "self_checks sorting sorted_map text wire fields encodi
                           storage assignment table cluster partitions entities supervision crashes names call_chain call_header exchange";
 
 const ACTORS_ORDER: &str = "striped queue_budget actor_port upkeep log_limit subscription restore_pause node_supervisor capacity crashes trace backlog crowds caller call_chain \
-                            supervision transport cluster alarm tasks streams calls replication partitions entities names exchange node";
+                            usage supervision transport cluster alarm tasks streams calls replication partitions entities names exchange node";
 
 const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \
                          methods timers logs reports shards node admin cluster partitions supervision tasks replies streams worker kv state \

@@ -5,6 +5,7 @@ pub(super) mod arbiter;
 mod calls;
 mod comparison;
 mod damage;
+mod load;
 mod messages;
 mod quorums;
 mod reasons;
@@ -105,6 +106,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     found.splice(..0, damage::findings(&survey));
     found.extend(actors::findings(&survey));
     found.extend(calls::findings(&survey));
+    found.splice(..0, load::findings(&survey, &found));
     if let Some((what, advice)) = super::child_balance::imbalance(client)? {
         found.push(Finding::new("children_uneven", what, advice));
     }

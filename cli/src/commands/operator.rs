@@ -17,7 +17,7 @@ use super::upgrade::{data_format, format_text};
 use super::{
     actors, backup, check, child_balance, cluster, configuration, doctor, draining, effects, entity,
     exchange, founding, health, indexes, messages, names, partition, process, purge, restore, set_aside,
-    settings, shards, state, storage, transfers, tree, watch,
+    settings, shards, state, storage, top, transfers, tree, watch,
 };
 
 /// The operator commands.
@@ -173,12 +173,17 @@ pub(super) enum OperatorCommand {
     /// covers all other data.
     #[command(subcommand)]
     State(state::StateCommand),
-    /// List the actors that are stuck, keep failing or are given up, or restart an actor.
+    /// List the actors that are stuck or overloaded, keep failing or are given up, or restart an actor.
     Actors(actors::ActorsArgs),
     /// Show each node's supervision tree: actors and tasks with their mailboxes, messages, restarts and last errors.
     ///
     /// Actors are grouped by kind, and those with problems come first.
     Tree(tree::TreeArgs),
+    /// Show how full each node is, and the busiest actors, keys and methods of the last 5 to 10 s.
+    ///
+    /// BUSY is the share of the time in handlers, including what they await. WAIT is the mean time from the arrival of a
+    /// message to its handler. At high rates the figures are estimated from samples. `watch tumen top` follows them.
+    Top(top::TopArgs),
     /// List or remove the data that nodes have set aside, such as damaged files and replicas that were given up.
     #[command(subcommand)]
     SetAside(set_aside::SetAsideCommand),
@@ -269,6 +274,7 @@ impl OperatorCommand {
             Self::Topics(_) => exchange::topics(&client, common.json),
             Self::Publish(args) => exchange::publish(&client, args),
             Self::Groups(args) => exchange::groups(&client, args),
+            Self::Top(args) => args.run(&client),
             Self::Tree(args) => args.run(&client),
             Self::Actors(args) => args.run(&client),
             Self::Shards(args) => args.run(&client),
@@ -329,6 +335,7 @@ impl OperatorCommand {
             Self::Effects { command } => command.common(),
             Self::Publish(args) => &args.common,
             Self::Groups(args) => &args.common,
+            Self::Top(args) => &args.common,
             Self::Tree(args) => &args.common,
             Self::Actors(args) => args.common(),
             Self::Shards(args) => args.common(),

@@ -16,6 +16,13 @@ export function element(tag, attributes, ...children) {
 /** A large value with its label. */
 export const figure = (value, label, style = "") => element("span", { class: style }, element("b", {}, value), ` ${label} `);
 
+/** A share as a bar and in percent. */
+export function gauge(share) {
+  if (!Number.isFinite(share)) return "–";
+  const bar = element("meter", { value: share.toFixed(2), low: 0.7, high: 0.9, optimum: 0, "aria-hidden": true });
+  return element("span", { class: "gauge" }, `${number(100 * share)} %`, bar);
+}
+
 /** Sets the children of an element. Equal ones stay, and with them the focus, a selection and a screen reader's place. */
 export function show(id, ...children) {
   patch(byId(id), element("div", {}, ...children));

@@ -1,9 +1,7 @@
-// The entities that get the most messages, and one entity with its place, size, reminders and state.
+// One entity with its place, size, reminders and state.
 
 import { exactly, json, text } from "./api.js";
-import { byId, element, number, show, showTable } from "./dom.js";
-
-const BUSY_MAX = 10;
+import { byId, element, number, show } from "./dom.js";
 
 /** Number of the newest choice. Responses to older ones are dropped. */
 let choices = 0;
@@ -12,16 +10,6 @@ const bytes = (count) => `${number(count)} bytes`;
 
 /** A button that shows an entity. */
 export const entityButton = (kind, key) => element("button", { name: kind, value: key }, key);
-
-export function showBusyKeys({ loads, source }) {
-  byId("entities").hidden = source.kinds.length === 0;
-  const keys = Object.entries(loads).flatMap(([node, load]) => (load.busy_keys ?? []).map((busy) => ({ ...busy, node })));
-  keys.sort((a, b) => b.per_second - a.per_second);
-  const rate = (value) => (value < 10 ? value.toFixed(1) : number(value));
-  const rows = keys.slice(0, BUSY_MAX).map(({ kind, key, node, per_second }) => [entityButton(kind, key), kind, node, rate(per_second)]);
-  showTable("busy", ["Key", "Kind", "Node", "Messages/s"], rows);
-  show("busy-note", rows.length > 0 ? "Estimates for the last 5 to 10 seconds." : "No key stands out.");
-}
 
 function facts({ node, partition, state_bytes, item_bytes, waiting_messages, reminders, unreadable }) {
   const items = item_bytes === 0 ? "" : `, and ${item_bytes === null ? "uncounted items" : bytes(item_bytes)} in collections and events`;
@@ -48,6 +36,6 @@ async function showEntity(kind, key) {
   byId("entity-name").scrollIntoView({ block: "nearest" });
 }
 
-for (const table of ["busy", "results"]) {
+for (const table of ["top", "results"]) {
   byId(table).addEventListener("click", ({ target }) => target.matches("button") && showEntity(target.name, target.value));
 }

@@ -30,6 +30,7 @@ const FILES: &[(&str, &str, &str)] = &[
     script!("playground.js"),
     script!("search.js"),
     script!("timeline.js"),
+    script!("top.js"),
     script!("tree.js"),
 ];
 

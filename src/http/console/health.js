@@ -51,7 +51,7 @@ const ADVICE = {
   actor_blocking: "Move blocking work to `spawn_blocking`. If the handler never returns, restart its node.",
   actor_stuck: "Find what it waits for, or run `tumen actors restart child NAME` (or `worker`, or `entity`). Its kind can set `restart_after`, or a longer `stuck_after`.",
   actor_keeps_failing: "Fix the cause or deploy a fix. The report ends by itself after the last failure.",
-  actor_overloaded: "Send less to this actor, or make its handlers faster. If many actors are overloaded, check a pool or service that they share.",
+  actor_overloaded: "Send less to this actor, or make its handlers faster. If many actors are overloaded, check a pool or service that they share. `tumen top` shows their load.",
   actor_fails_to_start: "Fix the cause. The cluster retries the start. To retry now, run `tumen actors restart kind KIND`.",
   actor_given_up: "Fix the cause and run `tumen actors restart kind KIND`.",
   actor_state_dropped: "`tumen children states` lists the children. Restore a backup if you need their state, then run `tumen children dismiss`. The report of a lost handover ends by itself after 10 minutes.",

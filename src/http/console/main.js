@@ -2,7 +2,6 @@
 
 import { follow, stopFollowing } from "./api.js";
 import { byId, show } from "./dom.js";
-import { showBusyKeys } from "./entity.js";
 import { showHealth, showInvariants } from "./health.js";
 import { showLoad } from "./load.js";
 import { showMap } from "./map.js";
@@ -10,6 +9,7 @@ import { showNodes } from "./nodes.js";
 import { openPlayground } from "./playground.js";
 import { refreshSearch } from "./search.js";
 import { showTimeline } from "./timeline.js";
+import { refreshTop } from "./top.js";
 import { refreshTree } from "./tree.js";
 
 /** The newest value of each part of the frames, and the rates by node. */
@@ -28,8 +28,9 @@ function onFrame(frame, isFirst) {
   showInvariants(state);
   showMap(state);
   showNodes(state);
-  showBusyKeys(state);
+  byId("entities").hidden = source.kinds.length === 0;
   showTimeline(frame.events, frame.now, isFirst);
+  refreshTop(source.kinds);
   refreshTree();
   refreshSearch(source.kinds, isFirst || frame.events.length > 0);
 }

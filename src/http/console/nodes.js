@@ -1,8 +1,8 @@
 // The table of nodes. Those that need attention come first.
 
-import { byId, byName, element, number, showTable } from "./dom.js";
+import { byId, byName, element, gauge, number, showTable } from "./dom.js";
 
-const HEADINGS = ["Node", "State", "Role", "Zone", "Primaries", "Replicas", "Requests/s", "Waiting", "Lag", "CPU %", "Memory MB", "Stored MB", "Files MB", "Free disk MB", "Cache hits %", "Labels"];
+const HEADINGS = ["Node", "State", "Role", "Zone", "Primaries", "Replicas", "Full", "Requests/s", "Waiting", "Lag", "CPU %", "Memory MB", "Stored MB", "Files MB", "Free disk MB", "Cache hits %", "Labels"];
 /** Number of kinds and of partitions in the table of stored data. */
 const LARGEST_SHOWN = 5;
 
@@ -19,8 +19,8 @@ export function showNodes({ cluster, map, loads, rates }) {
     const role = name === cluster.leader ? "leader" : votes ? "voter" : "member";
     const sizes = [load?.resident_bytes, load?.storage?.stored_bytes, load?.storage?.file_bytes, load?.storage?.resources.disk?.free_bytes];
     const hitRate = load?.storage?.cache_hits / (load?.storage?.cache_hits + load?.storage?.cache_misses);
-    const figures = [primary, replica, rate?.requests, load?.waiting, load?.lag, 100 * rate?.cpu, ...sizes.map(megabytes), 100 * hitRate];
-    return [name, element("span", { class: state }, state), role, zone, ...figures.map(number), cluster.labels?.[name]?.join?.(", ")];
+    const figures = [rate?.requests, load?.waiting, load?.lag, 100 * rate?.cpu, ...sizes.map(megabytes), 100 * hitRate];
+    return [name, element("span", { class: state }, state), role, zone, number(primary), number(replica), gauge(load?.fullness), ...figures.map(number), cluster.labels?.[name]?.join?.(", ")];
   });
   showTable("nodes", HEADINGS, rows);
   showStored(Object.values(loads).flatMap((load) => load.storage ?? []));

@@ -1,7 +1,8 @@
 //! Metrics of the application's actors on this node, by role and kind.
 
 use tumen_actors::queue_budget::QueueBudget;
-use tumen_actors::supervision::{Count, KindCount, KindMailboxes};
+use tumen_actors::supervision::{Count, KindCount, KindMailboxes, Overseer};
+use tumen_actors::usage::{Row, Tally};
 use tumen_core::SortedMap;
 use tumen_core::supervision::{ActorName, Case, Trouble, TroubleReport};
 
@@ -12,6 +13,7 @@ pub(super) fn put(page: &mut Page, node: &Node) {
     let overseer = node.runtime().lease_guard().overseer();
     put_counts(page, &overseer.counts());
     put_mailboxes(page, &overseer.mailboxes());
+    put_usage(page, overseer);
     put_waiting_casts(page, node);
     put_queue_budget(page, overseer.queue_budget());
     put_failing_calls(page, node);
@@ -57,6 +59,37 @@ fn put_mailboxes(page: &mut Page, mailboxes: &[KindMailboxes]) {
     };
     put("tumen_actor_mailbox_messages", "Messages in all mailboxes of a kind.", |it| it.messages);
     put("tumen_actor_mailbox_longest", "Messages in the fullest mailbox of a kind.", |it| it.longest);
+}
+
+fn put_usage(page: &mut Page, overseer: &Overseer) {
+    let help =
+        "Share of the threads or the CPU limit in use. From 1 to 2 while the node as a whole refuses work.";
+    page.family("tumen_node_fullness_ratio", Kind::Gauge, help);
+    page.sample(&[], format_args!("{:.3}", overseer.usage().fullness()));
+
+    // A method can have several ids.
+    let mut methods: SortedMap<_, Tally> = SortedMap::new();
+    for Row { actor, method, figures, .. } in overseer.usage().totals() {
+        *methods.entry((actor.role, actor.kind, overseer.method_name(method))).or_default() += figures;
+    }
+
+    let mut put = |name, help, read: fn(&Tally) -> f64| {
+        page.family(name, Kind::Counter, help);
+        for ((role, kind, method), tally) in &methods {
+            page.sample(&[("role", role.as_str()), ("kind", kind), ("method", method)], read(tally));
+        }
+    };
+    put("tumen_actor_messages_total", "Handled messages, estimated from samples.", |it| it.messages as f64);
+    put("tumen_actor_busy_seconds_total", "Time in handlers, including what they await.", |it| {
+        it.busy.as_secs_f64()
+    });
+    put("tumen_actor_waits_total", "Handled messages whose wait is known.", |it| it.waits as f64);
+    put("tumen_actor_wait_seconds_total", "Time from the arrival of messages to their handlers.", |it| {
+        it.waited.as_secs_f64()
+    });
+    put("tumen_actor_refused_total", "Messages that were refused, or expired before their turn.", |it| {
+        it.refused as f64
+    });
 }
 
 fn put_waiting_casts(page: &mut Page, node: &Node) {

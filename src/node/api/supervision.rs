@@ -14,6 +14,7 @@ use crate::node::knowledge;
 use crate::node::supervision::restart::ActorId;
 use crate::node::supervision::tree::{ClusterTree, NodeTree};
 use crate::node::supervision::troubled::TroubledActor;
+use crate::reports::top::{ClusterTop, TopQuery};
 
 /// # Running actors
 impl Admin<'_> {
@@ -23,19 +24,8 @@ impl Admin<'_> {
     /// [`Error::NotFound`]: the query names a node that is no member.
     pub async fn tree(self, query: TreeQuery) -> Result<ClusterTree> {
         let node = self.node;
-        let mut names = vec![node.name().clone()];
-        if let Some(snapshot) = node.snapshot() {
-            names.extend(snapshot.members.iter().map(|member| member.name().clone()));
-        }
-        names.sort();
-        names.dedup();
-        if let Some(wanted) = &query.node {
-            names.retain(|name| name.as_str() == wanted);
-            if names.is_empty() {
-                knowledge::check_members(node.runtime())?;
-                return Err(Error::NotFound(format!("no member is named {wanted:?}")));
-            }
-        }
+        let mut names = self.members_including(query.node.as_deref())?;
+        names.retain(|name| query.node.as_ref().is_none_or(|wanted| name.as_str() == wanted));
         let trees: Vec<_> = names.iter().map(|name| node.inquiries().trees.ask(name, &query)).collect();
         let trees = task::join_all(trees).await;
         let nodes = names.into_iter().zip(trees).map(|(node, tree)| match tree {
@@ -45,6 +35,24 @@ impl Admin<'_> {
         let owners = owners::tree(node, &query);
         let shards = shard_sets::tree(node, &query);
         Ok(ClusterTree { nodes: nodes.collect(), owners, shards })
+    }
+
+    /// Returns how full each node is, and the busiest actors, keys and methods of the last 5 to 10 s. It waits up to 2 s for
+    /// the other nodes.
+    ///
+    /// ```
+    /// # async fn example(node: tumen::Node) -> tumen::Result<()> {
+    /// for actor in node.admin().top(Default::default()).await?.actors {
+    ///     println!("{} {} is busy {:.0} % of the time", actor.kind, actor.name, 100.0 * actor.busy);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]: the query names a node that is no member.
+    pub async fn top(self, query: TopQuery) -> Result<ClusterTop> {
+        let members = self.members_including(query.node.as_deref())?;
+        Ok(self.node.inquiries().tops.collect(members, &query).await)
     }
 
     /// Returns the troubled actors of the whole cluster, without waiting. Each node names up to 128: those of each kind whose
@@ -66,5 +74,23 @@ impl Admin<'_> {
         let result = self.node.inquiries().restarts.order(&actor).await;
         audit::record_program_call(self.node.name(), &format!("restart {actor}"), &result);
         result
+    }
+
+    /// Returns the sorted names of this node and all members, or an error if `wanted` is not among them.
+    fn members_including(self, wanted: Option<&str>) -> Result<Vec<NodeName>> {
+        let mut names = vec![self.node.name().clone()];
+        if let Some(snapshot) = self.node.snapshot() {
+            names.extend(snapshot.members.iter().map(|member| member.name().clone()));
+        }
+        names.sort();
+        names.dedup();
+
+        if let Some(wanted) = wanted
+            && names.iter().all(|name| name.as_str() != wanted)
+        {
+            knowledge::check_members(self.node.runtime())?;
+            return Err(Error::NotFound(format!("no member is named {wanted:?}")));
+        }
+        Ok(names)
     }
 }

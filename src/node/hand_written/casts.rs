@@ -104,6 +104,9 @@ fn prepare_for_partition(node: &Node, partition: PartitionId, message: &dyn AnyM
 #[inline(always)]
 fn prepare(node: &Node, partition: PartitionId, key: &[u8], message: &dyn AnyMessage) -> Result<Cast> {
     let EncodedMessage { id, body, message_type, .. } = EncodedMessage::new(node.message_sender(), message)?;
+    if !key.is_empty() {
+        node.runtime().router().count_key(key, id);
+    }
     let key = if message_type.has_key { Bytes::copy_from_slice(key) } else { Bytes::new() };
     Ok(Cast {
         partition,

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tumen_actors::names::child::actor_name;
 use tumen_core::names::Name;
 use tumen_core::names::shards::Target;
+use tumen_core::wire::stable_hash;
 
 use super::Sets;
 use crate::error::{Error, Result};
@@ -66,7 +68,7 @@ impl ShardClient {
     ///
     /// # Errors
     /// There is no such set or index, or the set doesn't run until an operator acts.
-    pub(in crate::node) fn find(&self, set: &Name, target: Target) -> Result<Option<Name>> {
+    pub(crate) fn find(&self, set: &Name, target: Target) -> Result<Option<Name>> {
         let not_started = || self.sets.obstacle(set).map_or(Ok(None), |why| Err(self.halted(set, &why)));
         let Some(known) = self.sets.get(set) else {
             let may_come = self.sets.declaration(set).is_some() || self.sets.table().awaits_copy();
@@ -87,6 +89,14 @@ impl ShardClient {
             return not_started();
         }
         Ok(Some(known.names[index as usize].clone()))
+    }
+
+    /// Counts a message to a shard for the list of the busiest keys.
+    pub(crate) fn count_key(&self, set: &Name, key: &[u8]) {
+        self.sets.runtime.lease_guard().overseer().usage().count_key(key, || {
+            let shard = self.find(set, Target::Key(stable_hash(key))).ok()??;
+            Some(actor_name(&shard, &self.sets.get(set)?.record.spec))
+        });
     }
 
     /// Returns the error of a message that no instance has taken.

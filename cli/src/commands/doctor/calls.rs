@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use tumen::http::shapes::RecentCalls;
+use tumen::supervision::Trouble;
 
-use super::Finding;
 use super::survey::Survey;
+use super::{Finding, load};
 
 const CODE: &str = "calls_failing";
 /// Maximum number of findings.
@@ -17,6 +18,8 @@ const FINDINGS_MAX: usize = 8;
 struct Path<'a> {
     from: &'a str,
     calls: &'a RecentCalls,
+    /// The end whose load explains failures, so that the link between them is no suspect.
+    busy_node: Option<&'a str>,
 }
 
 /// What several paths have in common. Of two that explain the failures equally well, the first is named.
@@ -35,8 +38,9 @@ pub(super) fn findings(survey: &Survey) -> Vec<Finding> {
     if views().flat_map(|view| &view.reasons).all(|reason| reason.code != CODE) {
         return Vec::new();
     }
-    let mut paths: Vec<Path<'_>> =
-        views().flat_map(|view| view.calls.iter().map(|calls| Path { from: &view.name, calls })).collect();
+    let mut paths: Vec<Path<'_>> = views()
+        .flat_map(|view| view.calls.iter().map(|calls| Path::new(survey, &view.name, calls)))
+        .collect();
 
     let mut found = Vec::new();
     while found.len() < FINDINGS_MAX {
@@ -79,6 +83,10 @@ fn finding(first: Suspect<'_>, others: &[Suspect<'_>], explained: &[Path<'_>]) -
         names.join(", or ")
     );
     let advice = match first {
+        _ if explained.iter().all(|path| path.busy_node.is_some()) => {
+            "Busy actors or threads delay these calls. `tumen top` shows them. If their handlers wait, check what for, such as \
+             a pool or another service."
+        }
         _ if names.len() > 1 => {
             "The recent calls don't show which of these is the cause. Read the callers' errors and `tumen actors`, or send \
              the same calls through another node."
@@ -98,6 +106,18 @@ fn finding(first: Suspect<'_>, others: &[Suspect<'_>], explained: &[Path<'_>]) -
 }
 
 impl<'a> Path<'a> {
+    fn new(survey: &Survey, from: &'a str, calls: &'a RecentCalls) -> Self {
+        let busy_node = match calls.node.as_deref() {
+            Some(to)
+                if load::has_busy_threads(survey, to) || load::reports(survey, to, Trouble::Overloaded) =>
+            {
+                Some(to)
+            }
+            _ => load::has_busy_threads(survey, from).then_some(from),
+        };
+        Self { from, calls, busy_node }
+    }
+
     const fn fails(&self) -> bool {
         self.calls.failed > 0
     }
@@ -108,7 +128,13 @@ impl<'a> Path<'a> {
         let Some(node) = node else { return suspects };
 
         suspects.extend([Suspect::Node(node), Suspect::KindOnNode { role, kind, node }]);
-        if node != self.from {
+        if self.fails()
+            && let Some(busy) = self.busy_node
+        {
+            if busy != node {
+                suspects.push(Suspect::Node(busy));
+            }
+        } else if node != self.from {
             let link = Suspect::Link { from: self.from, to: node };
             suspects.extend([link, Suspect::LinksOf(self.from), Suspect::LinksOf(node)]);
         }
@@ -136,6 +162,11 @@ mod tests {
 
     /// Returns the faults that are named if these nodes call two kinds on three nodes. `fails` gets caller, receiver and kind.
     fn faults(callers: &[&str], fails: fn(&str, &str, &str) -> bool) -> Vec<String> {
+        let found = findings(&survey(callers, fails));
+        found.iter().map(|it| it.what.split_once("lies with ").unwrap().1.to_owned()).collect()
+    }
+
+    fn survey(callers: &[&str], fails: fn(&str, &str, &str) -> bool) -> Survey {
         let mut survey = Survey::default();
         for from in callers {
             let view = survey.views.entry((*from).to_owned()).or_default();
@@ -150,7 +181,21 @@ mod tests {
                 view.calls.push(from_value(calls).unwrap());
             }
         }
-        findings(&survey).iter().map(|it| it.what.split_once("lies with ").unwrap().1.to_owned()).collect()
+        survey
+    }
+
+    #[test]
+    fn busy_threads_are_not_taken_for_a_broken_link() {
+        let mut survey = survey(&["a", "b", "c"], |from, to, _| (from == "b") != (to == "b"));
+        assert!(findings(&survey)[0].advice.contains("firewalls"));
+
+        survey.views.get_mut("b").unwrap().threads_busy_percent = 100;
+        let found = findings(&survey);
+        assert_eq!(found.len(), 1);
+        assert!(found[0].what.ends_with("the node b."), "{found:?}");
+        assert!(found[0].advice.contains("tumen top"), "{found:?}");
+        assert_eq!(load::findings(&survey, &found)[0].node.as_deref(), Some("b"));
+        assert_eq!(load::findings(&survey, &[]), []);
     }
 
     #[test]

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use tumen::http::shapes::{Cluster, NodeView};
 
-use super::Finding;
 use super::survey::Survey;
+use super::{Finding, load};
 
 /// Maximum number of listed links.
 const LINKS_NAMED_MAX: usize = 16;
@@ -16,7 +16,7 @@ const REJOINS: &str = "Do not recover the cluster. Restore the node's connection
 /// Differences between the views. `version` is a snapshot that every node should know by now.
 pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> Vec<Finding> {
     let links = cut_links(survey);
-    let mut found = link_findings(&links);
+    let mut found = link_findings(survey, &links);
     let is_cut = |name: &str| links.iter().any(|(a, b)| *a == name || *b == name);
     let is_up = |name: &str| cluster.nodes.iter().any(|node| node.name == name && node.state == "up");
 
@@ -69,15 +69,23 @@ fn cut_links(survey: &Survey) -> BTreeSet<(&str, &str)> {
     links
 }
 
-fn link_findings(links: &BTreeSet<(&str, &str)>) -> Vec<Finding> {
+fn link_findings(survey: &Survey, links: &BTreeSet<(&str, &str)>) -> Vec<Finding> {
     let advice = "Check the network and the firewalls between their cluster ports (`tumen nodes`). If one node refuses the \
                   other's cookie or certificate, their logs name the cause. `tumen health` shows whether a third node relays their messages.";
-    let named = links.iter().take(LINKS_NAMED_MAX);
-    let named = named
-        .map(|(a, b)| format!("The link between {a} and {b} is cut: both run, but they are not connected."));
-    let more = links.len().saturating_sub(LINKS_NAMED_MAX);
-    let more = (more > 0).then(|| format!("{more} more links are cut."));
-    named.chain(more).map(|what| Finding::new("link_cut", what, advice)).collect()
+    let advice_if_busy = "One of them has busy threads, which can end its connections. Lower its load first: `tumen top` shows \
+                          the cause. If the link stays cut, check the network.";
+
+    let mut found = Vec::new();
+    for (a, b) in links.iter().take(LINKS_NAMED_MAX) {
+        let what = format!("The link between {a} and {b} is cut: both run, but they are not connected.");
+        let is_busy = load::has_busy_threads(survey, a) || load::has_busy_threads(survey, b);
+        found.push(Finding::new("link_cut", what, if is_busy { advice_if_busy } else { advice }));
+    }
+    if links.len() > LINKS_NAMED_MAX {
+        let what = format!("{} more links are cut.", links.len() - LINKS_NAMED_MAX);
+        found.push(Finding::new("link_cut", what, found[0].advice));
+    }
+    found
 }
 
 /// Problems that a node detects only about itself.

@@ -1,0 +1,228 @@
+//! Measures how busy a node's actors, keys and methods are, in a fixed amount of memory.
+//!
+//! ```text
+//!  quick handlers ─▶ Sampler ─┐                   ┌ tables of the last 5 to 10 s ─▶ `tumen top`, placement by load
+//!  slow handlers, refusals ───┴▶ under one lock ──┴ totals of each method ────────▶ metrics
+//! ```
+//!
+//! A quick handler that is no sample only counts down a number of its thread. It takes no lock, and reads no clock.
+
+mod sampler;
+mod table;
+mod threads;
+mod windows;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use tokio::time::Instant;
+use tumen_core::supervision::{Activity, ActorName, Role};
+
+use self::sampler::Sampler;
+pub use self::table::{Rates, Row, Tally};
+use self::table::{Subject, Table};
+pub(crate) use self::threads::ThreadMeter;
+pub use self::windows::View;
+use self::windows::Windows;
+
+/// A handler that has waited this long is always counted. A few of them can keep an actor busy, and samples would miss them.
+pub(crate) const COUNTED_FROM: Duration = Duration::from_millis(10);
+/// Number of methods that have totals of their own. Further ones share the kind `(other)`.
+const METHODS_MAX: usize = 1024;
+/// Number of bytes of a worker's or shard's key that are kept.
+const KEY_LEN_MAX: usize = 256;
+/// A node is full if it refuses this share of a method's messages.
+const FULL_FROM: f64 = 0.01;
+/// Callers retry, so a higher fullness would overstate the demand.
+const FULLNESS_MAX: f64 = 2.0;
+
+/// A copy of a key. A short one needs no allocation.
+pub type KeyBytes = SmallVec<[u8; 40]>;
+
+/// The measurements of one node.
+#[derive(Default)]
+pub struct Usage {
+    sampler: Sampler,
+    records: Mutex<Records>,
+    /// The bits of [`Self::threads_busy`].
+    threads_busy: AtomicU64,
+}
+
+#[derive(Default)]
+struct Records {
+    recent: Windows,
+    totals: Table,
+}
+
+/// What has refused a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    /// Its actor is too busy. Further nodes wouldn't help.
+    Actor,
+    /// The node's threads are full, or something that its actors share.
+    Node,
+}
+
+/// The receiver of a message.
+#[derive(Clone, Copy)]
+pub(crate) struct Receiver<'a> {
+    /// The actor, or the worker that runs the entity. `None` for a query that a replica answers.
+    pub(crate) actor: Option<&'a ActorName>,
+    /// The id of the entity.
+    pub(crate) entity: Option<&'a str>,
+    pub(crate) method: Activity,
+}
+
+/// A running handler that is measured.
+#[derive(Clone, Copy)]
+pub(crate) struct Sample {
+    /// Number of handlers for which it stands.
+    pub(crate) weight: u16,
+    pub(crate) begun_at: Instant,
+}
+
+impl Usage {
+    /// A handler begins. Returns its sample, if it is one.
+    #[inline]
+    pub(crate) fn sample(&self, method: Activity) -> Option<Sample> {
+        let weight = self.sampler.pick(method.to_bits())?;
+        Some(Sample { weight, begun_at: Instant::now() })
+    }
+
+    /// The handler of a sample has ended.
+    #[cold]
+    pub(crate) fn record(&self, receiver: Receiver<'_>, sample: Sample, arrived_at: Option<Instant>) {
+        let now = Instant::now();
+        let mut tally = Tally { messages: sample.weight.into(), ..Tally::default() };
+        if let Some(arrived_at) = arrived_at {
+            tally.waits = tally.messages;
+            tally.waited = (sample.begun_at - arrived_at) * sample.weight.into();
+        }
+        self.add(receiver, tally, sample, now);
+    }
+
+    /// A message was refused, or has expired before its turn.
+    #[cold]
+    pub(crate) fn record_refusal(&self, receiver: Receiver<'_>, limit: Limit) {
+        let now = Instant::now();
+        let tally = Tally { refused: 1, refused_by_node: (limit == Limit::Node).into(), ..Tally::default() };
+        self.add(receiver, tally, Sample { weight: 0, begun_at: now }, now);
+    }
+
+    /// This node sends a message to the worker or shard that owns a key. Most receivers never see the key.
+    #[inline]
+    pub fn count_key(&self, key: &[u8], owner: impl FnOnce() -> Option<ActorName>) {
+        if let Some(weight) = self.sampler.pick(Activity::Other.to_bits()) {
+            self.add_key(key, owner(), weight);
+        }
+    }
+
+    /// The watchdog calls this twice a second.
+    pub(crate) fn end_round(&self, threads_busy: f64) {
+        self.sampler.end_round();
+        self.records.lock().recent.advance(Instant::now());
+        self.threads_busy.store(threads_busy.to_bits(), Ordering::Relaxed);
+    }
+
+    /// The rates of this node's children, shards and workers, sorted by name. The entities of a partition count together, as
+    /// [`ActorName::entities`]. An actor of another node appears if this node has refused to send to it.
+    pub fn placed(&self) -> Vec<(ActorName, Rates)> {
+        self.rates(View::Placed, &[]).into_iter().map(|row| (row.actor, row.figures)).collect()
+    }
+
+    /// The rates of this node's entities, sorted by name.
+    pub fn entities(&self) -> Vec<(ActorName, Rates)> {
+        self.rates(View::Entities, &[]).into_iter().map(|row| (row.actor, row.figures)).collect()
+    }
+
+    /// The totals of each method since the node's start.
+    pub fn totals(&self) -> Vec<Row<Tally>> {
+        let totals = self.records.lock().totals.clone();
+        totals.into_sorted()
+    }
+
+    /// The share of the application's threads, or of the process's CPU limit, that was in use in the last seconds.
+    pub fn threads_busy(&self) -> f64 {
+        f64::from_bits(self.threads_busy.load(Ordering::Relaxed))
+    }
+
+    /// How full the node is, from 0 to 2. It is [`Self::threads_busy`] until the node refuses a method, and then the ratio of
+    /// that method's messages to those that the node admits.
+    pub fn fullness(&self) -> f64 {
+        let now = Instant::now();
+        let methods = self.records.lock().recent.read(View::Methods, now);
+
+        let mut fullness = self.threads_busy();
+        for Row { figures, .. } in methods.table.into_sorted() {
+            let refused = figures.refused_by_node as f64 / (figures.messages + figures.refused).max(1) as f64;
+            if refused >= FULL_FROM {
+                fullness = fullness.max(1.0 / (1.0 - refused));
+            }
+        }
+        fullness.min(FULLNESS_MAX)
+    }
+
+    /// The rates of one view. `running` has the handlers that have not ended, with their ages.
+    pub(crate) fn rates(&self, view: View, running: &[(Receiver<'_>, Duration)]) -> Vec<Row<Rates>> {
+        let now = Instant::now();
+        let mut recent = self.records.lock().recent.read(view, now);
+        for (receiver, age) in running {
+            if let Some(subject) = receiver.subject(view) {
+                recent.table.add(subject, Tally { busy: recent.span.min(*age), ..Tally::default() });
+            }
+        }
+        recent.table.into_sorted().into_iter().map(|row| row.over(recent.span)).collect()
+    }
+
+    fn add(&self, receiver: Receiver<'_>, tally: Tally, sample: Sample, now: Instant) {
+        let Some(mut method) = receiver.subject(View::Methods) else { return };
+
+        let mut records = self.records.lock();
+        for view in [View::Placed, View::Entities, View::Methods] {
+            if let Some(subject) = receiver.subject(view) {
+                records.recent.add(view, subject, tally, sample, now);
+            }
+        }
+
+        if records.totals.len() >= METHODS_MAX && !records.totals.contains(method) {
+            method = Subject::new(method.role, "(other)", "");
+        }
+        let busy = (now - sample.begun_at) * sample.weight.into();
+        records.totals.add(method, Tally { busy, ..tally });
+    }
+
+    #[cold]
+    fn add_key(&self, key: &[u8], owner: Option<ActorName>, weight: u16) {
+        let Some(owner) = owner else { return };
+        let subject = Subject { key: &key[..key.len().min(KEY_LEN_MAX)], ..Subject::of(&owner) };
+        let tally = Tally { messages: weight.into(), ..Tally::default() };
+
+        let now = Instant::now();
+        self.records.lock().recent.add(View::Keys, subject, tally, Sample { weight, begun_at: now }, now);
+    }
+}
+
+impl<'a> Receiver<'a> {
+    /// Returns its row in a view. Hooks and the runtime's own workers have none.
+    fn subject(self, view: View) -> Option<Subject<'a>> {
+        if !matches!(self.method, Activity::Message(_) | Activity::Timer) {
+            return None;
+        }
+        let own = match self.entity {
+            Some(id) => {
+                let (kind, key) = id.split_once('/')?;
+                Subject::new(Role::Entity, kind, key)
+            }
+            None => Subject::of(self.actor.filter(|actor| !actor.is_built_in())?),
+        };
+
+        match view {
+            View::Placed => self.actor.map(Subject::of),
+            View::Entities => self.entity.map(|_| own),
+            View::Methods => Some(Subject { name: "", method: self.method.to_bits(), ..own }),
+            View::Keys => None,
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! A table of counts with a limited number of rows. When it is full, it keeps only the busiest ones.
+
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+use std::ops::AddAssign;
+use std::time::Duration;
+
+use foldhash::fast::FixedState;
+use tumen_core::sorting::SharedSort;
+use tumen_core::supervision::{Activity, ActorName, Role};
+
+const ROWS_MAX: usize = 4096;
+/// A full table keeps this many rows by their messages, as many by their refusals, and as many by their time.
+const ROWS_KEPT: usize = ROWS_MAX / 4;
+
+/// The rows by the hash of their subject, so that a lookup allocates nothing.
+#[derive(Clone, Default)]
+pub(super) struct Table(HashMap<u64, Box<Row<Tally>>, FixedState>);
+
+/// What a row is about.
+#[derive(Clone, Copy, Hash)]
+pub(super) struct Subject<'a> {
+    pub(super) role: Role,
+    pub(super) kind: &'a str,
+    pub(super) name: &'a str,
+    /// The bits of an [`Activity`].
+    pub(super) method: u64,
+    pub(super) key: &'a [u8],
+}
+
+/// The figures of an actor, a key or a method.
+#[derive(Clone, Debug)]
+pub struct Row<T> {
+    /// The actor. In the row of a method its name is empty.
+    pub actor: ActorName,
+    /// The method, or [`Activity::Other`] for all.
+    pub method: Activity,
+    /// The key, in the row of one.
+    pub key: Vec<u8>,
+    /// Its figures.
+    pub figures: T,
+}
+
+/// Sums over some time. All but the refusals are estimates.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tally {
+    /// Number of handlers that have ended.
+    pub messages: u64,
+    /// Their time, including what they have awaited.
+    pub busy: Duration,
+    /// Number of them whose wait is known.
+    pub waits: u64,
+    /// The time from the arrival of these messages to their handlers.
+    pub waited: Duration,
+    /// Number of messages that were refused, or have expired before their turn.
+    pub refused: u64,
+    /// Number of them that were refused because the node is full.
+    pub refused_by_node: u64,
+}
+
+/// The figures of the last 5 to 10 s.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Rates {
+    /// Handled messages per second.
+    pub per_second: f64,
+    /// Messages per second that were refused, or have expired before their turn.
+    pub refused_per_second: f64,
+    /// Seconds in handlers per second.
+    pub busy: f64,
+    /// Mean time from the arrival of a message to its handler, if that is known for any.
+    pub wait: Option<Duration>,
+}
+
+impl Table {
+    pub(super) fn add(&mut self, subject: Subject<'_>, tally: Tally) {
+        let id = subject.id();
+        if let Some(row) = self.0.get_mut(&id) {
+            row.figures += tally;
+            return;
+        }
+
+        if self.len() >= ROWS_MAX {
+            self.keep_busiest();
+        }
+        let row = Row {
+            actor: ActorName::new(subject.role, subject.kind, subject.name),
+            method: Activity::from_bits(subject.method),
+            key: subject.key.to_vec(),
+            figures: tally,
+        };
+        self.0.insert(id, Box::new(row));
+    }
+
+    /// Adds all rows of another table, also beyond the limit.
+    pub(super) fn merge(&mut self, other: &Self) {
+        for (id, row) in &other.0 {
+            self.0.entry(*id).and_modify(|own| own.figures += row.figures).or_insert_with(|| row.clone());
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn contains(&self, subject: Subject<'_>) -> bool {
+        self.0.contains_key(&subject.id())
+    }
+
+    pub(super) fn into_sorted(self) -> Vec<Row<Tally>> {
+        let mut rows: Vec<_> = self.0.into_values().map(|row| *row).collect();
+        rows.shared_sort_by(|one, other| one.order().cmp(&other.order()));
+        rows
+    }
+
+    /// Frees at least a quarter of the rows, so that its cost is shared by many new ones.
+    fn keep_busiest(&mut self) {
+        let least_kept = [0, 1, 2].map(|at| {
+            let mut ranks: Vec<_> = self.0.iter().map(|(id, row)| row.ranks(*id)[at]).collect();
+            *ranks.select_nth_unstable(self.0.len() - ROWS_KEPT).1
+        });
+        self.0.retain(|id, row| row.ranks(*id).iter().zip(&least_kept).any(|(rank, least)| rank >= least));
+    }
+}
+
+impl<'a> Subject<'a> {
+    pub(super) const fn new(role: Role, kind: &'a str, name: &'a str) -> Self {
+        Self { role, kind, name, method: Activity::Other.to_bits(), key: &[] }
+    }
+
+    pub(super) fn of(actor: &'a ActorName) -> Self {
+        Self::new(actor.role, &actor.kind, &actor.name)
+    }
+
+    fn id(self) -> u64 {
+        FixedState::default().hash_one(self)
+    }
+}
+
+impl Row<Tally> {
+    /// Returns the rates, if the sums cover this time.
+    pub(super) fn over(self, span: Duration) -> Row<Rates> {
+        let Tally { messages, busy, waits, waited, refused, .. } = self.figures;
+        let figures = Rates {
+            per_second: messages as f64 / span.as_secs_f64(),
+            refused_per_second: refused as f64 / span.as_secs_f64(),
+            busy: busy.div_duration_f64(span),
+            wait: (waits > 0).then(|| waited.div_f64(waits as f64)),
+        };
+        Row { actor: self.actor, method: self.method, key: self.key, figures }
+    }
+
+    fn order(&self) -> (&ActorName, u64, &[u8]) {
+        (&self.actor, self.method.to_bits(), &self.key)
+    }
+
+    /// The id breaks ties, so that the order of the map decides nothing.
+    const fn ranks(&self, id: u64) -> [(u64, u64); 3] {
+        let Tally { messages, busy, refused, .. } = self.figures;
+        [(messages, id), (refused, id), (busy.as_nanos() as u64, id)]
+    }
+}
+
+impl AddAssign for Tally {
+    fn add_assign(&mut self, other: Self) {
+        self.messages += other.messages;
+        self.busy += other.busy;
+        self.waits += other.waits;
+        self.waited += other.waited;
+        self.refused += other.refused;
+        self.refused_by_node += other.refused_by_node;
+    }
+}

@@ -1,0 +1,97 @@
+//! `tumen top`: how full the nodes are, and the busiest actors, keys and methods.
+
+use clap::Args;
+use tumen::supervision::{ClusterTop, TopEntry, TopNode};
+
+use super::client::{CliError, Client, CommonArgs, encoded};
+use super::output::{show, table};
+
+/// Options of `tumen top`.
+#[derive(Debug, Args)]
+pub(super) struct TopArgs {
+    /// Only what runs on this node. Default: all members.
+    #[arg(value_name = "NODE")]
+    member: Option<String>,
+    /// Only actors of this kind.
+    #[arg(long)]
+    kind: Option<String>,
+    /// The column by which the lists are sorted.
+    #[arg(long, default_value = "busy", value_parser = ["busy", "rate", "wait", "refused"])]
+    sort: String,
+    /// Length of each list, up to 1,000.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    limit: u16,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
+impl TopArgs {
+    pub(super) fn run(&self, client: &Client) -> Result<(), CliError> {
+        let mut path = format!("/cluster/top?sort={}&limit={}", self.sort, self.limit);
+        for (name, value) in [("node", &self.member), ("kind", &self.kind)] {
+            path.extend(value.as_ref().map(|value| format!("&{name}={}", encoded(value))));
+        }
+        show(&client.get::<ClusterTop>(&path)?, self.common.json, |top| self.text(top))
+    }
+
+    fn text(&self, top: &ClusterTop) -> String {
+        let mut parts = vec![table(["NODE", "FULL", "RATE/S", "REFUSED/S"], top.nodes.iter().map(node_row))];
+        for (title, entries) in [("ACTOR", &top.actors), ("KEY", &top.keys), ("METHOD", &top.methods)] {
+            if !entries.is_empty() {
+                let node = if title == "METHOD" { "MOST ON" } else { "NODE" };
+                let headings = [title, "ROLE", "KIND", node, "RATE/S", "BUSY", "WAIT", "REFUSED/S"];
+                parts.push(table(headings, entries.iter().map(entry_row)));
+            }
+        }
+
+        if top.methods.is_empty() {
+            let of_kind =
+                self.kind.as_ref().map(|kind| format!(" for the kind {kind:?}")).unwrap_or_default();
+            parts.push(format!("no messages{of_kind} were counted in the last 5 s"));
+        }
+        for TopNode { node, error, .. } in &top.nodes {
+            parts.extend(error.as_ref().map(|why| format!("note: the figures of {node} are missing: {why}")));
+        }
+        parts.join("\n\n")
+    }
+}
+
+fn node_row(node: &TopNode) -> [String; 4] {
+    [
+        node.node.to_string(),
+        or_dash(node.fullness.map(percent)),
+        or_dash(node.per_second.map(rounded)),
+        or_dash(node.refused_per_second.map(rounded)),
+    ]
+}
+
+fn entry_row(entry: &TopEntry) -> [String; 8] {
+    let owner = entry.actor.as_ref().map(|actor| format!(" ({actor})")).unwrap_or_default();
+    [
+        printable(&format!("{}{owner}", entry.name)),
+        entry.role.to_string(),
+        printable(&entry.kind),
+        or_dash(entry.node.as_ref().map(ToString::to_string)),
+        rounded(entry.per_second),
+        percent(entry.busy),
+        or_dash(entry.wait_ms.map(|ms| format!("{}ms", rounded(ms)))),
+        rounded(entry.refused_per_second),
+    ]
+}
+
+/// A client chooses the keys, and must not be able to control the terminal.
+fn printable(text: &str) -> String {
+    text.chars().map(|it| if it.is_control() { it.escape_default().to_string() } else { it.into() }).collect()
+}
+
+fn percent(share: f64) -> String {
+    format!("{}%", rounded(100.0 * share))
+}
+
+fn rounded(value: f64) -> String {
+    if value > 0.0 && value < 10.0 { format!("{value:.1}") } else { format!("{value:.0}") }
+}
+
+fn or_dash(text: Option<String>) -> String {
+    text.unwrap_or_else(|| "-".to_owned())
+}

@@ -1,0 +1,90 @@
+//! JSON types of `/cluster/top`. Nodes also send them to each other, so a new field needs a default.
+
+use serde::{Deserialize, Serialize};
+use tumen_core::NodeName;
+use tumen_core::supervision::Role;
+
+/// Selects and sorts the lists of a [`ClusterTop`]. Its fields are the parameters of `GET /cluster/top`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TopQuery {
+    /// Only what runs on this node.
+    pub node: Option<String>,
+    /// Only actors of this kind.
+    pub kind: Option<String>,
+    /// The figure by which the lists are sorted, the highest first.
+    pub sort: TopOrder,
+    /// Length of each list. Default 10, at most 1,000.
+    pub limit: Option<usize>,
+}
+
+/// A figure of a [`TopEntry`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum TopOrder {
+    /// [`TopEntry::busy`].
+    #[default]
+    Busy,
+    /// [`TopEntry::per_second`].
+    Rate,
+    /// [`TopEntry::wait_ms`].
+    Wait,
+    /// [`TopEntry::refused_per_second`].
+    Refused,
+}
+
+/// The busiest actors, keys and methods of the last 5 to 10 s. As JSON it is the response to `GET /cluster/top`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterTop {
+    /// The members, sorted by name. The lists lack the work of those that have an error.
+    pub nodes: Vec<TopNode>,
+    /// Entities, workers, children, shards and hosted actors.
+    pub actors: Vec<TopEntry>,
+    /// The keys of workers and shards. A key gets the figures of its actor in proportion to its messages.
+    pub keys: Vec<TopEntry>,
+    /// The methods of each kind, over all nodes.
+    pub methods: Vec<TopEntry>,
+}
+
+/// How full one node is. The figures are `None` if it has not answered.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TopNode {
+    /// The node.
+    pub node: NodeName,
+    /// The share of its threads or of its CPU limit that is in use. While the node as a whole refuses work, it is 1 to 2.
+    pub fullness: Option<f64>,
+    /// Messages per second that its actors handle.
+    pub per_second: Option<f64>,
+    /// Messages per second that it refuses.
+    pub refused_per_second: Option<f64>,
+    /// Why it has not answered, for people.
+    pub error: Option<String>,
+}
+
+/// The load of an actor, a key or a method. At high rates the figures are estimated from samples.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TopEntry {
+    /// Role of its kind.
+    pub role: Role,
+    /// Its kind.
+    pub kind: String,
+    /// The key or the method. For an actor: a worker's partition, a child's name or an entity's key.
+    pub name: String,
+    /// For a key, the name of the actor that owns it.
+    pub actor: Option<String>,
+    /// The node that has handled most of its messages. `None` if none was handled.
+    pub node: Option<NodeName>,
+    /// Handled messages per second.
+    pub per_second: f64,
+    /// Seconds in handlers per second, including what they await. At 1 an actor is never free.
+    pub busy: f64,
+    /// Mean time from the arrival of a message to its handler, in milliseconds, if that is known.
+    pub wait_ms: Option<f64>,
+    /// Messages per second that were refused, or have expired before their turn.
+    pub refused_per_second: f64,
+}
