@@ -63,6 +63,7 @@ mod supervised_workers;
 mod tasks;
 mod time_zones;
 mod timers;
+mod top;
 mod traces;
 mod trees;
 mod unique_values;

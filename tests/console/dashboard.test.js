@@ -147,9 +147,15 @@ test("a node's own page asks for the token, searches, and survives a freeze", as
   await shows(page, "entity-facts", /Node\s+node-1\s+Partition\s+partition-\d+\s+Size\s+[1-9]\d* bytes\s+Waiting messages\s+0\s+Reminders\s+none/);
   await eventually(async () => {
     await send("POST", `entities/stock/${encodeURIComponent(markup)}/supply`, '{"count": 1}');
-    assert.ok((await page.innerText("#busy tbody tr")).startsWith(markup));
+    assert.ok((await page.innerText("#top tbody tr")).startsWith(markup));
   });
-  await shows(page, "busy", /stock\s+node-1\s+\d/);
+  await shows(page, "top", /stock\s+node-1\s+\d/);
+  await page.selectOption("#top-list", "Methods");
+  await eventually(async () => {
+    await send("POST", "entities/stock/tea/supply", '{"count": 1}');
+    assert.match(await page.innerText("#top"), /stock\.supply\s+entity stock\s+node-1\s+\d/);
+  });
+  await shows(page, "nodes", /\s\d+ %/);
   await shows(page, "status", /healthy/);
   await checkViews(page, "entity");
   assert.equal(await page.locator("img").count(), 0);
@@ -168,7 +174,7 @@ function frameOf100Nodes(seconds) {
   const roleOn = (node, rank) => ({ "node-42": "lost", "node-100": "joining" })[node] ?? (rank === 0 ? "primary" : "replica");
   const roles = (at) => [0, 1, 2].map((rank) => name(at * 37 + rank * (1 + (at % 31)))).map((node, rank) => [node, roleOn(node, rank)]);
   const totals = { seconds, buckets: [900 * seconds, 100 * seconds, 0], requests: 1000 * seconds, cpu_seconds: seconds / 10 };
-  const load = { ...totals, boot: "1", errors: 0, lag: 3, waiting: 0, resident_bytes: 9e7, violations: 0, receiving: [] };
+  const load = { ...totals, boot: "1", errors: 0, fullness: 0.93, lag: 3, waiting: 0, resident_bytes: 9e7, violations: 0, receiving: [] };
   return {
     now: Date.now(),
     events: seconds === 0 ? [[Date.now(), { event: "node_down", node: "node-42", reason: "lost" }]] : [],
@@ -188,11 +194,20 @@ const MADE_UP_TREE = {
   shards: { ...TREE_ENTRY, role: "runtime", name: "Shards", below: [{ ...TREE_ENTRY, role: "set", name: "orders", actors: 12, handling: "resizing" }] },
 };
 
+const TOP_ENTRY = { role: "worker", kind: "cache", node: "node-7", per_second: 1500, busy: 0.5, wait_ms: 2.5, refused_per_second: 40 };
+const madeUpTop = (url) => ({
+  nodes: [{ node: "node-42", error: "it is unreachable" }],
+  actors: [{ ...TOP_ENTRY, name: url.endsWith("sort=wait") ? "partition-9" : "partition-3" }],
+  keys: [{ ...TOP_ENTRY, name: "<b>tea</b>", actor: "partition-3", wait_ms: null }],
+  methods: [{ ...TOP_ENTRY, name: "cache.get", busy: 12 }],
+});
+
 /** Opens the page of a made-up node. `stream` answers each request for its frames. */
 async function openMadeUp(t, stream) {
   const [server, address] = await listen(({ url }, response) => {
     if (url.startsWith("/singletons")) return response.end('{"children": []}');
     if (url.startsWith("/cluster/tree")) return response.end(JSON.stringify(MADE_UP_TREE));
+    if (url.startsWith("/cluster/top")) return response.end(JSON.stringify(madeUpTop(url)));
     if (url !== "/console/stream") {
       const file = url === "/" ? "/console/index.html" : url;
       return response.setHeader("content-type", `text/${file.split(".")[1].replace("js", "javascript")}`).end(source(`src/http${file}`));
@@ -224,6 +239,21 @@ test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => 
   await checkViews(page, "100-nodes");
   await page.getByLabel("Filter nodes").fill("zone-0");
   assert.equal(await page.locator("#nodes tbody tr").count(), 34);
+  assert.deepEqual(page.faults, []);
+});
+
+test("the page lists the busiest actors, keys and methods, and how full each node is", async (t) => {
+  const page = await openMadeUp(t, (response) => sendFrame(response, frameOf100Nodes(1)));
+  await shows(page, "nodes", /node-1\s[^\n]*\s93 %/);
+  await shows(page, "top", /partition-3\s+worker cache\s+node-7\s+1,500\s+50 %\s+2.5\s+40/);
+  await shows(page, "top-note", /Without 1 node \(node-42: it is unreachable\)/);
+
+  await page.selectOption("#top-sort", "By wait");
+  await shows(page, "top", /partition-9/);
+  await page.selectOption("#top-list", "keys");
+  await shows(page, "top", /<b>tea<\/b>\s+worker cache, partition-3.*50 %\s+–/s);
+  await page.selectOption("#top-list", "methods");
+  await shows(page, "top", /cache.get.*1,200 %/s);
   assert.deepEqual(page.faults, []);
 });
 

@@ -1,4 +1,4 @@
-//! `tumen tree` on real processes.
+//! `tumen tree` and `tumen top` on real processes.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream};
 use tumen::axum::extract::Path;
 use tumen::axum::{Json, Router, routing};
 use tumen::prelude::*;
-use tumen::supervision::{ClusterTree, Supervision};
+use tumen::supervision::{ClusterTop, ClusterTree, Supervision};
 use tumen_harness::{PATIENCE, check, wait_until};
 
 use crate::supervised_children::{start_application, tumen};
@@ -24,6 +24,12 @@ impl Job {
     async fn hang(&mut self) {
         std::future::pending::<()>().await;
     }
+
+    /// Keeps its thread for ever, in short turns.
+    fn grind(&mut self, cx: &mut ChildContext<Self>) -> Result<()> {
+        std::thread::sleep(Duration::from_millis(5));
+        cx.node().child::<Self>("job-7").cast().grind()
+    }
 }
 
 async fn start_batch(node: Node, Path(batch): Path<u64>) -> Result<Json<()>> {
@@ -40,16 +46,21 @@ fn run_node(_: &str) {
         std::process::exit(0);
     });
     let hang = |node: Node| async move { node.child::<Job>("job-249").cast().hang().map(Json) };
-    let routes =
-        Router::new().route("/start/{batch}", routing::get(start_batch)).route("/hang", routing::get(hang));
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let node = Node::builder("jobs", "nameless")
-            .set("lease", tumen_harness::LEASE)
-            .partitions(4)
-            .bootstrap_expect(3)
-            .env();
-        node.routes(routes).register::<Job>().start().await.unwrap().run_until_signal().await.unwrap();
-    });
+    let grind = |node: Node| async move { node.child::<Job>("job-7").cast().grind().map(Json) };
+    let routes = Router::new()
+        .route("/start/{batch}", routing::get(start_batch))
+        .route("/hang", routing::get(hang))
+        .route("/grind", routing::get(grind));
+    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(
+        async {
+            let node = Node::builder("jobs", "nameless")
+                .set("lease", tumen_harness::LEASE)
+                .partitions(4)
+                .bootstrap_expect(3)
+                .env();
+            node.routes(routes).register::<Job>().start().await.unwrap().run_until_signal().await.unwrap();
+        },
+    );
 }
 
 /// Returns the longest of ten requests for the tree.
@@ -80,6 +91,28 @@ fn find_stuck_child_among(children: u64) -> Duration {
 #[test]
 fn the_command_shows_a_stuck_child() {
     find_stuck_child_among(BATCH);
+}
+
+#[test]
+fn top_shows_a_child_that_fills_one_of_two_threads() {
+    let cluster = start_application(run_node);
+    wait_until("the children start", PATIENCE, || cluster.try_get(0, "/start/0"));
+    cluster.get(0, "/grind");
+
+    wait_until("the child and its node are busy", PATIENCE, || {
+        let top: ClusterTop = serde_json::from_value(cluster.get(1, "/cluster/top")).unwrap();
+        let child = top.actors.iter().find(|it| it.name == "job-7" && it.busy > 0.5);
+        let node = child.and_then(|child| top.nodes.iter().find(|it| Some(&it.node) == child.node.as_ref()));
+        check(node.and_then(|it| it.fullness).is_some_and(|it| (0.4..0.8).contains(&it)), || {
+            format!("{top:?}")
+        })
+    });
+
+    let output = tumen(&cluster, 2, &["top", "--kind", "job", "--sort", "rate"]);
+    let text = String::from_utf8_lossy(&output.stdout);
+    for start in ["NODE ", "job-7 ", "job.grind "] {
+        assert!(text.lines().any(|line| line.starts_with(start)), "{start}: {output:?}");
+    }
 }
 
 #[test]
