@@ -266,7 +266,7 @@ async fn a_call_during_a_move_waits_for_the_next_instance() {
     let node = cluster.node(other);
     // One room has a task, one has had a stream, and the others are not active.
     let keys = (0..200).map(|it| it.to_string());
-    let keys = keys.filter(|it| node.partition_of(it).unwrap() == node.partition_of(&key).unwrap());
+    let keys = keys.filter(|it| node.partition_for_key(it).unwrap() == node.partition_for_key(&key).unwrap());
     let rooms: Vec<_> = keys.take(4).map(|key| node.entity::<Room>(key)).collect();
     rooms[0].linger().await.unwrap();
     let mut member = rooms[1].join().await.unwrap();
