@@ -22,6 +22,8 @@ tokio::task_local! {
     static HANDLER: (Option<ActorLabel>, CallChain);
     /// Set where the application's code has named the client, and may pass on that client's idempotency keys.
     static NAMED_BY_CODE: ();
+    /// The actor whose task, linked actor or stop hook is running.
+    static PART_OF: ActorLabel;
 }
 
 /// Returns the chain for a call that is made now.
@@ -32,6 +34,16 @@ pub fn current() -> CallChain {
         None => callers.clone(),
     });
     chain.unwrap_or_default()
+}
+
+/// Runs `work`, which is no handler of `actor`, but for which its stop waits.
+pub(crate) fn as_part_of<F: Future>(actor: ActorLabel, work: F) -> impl Future<Output = F::Output> {
+    PART_OF.scope(actor, work)
+}
+
+/// Returns whether a stop of `actor` would wait for the running code.
+pub(crate) fn delays_stop_of(actor: &ActorLabel) -> bool {
+    current().actors().contains(actor) || PART_OF.try_with(|own| own == actor).unwrap_or(false)
 }
 
 /// Returns the span of the handler that is running, if it is traced.

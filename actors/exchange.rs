@@ -7,12 +7,15 @@
 //!                 └── sessions, membership view
 //! ```
 //!
-//! At most one batch at a time is in flight to each node. The next batch carries all messages that were published meanwhile,
+//! At most one batch of messages is in flight to each node. The next batch carries all messages that were published meanwhile,
 //! so a slow or dead node costs one bounded buffer. The exchange belongs to the node and is no actor: the thread that
 //! publishes or receives a message also delivers it.
 
 mod group_watch;
 mod groups;
+mod member_feed;
+mod rooms;
+mod visibility;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,29 +23,32 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, ReentrantMutex};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, broadcast, mpsc};
+use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::topics::{Overflow, Presence, PublishError, PushOutcome, SubscriberId, Topic};
 use tumen_core::exchange::{
-    Batch, BatchId, Config, Counts, Effect, Exchange as ExchangeLogic, MemberChange, Message, PublishReport,
-    TopicInfo,
+    Batch, BatchId, Config, Counts, Effect, Exchange as ExchangeLogic, Message, PublishReport, TopicInfo,
 };
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::names::Name;
 
 pub use self::group_watch::GroupWatch;
 pub use self::groups::GroupInfo;
+use self::member_feed::Feeds;
+pub use self::member_feed::{FeedEvent, MemberFeed};
+pub use self::rooms::{ROOM_ENTRIES_MAX, RoomEntry};
 use crate::caller::changes;
 use crate::clock::Clock;
 use crate::cluster::membership;
 use crate::opaque::Opaque;
 use crate::subscription::{self, SubscriberQueue, Unsubscribe};
-use crate::task;
 use crate::transport::{Event, IncomingRequest, LaneError, Service, Transport};
+use crate::{task, watch};
 
 /// Deadline for the answer to a batch. The end of the session usually reports a dead node earlier.
 const REPLY_WITHIN: Duration = Duration::from_secs(10);
@@ -62,7 +68,12 @@ pub struct Exchange {
 }
 
 struct ExchangeParts {
+    /// Taken before `inner`, and held until the batches are on their connections. So batches keep their order, and a
+    /// subscriber doesn't continue while another thread still has its announcement. A failed send enters it again.
+    sending: ReentrantMutex<()>,
     inner: Mutex<Inner>,
+    /// The latest barrier that all nodes with a session have passed.
+    passed_barrier: watch::Sender<u64>,
     transport: Transport,
     clock: Clock,
     /// Notified when a node may have room for more messages.
@@ -81,8 +92,10 @@ struct Inner {
     last_count_request: u64,
     /// Tasks that watch for the end of this node's group members.
     member_watches: SortedMap<(Name, u64), AbortHandle>,
-    /// Channels of the groups with subscribers on this node.
-    group_watches: SortedMap<Name, broadcast::Sender<MemberChange>>,
+    feeds: Feeds,
+    /// Number of this node's entries in all rooms.
+    room_entries: usize,
+    last_room_entry: u64,
     closed: bool,
 }
 
@@ -139,11 +152,15 @@ impl Exchange {
             count_requests: SortedMap::new(),
             last_count_request: 0,
             member_watches: SortedMap::new(),
-            group_watches: SortedMap::new(),
+            feeds: Feeds::default(),
+            room_entries: 0,
+            last_room_entry: 0,
             closed: false,
         };
         let shared = ExchangeParts {
+            sending: ReentrantMutex::new(()),
             inner: Mutex::new(inner),
+            passed_barrier: watch::Sender::new(0),
             transport,
             clock,
             room_available: Notify::new(),
@@ -169,7 +186,8 @@ impl Exchange {
             let Some(exchange) = Self::upgrade(&shared) else { return };
             match event {
                 Event::SessionUp { peer, session } => {
-                    exchange.update(|logic| logic.handle_session_up(&peer.info.id, session));
+                    let reads_rooms = peer.info.has(Feature::Presence);
+                    exchange.update(|logic| logic.handle_session_up(&peer.info.id, session, reads_rooms));
                 }
                 Event::SessionDown { peer, session, .. } => {
                     exchange.update(|logic| logic.handle_session_down(&peer, session));
@@ -338,7 +356,7 @@ impl Exchange {
         std::mem::take(&mut inner.queues).into_values().for_each(|queue| queue.close());
         std::mem::take(&mut inner.member_watches).into_values().for_each(|watching| watching.abort());
         inner.count_requests.clear();
-        inner.group_watches.clear();
+        inner.feeds.close();
     }
 
     /// Waits while a node that subscribes to `topic`, and still accepts batches, has many messages queued.
@@ -383,18 +401,20 @@ impl Exchange {
         self.with_inner(|inner, deferred| {
             let effects = change(&mut inner.logic);
             self.perform(inner, effects, deferred);
+
+            let passed = inner.logic.passed_barrier();
+            self.shared.passed_barrier.send_if_modified(|known| std::mem::replace(known, passed) != passed);
         });
     }
 
     /// Runs `what` under the lock, and its effects after it. Sending may report its result immediately, on this thread.
     fn with_inner<T>(&self, action: impl FnOnce(&mut Inner, &mut DeferredSends) -> T) -> T {
+        let _sending = self.shared.sending.lock();
         let mut deferred = DeferredSends::default();
         let mut inner = self.shared.inner.lock();
         let done = action(&mut inner, &mut deferred);
         for change in inner.logic.take_member_changes() {
-            if let Some(subscribers) = inner.group_watches.get(&change.group) {
-                drop(subscribers.send(change));
-            }
+            inner.feeds.send(change);
         }
         drop(inner);
         self.finish(deferred);
@@ -417,6 +437,7 @@ impl Exchange {
     }
 
     fn retry(&self, to: &NodeName) {
+        let _sending = self.shared.sending.lock();
         let now = self.shared.clock.now();
         let batch = self.shared.inner.lock().logic.handle_retry(now, to);
         if let Some(batch) = batch {
@@ -443,6 +464,7 @@ impl Exchange {
                     let batch = inner.logic.take_batch(self.shared.clock.now(), &to);
                     deferred.batches.extend(batch.map(|batch| (to, batch)));
                 }
+                Effect::SendExpress(to, batch) => deferred.batches.push((to, batch)),
                 Effect::RetryAfter(to, after) => deferred.retries.push((to, after)),
                 Effect::RecipientCount { count_request, node, count } => {
                     if let Some(publisher) = inner.count_requests.get(&count_request) {

@@ -12,6 +12,7 @@
 //! names    registrations, lookups, time until other nodes see a name, memory per name
 //! children starts, and from a node's death to the first reply of its children
 //! deploy   failed calls, pauses, moves and spread of children while all nodes are replaced
+//! presence a join among 1,000 and 10,000 entries, in one room and in many
 //! pubsub   messages to eight subscribers in other processes, compared with the groups of ractor_cluster
 //! streams  items of one streamed reply and of 1,000, compared with casts
 //! tables   a list at two lengths, a million idempotency keys, writes beyond the caches, a failover at two numbers of entities
@@ -35,6 +36,7 @@ mod load;
 pub(crate) mod measuring;
 pub(crate) mod names;
 mod order_error;
+pub(crate) mod presence;
 mod processes;
 pub(crate) mod protocol;
 pub(crate) mod pubsub;

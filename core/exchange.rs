@@ -13,6 +13,8 @@
 //! The announcements of a peer are valid for one session. The next session announces everything again. A batch from an
 //! ended session or from an abandoned stream has no effect.
 
+mod announcing;
+mod members;
 mod message;
 mod packet;
 mod peers;
@@ -26,6 +28,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::members::{ChangeKind, GroupKey, MemberChange, Members};
 pub use self::message::{Config, Counts, Effect, Event, Message, PublishReport, TopicInfo};
 use self::packet::MessageFlags;
 pub use self::packet::PacketError;
@@ -34,19 +37,7 @@ pub use self::queue::{Batch, BatchId};
 use crate::SortedMap;
 use crate::cluster::topics::{MESSAGE_LEN_MAX, PublishError, SubscriberId, Topic};
 use crate::ids::{NodeBoot, NodeName};
-use crate::names::{ActorAddress, Name};
 use crate::time::Moment;
-
-/// An actor has joined or left a group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberChange {
-    /// The group.
-    pub group: Name,
-    /// The actor.
-    pub member: ActorAddress,
-    /// False if it has left.
-    pub has_joined: bool,
-}
 
 /// State machine of one node's topics and groups.
 #[derive(Debug)]
@@ -54,7 +45,7 @@ pub struct Exchange {
     config: Config,
     this: NodeBoot,
     topics: BTreeMap<Topic, TopicState>,
-    groups: SortedMap<Name, BTreeSet<ActorAddress>>,
+    groups: SortedMap<GroupKey, Members>,
     member_changes: Vec<MemberChange>,
     subscribers: SortedMap<SubscriberId, Topic>,
     peers: SortedMap<NodeName, Peer>,
@@ -64,6 +55,7 @@ pub struct Exchange {
     subscription_count: u64,
     /// Number of the latest series. A series starts with the first message of this node on a topic.
     last_series: u64,
+    last_barrier: u64,
     retained: Retained,
     counts: Counts,
 }
@@ -129,12 +121,28 @@ struct ReceivedPosition {
 struct Peer {
     id: NodeBoot,
     session: u64,
+    /// False for an older node, which would reject a batch with the entry of a room.
+    reads_rooms: bool,
     queue: MessageQueue,
     /// Number of the incoming stream, and of its next batch.
     incoming_stream: u64,
     next_batch: u64,
     topics: BTreeSet<Topic>,
-    members: BTreeSet<(Name, u64)>,
+    members: BTreeSet<(GroupKey, u64)>,
+}
+
+impl ReceivedPosition {
+    /// Returns whether a message of this series counts from here. After position 0, any series has begun during the
+    /// subscription.
+    fn precedes(&self, publisher: &NodeBoot, series: u64) -> bool {
+        self.publisher == *publisher && (self.series == series || self.number == 0)
+    }
+
+    /// Moves to a later position, and returns the distance.
+    const fn advance(&mut self, series: u64, number: u64) -> u64 {
+        self.series = series;
+        number - std::mem::replace(&mut self.number, number)
+    }
 }
 
 impl TopicState {
@@ -177,6 +185,7 @@ impl Exchange {
             last_stream: 0,
             subscription_count: 0,
             last_series: 0,
+            last_barrier: 0,
             retained: Retained::default(),
             counts: Counts::default(),
         }
@@ -375,7 +384,8 @@ impl Exchange {
     /// then this node's.
     pub fn handle_subscribe(&mut self, subscriber: SubscriberId, topic: &Topic) -> Vec<Effect> {
         let state = self.topics.entry(topic.clone()).or_default();
-        if state.subscribers.is_empty() {
+        let is_first = state.subscribers.is_empty();
+        if is_first {
             self.subscription_count += 1;
             state.subscription = self.subscription_count;
         }
@@ -387,7 +397,13 @@ impl Exchange {
             .map(|value| Effect::Deliver { to: subscriber, event: Event::Message(Arc::clone(value)) })
             .collect();
         self.counts.delivered += effects.len() as u64;
-        self.announce(&AnnouncementKey::Topic(topic.clone()), &mut effects);
+
+        let key = AnnouncementKey::Topic(topic.clone());
+        if is_first {
+            self.announce_at_once(&key, &mut effects);
+        } else {
+            self.announce(&key, &mut effects);
+        }
         effects
     }
 
@@ -406,77 +422,6 @@ impl Exchange {
         }
         self.announce(&AnnouncementKey::Topic(topic), &mut effects);
         effects
-    }
-
-    /// Adds an actor of this node to a group. Returns `false` if it already was a member.
-    pub fn handle_join(&mut self, group: &Name, actor: u64) -> (bool, Vec<Effect>) {
-        let member = ActorAddress { node: self.this.clone(), actor };
-        let is_new = self.add_member(group.clone(), member);
-        let mut effects = Vec::new();
-        if is_new {
-            self.announce(&AnnouncementKey::Member(group.clone(), actor), &mut effects);
-        }
-        (is_new, effects)
-    }
-
-    /// Removes an actor of this node from a group. Returns `false` if it was not a member.
-    pub fn handle_leave(&mut self, group: &Name, actor: u64) -> (bool, Vec<Effect>) {
-        let member = ActorAddress { node: self.this.clone(), actor };
-        let removed = self.remove_member(group, &member);
-        let mut effects = Vec::new();
-        if removed {
-            self.announce(&AnnouncementKey::Member(group.clone(), actor), &mut effects);
-        }
-        (removed, effects)
-    }
-
-    /// Returns the joins and leaves on all nodes since the last call, in order.
-    pub fn take_member_changes(&mut self) -> Vec<MemberChange> {
-        std::mem::take(&mut self.member_changes)
-    }
-
-    fn add_member(&mut self, group: Name, member: ActorAddress) -> bool {
-        let is_new = self.groups.entry(group.clone()).or_default().insert(member.clone());
-        if is_new {
-            self.member_changes.push(MemberChange { group, member, has_joined: true });
-        }
-        is_new
-    }
-
-    fn remove_member(&mut self, group: &Name, member: &ActorAddress) -> bool {
-        let Some(members) = self.groups.get_mut(group) else { return false };
-        let was_member = members.remove(member);
-        if members.is_empty() {
-            self.groups.remove(group);
-        }
-        if was_member {
-            self.member_changes.push(MemberChange {
-                group: group.clone(),
-                member: member.clone(),
-                has_joined: false,
-            });
-        }
-        was_member
-    }
-
-    fn announce(&mut self, key: &AnnouncementKey, effects: &mut Vec<Effect>) {
-        for (node, peer) in &mut self.peers {
-            let was_due = peer.queue.is_due();
-            peer.queue.announcements.insert(key.clone());
-            if !was_due && peer.queue.is_due() {
-                effects.push(Effect::BatchReady(node.clone()));
-            }
-        }
-    }
-
-    /// Members of a group on all nodes with a session, sorted by node and number.
-    pub fn members(&self, group: &Name) -> impl Iterator<Item = &ActorAddress> {
-        self.groups.get(group).into_iter().flatten()
-    }
-
-    /// Groups with their members, sorted.
-    pub fn groups(&self) -> impl Iterator<Item = (&Name, &BTreeSet<ActorAddress>)> {
-        self.groups.iter()
     }
 
     /// Topics with known subscribers or retained values, sorted.

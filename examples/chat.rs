@@ -1,4 +1,5 @@
-//! Events and WebSockets: a chat whose page loses no line when its node fails. Page and socket are on the node's own port.
+//! Events, presence and WebSockets: a chat that shows who is online and who types, and loses no line when a node fails.
+//! Page and socket are on the node's own port.
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example chat    # then open http://127.0.0.1:8101/?room=lobby
@@ -8,21 +9,28 @@
 //!
 //! Each node serves every room. The chat has no login, and needs the feature `ws`.
 
+use std::time::Duration;
+
 use futures_util::StreamExt;
 use serde_json::{Value, json};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use tumen::axum::Router;
+use tumen::axum::body::Bytes;
 use tumen::axum::extract::ws::{Message as Frame, WebSocket, WebSocketUpgrade};
 use tumen::axum::extract::{Path, Query};
 use tumen::axum::response::{Html, Response};
 use tumen::axum::routing::get;
 use tumen::config::LogFormat;
 use tumen::prelude::*;
+use tumen::topics::{Presence, Tracked};
 use tumen::{EventId, IdempotencyKey, Watched};
 
 const NAME_LEN_MAX: usize = 40;
 const TEXT_LEN_MAX: usize = 1000;
 /// Length of a frame from a page, in bytes.
 const FRAME_LEN_MAX: usize = 16 << 10;
+/// A socket has this long to answer a ping, or to take a frame. Otherwise a vanished user would stay online.
+const PING_EVERY: Duration = Duration::from_secs(5);
 
 /// A room has no state but its events, of which it keeps the last 1,024.
 #[derive(Default, Serialize, Deserialize)]
@@ -51,6 +59,20 @@ impl Room {
     }
 }
 
+#[derive(Serialize, Deserialize)]
+enum Status {
+    Online,
+    Typing,
+}
+
+/// A frame from a page.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Request {
+    Say(Said),
+    Appear { name: String, status: Status },
+}
+
 /// A line from a page. The page repeats it with the same key until it is answered.
 #[derive(Deserialize)]
 struct Said {
@@ -71,17 +93,31 @@ async fn enter(
     Query(Resume { after }): Query<Resume>,
     upgrade: WebSocketUpgrade,
 ) -> Result<Response> {
+    let online = node.presence::<Status>(&room)?;
     let room = node.entity::<Room>(room);
     let after = after.parse().map_err(Error::rejected)?;
 
     Ok(upgrade.max_message_size(FRAME_LEN_MAX).on_upgrade(async move |socket| {
-        talk(socket, room, after).await;
+        talk(socket, room, online, after).await;
     }))
 }
 
-/// Passes lines in both directions. Any error closes the socket, and the page continues on a new one.
-async fn talk(mut socket: WebSocket, room: EntityRef<Room>, after: EventId) -> Option<()> {
+/// Passes lines and presence in both directions. Any error closes the socket, and the page continues on a new one.
+async fn talk(
+    mut socket: WebSocket,
+    room: EntityRef<Room>,
+    online: Presence<Status>,
+    after: EventId,
+) -> Option<()> {
     let mut lines = room.watch(after);
+    let mut changes = online.watch();
+    // The user leaves when this is dropped, however the function ends.
+    let mut me = None;
+
+    let mut pings = interval(PING_EVERY);
+    pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut awaits_pong = false;
+
     loop {
         let reply = tokio::select! {
             // Lines go first, so a client that keeps sending still receives.
@@ -90,14 +126,53 @@ async fn talk(mut socket: WebSocket, room: EntityRef<Room>, after: EventId) -> O
                 Watched::Event { id, event } => json!({ "id": id.to_string(), "line": event }),
                 Watched::Missed { id } => json!({ "id": id.to_string(), "missed": true }),
             },
+            change = changes.next() => json!(change?),
             frame = socket.recv() => match frame?.ok()? {
-                Frame::Text(json) => answer(&room, serde_json::from_str(&json).ok()?).await?,
+                Frame::Text(json) => match serde_json::from_str(&json).ok()? {
+                    Request::Say(said) => answer(&room, said).await?,
+                    Request::Appear { name, status } => {
+                        appear(&online, &mut me, &name, status).ok()?;
+                        continue;
+                    }
+                },
+                Frame::Pong(_) => {
+                    awaits_pong = false;
+                    continue;
+                }
                 _ => continue,
             },
+            _ = pings.tick() => {
+                if awaits_pong {
+                    return None;
+                }
+                awaits_pong = true;
+                send(&mut socket, Frame::Ping(Bytes::new())).await?;
+                // A script can't see pings, so this shows the page that its node still runs.
+                json!({})
+            }
         };
 
-        socket.send(Frame::text(reply.to_string())).await.ok()?;
+        send(&mut socket, Frame::text(reply.to_string())).await?;
     }
+}
+
+async fn send(socket: &mut WebSocket, frame: Frame) -> Option<()> {
+    timeout(PING_EVERY, socket.send(frame)).await.ok()?.ok()
+}
+
+/// Updates the socket's entry, or replaces it if the user has another name now.
+fn appear(
+    online: &Presence<Status>,
+    me: &mut Option<Tracked<Status>>,
+    name: &str,
+    status: Status,
+) -> Result<()> {
+    let name: String = name.chars().take(NAME_LEN_MAX).collect();
+    match me {
+        Some(entry) if entry.key() == name => entry.update(status)?,
+        _ => *me = Some(online.track(name, status)?),
+    }
+    Ok(())
 }
 
 /// Returns `None` if the page must repeat the line.

@@ -1,4 +1,5 @@
 //! Messages to many receivers. A [`Topic`] reaches its subscribers, and a [`Group`] calls its members, on all nodes.
+//! [`Presence`] lists who is online.
 //!
 //! ```no_run
 //! use tumen::TopicEvent;
@@ -12,6 +13,7 @@
 //! ```
 
 mod group;
+mod presence;
 
 pub use tumen_actors::exchange::{GroupInfo, PublishAcks};
 pub use tumen_core::cluster::topics::Overflow;
@@ -19,5 +21,7 @@ pub use tumen_core::exchange::{PublishReport, TopicInfo};
 
 #[doc(inline)]
 pub use self::group::{CastReport, Group, GroupEvent, GroupReplies, MemberEvent};
+#[doc(inline)]
+pub use self::presence::{Presence, PresenceEntry, PresenceEvent, Tracked};
 #[doc(inline)]
 pub use crate::node::{DeliveryPermit, TOPIC_NAME_LEN_MAX, Topic, TopicEvent, TopicSubscription};

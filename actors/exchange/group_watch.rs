@@ -2,88 +2,50 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use tokio::sync::broadcast;
-use tokio::sync::broadcast::error::RecvError;
-use tumen_core::exchange::MemberChange;
+use tumen_core::exchange::{ChangeKind, GroupKey};
 use tumen_core::names::{ActorAddress, Name};
 
-use super::Exchange;
+use super::{Exchange, FeedEvent, MemberFeed};
 
-/// Number of changes of one group that are kept for its slowest subscriber.
+/// Number of changes that can wait for a subscriber.
 const CHANGES_MAX: usize = 256;
 
 /// A subscription to the members of a group.
 #[derive(Debug)]
 pub struct GroupWatch {
-    exchange: Exchange,
-    group: Name,
-    changes: broadcast::Receiver<MemberChange>,
-    /// The members after all changes that were returned or are `ready`.
+    feed: MemberFeed,
+    /// The members after all changes that were returned.
     known: BTreeSet<ActorAddress>,
-    ready: VecDeque<MemberChange>,
+    /// Each of these has joined, or has left if it is known.
+    changed: VecDeque<ActorAddress>,
 }
 
 impl Exchange {
     /// Subscribes to the members of a group. The present ones are reported first.
     pub fn watch_group(&self, group: &Name) -> GroupWatch {
-        let channel = || broadcast::Sender::new(CHANGES_MAX);
-        let changes =
-            self.shared.inner.lock().group_watches.entry(group.clone()).or_insert_with(channel).subscribe();
-        let mut watch = GroupWatch {
-            exchange: self.clone(),
-            group: group.clone(),
-            changes,
-            known: BTreeSet::new(),
-            ready: VecDeque::new(),
-        };
-        watch.compare();
-        watch
+        let feed = self.feed(GroupKey::Actors(group.clone()), CHANGES_MAX);
+        GroupWatch { feed, known: BTreeSet::new(), changed: VecDeque::new() }
     }
 }
 
 impl GroupWatch {
-    /// Waits for the next change. `None`: the node has stopped.
-    pub async fn next(&mut self) -> Option<MemberChange> {
-        while self.ready.is_empty() {
-            match self.changes.recv().await {
-                Ok(change) => {
-                    if change.has_joined {
-                        self.known.insert(change.member.clone());
-                    } else {
-                        self.known.remove(&change.member);
-                    }
-                    return Some(change);
+    /// Waits for the next member that joins or leaves. `None`: the node has stopped.
+    pub async fn next(&mut self) -> Option<(ActorAddress, ChangeKind)> {
+        while self.changed.is_empty() {
+            match self.feed.next().await? {
+                FeedEvent::Change(change) => self.changed.push_back(change.member.clone()),
+                FeedEvent::All(members) => {
+                    let present = members.into_keys().collect();
+                    self.changed.extend(self.known.symmetric_difference(&present).cloned());
                 }
-                Err(RecvError::Lagged(_)) => self.compare(),
-                Err(RecvError::Closed) => return None,
             }
         }
-        self.ready.pop_front()
-    }
 
-    fn compare(&mut self) {
-        // Changes are sent under this lock, so the new receiver begins exactly after these members.
-        let mut inner = self.exchange.shared.inner.lock();
-        self.changes = self.changes.resubscribe();
-        let present: BTreeSet<ActorAddress> = inner.logic.members(&self.group).cloned().collect();
-        if inner.closed {
-            inner.group_watches.clear();
+        let member = self.changed.pop_front()?;
+        if self.known.remove(&member) {
+            return Some((member, ChangeKind::Left));
         }
-        drop(inner);
-        self.ready.extend(self.known.symmetric_difference(&present).map(|member| MemberChange {
-            group: self.group.clone(),
-            member: member.clone(),
-            has_joined: present.contains(member),
-        }));
-        self.known = present;
-    }
-}
-
-impl Drop for GroupWatch {
-    fn drop(&mut self) {
-        let watches = &mut self.exchange.shared.inner.lock().group_watches;
-        if watches.get(&self.group).is_some_and(|sender| sender.receiver_count() == 1) {
-            watches.remove(&self.group);
-        }
+        self.known.insert(member.clone());
+        Some((member, ChangeKind::Joined))
     }
 }

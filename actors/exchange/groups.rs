@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use tumen_core::exchange::GroupKey;
 use tumen_core::names::{ActorAddress, Name};
 use tumen_core::partitions::request::{MessageId, Reply};
 
@@ -36,7 +37,8 @@ impl Exchange {
             if inner.closed {
                 return false;
             }
-            let (is_new, effects) = inner.logic.handle_join(group, actor);
+            let (is_new, effects) =
+                inner.logic.handle_join(&GroupKey::Actors(group.clone()), actor, Bytes::new());
             self.perform(inner, effects, deferred);
             if is_new {
                 let holder = ActorAddress { node: self.shared.transport.local().clone(), actor };
@@ -58,7 +60,7 @@ impl Exchange {
     pub fn leave(&self, group: &Name, actor: u64) -> bool {
         self.with_inner(|inner, deferred| {
             inner.member_watches.remove(&(group.clone(), actor)).inspect(|watching| watching.abort());
-            let (was_member, effects) = inner.logic.handle_leave(group, actor);
+            let (was_member, effects) = inner.logic.handle_leave(&GroupKey::Actors(group.clone()), actor);
             self.perform(inner, effects, deferred);
             was_member
         })
@@ -66,13 +68,22 @@ impl Exchange {
 
     /// Returns the members of a group on all nodes that have a session with this one, sorted by node and number.
     pub fn members(&self, group: &Name) -> Vec<ActorAddress> {
-        self.shared.inner.lock().logic.members(group).cloned().collect()
+        self.shared.inner.lock().logic.members(&GroupKey::Actors(group.clone())).keys().cloned().collect()
     }
 
     /// Returns the members of a group on this node, sorted by number.
     pub fn local_members(&self, group: &Name) -> Vec<ActorAddress> {
         let this = self.shared.transport.local();
-        self.shared.inner.lock().logic.members(group).filter(|member| member.node == *this).cloned().collect()
+        let group = GroupKey::Actors(group.clone());
+        self.shared
+            .inner
+            .lock()
+            .logic
+            .members(&group)
+            .keys()
+            .filter(|member| member.node == *this)
+            .cloned()
+            .collect()
     }
 
     /// Returns the groups with members, sorted.
@@ -80,7 +91,7 @@ impl Exchange {
         let this = self.shared.transport.local();
         let inner = self.shared.inner.lock();
         let groups = inner.logic.groups().map(|(group, members)| {
-            let local = members.iter().filter(|member| member.node == *this).count();
+            let local = members.keys().filter(|member| member.node == *this).count();
             GroupInfo { group: group.clone(), all: members.len(), local }
         });
         groups.collect()

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use tumen_core::call_chain::child_label;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::child_kinds_of;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
@@ -22,6 +23,7 @@ use super::directory_client::DirectoryClient;
 use super::failure::NameFailure;
 use super::supervision_link::SupervisionLink;
 use super::table::{NameHolder, NameTable, NameWatch};
+use crate::call_chain::delays_stop_of;
 use crate::cluster::snapshots::Snapshots;
 
 /// Interval at which a name is checked without an event, because its holder may appear with a snapshot.
@@ -197,7 +199,7 @@ impl Children {
         fitting_hosts(&members, spec).into_iter().map(|member| member.node.node.clone()).collect()
     }
 
-    /// Ends a child for good, and waits until it no longer runs. Dismisses one that was given up.
+    /// Ends a child for good, and waits until it no longer runs, unless it waits for the caller. Dismisses one that was given up.
     pub(super) async fn terminate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
         let deadline = Instant::now() + within;
         let record = given_up::key_of(name);
@@ -209,6 +211,10 @@ impl Children {
         }
         let done = self.directories.send(&Request::Terminate { name: name.clone() }, deadline).await?;
         let Some(number) = done.number else { return Ok(()) };
+        if delays_stop_of(&child_label(name)) {
+            return Ok(());
+        }
+
         let mut watch = self.table.watch(name);
         while self.table.claim(name).is_some_and(|claim| claim.number <= number) {
             tokio::time::timeout_at(deadline, wait_for_change(&mut watch))

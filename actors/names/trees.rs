@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
+use tumen_core::call_chain::child_label;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::ids::NodeName;
 use tumen_core::names::directory::Refused;
@@ -23,6 +24,7 @@ use super::directory_client::DirectoryClient;
 use super::failure::NameFailure;
 use super::supervision_link::SupervisionLink;
 use super::table::NameTable;
+use crate::call_chain::delays_stop_of;
 use crate::clock::random_u64;
 use crate::restore_pause::RestorePause;
 
@@ -225,7 +227,11 @@ impl Trees {
         let deadline = Instant::now() + within;
         let below = self.descendants(name);
         self.children.terminate(name, within).await?;
-        self.wait_for_end(below, deadline).await;
+
+        let is_inside = below.keys().chain([name]).any(|child| delays_stop_of(&child_label(child)));
+        if !is_inside {
+            self.wait_for_end(below, deadline).await;
+        }
         Ok(())
     }
 

@@ -14,13 +14,15 @@ use ractor::message::SerializedMessage;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
+use tumen_core::call_chain::ActorLabel;
 use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::Activity;
 
 use self::registry::{NamedActors, wait_until_free};
-use super::SpawnError;
 use super::inbox::SENDER;
+use super::{Owner, SpawnError};
 use crate::alarm::LEASE_CHECK_EVERY;
+use crate::call_chain::as_part_of;
 use crate::supervision::{Count, Failure, Interrupted, NamedCell, Part, StopSignal, Watched};
 use crate::{task, upkeep};
 
@@ -49,6 +51,7 @@ pub(super) struct KillOnDrop {
 struct LinkState {
     name: Arc<str>,
     owner: Watched,
+    owner_label: ActorLabel,
     /// Set by the start, which is the first to know the cell.
     watched: OnceLock<Watched>,
     /// Stays empty if the actor is killed.
@@ -69,7 +72,7 @@ struct Wrapper<A> {
 
 impl<M: ractor::Message> LinkedActor<M> {
     pub(super) async fn start<A: Actor<Msg = M>>(
-        owner: Watched,
+        owner: Owner,
         name: &str,
         registry_name: Option<String>,
         actor: A,
@@ -82,7 +85,8 @@ impl<M: ractor::Message> LinkedActor<M> {
 
         let shared = Arc::new(LinkState {
             name: name.into(),
-            owner,
+            owner: owner.watched,
+            owner_label: owner.label,
             watched: OnceLock::new(),
             exit: OnceLock::new(),
             named_below: NamedActors::default(),
@@ -207,6 +211,7 @@ impl<A> Wrapper<A> {
         activity: Activity,
         function: impl Future<Output = Result<T, ActorProcessingErr>>,
     ) -> Result<T, ActorProcessingErr> {
+        let function = as_part_of(self.shared.owner_label.clone(), function);
         let mut function = pin!(SENDER.scope(self.shared.calls.clone(), function));
         let guarded = std::future::poll_fn(|cx| {
             let polled = function.as_mut().poll(cx);

@@ -11,6 +11,7 @@ use super::inbox::SENDER;
 use super::linked_actor::{ActorKeeper, KillOnDrop};
 use super::linked_streams::stream_of_task;
 use super::{Owner, State, Stop, Tasks};
+use crate::call_chain::as_part_of;
 use crate::supervision::{Count, Failure, Interrupted, Part, StopSignal};
 use crate::task;
 
@@ -54,7 +55,8 @@ impl Tasks {
                 let (abort, registration) = AbortHandle::new_pair();
                 let Some(alive) = self.add(name, Handle::Task(abort.clone())) else { return };
                 task::spawn(async move {
-                    let run = Abortable::new(alive.run_task(owner, future), registration);
+                    let run = as_part_of(owner.label.clone(), alive.run_task(owner, future));
+                    let run = Abortable::new(run, registration);
                     if let Ok(Err(why)) = SENDER.scope(abort, run).await {
                         alive.report("task", Err(why));
                     }

@@ -68,8 +68,7 @@ impl Spawner {
     ) -> Result<LinkedActor<A::Msg>, SpawnError> {
         self.check_room(name)?;
         let owner = self.tasks().0.state.lock().owner.clone().ok_or(SpawnError::OwnerEnded)?;
-        let linked =
-            LinkedActor::start(owner.watched, name, registry_name, actor, arguments, read_error).await?;
+        let linked = LinkedActor::start(owner, name, registry_name, actor, arguments, read_error).await?;
         self.staged.get_mut().insert(name.into(), Some(Job::Actor(linked.keeper(is_owner))));
         Ok(linked)
     }

@@ -351,6 +351,22 @@ impl DataLane {
     }
 
     fn dispatch(&self, servers: &impl Servers, received: &mut ReceivedFrames) {
+        let mut overrun = false;
+        if received.request_count > 0 {
+            let mut state = self.state.lock();
+            state.writes_soon = true;
+            state.serving += received.request_count;
+            // A correct peer has fewer requests in flight. Another one must not fill this node's memory.
+            overrun = state.serving > self.requests_max.saturating_mul(2);
+            drop(state);
+
+            // No call or reply of this read may overtake a subscription that the peer has made before it.
+            let exchange = Service::Exchange as usize;
+            if !received.requests[exchange].is_empty() {
+                self.serve(servers, exchange, &mut received.requests[exchange], overrun);
+            }
+        }
+
         if !received.replies.is_empty() {
             let mut state = self.state.lock();
             for (id, reply) in received.replies.drain(..) {
@@ -367,37 +383,30 @@ impl DataLane {
             }
         }
 
-        if received.request_count == 0 {
-            return;
+        if std::mem::take(&mut received.request_count) > 0 {
+            for (service, batch) in received.requests.iter_mut().enumerate() {
+                if !batch.is_empty() {
+                    self.serve(servers, service, batch, overrun);
+                }
+            }
         }
+    }
 
-        let serving = {
-            let mut state = self.state.lock();
-            state.writes_soon = true;
-            state.serving += std::mem::take(&mut received.request_count);
-            state.serving
-        };
-
-        // A correct peer has fewer requests in flight. Another one must not fill this node's memory.
-        let overrun = serving > self.requests_max.saturating_mul(2);
-        for (service, batch) in
-            received.requests.iter_mut().enumerate().filter(|(_, batch)| !batch.is_empty())
-        {
-            let server = Service::from_wire(service as u8).and_then(|service| servers.server(service));
-            match server {
-                _ if overrun => {
-                    batch.drain(..).for_each(|incoming| incoming.reply.fail(ServeError::Overloaded));
+    fn serve(&self, servers: &impl Servers, service: usize, batch: &mut Vec<IncomingRequest>, overrun: bool) {
+        let server = Service::from_wire(service as u8).and_then(|service| servers.server(service));
+        match server {
+            _ if overrun => {
+                batch.drain(..).for_each(|incoming| incoming.reply.fail(ServeError::Overloaded));
+            }
+            None => batch.drain(..).for_each(|incoming| incoming.reply.fail(ServeError::NotServed)),
+            Some(server) => {
+                if catch_unwind(AssertUnwindSafe(|| server.serve(batch))).is_err() {
+                    tracing::error!(
+                        peer = %self.session.peer, service,
+                        "request handler panicked, its requests are dropped"
+                    );
                 }
-                None => batch.drain(..).for_each(|incoming| incoming.reply.fail(ServeError::NotServed)),
-                Some(server) => {
-                    if catch_unwind(AssertUnwindSafe(|| server.serve(batch))).is_err() {
-                        tracing::error!(
-                            peer = %self.session.peer, service,
-                            "request handler panicked, its requests are dropped"
-                        );
-                    }
-                    batch.clear();
-                }
+                batch.clear();
             }
         }
     }

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use super::calls::{ractor_nodes, raw_rpc, tumen_nodes};
 use super::order_error::OrderError;
 use super::protocol::{BenchCommand, Contestant, Role};
-use super::{config, deploy, entities, handover, load, names, pubsub, streams, tables, write};
+use super::{config, deploy, entities, handover, load, names, presence, pubsub, streams, tables, write};
 
 /// Runs one child process. It reports its address, then carries out orders until its input ends.
 ///
@@ -36,6 +36,7 @@ pub(crate) async fn run(contestant: Contestant, role: Role, to: Option<String>) 
         (Contestant::Config, Role::Caller | Role::Echo, to) => {
             config::client::run_commands(to, commands).await
         }
+        (Contestant::Presence, Role::Caller | Role::Echo, to) => presence::run_commands(to, commands).await,
         (Contestant::Topics, Role::Caller | Role::Echo, to) => {
             pubsub::tumen_node::run_commands(to, commands).await
         }

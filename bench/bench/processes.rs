@@ -60,6 +60,7 @@ impl ProcessPair {
             | Contestant::Config
             | Contestant::Deploy
             | Contestant::Topics
+            | Contestant::Presence
             | Contestant::Pg
             | Contestant::Handover => (Role::Echo, Role::Caller),
         };

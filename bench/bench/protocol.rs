@@ -26,6 +26,8 @@ pub(crate) enum Contestant {
     Config,
     /// The topics and groups of three nodes.
     Topics,
+    /// The rooms of three nodes.
+    Presence,
     /// The process groups of `ractor_cluster`.
     Pg,
     /// The topic `control` between two nodes while one hands over partitions to the other.
@@ -84,6 +86,7 @@ impl fmt::Display for Contestant {
             Self::Names => "names",
             Self::Config => "config",
             Self::Topics => "topics",
+            Self::Presence => "presence",
             Self::Pg => "pg",
             Self::Handover => "handover",
             Self::Deploy => "deploy",
@@ -161,6 +164,8 @@ pub(super) enum BenchCommand {
     /// Publish `count` messages sequentially, and wait each time until all nodes have confirmed the delivery. For topics
     /// only.
     Confirm { count: u64 },
+    /// Fill rooms, and return the times of joins. For presence only.
+    JoinRooms { entries: usize, rooms: usize },
     /// Found a cluster with `partitions` partitions and fill each with `partition_bytes`. This order and those below are for
     /// handover only.
     Fill { partitions: u32, partition_bytes: u64 },

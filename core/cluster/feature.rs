@@ -84,11 +84,13 @@ pub enum Feature {
     RefusedEnds,
     /// The node reports its busiest actors, keys and methods.
     Top,
+    /// The node reads the entries of rooms.
+    Presence,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 39] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -127,6 +129,7 @@ impl Feature {
         Self::TaggedFields,
         Self::RefusedEnds,
         Self::Top,
+        Self::Presence,
     ];
 }
 

@@ -233,6 +233,7 @@ impl Feature {
             Self::TaggedFields => "tagged-fields",
             Self::RefusedEnds => "refused-ends",
             Self::Top => "top",
+            Self::Presence => "presence",
         }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::Batch;
 use crate::cluster::topics::{SubscriberId, Topic};
 use crate::ids::{NodeBoot, NodeName};
 
@@ -50,6 +51,8 @@ pub enum Effect {
     },
     /// A batch for this node is ready: see [`Exchange::take_batch`](super::Exchange::take_batch).
     BatchReady(NodeName),
+    /// Send this batch to this node, behind those that were taken before. Report its result as for any other.
+    SendExpress(NodeName, Arc<Batch>),
     /// Call [`Exchange::handle_retry`](super::Exchange::handle_retry) for this node after this delay.
     RetryAfter(NodeName, Duration),
     /// Report one node's result to the publisher that asked for the number of recipients.

@@ -6,13 +6,14 @@
 //!         2 Member       present (u8) · actor (u64) · group         an actor of this node joined or left a group
 //!         3 Message      flags (u8) · series (u64) · number (u64) · topic · body
 //!         4 Position     retains (u8) · series (u64) · number (u64) · topic    position of the latest message so far
+//!         5 RoomEntry    present (u8) · number (u64) · room · value      as Member, with a value
 //! reply:  0 Accepted     a count (u32) for each message that requested one
 //!         1 Restart      start a new stream: this was not the next batch
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::Position;
+use super::{GroupKey, Position};
 use crate::cluster::topics::{MESSAGE_LEN_MAX, TOPIC_LEN_MAX};
 use crate::names::Name;
 
@@ -23,6 +24,7 @@ const SUBSCRIBERS: u8 = 1;
 const MEMBER: u8 = 2;
 const MESSAGE: u8 = 3;
 const POSITION: u8 = 4;
+const ROOM_ENTRY: u8 = 5;
 
 const ACCEPTED: u8 = 0;
 const RESTART: u8 = 1;
@@ -46,7 +48,7 @@ pub struct PacketError(pub &'static str);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Entry {
     Subscribers { topic: String, subscription: u64, count: u32 },
-    Member { group: Name, actor: u64, present: bool },
+    Member { group: GroupKey, actor: u64, value: Option<Bytes> },
     Message(MessageEntry),
     Position { topic: String, retains: bool, series: u64, number: u64 },
 }
@@ -99,13 +101,25 @@ pub(super) fn put_subscribers(into: &mut BytesMut, topic: &str, subscription: u6
     put_topic(into, topic);
 }
 
-pub(super) fn put_member(into: &mut BytesMut, group: &Name, actor: u64, present: bool) {
-    into.put_u8(MEMBER);
-    into.put_u8(u8::from(present));
+/// Writes a member. One without a value has left.
+pub(super) fn put_member(into: &mut BytesMut, group: &GroupKey, actor: u64, value: Option<&Bytes>) {
+    let (kind, name) = match group {
+        GroupKey::Actors(name) => (MEMBER, name),
+        GroupKey::Room(name) => (ROOM_ENTRY, name),
+    };
+    into.put_u8(kind);
+    into.put_u8(u8::from(value.is_some()));
     into.put_u64_le(actor);
-    let group = group.as_bytes();
-    into.put_u16_le(u16::try_from(group.len()).unwrap_or(u16::MAX));
-    into.put_slice(group);
+    put_short(into, name.as_bytes());
+    if kind == ROOM_ENTRY {
+        put_short(into, value.unwrap_or(&Bytes::new()));
+    }
+}
+
+/// Writes less than 64 KiB with their length.
+fn put_short(into: &mut BytesMut, bytes: &[u8]) {
+    into.put_u16_le(u16::try_from(bytes.len()).unwrap_or(u16::MAX));
+    into.put_slice(bytes);
 }
 
 pub(super) fn encode_message(
@@ -166,13 +180,17 @@ pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<Entry>, PacketError
             let count = batch.try_get_u32_le().map_err(|_| CUT_OFF)?;
             Entry::Subscribers { subscription, count, topic: read_topic(batch)? }
         }
-        MEMBER => {
+        MEMBER | ROOM_ENTRY => {
             let present = flags(batch)? != 0;
             let actor = number(batch)?;
-            let len = batch.try_get_u16_le().map_err(|_| CUT_OFF)?;
-            let group = take(batch, usize::from(len))?;
-            let group = Name::new(&group).map_err(|_| PacketError("a group's name"))?;
-            Entry::Member { group, actor, present }
+            let name = Name::new(read_short(batch)?).map_err(|_| PacketError("a group's name"))?;
+            if kind == MEMBER {
+                Entry::Member { group: GroupKey::Actors(name), actor, value: present.then(Bytes::new) }
+            } else {
+                // Without a copy, the entry would keep its whole batch in memory.
+                let value = Bytes::copy_from_slice(&read_short(batch)?);
+                Entry::Member { group: GroupKey::Room(name), actor, value: present.then_some(value) }
+            }
         }
         MESSAGE => {
             let flags = flags(batch)?;
@@ -200,6 +218,11 @@ pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<Entry>, PacketError
         }
         _ => return Err(PacketError("an unknown entry")),
     }))
+}
+
+fn read_short(batch: &mut Bytes) -> Result<Bytes, PacketError> {
+    let len = batch.try_get_u16_le().map_err(|_| CUT_OFF)?;
+    take(batch, usize::from(len))
 }
 
 fn read_topic(batch: &mut Bytes) -> Result<String, PacketError> {
@@ -268,7 +291,8 @@ mod tests {
         let mut batch = BytesMut::new();
         put_header(&mut batch, 7, 9);
         put_subscribers(&mut batch, "prices", 3, 2);
-        put_member(&mut batch, &Name::new("crew").unwrap(), 5, true);
+        let group = GroupKey::Actors(Name::new("crew").unwrap());
+        put_member(&mut batch, &group, 5, Some(&Bytes::new()));
         let flags = MessageFlags { retained: true, wants_count: true, repeated: false };
         batch.extend_from_slice(&encode_message("prices", flags, Position { series: 1, number: 4 }, b"tea"));
         batch.extend_from_slice(&encode_position("prices", true, Position { series: 1, number: 4 }));
@@ -276,7 +300,7 @@ mod tests {
         assert_eq!(read_header(&mut batch), Ok((7, 9)));
         let entries = all(batch.clone()).unwrap();
         assert_eq!(entries[0], Entry::Subscribers { topic: "prices".into(), subscription: 3, count: 2 });
-        assert_eq!(entries[1], Entry::Member { group: Name::new("crew").unwrap(), actor: 5, present: true });
+        assert_eq!(entries[1], Entry::Member { group, actor: 5, value: Some(Bytes::new()) });
         let Entry::Message(message) = &entries[2] else { panic!("{entries:?}") };
         assert_eq!((message.topic(), &message.body()[..]), (Some("prices"), &b"tea"[..]));
         assert_eq!(

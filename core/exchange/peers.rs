@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
-use super::packet::{self, BatchReply, Entry, HEADER_LEN, MessageEntry};
-use super::queue::{AnnouncementKey, Batch, BatchId, MessageQueue};
+use super::announcing::Announced;
+use super::packet::{self, BatchReply, Entry, MessageEntry};
+use super::queue::{Batch, BatchId, MessageQueue, Rejection};
 use super::{
     Effect, Event, Exchange, Message, PacketError, Peer, Position, ReceivedPosition, RemoteSubscribers,
     RemoteValue,
@@ -18,8 +19,8 @@ use crate::names::ActorAddress;
 use crate::time::Moment;
 
 impl Exchange {
-    /// A session with a boot of a node was established. The node receives all announcements.
-    pub fn handle_session_up(&mut self, peer: &NodeBoot, session: u64) -> Vec<Effect> {
+    /// A session with a boot of a node was established. The node receives all announcements that it reads.
+    pub fn handle_session_up(&mut self, peer: &NodeBoot, session: u64, reads_rooms: bool) -> Vec<Effect> {
         let mut effects = self.end_session(&peer.node);
         let is_other = |received: &ReceivedPosition| received.publisher != *peer;
         for state in self.topics.values_mut() {
@@ -33,10 +34,12 @@ impl Exchange {
         }
 
         self.last_stream += 1;
-        let queue = MessageQueue::new(self.last_stream, self.all_announcements());
+        let queue =
+            MessageQueue::new(self.last_stream, self.all_announcements(reads_rooms), self.last_barrier);
         let new_peer = Peer {
             id: peer.clone(),
             session,
+            reads_rooms,
             queue,
             incoming_stream: 0,
             next_batch: 0,
@@ -88,7 +91,7 @@ impl Exchange {
             self.remove_remote_subscribers(&topic, &peer.id.node);
         }
         for (group, actor) in std::mem::take(&mut peer.members) {
-            self.remove_member(&group, &ActorAddress { node: peer.id.clone(), actor });
+            self.remove_member(group, ActorAddress { node: peer.id.clone(), actor });
         }
     }
 
@@ -100,50 +103,13 @@ impl Exchange {
         }
     }
 
-    /// Everything that this node announces.
-    fn all_announcements(&self) -> BTreeSet<AnnouncementKey> {
-        let subscribed = self.topics.iter().filter(|(_, state)| !state.subscribers.is_empty());
-        let topics = subscribed.map(|(topic, _)| AnnouncementKey::Topic(topic.clone()));
-        let own = self.groups.iter().flat_map(|(group, members)| {
-            let own = members.iter().filter(|member| member.node == self.this);
-            own.map(|member| AnnouncementKey::Member(group.clone(), member.actor))
-        });
-        topics.chain(own).collect()
-    }
-
     /// Takes the next batch for a node, if there is one and no other is under way. The caller sends it and reports the
     /// result with [`Self::handle_reply`] or [`Self::handle_failed`].
     pub fn take_batch(&mut self, now: Moment, to: &NodeName) -> Option<Arc<Batch>> {
         self.queue_unsent_topics(to);
-        let Self { peers, topics, groups, this, config, .. } = self;
-        let queue = &mut peers.get_mut(to)?.queue;
-        if !queue.is_due() {
-            return None;
-        }
-
-        queue.take_batch(now, config.batch_len, |stream, number, announcements| {
-            let mut head = BytesMut::with_capacity(HEADER_LEN);
-            packet::put_header(&mut head, stream, number);
-            while head.len() < config.batch_len
-                && let Some(key) = announcements.pop_first()
-            {
-                match key {
-                    AnnouncementKey::Topic(topic) => {
-                        let state = topics.get(&topic);
-                        let count = state.map_or(0, |state| state.subscribers.len());
-                        let subscription = state.map_or(0, |state| state.subscription);
-                        let count = u32::try_from(count).unwrap_or(u32::MAX);
-                        packet::put_subscribers(&mut head, topic.as_str(), subscription, count);
-                    }
-                    AnnouncementKey::Member(group, actor) => {
-                        let member = ActorAddress { node: this.clone(), actor };
-                        let present = groups.get(&group).is_some_and(|members| members.contains(&member));
-                        packet::put_member(&mut head, &group, actor, present);
-                    }
-                }
-            }
-            head.freeze()
-        })
+        let announced = Announced { this: &self.this, topics: &self.topics, groups: &self.groups };
+        let queue = &mut self.peers.get_mut(to)?.queue;
+        queue.take_batch(now, self.config.batch_len, |key, head| announced.put(key, head))
     }
 
     /// A node replied to a batch.
@@ -173,10 +139,20 @@ impl Exchange {
     pub fn handle_failed(&mut self, to: &NodeName, batch: BatchId, maybe_processed: bool) -> Vec<Effect> {
         let mut effects = Vec::new();
         let Some(peer) = self.peers.get_mut(to) else { return effects };
+        if !peer.queue.is_in_flight(batch) {
+            return effects;
+        }
         if maybe_processed {
             self.restart_stream(to, batch, &mut effects);
-        } else if peer.queue.handle_rejected(batch) {
-            effects.push(Effect::RetryAfter(to.clone(), self.config.retry_after));
+            return effects;
+        }
+
+        match peer.queue.handle_rejected(batch) {
+            Rejection::WaitsForRetry => effects.push(Effect::RetryAfter(to.clone(), self.config.retry_after)),
+            Rejection::TakenBack => {
+                effects.extend(peer.queue.is_due().then(|| Effect::BatchReady(to.clone())))
+            }
+            Rejection::LeavesGap => self.restart_stream(to, batch, &mut effects),
         }
         effects
     }
@@ -188,8 +164,9 @@ impl Exchange {
     }
 
     fn restart_stream(&mut self, to: &NodeName, batch: BatchId, effects: &mut Vec<Effect>) {
-        let announcements = self.all_announcements();
-        let Some(peer) = self.peers.get_mut(to).filter(|peer| peer.queue.is_in_flight(batch)) else { return };
+        let Some(peer) = self.peers.get(to).filter(|peer| peer.queue.is_in_flight(batch)) else { return };
+        let announcements = self.all_announcements(peer.reads_rooms);
+        let Some(peer) = self.peers.get_mut(to) else { return };
         self.last_stream += 1;
         self.counts.restarts += 1;
         peer.queue.restart_stream(self.last_stream, announcements);
@@ -239,15 +216,15 @@ impl Exchange {
                 Entry::Subscribers { topic, subscription, count } => {
                     self.handle_subscribers(from, &topic, subscription, count, &mut effects);
                 }
-                Entry::Member { group, actor, present } => {
+                Entry::Member { group, actor, value } => {
                     let member = ActorAddress { node: from.clone(), actor };
                     let Some(peer) = self.peers.get_mut(&from.node) else { continue };
-                    if present {
+                    if let Some(value) = value {
                         peer.members.insert((group.clone(), actor));
-                        self.add_member(group, member);
+                        self.set_member(group, member, value);
                     } else {
                         peer.members.remove(&(group.clone(), actor));
-                        self.remove_member(&group, &member);
+                        self.remove_member(group, member);
                     }
                 }
                 Entry::Message(message) => {
@@ -303,13 +280,10 @@ impl Exchange {
         }
 
         let count = state.subscribers.len();
-        let known = state
-            .last_received
-            .get_mut(&from.node)
-            .filter(|it| it.publisher == *from && it.series == entry.series);
+        let known = state.last_received.get_mut(&from.node).filter(|it| it.precedes(from, entry.series));
         let missed = match known {
             Some(last) if entry.number <= last.number => None,
-            Some(last) => Some(entry.number - std::mem::replace(&mut last.number, entry.number) - 1),
+            Some(last) => Some(last.advance(entry.series, entry.number) - 1),
             // A repeated current value does not show which later messages were published. Their position follows.
             None if entry.repeated => Some(0),
             None => {
@@ -376,20 +350,16 @@ impl Exchange {
             state.remote_values.remove(&from.node);
         }
 
-        let known =
-            state.last_received.get_mut(&from.node).filter(|it| it.publisher == *from && it.series == series);
+        let known = state.last_received.get_mut(&from.node).filter(|it| it.precedes(from, series));
         let Some(last) = known else {
-            if number > 0 {
-                state
-                    .last_received
-                    .insert(from.node.clone(), ReceivedPosition { publisher: from.clone(), series, number });
-            }
+            state
+                .last_received
+                .insert(from.node.clone(), ReceivedPosition { publisher: from.clone(), series, number });
             return;
         };
 
-        let missed = number.saturating_sub(last.number);
-        if missed > 0 {
-            last.number = number;
+        if number > last.number {
+            let missed = last.advance(series, number);
             self.counts.missed += missed;
             let event = Event::Missed { publisher: from.clone(), count: missed };
             let deliver = |to: &_| Effect::Deliver { to: *to, event: event.clone() };

@@ -1,4 +1,4 @@
-//! Send queue for one other node: one batch at a time, in order and of limited length.
+//! Send queue for one other node: one batch of messages at a time, in order and of limited length.
 //!
 //! ```text
 //!  announcements (changes) ──────┐
@@ -9,18 +9,29 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
+use super::GroupKey;
+use super::packet::{self, HEADER_LEN};
+use crate::SortedMap;
 use crate::cluster::topics::Topic;
-use crate::names::Name;
 use crate::time::Moment;
+
+/// The most unanswered express batches to one node. They share the data lane's 16,384 requests with calls.
+const EXPRESS_MAX: usize = 4096;
 
 /// Subject of an announcement. Its state is read when the announcement is sent, so several changes in a row are sent
 /// once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum AnnouncementKey {
     Topic(Topic),
-    Member(Name, u64),
+    Member(GroupKey, u64),
+}
+
+impl AnnouncementKey {
+    pub(super) const fn is_room(&self) -> bool {
+        matches!(self, Self::Member(GroupKey::Room(_), _))
+    }
 }
 
 /// A message in the queue.
@@ -69,6 +80,18 @@ impl Batch {
 struct SentBatch {
     batch: Arc<Batch>,
     at: Moment,
+    /// The barrier that the node passes when it accepts the batch.
+    barrier: u64,
+}
+
+/// What becomes of a batch that was not accepted.
+pub(super) enum Rejection {
+    /// It is sent again after a delay.
+    WaitsForRetry,
+    /// It was an express batch, whose announcement now waits for the next batch.
+    TakenBack,
+    /// A later batch is under way, so the stream must start again.
+    LeavesGap,
 }
 
 #[derive(Debug)]
@@ -82,6 +105,12 @@ pub(super) struct MessageQueue {
     /// Topics whose current value or position the node still has to receive.
     pub(super) unsent_topics: BTreeSet<Topic>,
     in_flight: Option<SentBatch>,
+    /// Subjects of the unanswered express batches, by their numbers.
+    express: SortedMap<u64, AnnouncementKey>,
+    /// The latest barrier that was set.
+    pub(super) last_barrier: u64,
+    /// The latest barrier that the node has passed in this stream.
+    pub(super) passed_barrier: u64,
     /// True while the queue waits for a retry.
     waits_for_retry: bool,
     /// True if the node must receive the start of the stream, even without any entries.
@@ -90,7 +119,7 @@ pub(super) struct MessageQueue {
 
 impl MessageQueue {
     /// Creates a queue with a new stream, which announces everything in `announcements` first.
-    pub(super) fn new(stream: u64, announcements: BTreeSet<AnnouncementKey>) -> Self {
+    pub(super) fn new(stream: u64, announcements: BTreeSet<AnnouncementKey>, last_barrier: u64) -> Self {
         Self {
             stream,
             number: 0,
@@ -99,6 +128,9 @@ impl MessageQueue {
             messages_len: 0,
             unsent_topics: BTreeSet::new(),
             in_flight: None,
+            express: SortedMap::new(),
+            last_barrier,
+            passed_barrier: 0,
             waits_for_retry: false,
             must_start_stream: false,
         }
@@ -126,7 +158,10 @@ impl MessageQueue {
 
     /// True if a batch can be sent now.
     pub(super) fn is_due(&self) -> bool {
-        let idle = self.announcements.is_empty() && self.messages.is_empty() && self.unsent_topics.is_empty();
+        let idle = self.announcements.is_empty()
+            && self.messages.is_empty()
+            && self.unsent_topics.is_empty()
+            && self.passed_barrier == self.last_barrier;
         self.in_flight.is_none() && !self.waits_for_retry && (self.must_start_stream || !idle)
     }
 
@@ -135,21 +170,26 @@ impl MessageQueue {
         self.in_flight.as_ref().map(|sent| sent.at)
     }
 
-    /// Takes the next batch. The caller supplies header and announcements, which depend on its state.
+    /// Takes the next batch. The caller writes each announcement, because that depends on its state.
     pub(super) fn take_batch(
         &mut self,
         now: Moment,
         batch_len: usize,
-        head: impl FnOnce(u64, u64, &mut BTreeSet<AnnouncementKey>) -> Bytes,
+        put: impl Fn(&AnnouncementKey, &mut BytesMut),
     ) -> Option<Arc<Batch>> {
         if !self.is_due() {
             return None;
         }
 
         self.must_start_stream = false;
-        let stream = self.stream;
-        let number = self.number;
-        let head = head(stream, number, &mut self.announcements);
+        let mut head = self.header();
+        while head.len() < batch_len
+            && let Some(key) = self.announcements.pop_first()
+        {
+            put(&key, &mut head);
+        }
+        // The node accepts batches only in order, so its answer also covers the express batches before this one.
+        let barrier = if self.announcements.is_empty() { self.last_barrier } else { self.passed_barrier };
 
         let mut len = head.len();
         let mut messages = Vec::new();
@@ -162,27 +202,63 @@ impl MessageQueue {
             messages.extend(self.messages.pop_front());
         }
 
-        self.number += 1;
-        let batch = Arc::new(Batch { stream, number, head, messages });
-        self.in_flight = Some(SentBatch { batch: Arc::clone(&batch), at: now });
+        let batch = self.next_batch(head, messages);
+        self.in_flight = Some(SentBatch { batch: Arc::clone(&batch), at: now, barrier });
         Some(batch)
     }
 
-    /// The node accepted the batch. Returns the requests for recipient counts in it, in order. `None`: the batch is
-    /// outdated.
-    pub(super) fn handle_accepted(&mut self, id: BatchId) -> Option<Vec<u64>> {
-        self.is_in_flight(id).then(|| {
-            let SentBatch { batch, .. } = self.in_flight.take()?;
-            Some(batch.count_requests().collect())
-        })?
+    /// Takes a batch with only this announcement, if it would otherwise wait for the batch that is under way.
+    pub(super) fn take_express(
+        &mut self,
+        key: &AnnouncementKey,
+        put: impl FnOnce(&mut BytesMut),
+    ) -> Option<Arc<Batch>> {
+        if self.in_flight.is_none() || self.waits_for_retry || self.express.len() >= EXPRESS_MAX {
+            return None;
+        }
+        let key = self.announcements.take(key)?;
+        self.express.insert(self.number, key);
+
+        let mut head = self.header();
+        put(&mut head);
+        Some(self.next_batch(head, Vec::new()))
     }
 
-    /// The node did not accept the batch. Returns true if the batch is to be sent again later, and false if it is
-    /// outdated.
-    pub(super) fn handle_rejected(&mut self, id: BatchId) -> bool {
-        let is_current = self.is_in_flight(id);
-        self.waits_for_retry |= is_current;
-        is_current
+    fn header(&self) -> BytesMut {
+        let mut head = BytesMut::with_capacity(HEADER_LEN);
+        packet::put_header(&mut head, self.stream, self.number);
+        head
+    }
+
+    fn next_batch(&mut self, head: BytesMut, messages: Vec<QueuedMessage>) -> Arc<Batch> {
+        let batch = Batch { stream: self.stream, number: self.number, head: head.freeze(), messages };
+        self.number += 1;
+        Arc::new(batch)
+    }
+
+    /// The node accepted the batch. Returns the requests for recipient counts in it, in order. `None`: it is an express
+    /// batch, or outdated.
+    pub(super) fn handle_accepted(&mut self, id: BatchId) -> Option<Vec<u64>> {
+        if !self.is_in_flight(id) || self.express.remove(&id.number).is_some() {
+            return None;
+        }
+        let SentBatch { batch, barrier, .. } = self.in_flight.take()?;
+        self.passed_barrier = barrier;
+        Some(batch.count_requests().collect())
+    }
+
+    /// The node did not accept a batch that was under way.
+    pub(super) fn handle_rejected(&mut self, id: BatchId) -> Rejection {
+        if id.number + 1 != self.number {
+            return Rejection::LeavesGap;
+        }
+        if let Some(key) = self.express.remove(&id.number) {
+            self.number = id.number;
+            self.announcements.insert(key);
+            return Rejection::TakenBack;
+        }
+        self.waits_for_retry = true;
+        Rejection::WaitsForRetry
     }
 
     /// The retry delay has passed. Returns the batch that was not accepted, if there is one.
@@ -207,12 +283,15 @@ impl MessageQueue {
         }
         self.stream = stream;
         self.number = 0;
+        self.express.clear();
+        self.passed_barrier = 0;
         self.announcements = announcements;
     }
 
     /// True if this batch is under way.
     pub(super) fn is_in_flight(&self, id: BatchId) -> bool {
-        self.in_flight.as_ref().is_some_and(|sent| sent.batch.id() == id)
+        let is_express = id.stream == self.stream && self.express.contains_key(&id.number);
+        is_express || self.in_flight.as_ref().is_some_and(|sent| sent.batch.id() == id)
     }
 
     /// Unanswered requests for recipient counts.

@@ -1,5 +1,6 @@
 //! Tests with several nodes side by side. The test itself is the network between them.
 
+mod announcing;
 mod storm;
 
 use std::collections::BTreeMap;
@@ -7,6 +8,7 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::cluster::topics::Presence;
 use crate::ids::Boot;
+use crate::names::{ActorAddress, Name};
 
 fn id(node: usize, boot: u64) -> NodeBoot {
     NodeBoot::new(NodeName::new(&format!("n{node}")).unwrap(), Boot(boot))
@@ -16,8 +18,8 @@ fn topic(name: &str) -> Topic {
     Topic::new(name).unwrap()
 }
 
-fn group(name: &str) -> Name {
-    Name::new(name).unwrap()
+fn group(name: &str) -> GroupKey {
+    GroupKey::Actors(Name::new(name).unwrap())
 }
 
 const NOW: Moment = Moment::ZERO;
@@ -87,6 +89,9 @@ impl World {
                         self.in_flight.push((node, to, id, batch));
                     }
                 }
+                Effect::SendExpress(to, batch) => {
+                    self.in_flight.push((node, self.at(&to), self.nodes[node].0.clone(), batch));
+                }
                 Effect::RetryAfter(to, _) => {
                     let to = self.at(&to);
                     self.awaiting_retry.push((node, to));
@@ -107,7 +112,7 @@ impl World {
         self.sessions.insert(pair, self.session);
         for (one, other) in [(a, b), (b, a)] {
             let peer = self.nodes[other].0.clone();
-            let effects = self.nodes[one].1.handle_session_up(&peer, self.session);
+            let effects = self.nodes[one].1.handle_session_up(&peer, self.session, true);
             self.run(one, effects);
         }
     }
@@ -327,15 +332,16 @@ fn members_are_known_everywhere_until_they_leave_or_their_node_goes() {
     let mut world = World::new(3, &Config::default());
     let group_name = group("crew");
     for (node, actor) in [(0, 1), (1, 1), (1, 2), (2, 9)] {
-        let (is_new, effects) = world.nodes[node].1.handle_join(&group_name, actor);
+        let (is_new, effects) = world.nodes[node].1.handle_join(&group_name, actor, Bytes::new());
         assert!(is_new);
         world.run(node, effects);
     }
-    assert!(!world.nodes[1].1.handle_join(&group_name, 2).0, "twice is once");
+    assert!(!world.nodes[1].1.handle_join(&group_name, 2, Bytes::new()).0, "twice is once");
     world.run_until_idle();
     let member = |node, actor| ActorAddress { node: id(node, 1), actor };
-    let members =
-        |world: &World, node: usize| world.nodes[node].1.members(&group_name).cloned().collect::<Vec<_>>();
+    let members = |world: &World, node: usize| {
+        world.nodes[node].1.members(&group_name).keys().cloned().collect::<Vec<_>>()
+    };
     for node in 0..3 {
         assert_eq!(members(&world, node), [member(0, 1), member(1, 1), member(1, 2), member(2, 9)]);
     }
@@ -414,7 +420,7 @@ fn outdated_batches_change_nothing() {
     let effects = world.nodes[1].1.handle_failed(&name, old.id(), true);
     world.run(1, effects);
     world.unsubscribe(1, first);
-    let (_, effects) = world.nodes[1].1.handle_join(&group_name, 4);
+    let (_, effects) = world.nodes[1].1.handle_join(&group_name, 4, Bytes::new());
     world.run(1, effects);
     world.run_until_idle();
     let bytes: Vec<u8> = old.pieces().flat_map(|piece| piece.iter().copied()).collect();
@@ -423,7 +429,7 @@ fn outdated_batches_change_nothing() {
         assert_eq!(effects, []);
     }
     assert_eq!(world.publish(0, "a", false, 1).remote, 0, "it listens no more");
-    assert_eq!(world.nodes[0].1.members(&group_name).count(), 1);
+    assert_eq!(world.nodes[0].1.members(&group_name).len(), 1);
     // Answers to an outdated batch, and its failures, have no effect either.
     assert_eq!(world.nodes[1].1.handle_reply(&name, old.id(), &[0]), []);
     assert_eq!(world.nodes[1].1.handle_failed(&name, old.id(), true), []);

@@ -1,29 +1,62 @@
 // Each new socket continues after the last line that the page has, and repeats the lines that have no answer yet.
 
 const RECONNECT_MS = 500;
+/** The node sends a frame every 5 s. */
+const SILENCE_MS = 12000;
+const TYPING_MS = 3000;
+const NAMES_SHOWN = 20;
 
 const byId = (id) => document.getElementById(id);
 const room = new URLSearchParams(location.search).get("room") || "lobby";
 /** Frames by their idempotency keys, the oldest first. */
 const unanswered = new Map();
+/** The entries of presence by their ids. Each open page has one. */
+const entries = new Map();
 let after = "0";
 let socket;
+let silenceTimer;
+let typingTimer;
 
 function connect() {
   const url = new URL(`rooms/${encodeURIComponent(room)}?after=${after}`, location.href);
   socket = new WebSocket(url.href.replace(/^http/, "ws"));
   socket.onopen = () => {
+    appear("Online");
     unanswered.forEach((frame) => socket.send(frame));
     showStatus();
   };
   socket.onmessage = ({ data }) => receive(JSON.parse(data));
-  socket.onclose = () => {
-    showStatus();
-    setTimeout(connect, RECONNECT_MS);
-  };
+  socket.onclose = reconnect;
+  expectFrame();
 }
 
-function receive({ id, line, missed, answered, refusal }) {
+function expectFrame() {
+  clearTimeout(silenceTimer);
+  silenceTimer = setTimeout(reconnect, SILENCE_MS);
+}
+
+function reconnect() {
+  clearTimeout(silenceTimer);
+  // A frozen node doesn't confirm the close, so the page doesn't wait for that.
+  socket.onclose = null;
+  socket.close();
+  showPresence({ present: [] });
+  showStatus();
+  setTimeout(connect, RECONNECT_MS);
+}
+
+function appear(status) {
+  clearTimeout(typingTimer);
+  if (status === "Typing") typingTimer = setTimeout(appear, TYPING_MS, "Online");
+
+  const name = byId("name").value.toWellFormed() || "guest";
+  if (socket.readyState === WebSocket.OPEN) socket.send(JSON.stringify({ name, status }));
+}
+
+function receive({ id, line, missed, answered, refusal, ...change }) {
+  expectFrame();
+  if (Object.keys(change).length > 0) showPresence(change);
+
   after = id ?? after;
   if (line) showLine(`${line.name}:`, line.text);
   if (missed) showLine("…", "the room no longer has some lines");
@@ -41,6 +74,23 @@ function showLine(label, text) {
   line.scrollIntoView({ block: "nearest" });
 }
 
+function showPresence({ present, joined, updated, left }) {
+  if (present) entries.clear();
+  if (left) entries.delete(left.id);
+  else for (const entry of present ?? [joined ?? updated]) entries.set(entry.id, entry);
+
+  const all = [...entries.values()];
+  showNames("online", "Online", all);
+  showNames("typing", "Typing", all.filter((entry) => entry.value === "Typing"));
+}
+
+/** A user with several pages appears once. */
+function showNames(id, label, shown) {
+  const names = [...new Set(shown.map((entry) => entry.key))].sort();
+  const rest = names.length > NAMES_SHOWN ? ` and ${names.length - NAMES_SHOWN} more` : "";
+  byId(id).textContent = names.length > 0 ? `${label}: ${names.slice(0, NAMES_SHOWN).join(", ")}${rest}` : "";
+}
+
 function showStatus() {
   const state = socket.readyState === WebSocket.OPEN ? "connected" : "connecting";
   const status = unanswered.size > 0 ? `${state}, ${unanswered.size} to send` : state;
@@ -55,7 +105,10 @@ byId("say").addEventListener("submit", (event) => {
   unanswered.set(key, JSON.stringify({ key, name, text }));
   if (socket.readyState === WebSocket.OPEN) socket.send(unanswered.get(key));
   byId("text").value = "";
+  appear("Online");
   showStatus();
 });
+byId("name").addEventListener("change", () => appear("Online"));
+byId("text").addEventListener("input", () => appear("Typing"));
 byId("room").textContent = document.title = room;
 connect();

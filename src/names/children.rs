@@ -12,6 +12,9 @@ impl Node {
     /// given up is no longer reported in health. For a name without a child, this deletes its
     /// [kept state](crate::Admin::kept_states).
     ///
+    /// A child can't end while it waits for the caller. So in the child's own handlers, hooks and tasks, and in a handler that
+    /// it calls, the method returns once the cluster has recorded the order. The child ends after that.
+    ///
     /// ```no_run
     /// # use tumen::prelude::*;
     /// # async fn f(node: Node) -> Result<()> {

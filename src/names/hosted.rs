@@ -186,8 +186,8 @@ impl<M: Message> HostedActor<M> {
     }
 
     /// Claims a name for the actor and publishes a value with it. Only one of several concurrent claims succeeds. After a
-    /// success this node finds the name immediately, and other nodes find it a moment later. A repeated claim has no further
-    /// effect.
+    /// success this node finds the name immediately, and other nodes find it a moment later. If the actor holds the name
+    /// already, it keeps its fencing token, and the new value replaces the former one, as with [`Self::update`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -63,6 +63,45 @@ impl Node {
     ) -> Result<ChildClient<C>> {
         Ok(self.start_child_with::<C>(name, args, spec).await?.via(self))
     }
+
+    /// Returns a reference with the methods of the child with this name, and starts the child if there is none. A child that
+    /// exists keeps its own arguments. A new one is always restarted; see [`Self::get_or_spawn_child_with`].
+    /// For a child that this node knows, no request is sent.
+    ///
+    /// # Errors
+    /// As [`Self::spawn_child`]. The name is in use only if an actor or a child of another kind holds it.
+    pub async fn get_or_spawn_child<C: Child>(
+        &self,
+        name: impl AsRef<[u8]>,
+        args: C::Args,
+    ) -> Result<ChildClient<C>> {
+        self.get_or_spawn_child_with(name, args, ChildSpec::new()).await
+    }
+
+    /// As [`Self::get_or_spawn_child`], with a specification for a new child. A transient child stays away after
+    /// [`ChildContext::stop`], until the next such call. A message that meets its stop fails, whereas an
+    /// [entity](macro@crate::entity) would become active again for it.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Default)] struct Game;
+    /// # #[tumen::child("game")] impl Game { fn score(&self) -> u64 { 0 } }
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let spec = tumen::ChildSpec::new().restart(tumen::names::Restart::Transient);
+    /// let score = node.get_or_spawn_child_with::<Game>("game/7", (), spec).await?.score().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Self::get_or_spawn_child`].
+    pub async fn get_or_spawn_child_with<C: Child>(
+        &self,
+        name: impl AsRef<[u8]>,
+        args: C::Args,
+        spec: ChildSpec,
+    ) -> Result<ChildClient<C>> {
+        Ok(self.get_or_start_child_with::<C>(name, args, spec).await?.via(self))
+    }
 }
 
 /// # Owned children

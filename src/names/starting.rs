@@ -37,24 +37,30 @@ impl Node {
         Ok(ChildRef::of(name))
     }
 
-    /// Returns the child of the kind `C` with this name, and starts it if there is none. `args` is used for such a start only:
-    /// a child that exists keeps its own arguments. For a child that this node knows, no request is sent.
-    ///
-    /// # Errors
-    /// As [`Node::spawn_child`]. The name is in use only if an actor or a child of another kind holds it.
+    /// Prefer [`Self::get_or_spawn_child`], which does the same and returns a reference with the child's methods.
+    #[doc(hidden)]
     pub async fn get_or_start_child<C: Child>(
         &self,
         name: impl AsRef<[u8]>,
         args: C::Args,
     ) -> Result<ChildRef<C>> {
+        self.get_or_start_child_with(name, args, ChildSpec::new()).await
+    }
+
+    pub(super) async fn get_or_start_child_with<C: Child>(
+        &self,
+        name: impl AsRef<[u8]>,
+        args: C::Args,
+        spec: ChildSpec,
+    ) -> Result<ChildRef<C>> {
         let name = Name::new(name)?;
-        let (spec, _) = ChildSpec::new().of_child::<C>(&args)?;
+        let (spec, value) = spec.of_child::<C>(&args)?;
         drop(args);
-        self.get_or_start(&name, spec).await?;
+        self.get_or_start(&name, spec, value).await?;
         Ok(ChildRef::of(name))
     }
 
-    async fn get_or_start(&self, name: &Name, spec: Specification) -> Result<()> {
+    async fn get_or_start(&self, name: &Name, spec: Specification, value: Bytes) -> Result<()> {
         let deadline = Instant::now() + self.config().start_deadline;
         loop {
             let spec = match self.name_client().child_info(name).filter(|child| child.spec.kind == spec.kind)
@@ -70,7 +76,7 @@ impl Node {
             };
 
             let kind = spec.kind.clone();
-            let started = self.name_client().start(name, spec, Bytes::new()).await;
+            let started = self.name_client().start(name, spec, value.clone()).await;
             let is_taken =
                 matches!(started, Err(Error::Name(NameFailure::Refused(Refused::AlreadyRegistered { .. }))));
             let is_foreign =

@@ -81,6 +81,24 @@ impl<C> ChildContext<C> {
         Ok(node.exchange().open()?.join(node.names(), &Name::new(group)?, self.info.actor))
     }
 
+    /// Waits until all nodes know the groups that this instance has joined, and its subscriptions. After such a wait in
+    /// [`Child::start`], any node that finds the child also finds it in its groups.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(cx: &mut ChildContext<impl Child>) -> Result<()> {
+    /// cx.join("steps")?;
+    /// cx.await_visible().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Topic::await_visible`](crate::topics::Topic::await_visible).
+    pub fn await_visible(&self) -> BoxFuture<'static, Result<()>> {
+        let node = self.node_handle().clone();
+        Box::pin(async move { node.exchange().await_visible(node.config().call_deadline).await })
+    }
+
     /// Removes this instance from a group. Returns `false` if it was not a member.
     pub fn leave(&self, group: impl AsRef<[u8]>) -> bool {
         let exchange = self.node_handle().runtime().exchange();

@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{Stream, StreamExt};
@@ -13,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use tumen_actors::codec;
 use tumen_actors::exchange::{Exchange, SubscriptionEvent};
 use tumen_actors::node::Runtime;
-use tumen_core::NodeBoot;
 use tumen_core::cluster::topics::{self, MESSAGE_LEN_MAX, PublishError, TOPIC_LEN_MAX};
 use tumen_core::encoding::Encoding;
 use tumen_core::exchange::PublishReport;
+use tumen_core::{NodeBoot, NodeName};
 
 use super::topic_traces;
 use crate::error::{Error, Result};
@@ -73,6 +74,23 @@ impl ExchangeGate {
     /// Returns the exchange, unless the node has stopped. Handlers, hooks and tasks still use it during the stop.
     pub(crate) fn open(&self) -> Result<&Exchange> {
         if self.runtime.is_ending() { Err(Error::Stopped) } else { Ok(self.runtime.exchange()) }
+    }
+
+    /// Waits until all members know this node's present subscriptions, group members and entries of rooms.
+    pub(crate) async fn await_visible(&self, within: Duration) -> Result<()> {
+        let Err(missing) = self.open()?.await_visible(self.runtime.snapshots(), within).await else {
+            return Ok(());
+        };
+
+        let missing: Vec<&str> = missing.iter().map(NodeName::as_str).collect();
+        let why = if missing.is_empty() {
+            "it has not joined a cluster".to_owned()
+        } else {
+            format!("{} did not answer", missing.join(", "))
+        };
+        Err(Error::refused(format!(
+            "not all nodes know this node's subscriptions and members after {within:?}, because {why}; they stay in force; wait again, or continue"
+        )))
     }
 
     /// Publishes JSON. Each [`Topic`](super::Topic) decodes it as a value of its type.

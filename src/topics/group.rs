@@ -15,6 +15,7 @@ use tumen_actors::call_chain;
 use tumen_actors::exchange::GroupInfo;
 use tumen_actors::task;
 use tumen_actors::transport::Deadline;
+use tumen_core::exchange::ChangeKind;
 use tumen_core::names::{ActorAddress, Name};
 
 use crate::error::{Error, Result};
@@ -69,7 +70,7 @@ pub struct CastReport {
     pub not_sent: usize,
 }
 
-/// # Groups and topics
+/// # Groups, presence and topics
 impl Node {
     /// Returns the group with this name of 1 to 1,024 bytes. A group exists as long as it has members. A member is removed
     /// when its actor ends or its node is gone.
@@ -127,11 +128,11 @@ impl Node {
     fn watch_group(&self, name: &Name) -> Subscription<MemberEvent> {
         let watch = self.runtime().exchange().watch_group(name);
         Subscription::new(stream::unfold(watch, |mut watch| async move {
-            let change = watch.next().await?;
-            let event = if change.has_joined {
-                MemberEvent::Joined(change.member)
+            let (member, kind) = watch.next().await?;
+            let event = if kind == ChangeKind::Joined {
+                MemberEvent::Joined(member)
             } else {
-                MemberEvent::Left(change.member)
+                MemberEvent::Left(member)
             };
             Some((event, watch))
         }))
@@ -148,7 +149,9 @@ impl Admin<'_> {
 
 impl<M: Message> Group<M> {
     /// Adds an actor to the group until it leaves or ends. The actor's node knows the new member immediately, and other
-    /// nodes know it a moment later. Returns `false` if the actor was a member before.
+    /// nodes know it before any later call or cast from that node. See also [`Self::await_visible`].
+    ///
+    /// Returns `false` if the actor was a member before.
     ///
     /// # Errors
     /// The node has stopped.
@@ -286,6 +289,23 @@ impl<M: Message> Group<M> {
 }
 
 impl<M> Group<M> {
+    /// Waits until all nodes know which of this node's actors have joined or left so far.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node, sensor: tumen::names::HostedActor<impl Message>) -> Result<()> {
+    /// let sensors = node.group("sensors")?;
+    /// sensors.join(&sensor)?;
+    /// sensors.await_visible().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Topic::await_visible`](super::Topic::await_visible).
+    pub async fn await_visible(&self) -> Result<()> {
+        self.node.exchange().await_visible(self.node.config().call_deadline).await
+    }
+
     /// Returns the name of the group.
     pub const fn name(&self) -> &Name {
         &self.name

@@ -20,6 +20,7 @@ mod names;
 mod old_names;
 mod one_node;
 mod pubsub;
+mod subscribing;
 mod topics;
 mod tree;
 mod web_sockets;

@@ -108,6 +108,17 @@ async fn concurrent_get_or_starts_with_different_arguments_get_one_child() {
 }
 
 #[tokio::test]
+async fn a_repeated_claim_keeps_its_token_and_replaces_its_value() {
+    let cluster = TestCluster::new(1).seed(9).start(setup).await;
+    let (actor, _) = Actor::spawn(None, Numbered(1), ()).await.unwrap();
+    let hosted = cluster.node(0).host(&actor, |Number, reply| Own::Number(reply));
+
+    let token = hosted.register("own", "first").await.unwrap();
+    assert_eq!(hosted.register("own", "second").await.unwrap(), token);
+    assert_eq!(cluster.node(0).lookup("own").unwrap().value, "second");
+}
+
+#[tokio::test]
 async fn a_singleton_takes_the_arguments_of_an_unfinished_deploy_when_it_is_terminated() {
     let version = |number| move |node| setup(node).singleton::<Numbered>("one", number);
     let cluster = TestCluster::new(3).seed(10).start(version(1)).await;

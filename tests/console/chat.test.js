@@ -1,6 +1,8 @@
 // The example `chat` on three processes, with browsers and with many watchers. Run it with `.ci/console`.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { get } from "node:http";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -25,6 +27,7 @@ test("the page talks over its WebSocket, shows text as text, and loses no line w
   await showsAll(ben);
   await type(ben, "ben", "hello");
   await showsAll(ann);
+  await shows(ben, "online", /^Online: <b>ann<\/b>, ben$/);
   assert.equal(await ann.locator("#lines img, #lines b b").count(), 0);
   await checkViews(ann, "chat");
 
@@ -49,6 +52,65 @@ test("the page talks over its WebSocket, shows text as text, and loses no line w
   await ann.reload();
   await showsAll(ann);
   assert.deepEqual([...ann.faults, ...ben.faults], []);
+});
+
+/** Enters the lobby with a socket that reads everything, but answers no ping. */
+async function enterMute(t, url, name) {
+  const headers = { connection: "upgrade", upgrade: "websocket", "sec-websocket-version": 13, "sec-websocket-key": btoa("sixteen bytes ok") };
+  const [, socket] = await once(get(`${url}rooms/lobby?after=0`, { headers }), "upgrade");
+  t.after(() => socket.destroy());
+
+  // One short text frame, with a mask of zeros.
+  const json = Buffer.from(JSON.stringify({ name, status: "Online" }));
+  socket.write(Buffer.from([0x81, 0x80 + json.length, 0, 0, 0, 0, ...json]));
+  return socket.resume();
+}
+
+test("the page shows who is online and who types through a deploy, a crash and a frozen node", async (t) => {
+  const cluster = await startCluster(t, "chat");
+  const names = ["ann", "ben", "eve"];
+  const pages = await Promise.all(cluster.urls.map((url) => open(t, url)));
+  const [ann, ben, eve] = pages;
+  for (const [at, page] of pages.entries()) {
+    await page.fill("#name", names[at]);
+    await page.press("#name", "Tab");
+  }
+  const showOnline = (some, online) => Promise.all(some.map((page) => shows(page, "online", new RegExp(`^Online: ${online.join(", ")}$`))));
+  const othersMiss = async (at, fault) => {
+    const begun = Date.now();
+    await showOnline(pages.toSpliced(at, 1), names.toSpliced(at, 1));
+    t.diagnostic(`right lists ${Date.now() - begun} ms after ${fault}`);
+  };
+  await showOnline(pages, names);
+
+  const mute = await enterMute(t, cluster.urls[0], "mute");
+  await showOnline(pages, [...names, "mute"]);
+  await ann.fill("#text", "hel");
+  await shows(ben, "typing", /^Typing: ann$/);
+  await shows(ben, "typing", /^$/);
+  await showOnline(pages, names);
+  await eventually(() => assert.ok(mute.destroyed));
+
+  for (const [at, signal] of [[0, "SIGTERM"], [1, "SIGTERM"], [2, "SIGTERM"], [0, "SIGKILL"]]) {
+    await Promise.all([cluster.end(at, signal), othersMiss(at, signal)]);
+    cluster.launch(at);
+    await cluster.settle();
+    await showOnline(pages, names);
+  }
+
+  // After a short freeze the entry returns with its node. During a long one the page gives up its socket.
+  for (const isLong of [false, true]) {
+    cluster.signal(2, "SIGSTOP");
+    await othersMiss(2, "SIGSTOP");
+    if (isLong) await shows(eve, "online", /^$/);
+    cluster.signal(2, "SIGCONT");
+    await showOnline(pages, names);
+  }
+
+  // No entry of an earlier socket is left.
+  await eve.close();
+  await othersMiss(2, "a closed page");
+  assert.deepEqual(pages.flatMap((page) => page.faults), []);
 });
 
 test("each of 1,000 watchers sees every event once and in order through faults, and one is a browser's EventSource", async (t) => {

@@ -18,6 +18,7 @@ mod long_effects;
 mod model;
 mod optional_moves;
 mod plan;
+mod presence;
 mod promises;
 mod rest;
 mod rollout;
@@ -65,6 +66,7 @@ struct Life {
     backup: RefCell<Option<Backup>>,
     dump: RefCell<Option<Dump>>,
     failures: RefCell<health::Failures>,
+    visitors: RefCell<presence::Visitors>,
 }
 
 #[test]
@@ -118,6 +120,7 @@ impl Life {
             backup: RefCell::default(),
             dump: RefCell::default(),
             failures: RefCell::default(),
+            visitors: RefCell::default(),
         };
         life.start_job().await;
         life.come_to_rest("the start").await;
@@ -139,9 +142,9 @@ impl Life {
             is_over.cancel();
         };
         let reading = self.run_readers(terms.service, &is_over);
+        let visiting = self.run_visitors(&is_over);
         let transfers = self.run_transfers(terms.service, &is_over);
-        let (unchanged, ..) =
-            tokio::join!(biased; transfers, self.run_clients(terms.service, &is_over), reading, taking);
+        let (unchanged, ..) = tokio::join!(biased; transfers, self.run_clients(terms.service, &is_over), reading, visiting, taking);
         self.come_to_rest(&format!("{step:?}")).await;
 
         let events = model(|model| std::mem::take(&mut model.events));
@@ -153,6 +156,9 @@ impl Life {
             panic!("after {step:?}: {why}");
         }
         if let Err(why) = self.check_transfers(unchanged).await {
+            panic!("after {step:?}: {why}");
+        }
+        if let Err(why) = self.check_presence().await {
             panic!("after {step:?}: {why}");
         }
         if let Err(why) = self.health_returns().await {

@@ -177,7 +177,7 @@ impl Actor for ChildActor {
                 call_chain::scope(label, CallChain::EMPTY, Box::pin(self.wake_up(&myself, state))).await?
             }
             ChildMsg::Stop { moves } => {
-                Box::pin(self.stop(state, moves)).await?;
+                call_chain::as_part_of(state.label.clone(), Box::pin(self.stop(state, moves))).await?;
                 myself.stop(None);
                 return Ok(());
             }

@@ -75,7 +75,7 @@ proptest! {
                     }
                 }
                 Action::Join(node, actor) => {
-                    let (_, effects) = world.nodes[node].1.handle_join(&group("g"), actor);
+                    let (_, effects) = world.nodes[node].1.handle_join(&group("g"), actor, Bytes::new());
                     world.run(node, effects);
                     members.insert((node, actor));
                 }
@@ -127,7 +127,7 @@ proptest! {
                 .iter()
                 .map(|(node, actor)| ActorAddress { node: world.nodes[*node].0.clone(), actor: *actor })
                 .collect();
-            prop_assert_eq!(exchange.members(&group("g")).cloned().collect::<Vec<_>>(), expected);
+            prop_assert_eq!(exchange.members(&group("g")).keys().cloned().collect::<Vec<_>>(), expected);
         }
         for ((node, subscriber), received) in &world.received {
             let mut last_values: BTreeMap<&NodeName, u64> = BTreeMap::new();

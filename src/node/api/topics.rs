@@ -168,6 +168,9 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
     /// Subscribes to the topic. The subscriber first receives the retained value of each node, and then all future messages,
     /// including those of this node. Up to 1,024 messages can wait. If further messages arrive, the oldest are dropped.
     ///
+    /// Another node sends its messages once it knows the subscription. A later call or cast of this node doesn't overtake
+    /// it, so you can subscribe and then call an actor that publishes. For other publishers, see [`Self::await_visible`].
+    ///
     /// ```no_run
     /// # use tumen::prelude::*;
     /// # async fn f(node: Node) -> Result<()> {
@@ -221,6 +224,25 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
 }
 
 impl<T> Topic<T> {
+    /// Waits until all nodes know the subscriptions that this node has made so far. These then receive whatever any node
+    /// publishes. The wait takes one or two round trips, or lasts until a node that doesn't answer counts as lost.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node) -> Result<()> {
+    /// let prices = node.topic::<u64>("prices")?;
+    /// let subscription = prices.subscribe();
+    /// prices.await_visible().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The node has stopped, or a member did not confirm within [`Config::call_deadline`](crate::config::Config). That
+    /// member learns the subscriptions when it answers again.
+    pub async fn await_visible(&self) -> Result<()> {
+        self.node.exchange().await_visible(self.node.config().call_deadline).await
+    }
+
     /// Returns the name of the topic.
     pub fn name(&self) -> &str {
         self.name.as_str()

@@ -1,0 +1,107 @@
+//! Children that begin with their first use, and end themselves.
+
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::time::{sleep, timeout};
+use tumen::ChildSpec;
+use tumen::names::Restart;
+use tumen::prelude::*;
+use tumen::testing::TestCluster;
+
+use crate::SECOND;
+
+#[derive(Default)]
+struct Game(u32);
+
+#[tumen::child("game")]
+impl Game {
+    fn play(&mut self, cx: &mut ChildContext<Self>) -> Result<u32> {
+        cx.after("idle", SECOND, Self::MESSAGES.close())?;
+        self.0 += 1;
+        Ok(self.0)
+    }
+
+    fn close(&mut self, cx: &mut ChildContext<Self>) {
+        cx.stop();
+    }
+}
+
+/// The code that terminates a child.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+enum Place {
+    Handler,
+    Callee,
+    Task,
+    Hook,
+}
+
+struct Quitter(Place);
+
+#[tumen::child("quitter")]
+impl Quitter {
+    async fn start(cx: &mut ChildContext<Self>, place: Place) -> Result<Self> {
+        cx.spawn_child::<Game>(format!("{}/game", cx.name()), ()).await?;
+        Ok(Self(place))
+    }
+
+    async fn quit(&mut self, cx: &mut ChildContext<Self>) -> Result<()> {
+        let node = cx.node_handle().clone();
+        match self.0 {
+            Place::Handler => terminate(node).await,
+            Place::Callee => node.child::<Self>("other").end_quitter().await,
+            Place::Task => cx.spawn("quit", terminate(node)),
+            Place::Hook => node.admin().move_child("quitter").await.map(drop),
+        }
+    }
+
+    async fn end_quitter(&mut self, cx: &mut ChildContext<Self>) -> Result<()> {
+        terminate(cx.node_handle().clone()).await
+    }
+
+    async fn on_stop(&mut self, cx: &mut ChildContext<Self>) {
+        if self.0 == Place::Hook {
+            terminate(cx.node_handle().clone()).await.unwrap();
+        }
+    }
+}
+
+async fn terminate(node: Node) -> Result<()> {
+    node.terminate_child("quitter").await?;
+    node.resource::<UnboundedSender<()>>()?.send(()).map_err(Error::rejected)
+}
+
+#[tokio::test]
+async fn an_idle_game_stays_away_until_its_next_use() {
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.register::<Game>()).await;
+    let node = cluster.node(0);
+    let spec = ChildSpec::new().restart(Restart::Transient).value("chess");
+
+    for _ in 0..2 {
+        let game = node.get_or_spawn_child_with::<Game>("game", (), spec.clone()).await.unwrap();
+        assert_eq!(game.play().await.unwrap(), 1);
+        assert_eq!(node.lookup("game").unwrap().value, "chess");
+        let same = cluster.node(1).get_or_spawn_child::<Game>("game", ()).await.unwrap();
+        assert_eq!(same.play().await.unwrap(), 2);
+
+        sleep(3 * SECOND).await;
+        assert_eq!(node.count_children().children, 0);
+    }
+}
+
+#[tokio::test]
+async fn a_child_terminates_itself_without_waiting_for_its_end() {
+    let (sender, mut returns) = unbounded_channel::<()>();
+    let setup =
+        move |node: tumen::Builder| node.provide(sender.clone()).register::<Game>().register::<Quitter>();
+    let cluster = TestCluster::new(3).seed(1).start(setup).await;
+    let node = cluster.node(0);
+    node.spawn_child::<Quitter>("other", Place::Handler).await.unwrap();
+
+    for place in [Place::Handler, Place::Callee, Place::Task, Place::Hook] {
+        let quitter = node.spawn_child::<Quitter>("quitter", place).await.unwrap();
+        timeout(SECOND / 5, quitter.quit()).await.unwrap().unwrap();
+        assert_eq!(timeout(SECOND / 5, returns.recv()).await, Ok(Some(())), "{place:?}");
+
+        sleep(2 * SECOND).await;
+        assert_eq!(node.which_children("quitter", 10).len(), 0, "{place:?}");
+    }
+}
