@@ -62,8 +62,6 @@ pub struct Outcome {
     pub busy: usize,
     /// A child that did not run again in time.
     pub down: Option<Name>,
-    /// A child whose directory did not accept the order.
-    pub refused: Option<Name>,
     /// Kinds that keep failing on a node. Their other moves to it were dropped.
     pub unfit: Vec<(NodeBoot, Kind)>,
     /// Number of moves that began early, to meet the deadline.
@@ -284,7 +282,8 @@ impl Lane {
                     outcome.busy += 1;
                     self.stays += 1;
                 }
-                _ if is_overdue => outcome.refused = Some(flight.order.name),
+                // Its directory has not accepted the order, which the next plan repeats.
+                _ if is_overdue => {}
                 _ if age >= limit => {
                     outcome.down = Some(flight.order.name);
                     self.handle_failed(outcome);

@@ -201,7 +201,8 @@ impl<'a> Group<'a> {
             let strategy = draft.child.spec.strategy();
             let is_active = *strategy == PlacementStrategy::UniformActive;
             let is_misplaced = goal == Goal::Even && !draft.is_pinned && !self.hosts.contains(&present);
-            if members[present].accepts_children && !is_active && !is_misplaced {
+            let follows_hash = is_active && draft.child.spec.restart != Restart::Temporary;
+            if members[present].accepts_children && !follows_hash && !is_misplaced {
                 continue;
             }
 

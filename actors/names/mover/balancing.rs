@@ -14,7 +14,6 @@ use tumen_core::names::pace::Outcome;
 use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::planner::{ChildFacts, Goal, Move, is_worthwhile};
 use tumen_core::names::{directories, shards};
-use tumen_core::supervision::Restart;
 
 use super::{Mover, TICK_EVERY, pin_older_sets};
 use crate::upkeep;
@@ -83,9 +82,7 @@ impl Mover {
     }
 
     async fn move_active_children(&self, members: &[MemberFacts]) -> Outcome {
-        let children = self.table.child_facts(|spec| {
-            *spec.strategy() == PlacementStrategy::UniformActive && spec.restart != Restart::Temporary
-        });
+        let children = self.table.child_facts(|spec| *spec.strategy() == PlacementStrategy::UniformActive);
         let mut moves = self.plan_idle_first(children, &|all| self.plan(members, all, Goal::Placed)).await;
         moves.retain(|planned| !planned.is_forced && shards::parse(&planned.order.name).is_none());
         self.carry_out(moves).await

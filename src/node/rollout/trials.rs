@@ -178,16 +178,18 @@ impl Trial {
     ) -> Option<KnownChild> {
         let Subject::Family(family) = &self.subject else { return None };
         let can_arrive = snapshot.all_have(Feature::Mover) && self.misses <= OFFERS_MAX + MISSED_MOVES_MAX;
-        let failed = match node.runtime().lease_guard().overseer().own_starts().of(family) {
+        match node.runtime().lease_guard().overseer().own_starts().of(family) {
             Some(Starts::Succeeded) => return None,
+            // A child that starts nowhere says nothing about this node.
+            Some(Starts::Failed { child, .. }) if is_tried && self.moved.is_none() => {
+                node.names().lookup(&child)?;
+            }
             None if is_tried || !can_arrive => return None,
-            Some(Starts::Failed { child, .. }) => Some(child),
-            None => None,
-        };
+            Some(Starts::Failed { .. }) | None => {}
+        }
 
         // In an outage, each further move would end a child that works.
-        let moved =
-            self.moved.as_ref().or(failed.as_ref()).and_then(|name| node.name_client().child_info(name));
+        let moved = self.moved.as_ref().and_then(|name| node.name_client().child_info(name));
         if moved.as_ref().is_some_and(|child| child.stage.holder().is_none()) {
             return moved;
         }
