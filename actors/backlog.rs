@@ -30,7 +30,7 @@ struct State {
 
 /// One call in a measured backlog. Dropping it takes the call out.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub(crate) struct Place {
     backlog: Arc<Backlog>,
     method: MessageId,
     stage: Stage,
@@ -56,19 +56,19 @@ impl Backlog {
         method: MessageId,
         deadline: Instant,
         work: Work,
-    ) -> Result<Box<Turn>, CallError> {
+    ) -> Result<Box<Place>, CallError> {
         let admitted = self.update(|state, now| {
             let deadline = state.moment_of(deadline);
             state.admission.handle_arrived(now, method, deadline, work)
         });
         let stage = Stage::Waiting(admitted.ok_or(CallError::Overloaded)?);
-        Ok(Box::new(Turn { backlog: Arc::clone(self), method, stage }))
+        Ok(Box::new(Place { backlog: Arc::clone(self), method, stage }))
     }
 
-    /// Returns the turn of a call that arrived before the backlog was measured.
+    /// Returns the place of a call that arrived before the backlog was measured.
     #[cold]
-    pub(crate) fn uncounted(self: &Arc<Self>, method: MessageId) -> Box<Turn> {
-        Box::new(Turn { backlog: Arc::clone(self), method, stage: Stage::Uncounted })
+    pub(crate) fn uncounted(self: &Arc<Self>, method: MessageId) -> Box<Place> {
+        Box::new(Place { backlog: Arc::clone(self), method, stage: Stage::Uncounted })
     }
 
     /// Records the duration of a handler.
@@ -101,7 +101,7 @@ impl State {
     }
 }
 
-impl Turn {
+impl Place {
     /// The call is next. Returns the expected duration of its handler.
     pub(crate) fn begin(&mut self, deadline: Instant, work: Work) -> Result<Duration, CallError> {
         let admitted = match std::mem::replace(&mut self.stage, Stage::Uncounted) {
@@ -126,7 +126,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for Place {
     fn drop(&mut self) {
         match self.stage {
             Stage::Uncounted => {}

@@ -1,7 +1,8 @@
-//! Decides which calls an actor with slow handlers refuses, so that it answers the others in time.
+//! Decides which calls a queue refuses, so that the others are answered in time. The same rule serves the mailbox of an actor,
+//! and the calls that a node holds because its threads or a pool are full (`crowd.rs`).
 //!
-//! The actor refuses nothing until a call has been seen to wait too long (`evidence.rs`). From then on, and until it has
-//! caught up, the durations of its last handlers decide which calls it refuses:
+//! A queue refuses nothing until a call has been seen to wait too long (`evidence.rs`). From then on, and until it has
+//! caught up, its last handlers decide which calls it refuses:
 //!
 //! ```text
 //!  arrival ─ idle, or the work ahead and its own handler fit into its time? ──▶ queue ─ its handler still fits? ─▶ handler
@@ -11,12 +12,16 @@
 mod cast_pace;
 mod crowd;
 mod evidence;
+mod limit;
+mod slices;
 
 use std::time::Duration;
 
 pub use self::cast_pace::CastPace;
-pub use self::crowd::{COUNTED_FROM, Crowd, Handled};
+pub use self::crowd::{Crowd, Verdict};
 use self::evidence::{Evidence, overdue_after};
+pub use self::limit::{COUNTED_FROM, Handled};
+pub use self::slices::Slices;
 use crate::ids::MessageId;
 use crate::time::Moment;
 
@@ -46,7 +51,7 @@ pub enum Work {
     Begun,
 }
 
-/// The calls that wait for one actor, and what its methods cost.
+/// The calls in one queue, and what their methods cost.
 #[derive(Debug, Default)]
 pub struct Admission {
     /// Only those with a slow sample or a waiting call.
@@ -61,6 +66,15 @@ pub struct Admission {
     hastiest: Option<Hastiest>,
 }
 
+/// How fast a queue moves whose handlers run side by side.
+#[derive(Clone, Copy, Debug, Default)]
+struct Pace {
+    /// Time from one turn to the next.
+    gap: Duration,
+    /// Expected duration of a handler.
+    takes: Duration,
+}
+
 /// The call whose handler runs.
 #[derive(Clone, Copy, Debug)]
 struct Running {
@@ -73,6 +87,7 @@ struct Running {
 /// The recent call that had the least time.
 #[derive(Clone, Copy, Debug)]
 struct Hastiest {
+    id: MessageId,
     within: Duration,
     forgotten_at: Moment,
 }
@@ -99,13 +114,18 @@ pub struct Admitted {
 struct Method {
     id: MessageId,
     waiting: u32,
-    /// Number of those that continue [begun work](Work::Begun).
+    /// The most that have waited since none did, or since the last refusal.
+    waiting_max: u32,
+    /// Number of waiting calls that continue [begun work](Work::Begun).
     waiting_begun: u32,
     /// Durations in microseconds, the newest last.
     samples: Vec<u32>,
     /// Number of those that are slow.
     slow_count: usize,
+    /// Time by which a call delays the next one.
     cost: Duration,
+    /// Time for which its handler continues beside those of later calls. Zero at an actor.
+    overlap: Duration,
     forgotten_at: Moment,
     crowded_until: Moment,
     /// The time that the last refused call had.
@@ -136,7 +156,7 @@ impl Admission {
         self.forget(now);
         let running_until = self.running.map(|running| running.expected_end);
         let busy_until = running_until.max(self.casts.map(|casts| casts.end_at));
-        let found_idle = busy_until.is_none() && self.methods.iter().all(|method| method.waiting == 0);
+        let found_idle = busy_until.is_none() && self.methods.iter().all(Method::is_idle);
         let is_behind = self.evidence.holds(now);
         if found_idle && !is_behind {
             self.methods.iter_mut().for_each(Method::restart_samples);
@@ -144,7 +164,7 @@ impl Admission {
 
         let within = deadline.since(now);
         if self.hastiest.is_none_or(|hastiest| within <= hastiest.within) {
-            self.hastiest = Some(Hastiest { within, forgotten_at: now + FORGOTTEN_AFTER });
+            self.hastiest = Some(Hastiest { id, within, forgotten_at: now + FORGOTTEN_AFTER });
         }
 
         if is_behind && !found_idle {
@@ -160,7 +180,7 @@ impl Admission {
                 // A method that is only a small part of the queue suffers the overload, and doesn't cause it.
                 wait > patience / 2 && method.backlog() >= wait / 8
             });
-            if crowds || wait + method.needs() > within {
+            if crowds || method.shuts_out(hastiest) || wait + method.needs() > within {
                 method.handle_refused(now, within);
                 self.extend_evidence(now, id);
                 return None;
@@ -168,8 +188,7 @@ impl Admission {
         }
 
         let overdue_at = now + overdue_after(within);
-        self.method(id).waiting += 1;
-        self.method(id).waiting_begun += u32::from(work == Work::Begun);
+        self.method(id).handle_queued(work);
         self.evidence.handle_queued(overdue_at);
         Some(Admitted { at: now, overdue_at, work, found_idle, found_behind: is_behind })
     }
@@ -212,7 +231,8 @@ impl Admission {
             let method = self.method(id);
             // The queue has grown freely until the overload showed. Younger calls keep the actor busy in place of the oldest.
             let is_surplus = method.crowded_patience(now, within, hastiest).is_some_and(|patience| {
-                let was_checked = patience == within && admitted.is_some_and(|it| it.found_behind);
+                let was_checked =
+                    patience + method.overlap >= within && admitted.is_some_and(|it| it.found_behind);
                 let has_successors = match work {
                     Work::New => method.backlog() > patience / 8,
                     Work::Begun => method.begun_backlog() > patience / 2,
@@ -223,7 +243,7 @@ impl Admission {
                 method.handle_refused(now, within);
             }
 
-            let is_refused = is_surplus || method.needs() > deadline.since(now);
+            let is_refused = is_surplus || self.is_too_late(now, id, deadline);
             // Refusals keep calls from becoming overdue, so only a short wait shows that the actor has caught up.
             if is_refused || waited > within / 8 {
                 self.extend_evidence(now, id);
@@ -262,6 +282,22 @@ impl Admission {
         self.casts = (!work.is_zero()).then_some(casts);
     }
 
+    /// Sets the cost of a method whose handlers run side by side. Their durations would not show it.
+    fn handle_paced(&mut self, now: Moment, id: MessageId, pace: Pace) {
+        self.running = None;
+        // No other method waits here, so none needs room.
+        self.hastiest = None;
+        let method = self.method(id);
+        method.cost = pace.gap;
+        method.overlap = pace.takes;
+        method.forgotten_at = now + FORGOTTEN_AFTER;
+    }
+
+    /// Returns whether a waiting call would be refused if it were next.
+    fn is_too_late(&mut self, now: Moment, id: MessageId, deadline: Moment) -> bool {
+        now >= deadline || (self.evidence.holds(now) && self.method(id).needs() > deadline.since(now))
+    }
+
     /// Expected duration of the waiting calls that will run before a new call of this method.
     fn queued_before(&self, now: Moment, id: MessageId) -> Duration {
         let mut queued = Duration::ZERO;
@@ -294,7 +330,7 @@ impl Admission {
                 method.slow_count = 0;
                 method.cost = Duration::ZERO;
             }
-            method.waiting > 0 || method.slow_count > 0
+            !method.is_idle() || method.slow_count > 0
         });
     }
 
@@ -314,10 +350,12 @@ impl Method {
         Self {
             id,
             waiting: 0,
+            waiting_max: 0,
             waiting_begun: 0,
             samples: Vec::new(),
             slow_count: 0,
             cost: Duration::ZERO,
+            overlap: Duration::ZERO,
             forgotten_at: Moment::ZERO,
             crowded_until: Moment::ZERO,
             refused_within: Duration::ZERO,
@@ -365,6 +403,24 @@ impl Method {
         &self.samples[weighty.nth_back(SAMPLES_ENOUGH - 1).unwrap_or(0)..]
     }
 
+    fn handle_queued(&mut self, work: Work) {
+        self.waiting_max = if self.waiting == 0 { 0 } else { self.waiting_max.max(self.waiting) };
+        self.waiting += 1;
+        self.waiting_begun += u32::from(work == Work::Begun);
+    }
+
+    const fn is_idle(&self) -> bool {
+        self.waiting == 0 && self.overlap.is_zero()
+    }
+
+    /// Returns whether its queue is too long for the callers of another method, and still grows. A burst that drains doesn't.
+    fn shuts_out(&self, hastiest: Option<Hastiest>) -> bool {
+        let Some(other) = hastiest.filter(|it| it.id != self.id && it.within > PATIENCE_MIN / 2) else {
+            return false;
+        };
+        self.waiting > self.waiting_max && self.backlog() > other.within.max(4 * self.cost)
+    }
+
     fn backlog(&self) -> Duration {
         self.cost * self.waiting
     }
@@ -375,12 +431,13 @@ impl Method {
 
     /// Time from the turn of a call until its caller has the reply.
     fn needs(&self) -> Duration {
-        self.cost + (self.cost / 4).min(MARGIN_MAX)
+        self.overlap + self.cost + (self.cost / 4).min(MARGIN_MAX)
     }
 
     fn handle_refused(&mut self, now: Moment, within: Duration) {
         self.crowded_until = now + CROWDED_FOR + self.cost;
         self.refused_within = within;
+        self.waiting_max = 0;
     }
 
     /// In a lasting overload a longer queue answers no more calls. So a method that causes it fills only half of the time
@@ -397,6 +454,6 @@ impl Method {
         }
 
         let shortest = hastiest.map_or(within, |hastiest| hastiest.within);
-        Some(shortest.max(PATIENCE_MIN).max(4 * self.cost).min(within))
+        Some(shortest.max(PATIENCE_MIN).max(4 * self.cost).min(within).saturating_sub(self.overlap))
     }
 }

@@ -33,7 +33,7 @@ use super::cast_order::{BatchPlace, IN_BATCH};
 use super::cast_run::{CAST_RUN, CastRun, RunCast};
 use super::mailbox::MailboxPlace;
 use super::request_counters::PartitionCounters;
-use crate::backlog::Turn;
+use crate::backlog::Place;
 use crate::caller::CallId;
 use crate::codec;
 use crate::crowds::Permit;
@@ -158,7 +158,7 @@ pub struct Delivery {
     /// Its room in the queue of a worker or an entity, until its handler begins.
     pub(crate) charge: Option<Box<Charge>>,
     /// Set while it counts in the backlog of an actor with slow handlers.
-    pub(crate) turn: Option<Box<Turn>>,
+    pub(crate) turn: Option<Box<Place>>,
     /// Set while its handler counts among those of a slow method on this node.
     permit: Option<Box<Permit>>,
     /// By this id its caller reports that it has gone.

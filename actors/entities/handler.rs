@@ -147,8 +147,25 @@ impl HandlerRun {
             }
         };
 
-        let handler = pin!(handle(oversight, entity, stored, trigger));
-        Ok(oversight.run(activity, content, handler).await??)
+        // The handler takes the object only at its first poll, so a call that is refused before that costs no activation.
+        let mut unused = Some(entity);
+        let ended = {
+            let handler = pin!(handle(oversight, &mut unused, stored, trigger));
+            oversight.run(activity, content, handler).await
+        };
+        match ended {
+            Err(Failure { error: error @ CallError::Overloaded, ending }) => {
+                let entity = unused.take_if(|entity| !entity.scope().spawner.has_staged());
+                Ok(HandlerResult {
+                    reply: Err(error),
+                    update: None,
+                    entity,
+                    ending,
+                    has_changed_others: false,
+                })
+            }
+            ended => Ok(ended??),
+        }
     }
 }
 
@@ -165,10 +182,11 @@ async fn activate(
 
 async fn handle(
     oversight: &Oversight,
-    mut entity: Object,
+    object: &mut Option<Object>,
     stored: Option<EntityRecord>,
     trigger: Trigger,
 ) -> Result<HandlerResult, CallError> {
+    let mut entity = object.take().expect("each handler gets its object");
     if matches!(trigger, Trigger::Reminder(_)) {
         // A reminder may act outside the cluster, so a failover must not be able to undo the change that set it.
         entity.scope().log.make_durable(Changes::default()).await?;

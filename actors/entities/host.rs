@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The host decides the order of the steps: here, and in `requests`, `turns`, `batches`, `endings`, `letters`, `reminders`, `restores`,
-//! `computing`, `tasks` and `stopping`. Each other file has a part that owns its fields. A part receives the [`Partition`] and other parts, never the host.
+//! `computing`, `long_queries`, `tasks` and `stopping`. Each other file has a part that owns its fields. A part receives the [`Partition`] and other parts, never the host.
 
 mod activations;
 mod arrivals;
@@ -22,6 +22,7 @@ mod handler_batch;
 mod indexes;
 mod lanes;
 mod letters;
+mod long_queries;
 mod mail;
 mod orders;
 mod partition;
@@ -59,6 +60,7 @@ use self::handler_batch::HandlerBatch;
 use self::indexes::Indexes;
 use self::lanes::Lanes;
 use self::letters::LETTERS_AT_ONCE;
+use self::long_queries::LongQueries;
 use self::mail::Mail;
 pub(super) use self::partition::{Now, Partition};
 use self::queues::Queues;
@@ -95,6 +97,7 @@ pub(super) struct EntityHost {
     indexes: Indexes,
     watches: Watches,
     reads: Reads,
+    long_queries: LongQueries,
     woken: tasks::Woken,
     alarm: Alarm,
     phase: Phase,
@@ -128,6 +131,7 @@ impl EntityHost {
             indexes: Indexes::new(&partition),
             watches: Watches::default(),
             reads: Reads::new(records.table().clone()),
+            long_queries: LongQueries::new(),
             woken: Arc::default(),
             phase: Phase::Serving,
             stop_signal: partition.watched.stop_signal(),
@@ -172,6 +176,7 @@ impl EntityHost {
     fn end_event(&mut self) {
         self.continue_reads();
         self.run_batch();
+        self.continue_long_queries();
 
         for round in 1.. {
             if round == ENDED_AT_ONCE {

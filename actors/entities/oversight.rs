@@ -13,6 +13,7 @@ use tumen_core::supervision::{Activity, ActorName, Supervision};
 
 use super::kind::EntityKind;
 use crate::crashes::Noting;
+use crate::gate::Gate;
 use crate::supervision::{Count, Interrupted, Watched};
 
 /// The entity whose code runs.
@@ -20,6 +21,8 @@ pub(super) struct Oversight {
     pub(super) watched: Watched,
     pub(super) kind: Arc<EntityKind>,
     pub(super) id: Arc<str>,
+    /// Set for a call that may have to wait on a full node.
+    pub(super) gate: Option<Box<Gate>>,
     /// `None` unless the node looks for code that ends its process.
     pub(super) noting: Option<Noting>,
 }
@@ -73,6 +76,7 @@ impl Oversight {
             .watched
             .run(activity, noted)
             .of_entity(&self.id, &self.kind.supervision)
+            .behind(self.gate.as_deref().map(Gate::duplicate))
             .within(self.limit_of(activity).within);
 
         let ended = match futures_util::poll!(&mut run) {
@@ -131,6 +135,7 @@ impl Oversight {
             Interrupted::Replaced | Interrupted::Killed => {
                 return Failure { error: CallError::Fenced { changed: true }, ending: Ending::Abandoned };
             }
+            Interrupted::Refused => return why.call_error().into(),
             Interrupted::LeaseLost => return Failure { error: why.call_error(), ending: Ending::Abandoned },
             Interrupted::Failed(why) if activity == Activity::Start => {
                 self.record_failed_start(&why);

@@ -30,6 +30,7 @@ use crate::clock::Clock;
 use crate::crashes::Crashes;
 use crate::crowds::Crowds;
 use crate::queue_budget::QueueBudget;
+use crate::threads::Threads;
 use crate::usage::{Limit, Rates, Receiver, Row, Usage, View};
 
 /// Chooses the fault, if any, that a test injects into a handler or hook.
@@ -73,6 +74,7 @@ pub(super) struct OverseerRecords {
     queue_budget: Arc<QueueBudget>,
     crashes: Crashes,
     crowds: Arc<Crowds>,
+    threads: Arc<Threads>,
     own_starts: OwnStarts,
     callers: Callers,
     usage: Usage,
@@ -91,6 +93,7 @@ pub(super) struct OverseerRecords {
 impl Overseer {
     /// Creates the overseer of the node whose lease guard maintains `lease_end`.
     pub(crate) fn new(clock: Clock, lease_end: Arc<AtomicU64>) -> Self {
+        let threads = Arc::new(Threads::new());
         Self(Arc::new(OverseerRecords {
             lease_clock: clock,
             lease_end,
@@ -98,7 +101,8 @@ impl Overseer {
             is_alone: AtomicBool::new(false),
             queue_budget: Arc::default(),
             crashes: Crashes::default(),
-            crowds: Arc::new(Crowds::new()),
+            crowds: Arc::new(Crowds::new(Arc::clone(&threads))),
+            threads,
             own_starts: OwnStarts::default(),
             callers: Callers::default(),
             usage: Usage::default(),
@@ -232,6 +236,12 @@ impl Overseer {
     pub fn record_overload(&self, actor: &ActorName) {
         let why = "its mailbox is full, or calls expire in it or are refused as too late";
         self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, why);
+    }
+
+    /// The application's threads.
+    #[inline]
+    pub(crate) fn threads(&self) -> &Arc<Threads> {
+        &self.0.threads
     }
 
     /// The running handlers of the node's slow methods.

@@ -5,6 +5,8 @@
 //!      └ waits ─▶ at each wake: lease? ─▶ replaced, restarted or paused too long? ─▶ poll ─▶ over its limit?
 //! ```
 //!
+//! On a full node, each poll of a handler first passes its gate. That wait counts against none of its limits.
+//!
 //! The stop hook runs without a lease and after a replacement, because it frees what the instance holds on this node.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,14 +20,16 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, Sleep};
 use tumen_core::crashes::Work;
 use tumen_core::names::claim::Blameless;
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::supervision::{Activity, Supervision, shortened};
 
 use super::failure::{Failure, Panic};
 use super::ledger::Count;
 use super::overseer::{Fault, Injector};
 use super::watched::{Order, Waiter, Watched};
-use crate::usage::{COUNTED_FROM, Receiver, Sample};
+use crate::gate::Gate;
+use crate::threads::Line;
+use crate::usage::{COUNTED_FROM, Limit, Receiver, Sample};
 
 /// Why a handler or hook did not return.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,6 +49,9 @@ pub enum Interrupted {
     /// A linked task or actor has ended with this [refusal](Failure::is_refusal).
     #[error("{0}")]
     PassedOn(String),
+    /// It was not run, because its node is full.
+    #[error("its node is overloaded")]
+    Refused,
     /// Another instance may run.
     #[error("another instance has replaced it")]
     Replaced,
@@ -62,6 +69,7 @@ impl Interrupted {
         match self {
             Self::Replaced | Self::Killed | Self::LeaseLost => CallError::Timeout { maybe_applied: true },
             Self::Failed(why) | Self::PassedOn(why) => CallError::Rejected(why.clone().into()),
+            Self::Refused => CallError::Overloaded,
             Self::Panicked(_) | Self::TimedOut(_) | Self::Restarted => {
                 CallError::WorkerFailed(self.to_string().into())
             }
@@ -103,6 +111,10 @@ struct Guard<'a> {
     arrived_at: Option<Instant>,
     /// Set if it is measured. Few runs are, so the box keeps all futures smaller.
     sample: Option<Box<Sample>>,
+    /// Set until its next poll may run on a full node.
+    gate: Option<Box<Gate>>,
+    /// Set if that poll is timed.
+    line: Option<Line>,
     content: u64,
     /// Its key among the instance's waiters.
     waiter: Option<usize>,
@@ -131,6 +143,8 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             call_deadline: None,
             arrived_at: None,
             sample: None,
+            gate: None,
+            line: None,
             content: 0,
             waiter: None,
             timer: None,
@@ -176,6 +190,13 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         self
     }
 
+    /// Sets the gate of its call, which may end it with [`Interrupted::Refused`] before its first poll.
+    #[inline]
+    pub(crate) fn behind(mut self, gate: Option<Box<Gate>>) -> Self {
+        self.guard.gate = gate;
+        self
+    }
+
     /// Makes it the run of a linked task or actor, which its owner's kind may allow without a lease.
     pub(crate) fn linked(self) -> Self {
         if self.guard.watched.policy().runs_without_lease() { self.without_lease() } else { self }
@@ -196,12 +217,15 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
 
     #[inline]
     fn poll_guarded(&mut self, cx: &mut Context<'_>) -> Poll<Result<F::Output, Interrupted>> {
-        let polls_at_once = self.guard.waiter.is_none() && self.guard.begin()?;
+        let may_begin = self.guard.waiter.is_none() && self.guard.begin()?;
+        let has_gate = self.guard.gate.is_some() || self.guard.watched.overseer().threads().are_full();
+        let is_open = !has_gate || self.guard.pass_gate(cx)?;
+        let polls_at_once = may_begin && is_open;
         if polls_at_once && let Poll::Ready(output) = self.poll_future(cx) {
             return Poll::Ready(output);
         }
         self.guard.has_begun |= polls_at_once;
-        let turn = self.guard.take_turn(cx)?;
+        let turn = self.guard.take_turn(cx, is_open)?;
         if turn.may_poll
             && !polls_at_once
             && let Poll::Ready(output) = self.poll_future(cx)
@@ -219,13 +243,18 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             guard.injected_wait = None;
         }
 
+        let timed = guard.line.take().map(|line| (line, Instant::now()));
         let future = self.future.as_mut().expect("a run is not polled after its end");
         let attributed = || match guard.work() {
             Some(work) => guard.watched.overseer().crashes().attribute(&work, || future.poll_unpin(cx)),
             None => future.poll_unpin(cx),
         };
         let poll = || catch_panic(attributed);
-        match guard.watched.instance().polls.record(guard.activity, guard.entity, poll) {
+        let polled = guard.watched.instance().polls.record(guard.activity, guard.entity, poll);
+        if let Some((line, begun_at)) = timed {
+            guard.watched.overseer().threads().record(line, begun_at.elapsed());
+        }
+        match polled {
             Ok(polled) => polled.map(Ok),
             Err(Panic(why)) => Poll::Ready(Err(Interrupted::Panicked(why))),
         }
@@ -277,6 +306,44 @@ impl Guard<'_> {
         Ok(may_poll)
     }
 
+    /// Returns whether the next poll may run on a full node.
+    #[cold]
+    fn pass_gate(&mut self, cx: &mut Context<'_>) -> Result<bool, Interrupted> {
+        // The runtime's own actors never wait, and neither does a stop: it would kill a cast that hasn't begun.
+        if self.entity.is_none()
+            && (self.watched.actor().is_built_in() || self.watched.stop_signal().is_stopping())
+        {
+            self.gate = None;
+            return Ok(true);
+        }
+        let method = match self.activity {
+            Activity::Message(method) => method,
+            Activity::Timer => MessageId(0),
+            Activity::Start if self.entity.is_some() => MessageId(1),
+            Activity::Start | Activity::HandOver | Activity::Stop | Activity::Other => return Ok(true),
+        };
+
+        let overseer = self.watched.overseer();
+        let line = Line::of(method, self.has_begun);
+        match self.gate.get_or_insert_default().poll(cx, overseer.threads(), overseer.callers(), line) {
+            Poll::Pending => Ok(false),
+            Poll::Ready(false) => {
+                self.watched.record_refusal(self.entity.map(|id| &**id), method, Limit::Node);
+                // It must not count as a handler too.
+                self.sample = None;
+                if let Some(key) = self.waiter.take() {
+                    self.watched.instance().remove_waiter(key);
+                }
+                Err(Interrupted::Refused)
+            }
+            Poll::Ready(true) => {
+                self.gate = None;
+                self.line = Some(line);
+                Ok(true)
+            }
+        }
+    }
+
     #[cold]
     fn check_crashes(&self) -> Result<(), Interrupted> {
         let Some(work) = self.work() else { return Ok(()) };
@@ -315,7 +382,7 @@ impl Guard<'_> {
     }
 
     /// Leaves the waker for later orders, and reads the present ones.
-    fn take_turn(&mut self, cx: &Context<'_>) -> Result<Turn, Interrupted> {
+    fn take_turn(&mut self, cx: &Context<'_>, is_open: bool) -> Result<Turn, Interrupted> {
         let instance = self.watched.instance();
         let key = *self.waiter.get_or_insert_with(|| {
             instance.add_waiter(Waiter {
@@ -338,7 +405,7 @@ impl Guard<'_> {
         waiter.waker.clone_from(cx.waker());
 
         // A replacement precedes the next lease, so it is read after the lease.
-        let may_poll = !self.needs_lease || self.watched.overseer().has_or_awaits_lease();
+        let may_poll = is_open && (!self.needs_lease || self.watched.overseer().has_or_awaits_lease());
         self.check_replaced()?;
         match waiter.order {
             Some(Order::Restart) => return Err(Interrupted::Restarted),
@@ -354,7 +421,7 @@ impl Guard<'_> {
             waiter.may_hold = self.entity.is_some() || !self.watched.actor().is_built_in();
         }
 
-        // The time without a lease is not the handler's fault. A stop must end in time all the same.
+        // The time without a lease or at the gate is not the handler's fault. A stop must end in time all the same.
         if !may_poll && !is_stop_hook {
             waiter.held_since.get_or_insert_with(Instant::now);
             return Ok(Turn { may_poll, limit_at: None, kill_at });
@@ -383,7 +450,7 @@ impl Guard<'_> {
     #[cold]
     fn record(&self, why: &Interrupted) {
         let count = match why {
-            Interrupted::Failed(_) | Interrupted::PassedOn(_) => return,
+            Interrupted::Failed(_) | Interrupted::PassedOn(_) | Interrupted::Refused => return,
             // It has never begun.
             Interrupted::Replaced if self.waiter.is_none() => return,
             Interrupted::Panicked(_) => Count::Panic,

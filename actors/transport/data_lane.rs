@@ -7,6 +7,7 @@
 //!  frame: length (u32) · kind (u8) · id (u64) · request: service (u8), within (u32, ms), body
 //!                                             · reply:   body
 //!                                             · failure: code (u8)
+//!                                             · time:    nothing. Its id is the sender's time of the next requests (ms)
 //! ```
 //!
 //! Four properties make it fast:
@@ -27,6 +28,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tumen_core::Moment;
+use tumen_core::cluster::transport::delays::Delays;
 use tumen_core::cluster::transport::pending_requests::PendingRequests;
 
 use super::request::{IncomingRequest, ReplyTo, Responder, Serve, ServeError};
@@ -38,6 +40,9 @@ use super::{
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
 const FAILURE: u8 = 3;
+const TIME: u8 = 4;
+/// Times are cut to milliseconds, so this part of a delay is not certain.
+const TIME_STEP: Duration = Duration::from_millis(1);
 /// Kind and id.
 const HEADER_LEN: usize = 9;
 /// Service and deadline.
@@ -89,6 +94,8 @@ struct LaneState {
     writes_soon: bool,
     /// Number of the peer's requests that are being served.
     serving: usize,
+    /// The time that the peer has last been sent. `None`: it reads no such frames.
+    sent_time: Option<u64>,
     closed: bool,
 }
 
@@ -116,6 +123,7 @@ impl DataLane {
             writer: None,
             writes_soon: false,
             serving: 0,
+            sent_time: None,
             closed: false,
         };
         let earlier_due = Notify::new();
@@ -130,6 +138,13 @@ impl DataLane {
         }
     }
 
+    /// Lets the peer know when each request was made. The first frame shows it how long one takes that hasn't waited.
+    pub(super) fn send_times(&self) {
+        let mut state = self.state.lock();
+        state.sent_time = Some(0);
+        Frame::begin(&mut state.buffer, TIME).finish(0);
+    }
+
     /// Sends a request; see [`super::Transport::request`]. Returns `done` to the caller if nothing was sent.
     pub(super) fn request(
         &self,
@@ -140,6 +155,7 @@ impl DataLane {
     ) -> Result<(), (SendError, ReplyHandler)> {
         let due = Moment::ZERO + deadline.instant().saturating_duration_since(self.origin);
         let within = deadline.within();
+        let made_at = due.since(Moment::ZERO).saturating_sub(within).as_millis() as u64;
 
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -153,7 +169,8 @@ impl DataLane {
         }
 
         let idle = state.buffer.is_empty();
-        let frame = Frame::begin(&mut state.buffer, REQUEST);
+        let is_new_time = state.sent_time.is_some_and(|sent| sent != made_at);
+        let frame = Frame::begin_request(&mut state.buffer, is_new_time.then_some(made_at));
         let [a, b, c, d] = u32::try_from(within.as_millis()).unwrap_or(u32::MAX).to_le_bytes();
         frame.buffer.extend_from_slice(&[service as u8, a, b, c, d]);
         encode(frame.buffer);
@@ -165,6 +182,7 @@ impl DataLane {
 
         let id = state.waiting.insert(Waiter { done, len, service }, due);
         frame.finish(id);
+        state.sent_time = state.sent_time.and(Some(made_at));
         state.unsent += 1;
         state.waiting_bytes += len;
         let is_earliest = due < state.wakes_at;
@@ -307,6 +325,7 @@ impl DataLane {
         received: &mut ReceivedFrames,
     ) -> Result<(), String> {
         let now = Instant::now();
+        let mut delay = None;
         while buffer.len() >= 4 {
             let len = u32::from_le_bytes([buffer[0], buffer[1], buffer[2], buffer[3]]) as usize;
             if !(HEADER_LEN..=FRAME_LEN_MAX).contains(&len) {
@@ -329,16 +348,21 @@ impl DataLane {
                     let failure = failure.ok_or_else(|| "an unknown failure".to_owned())?;
                     received.replies.push((id, Err(failure.into())));
                 }
+                TIME => {
+                    received.made_at = Some(Moment::ZERO + Duration::from_millis(id));
+                    delay = Some(received.delay(now - self.origin));
+                }
                 REQUEST if frame.len() >= REQUEST_LEN => {
                     let service = frame.get_u8();
                     let within = Duration::from_millis(u64::from(frame.get_u32_le()));
+                    let delay = *delay.get_or_insert_with(|| received.delay(now - self.origin));
                     let to: Arc<dyn ReplyTo> = self.clone();
                     let reply = Responder::new(to, id);
                     // This node has no server for the services of later versions.
                     let at = if (service as usize) < SERVICES { service as usize } else { 0 };
                     received.requests[at].push(IncomingRequest {
                         body: frame,
-                        deadline: now + within,
+                        deadline: now + within.saturating_sub(delay),
                         reply,
                     });
                     received.request_count += 1;
@@ -511,19 +535,32 @@ fn complete(waiter: Waiter, outcome: Result<Bytes, LaneError>) {
     }
 }
 
-/// Contents of one read.
+/// Contents of one read, and what the reads before it have shown about delays.
 #[derive(Default)]
 struct ReceivedFrames {
     replies: Vec<(u64, Result<Bytes, LaneError>)>,
     completed: Vec<(Waiter, Result<Bytes, LaneError>)>,
     requests: [Vec<IncomingRequest>; SERVICES],
     request_count: usize,
+    /// The peer's time of its next requests. An older release sends none.
+    made_at: Option<Moment>,
+    delays: Delays,
+}
+
+impl ReceivedFrames {
+    /// Time for which the requests have waited that are read at this age of the lane.
+    fn delay(&mut self, age: Duration) -> Duration {
+        let Some(made_at) = self.made_at else { return Duration::ZERO };
+        self.delays.handle_read(Moment::ZERO + age, made_at).saturating_sub(TIME_STEP)
+    }
 }
 
 /// A frame that is being written. If it is dropped before it is finished, the buffer has no trace of it.
 struct Frame<'a> {
     buffer: &'a mut BytesMut,
     start: usize,
+    /// Length of the buffer without this frame and its time.
+    len_before: usize,
     finished: bool,
 }
 
@@ -534,7 +571,18 @@ impl<'a> Frame<'a> {
         let mut head = [0; 4 + HEADER_LEN];
         head[4] = kind;
         buffer.extend_from_slice(&head);
-        Self { buffer, start, finished: false }
+        Self { buffer, start, len_before: start, finished: false }
+    }
+
+    /// Begins a request, behind a frame with this time.
+    fn begin_request(buffer: &'a mut BytesMut, time: Option<u64>) -> Self {
+        let len_before = buffer.len();
+        if let Some(time) = time {
+            Frame::begin(&mut *buffer, TIME).finish(time);
+        }
+        let mut frame = Self::begin(buffer, REQUEST);
+        frame.len_before = len_before;
+        frame
     }
 
     /// Returns the length so far, as the frame states it.
@@ -554,7 +602,7 @@ impl<'a> Frame<'a> {
 impl Drop for Frame<'_> {
     fn drop(&mut self) {
         if !self.finished {
-            self.buffer.truncate(self.start);
+            self.buffer.truncate(self.len_before);
         }
     }
 }

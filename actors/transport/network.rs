@@ -14,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::greeting::PeerRefusal;
 use tumen_core::cluster::transport::Connection;
 use tumen_core::cluster::transport::dial_schedule::DialSchedule;
@@ -400,8 +401,12 @@ impl Network {
     pub(super) fn attach(&self, link: &Link, socket: Socket) {
         let requests_max = self.settings.requests_max;
         let window = self.settings.data_window;
+        let lane = DataLane::new(link.session.clone(), socket, requests_max, window);
+        if link.agreement.greeting.info.has(Feature::RequestTimes) {
+            lane.send_times();
+        }
         // A second data lane would need a second pass, which is never issued.
-        drop(link.lane.set(Arc::new(DataLane::new(link.session.clone(), socket, requests_max, window))));
+        drop(link.lane.set(Arc::new(lane)));
     }
 
     // Registered handlers and servers.

@@ -80,6 +80,8 @@ pub enum Feature {
     Streams,
     /// The node reads failures and the headers of calls as [tagged fields](crate::fields).
     TaggedFields,
+    /// The node reads the times at which the requests of a data lane were made.
+    RequestTimes,
     /// The node's directories read the report of a child that has ended with a refusal of tumen.
     RefusedEnds,
     /// The node reports its busiest actors, keys and methods.
@@ -90,7 +92,7 @@ pub enum Feature {
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 39] = [
+    pub const ALL: [Self; 40] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -127,6 +129,7 @@ impl Feature {
         Self::ShardMappings,
         Self::Streams,
         Self::TaggedFields,
+        Self::RequestTimes,
         Self::RefusedEnds,
         Self::Top,
         Self::Presence,

@@ -3,6 +3,7 @@
 //! addresses to dial, [`reachability`] reports addresses that lead to no node, and [`relays`] bridges cut links.
 //! [`progress`] finds one dead connection among working ones.
 
+pub mod delays;
 pub mod dial_schedule;
 pub mod pending_requests;
 pub mod progress;

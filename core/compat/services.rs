@@ -231,6 +231,7 @@ impl Feature {
             Self::Streams => "streams",
             Self::TopicTraces => "topic-traces",
             Self::TaggedFields => "tagged-fields",
+            Self::RequestTimes => "request-times",
             Self::RefusedEnds => "refused-ends",
             Self::Top => "top",
             Self::Presence => "presence",

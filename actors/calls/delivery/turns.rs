@@ -22,7 +22,9 @@ use super::Delivery;
 use crate::backlog::{Backlog, LONG_FROM};
 use crate::caller::Caller;
 use crate::calls::inbox::release_receiver;
-use crate::supervision::Watched;
+use crate::crowds::CrowdKey;
+use crate::gate::Gate;
+use crate::supervision::{Overseer, Watched};
 
 /// The actor and the method that handle one message.
 #[derive(Clone, Copy)]
@@ -49,6 +51,16 @@ impl Delivery {
         let caller =
             Caller { deadline: self.deadline, ends_handler: self.ends_with_caller, id: self.call_id };
         (!self.is_cast && !self.is_from_task).then_some(caller)
+    }
+
+    /// Returns the gate of a call whose handler may have to wait on a full node.
+    #[inline]
+    pub(crate) fn gate(&self, overseer: &Overseer) -> Option<Box<Gate>> {
+        let hold = self.permit.as_ref().and_then(|permit| permit.hold.as_ref());
+        if hold.is_none() && !overseer.threads().are_full() {
+            return None;
+        }
+        Some(Gate::of_call(self.caller()?, hold.cloned()))
     }
 
     /// The message arrives. An error refuses it.
@@ -122,11 +134,11 @@ impl<'a> Turn<'a> {
         Ok(())
     }
 
-    /// Returns an error if the node runs as many handlers of this method as can end in time.
-    fn join_crowd(self, delivery: &mut Delivery) -> Result<(), CallError> {
+    /// Returns an error if the node holds as many calls of this method as can end in time.
+    pub(crate) fn join_crowd(self, delivery: &mut Delivery) -> Result<(), CallError> {
         let crowds = self.watched.overseer().crowds();
         if crowds.may_count(self.method) && delivery.caller().is_some() {
-            let permit = crowds.enter(self.kind(), self.method, delivery.deadline, delivery.callers.work());
+            let permit = crowds.enter(self.kind(), self.method, delivery.deadline, &delivery.callers);
             delivery.permit = permit.inspect_err(|refusal| self.note_refusal(refusal))?;
         }
         Ok(())
@@ -155,18 +167,29 @@ impl<'a> Turn<'a> {
             return;
         }
 
-        let overseer = self.watched.overseer();
-        if let Some(mut permit) = delivery.permit.take() {
-            permit.is_cut_short = delivery.has_changed_others && failure.is_some_and(is_from_overload);
-            permit.record();
-        } else if took >= COUNTED_FROM && overseer.is_application_method(self.method) {
-            overseer.crowds().record(self.kind(), self.method, took, delivery.deadline);
-        }
-
+        self.leave_crowd(delivery, failure, took);
         if let Some(place) = delivery.turn.take() {
             place.record();
         } else if took >= SLOW_FROM && (self.entity.is_some() || !self.watched.actor().is_built_in()) {
             self.backlog().record(self.method, took);
+        }
+    }
+
+    /// Records the duration of a handler for the node's limit of its method.
+    pub(crate) fn leave_crowd(self, delivery: &mut Delivery, failure: Option<&CallError>, took: Duration) {
+        let permit = delivery.permit.take();
+        // Refusals would count as capacity.
+        if delivery.is_refused {
+            return;
+        }
+
+        let overseer = self.watched.overseer();
+        if let Some(mut permit) = permit {
+            permit.is_cut_short = delivery.has_changed_others && failure.is_some_and(is_from_overload);
+            permit.record();
+        } else if took >= COUNTED_FROM && overseer.is_application_method(self.method) {
+            let key = CrowdKey::new(self.kind(), self.method, &delivery.callers);
+            overseer.crowds().record(key, took, delivery.deadline);
         }
     }
 

@@ -20,7 +20,7 @@ use tumen_core::partitions::request::CallError;
 use super::EntityHost;
 use super::activations::{ActivationPlace, Cause};
 use super::handler_batch::{Admitted, Ended, Running};
-use super::lanes::{Lane, Work};
+use super::lanes::Lane;
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::Turn;
 use crate::crashes::Noting;
@@ -41,7 +41,8 @@ impl EntityHost {
 
         let entity = self.active[place].for_turn();
         let turn = Turn::new(&self.partition.watched, message).of_entity(&entity);
-        let has_room = !self.lanes.is_full(self.active[place].kind.name, Work::Call);
+        let has_room =
+            self.lanes.admits_call(self.active[place].kind.name, self.partition.watched.overseer().threads());
         let room = if has_room { Ok(()) } else { Err(CallError::Overloaded) };
         let allowed = self.admit(&delivery).and(room).inspect_err(|refusal| turn.note_refusal(refusal));
         if let Err(refusal) = allowed.and_then(|()| turn.admit(&mut delivery)) {
@@ -97,6 +98,8 @@ impl EntityHost {
         let mut instance = self.take_instance(place, &cause);
         let callers = self.record_cause(place, &cause, &mut instance);
         let caller = if let Cause::Call(delivery) = &cause { delivery.caller() } else { None };
+        let overseer = self.partition.watched.overseer();
+        let gate = if let Cause::Call(delivery) = &cause { delivery.gate(overseer) } else { None };
 
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_letter = matches!(cause, Cause::Letter(_));
@@ -112,7 +115,7 @@ impl EntityHost {
 
         let runs_twice = self.partition.records.kinds().hosting.runs_twice;
         let noting = self.suspects.crashes().is_alert().then_some(noting);
-        let oversight = Oversight { watched: self.partition.watched.clone(), kind, id, noting };
+        let oversight = Oversight { watched: self.partition.watched.clone(), kind, id, gate, noting };
         let mut handler = HandlerRun { instance, stored, trigger, runs_twice }
             .run(Running { place, lane }, oversight, callers, caller)
             .boxed();

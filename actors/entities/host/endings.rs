@@ -144,12 +144,12 @@ impl EntityHost {
             let took = self.partition.now.instant - activation.used_at;
             let entity = activation.for_turn();
             let turn = Turn::new(&self.partition.watched, activation.method).of_entity(&entity);
+            delivery.is_refused = matches!(ending, Ending::Refused | Ending::Blocked);
             turn.measure(&mut delivery, reply.as_ref().err(), took);
 
             if self.partition.now.instant > delivery.deadline {
                 self.partition.watched.overseer().record_late_reply(&ActorName::entity(&activation.id));
             }
-            delivery.is_refused = matches!(ending, Ending::Refused | Ending::Blocked);
             ended.request = Some(EndedCall { delivery, reply });
             activation.running = Some(Cause::Logging);
             return;

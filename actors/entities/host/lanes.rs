@@ -6,10 +6,14 @@ use std::sync::Arc;
 
 use tumen_core::SortedMap;
 
+use crate::threads::Threads;
+
 /// Number of calls to one kind that can run in a partition. Calls to further entities return `Overloaded`.
 const CALLS_MAX: usize = 2048;
 /// The same for each other sort of work. Further ones begin later.
 const OTHERS_MAX: usize = 1024;
+/// Number of calls in a partition that can wait for a thread. Its mailbox would hold as many.
+pub(super) const WAITING_MAX: usize = 16_384;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Work {
@@ -57,6 +61,12 @@ impl Lanes {
         let limit = if work == Work::Call { CALLS_MAX } else { OTHERS_MAX };
         self.running >= limit
             && self.loads.get(&Lane { kind, work }).is_some_and(|load| load.running >= limit)
+    }
+
+    /// Returns whether a call may begin. While the threads are full, calls wait here that would otherwise wait in the mailbox.
+    #[inline]
+    pub(super) fn admits_call(&self, kind: &'static str, threads: &Threads) -> bool {
+        !self.is_full(kind, Work::Call) || (threads.are_full() && self.running < WAITING_MAX)
     }
 
     /// Returns whether this many further calls could fill a lane.

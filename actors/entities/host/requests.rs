@@ -31,7 +31,9 @@ impl EntityHost {
         self.queues.handle_received(batch.len());
         let mut counters = BatchCounters::accept(Arc::clone(self.partition.slot.counters()), batch.len());
 
-        if batch.iter().all(|delivery| delivery.message == QUERY && self.admit(delivery).is_ok()) {
+        let is_timed = self.partition.watched.overseer().threads().are_full();
+        if !is_timed && batch.iter().all(|delivery| delivery.message == QUERY && self.admit(delivery).is_ok())
+        {
             return self.handle_queries(batch, counters);
         }
 
@@ -65,6 +67,7 @@ impl EntityHost {
                 {
                     self.handle_measured_call(delivery);
                 }
+                (Ok(()), QUERY) if is_timed => self.handle_timed_query(delivery),
                 (Ok(()), CALL) => self.handle_call(delivery),
                 (Ok(()), message)
                     if self.indexes.exist() && (message == RESTORE || Clear::is_id(message)) =>

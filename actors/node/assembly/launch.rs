@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use tokio::runtime::Handle;
 use tumen_core::cluster::founding::members_file::KnownMember;
 
 use super::reports;
@@ -156,6 +157,13 @@ fn spawn_checks(parts: &Arc<Opaque<NodeParts>>, settings: &Settings, has_disk: b
 
     let calls = Box::pin(reports::calls(parts).follow());
     lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), calls);
+
+    // A simulated node has no threads of its own.
+    let control = parts.transport.control_runtime();
+    if control.id() != Handle::current().id() {
+        let threads = Arc::clone(parts.runtime.lease_guard.overseer().threads());
+        lifecycle.spawn_on_until_stopping(&control, Box::pin(threads.watch(Handle::current())));
+    }
 }
 
 /// Dials the former members. The node also asks its arbiter if it has one, or else founds a cluster if it may.

@@ -394,7 +394,7 @@ fn finish_replicated(
 ) -> bool {
     let changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
     let changed = !changes.is_empty();
-    let is_withheld = matches!(handled, Err(Interrupted::Failed(_)));
+    let is_withheld = matches!(handled, Err(Interrupted::Failed(_) | Interrupted::Refused));
 
     let reply = match handled {
         Ok(reply) => reply,
@@ -460,7 +460,7 @@ impl BatchContext {
     #[cold]
     fn handle_interrupted(&mut self, why: Interrupted) -> CallError {
         let error = why.call_error();
-        self.failure = Some(why).filter(|why| !matches!(why, Interrupted::Failed(_)));
+        self.failure = Some(why).filter(|why| !matches!(why, Interrupted::Failed(_) | Interrupted::Refused));
         error
     }
 

@@ -7,7 +7,7 @@ mod queue;
 use std::time::Duration;
 
 use tumen_core::Moment;
-use tumen_core::admission::{Admission, CastPace, Work};
+use tumen_core::admission::{Admission, CastPace, Slices, Work};
 use tumen_core::ids::MessageId;
 use tumen_core::wire::stable_hash;
 
@@ -115,6 +115,20 @@ fn casts_cost_as_much_as_the_quickest_of_a_slow_streak() {
 }
 
 #[test]
+fn methods_share_full_threads_by_time() {
+    // Each step costs as many milliseconds as the number of its method.
+    let mut slices = Slices::default();
+    for method in [4, 1] {
+        (0..100).for_each(|_| slices.push(at(0), method, method));
+    }
+
+    let cost = |method| Duration::from_millis(method as u64);
+    let steps: Vec<Vec<usize>> = (0..3).map(|_| slices.next_slice(Duration::ZERO, cost).0).collect();
+    assert_eq!(steps, [vec![4], vec![1; 4], vec![4]]);
+    assert!(!slices.take_spare(cost(1)));
+}
+
+#[test]
 fn uneven_handlers_keep_their_capacity_under_any_load() {
     // Each has a mean of 100 ms.
     let mixes: [&[u64]; 4] = [
@@ -167,8 +181,7 @@ fn a_hasty_caller_gets_no_patient_one_refused() {
 
 #[test]
 fn a_quick_method_is_served_beside_an_overloaded_one_with_more_time() {
-    // At twice the capacity, the slow method's own calls all fit for the first 20 s.
-    for (gap, served_from) in [(10, 0), (50, 21_000)] {
+    for gap in [10, 50, 66] {
         let mut calls = Vec::new();
         for now in (0..60_000).step_by(gap) {
             calls.push(Call { within: 20_000, ..slow(now, 100) });
@@ -181,11 +194,24 @@ fn a_quick_method_is_served_beside_an_overloaded_one_with_more_time() {
         for (call, end) in calls.iter().zip(serve(&calls, Rule::Admission)) {
             if call.method == SLOW {
                 slow_answers += u32::from(end.is_answered());
-            } else if call.at >= served_from {
+            } else {
                 assert!(end.is_answered(), "{gap}: {call:?}: {end:?}");
             }
         }
         assert!(slow_answers >= 600, "{gap}: {slow_answers}");
+    }
+}
+
+#[test]
+fn a_patient_burst_that_fits_loses_no_call_to_a_quick_method() {
+    let patient = |now| Call { within: 20_000, ..slow(now, 100) };
+    let mut calls: Vec<Call> = (0..1500).step_by(10).map(patient).collect();
+    for now in (2000..15_000).step_by(500) {
+        calls.extend([Call { method: QUICK, ..slow(now, 0) }, patient(now)]);
+    }
+
+    for (call, end) in calls.iter().zip(serve(&calls, Rule::Admission)) {
+        assert!(call.method == QUICK || end.is_answered(), "{call:?}: {end:?}");
     }
 }
 

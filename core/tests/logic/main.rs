@@ -8,6 +8,7 @@ mod admission;
 mod assignment_balanced;
 mod assignment_strategies;
 mod coordinator;
+mod delays;
 mod failures;
 mod fields;
 mod names_storm;

@@ -50,6 +50,7 @@ impl Turn<'_> {
     ) -> Result<Reply, Interrupted> {
         let caller = delivery.caller();
         let deadline = delivery.deadline;
+        let gate = delivery.gate(self.watched.overseer());
         let body = delivery.take_body();
         let content = self.content_of(&body);
 
@@ -65,10 +66,12 @@ impl Turn<'_> {
                 .watched
                 .run(Activity::Message(self.method), handler)
                 .content(content)
+                .behind(gate)
                 .answering_by(deadline);
             announcing_wait(&mut run, before_wait).await
         };
 
+        delivery.is_refused = matches!(handled, Err(Interrupted::Refused));
         delivery.has_changed_others = changes.has_any();
         handled
     }

@@ -129,8 +129,13 @@ impl Attempt {
             Some(noting) => crashes.note(&work, noting, || code.poll_unpin(cx)),
         });
 
-        let oversight =
-            Oversight { watched: watched.clone(), kind: Arc::clone(entity), id: letter.from.into(), noting };
+        let oversight = Oversight {
+            watched: watched.clone(),
+            kind: Arc::clone(entity),
+            id: letter.from.into(),
+            gate: None,
+            noting,
+        };
         // Nothing waits behind an effect, so it isn't stuck within its limit.
         let policy = entity.supervision.stuck_after(Duration::MAX).restart_after(kind.policy.within);
         let ended = tokio::select! {

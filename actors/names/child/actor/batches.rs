@@ -205,7 +205,7 @@ impl ChildActor {
         lease.is_confirmed = false;
         let reply = match turn.run(&mut state.host, delivery, || ()).await {
             Ok(reply) => reply,
-            Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
+            Err(why @ (Interrupted::Failed(_) | Interrupted::Refused)) => Err(why.call_error()),
             Err(why) => {
                 turn.measure(delivery, None, self.lease_guard.now().since(begun_at));
                 delivery.reply_in_place(Err(why.call_error()));

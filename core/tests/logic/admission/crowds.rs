@@ -1,11 +1,11 @@
-//! The limit for many actors that share a pool, beside a node that never refuses.
+//! The limit for many actors that share a pool or threads, beside a node that never refuses.
 
 use std::ops::Range;
 
 use tumen_core::ids::MessageId;
 use tumen_core::wire::stable_hash;
 
-use super::pool::serve;
+use super::pool::{compute, serve};
 use super::queue::{Call, End, Rule};
 
 const UNLIMITED: usize = usize::MAX;
@@ -47,7 +47,10 @@ fn answered(ends: &[End]) -> usize {
 }
 
 fn refused(calls: &[Call], connections: usize) -> usize {
-    serve(calls, connections, Rule::Admission).into_iter().filter(|end| *end == End::Refused).count()
+    serve(calls, connections, Rule::Admission)
+        .into_iter()
+        .filter(|end| matches!(end, End::Refused | End::Unserved))
+        .count()
 }
 
 #[test]
@@ -68,6 +71,53 @@ fn a_full_pool_keeps_its_rate_and_recovers_within_a_deadline() {
             let after = ends_in(185..200, &calls, connections, Rule::Admission);
             assert_eq!(answered(&after), after.len(), "{case}");
         }
+    }
+}
+
+/// Half of the capacity, a peak from second 10 to 30, and half again. Checks the recovery, and returns the peak's answers.
+fn answers_of_peak(
+    seed: u64,
+    capacity: u64,
+    rate: u64,
+    takes: u64,
+    run: impl Fn(&[Call]) -> Vec<End>,
+) -> u64 {
+    let mut dice = Dice(seed);
+    let mut calls = dice.calls(0..10, capacity / 2, takes..takes + 1);
+    calls.extend(dice.calls(10..30, rate, takes..takes + 1));
+    calls.extend(dice.calls(30..45, capacity / 2, takes..takes + 1));
+
+    let mut answers = 0;
+    for (call, end) in calls.iter().zip(run(&calls)) {
+        assert!(call.at < 35_000 || end.is_answered(), "seed {seed} at {rate}: {call:?}");
+        answers += u64::from((10_000..30_000).contains(&call.at) && end.is_answered());
+    }
+    answers
+}
+
+#[test]
+fn a_pool_recovers_from_a_tenfold_jump_within_a_deadline() {
+    let peak = |seed| answers_of_peak(seed, 50, 500, 100, |calls| serve(calls, 5, Rule::Admission));
+    let rate = (0..10).map(peak).sum::<u64>() / 10 / 20;
+    assert!(rate >= 30, "{rate}");
+}
+
+#[test]
+fn full_threads_keep_their_rate_from_the_start() {
+    for rate in [750, 5000] {
+        let kept = answers_of_peak(0, 500, rate, 2, |calls| compute(calls, 1, Rule::Admission)) / 20;
+        assert!(kept >= 475, "{rate}: {kept}");
+    }
+}
+
+#[test]
+fn a_service_that_slows_down_gradually_is_not_full() {
+    for seconds in [1, 3, 20] {
+        let mut calls = Dice(seconds).calls(0..40, 200, 20..21);
+        for call in &mut calls {
+            call.takes += (call.at.saturating_sub(3000) * 4 / seconds).min(3900);
+        }
+        assert_eq!(refused(&calls, UNLIMITED), 0, "within {seconds} s");
     }
 }
 
@@ -118,12 +168,21 @@ fn a_limit_that_does_not_help_ends() {
 
 #[test]
 fn mixes_lose_nothing_that_is_answered_with_time_to_spare() {
+    compare_mixes(serve, &[2, 10, 50, 500, 100_000]);
+}
+
+#[test]
+fn mixes_on_threads_lose_nothing_of_that_either() {
+    compare_mixes(compute, &[1, 4, 16, 64, 256]);
+}
+
+fn compare_mixes(serve: fn(&[Call], usize, Rule) -> Vec<End>, sizes: &[u64]) {
     let mut easy = 0;
     let mut gained = 0;
     let mut lost = 0;
     for seed in 0..SEEDS {
         let mut dice = Dice(seed);
-        let connections = dice.pick(&[2, 10, 50, 500, 100_000]) as usize;
+        let connections = dice.pick(sizes) as usize;
         let calls = mix(&mut dice);
 
         let plain = serve(&calls, connections, Rule::NeverRefuse);

@@ -1,0 +1,94 @@
+//! Queries on a node whose threads are full. They run without a handler, so those that compute pass their gate here.
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
+use tumen_core::entities::requests::Envelope;
+use tumen_core::partitions::request::{CallError, MessageId};
+
+use super::EntityHost;
+use super::lanes::WAITING_MAX;
+use crate::calls::delivery::turns::{Turn, TurnEntity};
+use crate::calls::delivery::{Answer, Delivery};
+use crate::entities::store::malformed;
+use crate::threads::Line;
+
+/// The queries that wait at their gates.
+pub(super) type LongQueries = FuturesUnordered<BoxFuture<'static, Waited>>;
+
+/// A query whose wait has ended.
+pub(super) struct Waited {
+    delivery: Delivery,
+    since: Instant,
+    may_run: bool,
+}
+
+impl EntityHost {
+    /// Answers a quick query at once, and lets a long one wait.
+    #[cold]
+    pub(super) fn handle_timed_query(&mut self, mut delivery: Delivery) {
+        let body = delivery.body.clone();
+        let Some(Envelope { id, kind, message, .. }) = Envelope::decode(&body) else {
+            return delivery.reply(Err(malformed()));
+        };
+        let overseer = self.partition.watched.overseer();
+        let line = Line::of(message, false);
+        if !overseer.threads().is_long(line) {
+            return self.run_query(delivery, message);
+        }
+
+        let entity = TurnEntity { id, kind, backlog: None };
+        let turn = Turn::new(&self.partition.watched, message).of_entity(&entity);
+        if self.long_queries.len() >= WAITING_MAX || turn.join_crowd(&mut delivery).is_err() {
+            return delivery.reply(Err(CallError::Overloaded));
+        }
+
+        let overseer = overseer.clone();
+        let mut gate = delivery.gate(&overseer).unwrap_or_default();
+        let since = Instant::now();
+        self.long_queries.push(Box::pin(async move {
+            let may_run = poll_fn(|cx| gate.poll(cx, overseer.threads(), overseer.callers(), line)).await;
+            Waited { delivery, since, may_run }
+        }));
+    }
+
+    /// Answers the queries whose wait has ended.
+    pub(super) fn continue_long_queries(&mut self) {
+        while !self.long_queries.is_empty()
+            && let Poll::Ready(Some(waited)) = self.long_queries.poll_next_unpin(&mut self.alarm.context())
+        {
+            self.read_clocks();
+            self.finish_query(waited);
+        }
+    }
+
+    fn finish_query(&self, Waited { mut delivery, since, may_run }: Waited) {
+        let body = delivery.body.clone();
+        let Some(Envelope { id, kind, message, .. }) = Envelope::decode(&body) else { return };
+        let entity = TurnEntity { id, kind, backlog: None };
+        let turn = Turn::new(&self.partition.watched, message).of_entity(&entity);
+
+        let allowed = if may_run { self.admit(&delivery) } else { Err(CallError::Overloaded) };
+        if let Err(refusal) = allowed {
+            turn.note_refusal(&refusal);
+            return delivery.reply(Err(refusal));
+        }
+        turn.leave_crowd(&mut delivery, None, since.elapsed());
+        self.run_query(delivery, message);
+    }
+
+    fn run_query(&self, delivery: Delivery, method: MessageId) {
+        let begun_at = Instant::now();
+        let reply = self.partition.records.query_all(std::slice::from_ref(&delivery)).pop().flatten();
+        self.partition.watched.overseer().threads().record(Line::of(method, false), begun_at.elapsed());
+
+        match reply {
+            Some(reply) => self.partition.log.finish_reads(vec![Answer { delivery, reply }]),
+            None => self.reads.answer_from_files(&self.partition, vec![delivery]),
+        }
+    }
+}

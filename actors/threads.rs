@@ -1,0 +1,197 @@
+//! Lets handlers that compute take turns while the application's threads are full.
+//!
+//! tokio reads its sockets and timers only after 61 tasks, and each actor's task handles all its waiting messages. With
+//! handlers of some milliseconds, the node would be deaf for seconds. So their steps then wait here, and run in [`Slices`]:
+//!
+//! ```text
+//!  no thread sleeps, and a new task waits for 50 ms ─▶ full: each step is timed ─▶ long steps use little time ─▶ not full
+//!                                                       └─ those of long methods wait ─▶ slice ─▶ sockets ─▶ slice ─▶ …
+//! ```
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+use tumen_core::Moment;
+use tumen_core::admission::Slices;
+use tumen_core::partitions::request::MessageId;
+
+use crate::{task, upkeep};
+
+/// The control threads wake at this interval anyway.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// The threads are full if a new task needs longer.
+const LAG_MAX: Duration = Duration::from_millis(50);
+/// They stay full until long steps have used less than a quarter of this time.
+const FULL_FOR: Duration = Duration::from_secs(1);
+/// Shorter steps never wait, because that would cost about as much as they do. In microseconds.
+const LONG_FROM: u32 = 50;
+/// Number of lines. Two methods rarely share one.
+const LINES: usize = 2048;
+
+/// The application's threads on one node.
+#[derive(Debug)]
+pub(crate) struct Threads {
+    are_full: AtomicBool,
+    origin: Instant,
+    /// The moving mean of each line's steps, in microseconds.
+    costs: [AtomicU32; LINES],
+    /// Microseconds in long steps since the last check.
+    used: AtomicU64,
+    waiting: Mutex<Waiting>,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    /// Dropping a channel lets its step run.
+    slices: Slices<oneshot::Sender<()>>,
+    /// Number of tasks that give out slices: one for each thread, and as many again for those that are stuck.
+    dispatchers: usize,
+}
+
+/// The first steps of a method's handlers, or their later ones. So a handler that has begun doesn't wait behind new calls.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Line(usize);
+
+impl Line {
+    pub(crate) const fn of(method: MessageId, has_begun: bool) -> Self {
+        Self(method.0 as usize % (LINES / 2) * 2 + has_begun as usize)
+    }
+}
+
+impl Threads {
+    pub(crate) fn new() -> Self {
+        Self {
+            are_full: AtomicBool::new(false),
+            origin: Instant::now(),
+            costs: [const { AtomicU32::new(0) }; LINES],
+            used: AtomicU64::new(0),
+            waiting: Mutex::default(),
+        }
+    }
+
+    /// Returns whether each step has to [enter](Self::enter), and to be [recorded](Self::record).
+    #[inline]
+    pub(crate) fn are_full(&self) -> bool {
+        self.are_full.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the steps of this line may have to wait.
+    pub(crate) fn is_long(&self, line: Line) -> bool {
+        self.are_full() && self.costs[line.0].load(Ordering::Relaxed) >= LONG_FROM
+    }
+
+    /// Returns a channel that closes when the step may run. `None`: it may run now.
+    pub(crate) fn enter(self: &Arc<Self>, line: Line) -> Option<oneshot::Receiver<()>> {
+        if !self.is_long(line) {
+            return None;
+        }
+        let mut waiting = self.waiting.lock();
+        if waiting.slices.take_spare(self.cost(line.0)) {
+            return None;
+        }
+
+        let (step, turn) = oneshot::channel();
+        waiting.slices.push(self.now(), line.0, step);
+        let runtime = Handle::current();
+        if waiting.dispatchers < runtime.metrics().num_workers() {
+            waiting.dispatchers += 1;
+            task::spawn_on(&runtime, Arc::clone(self).dispatch());
+        }
+        Some(turn)
+    }
+
+    /// A step has taken this long. Quick methods write nothing, so that they share no memory between the threads.
+    pub(crate) fn record(&self, line: Line, took: Duration) {
+        let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
+        let cost = self.costs[line.0].load(Ordering::Relaxed);
+        if micros.max(cost) >= LONG_FROM {
+            self.costs[line.0].store(cost - cost / 8 + micros / 8, Ordering::Relaxed);
+            self.used.fetch_add(micros.into(), Ordering::Relaxed);
+        }
+    }
+
+    /// Time for which the handlers of this method now wait for a thread.
+    pub(crate) fn wait(&self, method: MessageId) -> Duration {
+        if !self.are_full() {
+            return Duration::ZERO;
+        }
+        let waiting = self.waiting.lock();
+        let wait = |has_begun| waiting.slices.wait(self.now(), Line::of(method, has_begun).0);
+        wait(false) + wait(true)
+    }
+
+    /// Decides when the threads of the `application` are full. It runs for ever, outside of them.
+    pub(crate) async fn watch(self: Arc<Self>, application: Handle) {
+        let metrics = application.metrics();
+        let mut counts = vec![0; metrics.num_workers()];
+        let mut judged_at = Instant::now();
+
+        loop {
+            upkeep::pause(CHECK_EVERY).await;
+            let mut has_any_slept = false;
+            for (thread, before) in counts.iter_mut().enumerate() {
+                // tokio counts each start and each end of a sleep.
+                let count = metrics.worker_park_unpark_count(thread);
+                has_any_slept |= count != *before || !count.is_multiple_of(2);
+                *before = count;
+            }
+
+            if !self.are_full() {
+                self.are_full.store(!has_any_slept && lags(&application).await, Ordering::Relaxed);
+                judged_at = Instant::now();
+                continue;
+            }
+
+            let mut waiting = self.waiting.lock();
+            if has_any_slept && !waiting.slices.is_empty() {
+                // The dispatchers may be stuck behind a handler that blocks its thread.
+                waiting.dispatchers += 1;
+                task::spawn_on(&application, Arc::clone(&self).dispatch());
+            }
+            if judged_at.elapsed() >= FULL_FOR {
+                let used = Duration::from_micros(self.used.swap(0, Ordering::Relaxed));
+                let is_busy = used >= FULL_FOR * counts.len() as u32 / 4;
+                self.are_full.store(is_busy || !waiting.slices.is_empty(), Ordering::Relaxed);
+                judged_at = Instant::now();
+            }
+        }
+    }
+
+    /// Gives out one thread's slices, until no step waits.
+    async fn dispatch(self: Arc<Self>) {
+        let threads = Handle::current().metrics().num_workers();
+        let mut ends_at = Instant::now();
+        loop {
+            // This returns after the steps of the last slice, and after tokio has read its sockets and timers.
+            tokio::task::yield_now().await;
+
+            let mut waiting = self.waiting.lock();
+            let (steps, length) = waiting.slices.next_slice(ends_at.elapsed(), |line| self.cost(line));
+            if steps.is_empty() || waiting.dispatchers > 2 * threads {
+                waiting.dispatchers -= 1;
+                return;
+            }
+            drop(waiting);
+
+            ends_at = Instant::now() + length;
+        }
+    }
+
+    fn cost(&self, line: usize) -> Duration {
+        Duration::from_micros(self.costs[line].load(Ordering::Relaxed).max(LONG_FROM).into())
+    }
+
+    fn now(&self) -> Moment {
+        Moment::ZERO + self.origin.elapsed()
+    }
+}
+
+/// Returns whether a runtime needs too long for a new task and its next reading of sockets.
+async fn lags(application: &Handle) -> bool {
+    timeout(LAG_MAX, task::spawn_on(application, tokio::task::yield_now())).await.is_err()
+}

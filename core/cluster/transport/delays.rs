@@ -1,0 +1,52 @@
+//! Works out how long a request has waited in buffers, so that its deadline doesn't start anew when it is read.
+//!
+//! Two nodes share no clock. But the distance between the sender's time and the reader's is smallest for a request that has
+//! not waited, and whatever another one has more is its delay. The way through the network stays uncounted.
+
+use std::time::Duration;
+
+use crate::time::Moment;
+
+/// Only the last two windows with requests count, because the sender's clock may have stood still before.
+const WINDOW: Duration = Duration::from_secs(5);
+/// Two clocks drift apart by at most one part in this many.
+const DRIFT: u32 = 1000;
+
+/// The delays on one connection.
+#[derive(Debug, Default)]
+pub struct Delays {
+    /// The quickest request of the present window, and that of the one before.
+    quickest: [Option<Passage>; 2],
+    window_ends_at: Moment,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Passage {
+    sent_at: Moment,
+    read_at: Moment,
+}
+
+impl Delays {
+    /// Returns the delay of a request that was sent at this time of its sender's clock.
+    pub fn handle_read(&mut self, now: Moment, sent_at: Moment) -> Duration {
+        if now >= self.window_ends_at {
+            self.quickest = [None, self.quickest[0]];
+            self.window_ends_at = now + WINDOW;
+        }
+
+        let passage = Passage { sent_at, read_at: now };
+        let [present, former] =
+            self.quickest.map(|quickest| quickest.map_or(Duration::ZERO, |it| passage.excess_over(it)));
+        if present.is_zero() {
+            self.quickest[0] = Some(passage);
+        }
+        present.max(former)
+    }
+}
+
+impl Passage {
+    fn excess_over(self, earlier: Self) -> Duration {
+        let between_reads = self.read_at.since(earlier.read_at);
+        (earlier.sent_at + (between_reads - between_reads / DRIFT)).since(self.sent_at)
+    }
+}
