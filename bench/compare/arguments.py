@@ -48,6 +48,7 @@ def parse(description: str) -> Namespace:
 
     overload.add_argument("--rounds", type=positive, default=3, help="runs of each load (default: %(default)s)")
     overload.add_argument("--seconds", type=positive, default=6, help="time for each load (default: %(default)s)")
+    overload.add_argument("--only-nodes", action="store_true", help="measure only a shared pool and full threads")
     add_path(overload, "--plot", "the SVG file to write", TARGET / "compare/overload.svg")
     for command in (messages, overload):
         add_path(command, "--program", "the program of messages.rs", TARGET / "fastest/compare-messages")

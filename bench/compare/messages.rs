@@ -4,6 +4,7 @@
 #![expect(clippy::print_stdout, reason = "messages.py reads the figures")]
 
 mod adders;
+mod full_node;
 mod overload;
 
 use std::time::{Duration, Instant};
@@ -17,7 +18,7 @@ use adders::{Adder, CastAdder, InChild, InEntity, InKameo, InRactor, InStreaming
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "the arguments are `local MILLISECONDS`, `server PORT`, `client PORT MILLISECONDS`, \
-                     `idle child|entity|ractor|kameo COUNT` or `overload worker|child|entity|kameo LOAD SECONDS`";
+                     `idle child|entity|ractor|kameo COUNT`, `overload worker|child|entity|kameo LOAD SECONDS` or `full …`";
 /// Number of calls between two readings of the clock.
 const CALLS: u64 = 16;
 /// Number of casts before a call waits for them, so that no mailbox grows without limit.
@@ -32,7 +33,7 @@ fn main() -> Result {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
 
     // Each comparison has two threads in all.
-    let threads = if matches!(arguments[..], ["server" | "client", ..]) { 1 } else { 2 };
+    let threads = if matches!(arguments[..], ["server" | "client" | "full", ..]) { 1 } else { 2 };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     match arguments[..] {
         ["local", millis] => runtime.block_on(local(Duration::from_millis(millis.parse()?))),
@@ -44,6 +45,7 @@ fn main() -> Result {
         ["overload", actor, load, seconds] => {
             runtime.block_on(overload::run(actor, load.parse()?, seconds.parse()?))
         }
+        ["full", ..] => runtime.block_on(full_node::run(&arguments[1..])),
         _ => Err(USAGE.into()),
     }
 }

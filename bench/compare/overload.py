@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+import full_node
 import isolation
 import machine
 import plot
@@ -40,7 +41,12 @@ class Call:
 def compare(options: Namespace) -> None:
     isolation.enter()
     program, erl = locate(options)
+    if not options.only_nodes:
+        compare_actors(program, erl, options)
+    print("\n" + full_node.tables(program, LOADS, options.rounds, options.seconds))
 
+
+def compare_actors(program: Path, erl: Path, options: Namespace) -> None:
     with tempfile.TemporaryDirectory() as build:
         compile_erlang(erl, Path(__file__).with_suffix(".erl"), build)
         commands: dict[str, Command] = {

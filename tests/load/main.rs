@@ -6,6 +6,7 @@ mod bursts;
 mod cluster_settings;
 mod demo;
 mod drain;
+mod full_threads;
 mod process_groups;
 
 use parking_lot::{Mutex, MutexGuard};

@@ -1,0 +1,106 @@
+"""Overload that is spread over many actors, which share a pool or the threads of their nodes."""
+
+import statistics
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from messages import run
+from report import row
+
+IN_TIME = "answers in time, % of capacity"
+FAILURES = "median refusal or timeout, ms"
+RECOVERY = "time to recover, ms"
+PROBES = "failed probes"
+
+# The default of Kubernetes.
+PROBE_SECONDS = 1.0
+# Nodes run side by side up to this load. Beyond it, their refusals would compete for the CPU.
+LIGHT_LOAD = 2.0
+
+Figures = dict[str, float]
+
+
+@dataclass(frozen=True)
+class Case:
+    shared: str
+    title: str
+    nodes: int
+    deadline: int
+    first_port: int
+
+
+POOL = Case("pool", "2,000 entities share a pool; calls have 5 s", nodes=1, deadline=5, first_port=21000)
+THREADS = Case("threads", "The threads of three nodes are full; calls have 1 s", nodes=3, deadline=1, first_port=26000)
+
+
+def tables(program: Path, loads: list[float], rounds: int, deadlines: int) -> str:
+    """Each peak lasts for this many of its calls' deadlines."""
+    light = [load for load in loads if load <= LIGHT_LOAD]
+    groups = [light, *([load] for load in loads if load > LIGHT_LOAD)]
+
+    print("a shared pool", file=sys.stderr)
+    pool = measure_together(program, POOL, deadlines, loads * rounds)
+    threads = []
+    for number in range(1, rounds + 1):
+        print(f"full threads, round {number} of {rounds}", file=sys.stderr)
+        for group in groups:
+            threads += measure_together(program, THREADS, deadlines, group)
+    return as_markdown(POOL, loads, pool) + "\n\n" + as_markdown(THREADS, loads, threads)
+
+
+def measure_together(program: Path, case: Case, deadlines: int, loads: list[float]) -> list[tuple[float, Figures]]:
+    seconds = deadlines * case.deadline
+    start = partial(run, seconds=90 + seconds)
+    with ThreadPoolExecutor(case.nodes * len(loads)) as pool:
+        clusters = []
+        for number, load in enumerate(loads):
+            seed = case.first_port + number * case.nodes
+            clusters.append(
+                [
+                    pool.submit(start, [program, "full", case.shared, load, seconds, case.deadline, port, seed])
+                    for port in range(seed, seed + case.nodes)
+                ]
+            )
+    figures = [evaluate([node.result() for node in nodes], seconds, case.deadline) for nodes in clusters]
+    return list(zip(loads, figures, strict=True))
+
+
+def evaluate(outputs: list[str], seconds: int, deadline: int) -> Figures:
+    """Counts the calls of the peak's second half. A node has recovered once no later call fails."""
+    capacity = sum(float(output.split(maxsplit=1)[0]) for output in outputs)
+    answers = 0
+    failures = []
+    failed_probes = 0
+    recovery = 0.0
+    for line in (line for output in outputs for line in output.splitlines()[1:]):
+        receiver, start, took, outcome = line.split()
+        is_counted = seconds / 2 <= float(start) < seconds
+        if receiver == "probe":
+            failed_probes += outcome != "answered" or float(took) > PROBE_SECONDS
+        elif outcome == "answered" and float(took) <= deadline:
+            answers += is_counted
+        else:
+            recovery = max(recovery, float(start) - seconds)
+            if is_counted:
+                failures.append(float(took))
+
+    figures = {IN_TIME: 100 * answers / (capacity * seconds / 2), RECOVERY: 1000 * recovery, PROBES: failed_probes}
+    return figures | ({FAILURES: 1000 * statistics.median(failures)} if failures else {})
+
+
+def as_markdown(case: Case, loads: list[float], results: list[tuple[float, Figures]]) -> str:
+    rows = [[case.title, *(f"load {load:g}" for load in loads)], ["---"] * (1 + len(loads))]
+    for title in (IN_TIME, FAILURES, RECOVERY, PROBES):
+        cells = []
+        for load in loads:
+            values = [figures[title] for at, figures in results if at == load and title in figures]
+            if values:
+                # A median would hide a single failed probe.
+                cells.append(f"{sum(values) if title == PROBES else statistics.median(values):,.0f}")
+            else:
+                cells.append("")
+        rows.append([title, *cells])
+    return "\n".join(map(row, rows))

@@ -1,0 +1,194 @@
+//! One node of `python3 bench/compare overload` whose actors share something that is full: a pool, or the node's only thread.
+//!
+//! Calls arrive at half of the capacity for one deadline, then at the given load, and then at half again for three deadlines.
+//! The output is that of `overload.rs`, with starts counted from the peak's. Probes of `/ready` are among its calls.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+use tumen::{CallError, Error, Node};
+
+use super::Result;
+
+const KEYS: usize = 2000;
+const CONNECTIONS: usize = 5;
+/// Time for which a handler uses a connection.
+const POOL_WORK: Duration = Duration::from_millis(100);
+/// Time for which a handler keeps its thread. It sleeps, so that three nodes need no three cores.
+const THREAD_WORK: Duration = Duration::from_millis(2);
+/// Number of sleeps that measure the capacity of a thread.
+const TRIALS: usize = 51;
+
+static POOL: Semaphore = Semaphore::const_new(CONNECTIONS);
+
+/// The arguments are `pool|threads LOAD SECONDS DEADLINE PORT SEED`.
+pub(crate) async fn run(arguments: &[&str]) -> Result {
+    let [shared @ ("pool" | "threads"), load, seconds, deadline, port, seed] = *arguments else {
+        return Err("the arguments are `full pool|threads LOAD SECONDS DEADLINE PORT SEED`".into());
+    };
+    let has_pool = shared == "pool";
+    let peak = Peak { has_pool, load: load.parse()?, seconds: seconds.parse()?, deadline: deadline.parse()? };
+    let deadline = Duration::from_secs_f64(peak.deadline);
+
+    let builder = Node::builder("bench", format!("node-{port}"))
+        .listen(format!("127.0.0.1:{port}"))
+        .join((port != seed).then(|| format!("127.0.0.1:{seed}")))
+        .http("127.0.0.1:0")
+        .min_nodes(if has_pool { 1 } else { 3 })
+        .call_deadline(deadline);
+    let builder = builder.register::<InEntity>().register::<InWorker>().register::<InShard>();
+    let node = builder.shards::<InShard>("set", 96, ()).start().await?;
+    node.ready().await?;
+
+    let capacity = if has_pool { CONNECTIONS as f64 / POOL_WORK.as_secs_f64() } else { thread_capacity() };
+    let start = node.entity::<InEntity>("start").within(Duration::from_secs(30)).common_start().await?;
+    sleep(start.duration_since(SystemTime::now())?).await;
+
+    let address = node.http_address().ok_or("the node serves no HTTP")?;
+    let probes = tokio::task::spawn_blocking(move || probe(address, peak));
+    let calls = tokio::spawn(arrive(node.clone(), peak, capacity, port.parse()?)).await?;
+    println!("{capacity}\n{calls}\n{}", probes.await?);
+
+    // The other nodes may still have calls to this one.
+    sleep(Duration::from_millis(500)).await;
+    Ok(())
+}
+
+#[derive(Clone, Copy)]
+struct Peak {
+    has_pool: bool,
+    load: f64,
+    seconds: f64,
+    deadline: f64,
+}
+
+fn thread_capacity() -> f64 {
+    let mut trials = [Duration::ZERO; TRIALS];
+    for took in &mut trials {
+        let begun = Instant::now();
+        thread::sleep(THREAD_WORK);
+        *took = begun.elapsed();
+    }
+    trials.sort_unstable();
+    1.0 / trials[TRIALS / 2].as_secs_f64()
+}
+
+/// Starts calls at even intervals, whether or not replies come. Returns a line for each.
+async fn arrive(node: Node, peak: Peak, capacity: f64, port: usize) -> String {
+    let begun = Instant::now();
+    let mut calls = JoinSet::new();
+    let mut start = -peak.deadline;
+    while start < peak.seconds + 3.0 * peak.deadline {
+        let planned = begun + Duration::from_secs_f64(start + peak.deadline);
+        if planned > Instant::now() {
+            sleep_until(planned).await;
+        }
+
+        let node = node.clone();
+        let number = port * KEYS / 3 + calls.len();
+        calls.spawn(async move {
+            let outcome = call(&node, peak, number).await;
+            (start, planned.elapsed().as_secs_f64(), outcome)
+        });
+        start += 1.0 / capacity / if (0.0..peak.seconds).contains(&start) { peak.load } else { 0.5 };
+    }
+
+    let lines = calls
+        .join_all()
+        .await
+        .into_iter()
+        .map(|(start, took, outcome)| format!("busy {start} {took} {outcome}"));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Returns the outcome.
+async fn call(node: &Node, peak: Peak, number: usize) -> &'static str {
+    let key = (number % KEYS).to_string();
+    let key = key.as_str();
+    let reply = match number % 3 {
+        _ if peak.has_pool => node.entity::<InEntity>(key).use_pool().await,
+        0 => node.entity::<InEntity>(key).work().await,
+        1 => node.worker::<InWorker>(key).work().await,
+        _ => node.shard::<InShard>("set", key).work().await,
+    };
+    match reply {
+        Ok(()) => "answered",
+        Err(Error::Call(CallError::Overloaded)) => "refused",
+        Err(Error::Call(CallError::Timeout { .. })) => "late",
+        Err(_) => "failed",
+    }
+}
+
+/// Probes the node until one deadline after the peak. Returns a line for each probe.
+fn probe(address: SocketAddr, peak: Peak) -> String {
+    let begun = Instant::now();
+    let mut lines = Vec::new();
+    while begun.elapsed().as_secs_f64() < peak.seconds + 2.0 * peak.deadline {
+        let sent = Instant::now();
+        let outcome = if is_ready(address).unwrap_or(false) { "answered" } else { "failed" };
+        let start = (sent - begun).as_secs_f64() - peak.deadline;
+        lines.push(format!("probe {start} {} {outcome}", sent.elapsed().as_secs_f64()));
+        thread::sleep(Duration::from_millis(100));
+    }
+    lines.join("\n")
+}
+
+fn is_ready(address: SocketAddr) -> std::io::Result<bool> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+    stream.write_all(b"GET /ready HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response.starts_with("HTTP/1.1 200"))
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct InEntity {
+    calls: u64,
+    start: Option<SystemTime>,
+}
+
+#[tumen::entity("entity")]
+impl InEntity {
+    /// Returns the time at which all nodes begin their calls. The shards are spread by then.
+    fn common_start(&mut self) -> SystemTime {
+        *self.start.get_or_insert_with(|| SystemTime::now() + Duration::from_secs(3))
+    }
+
+    async fn use_pool(&mut self) {
+        let _connection = POOL.acquire().await;
+        sleep(POOL_WORK).await;
+        self.calls += 1;
+    }
+
+    fn work(&mut self) {
+        thread::sleep(THREAD_WORK);
+        self.calls += 1;
+    }
+}
+
+#[derive(Default)]
+struct InWorker;
+
+#[tumen::worker("worker")]
+impl InWorker {
+    fn work(&mut self) {
+        thread::sleep(THREAD_WORK);
+    }
+}
+
+#[derive(Default)]
+struct InShard;
+
+#[tumen::child("shard")]
+impl InShard {
+    fn work(&mut self) {
+        thread::sleep(THREAD_WORK);
+    }
+}
