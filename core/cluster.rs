@@ -31,6 +31,7 @@
 //! departures         nodes that stop, leave or are drained on purpose
 //! drains             an operator's requests to move a node's replicas, and their progress
 //! weights            weights that operators set for running nodes
+//! pins               places of children and primaries that an operator or the load has chosen
 //! control            the replicated state and its commands
 //! configuration      the cluster's own values, the same on every node
 //! floor              the lowest write quorum to which failures and stops can lead
@@ -75,6 +76,7 @@ pub mod mark;
 pub mod member;
 pub mod membership;
 pub mod outcomes;
+pub mod pins;
 pub mod power_cuts;
 pub mod programs;
 pub mod proposed_snapshot;

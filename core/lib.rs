@@ -7,6 +7,7 @@
 //! exchange       users' topics and groups: subscriptions, members, delivery
 //! call_header    what a call carries besides its message
 //! call_chain     the handlers that wait for a call
+//! load           the children and primaries that leave a busy node
 //! names          claim · directory · commands · running_children: who holds a name, and which child runs under it
 //! crashes        finds the application's code that ends a process
 //! supervision    restart decisions for actors that stopped, and reports of their troubles
@@ -56,6 +57,7 @@ pub mod entities;
 pub mod exchange;
 pub mod fields;
 pub mod ids;
+pub mod load;
 pub mod names;
 pub mod partitioner;
 pub mod partitions;

@@ -53,6 +53,8 @@ pub struct HealthInputs {
     pub lag_limit: u64,
     /// Reasons that other components have found.
     pub reported: Vec<Reason>,
+    /// True if an operator or the load has chosen some primaries.
+    pub has_pinned_primaries: bool,
 }
 
 /// Returns the node's present information. `None`: the node is stopping, and needs no further checks.
@@ -263,6 +265,7 @@ impl Health {
         let small = inputs.snapshot.as_deref().and_then(|snapshot| self.with_fewer_replicas(snapshot));
 
         let mut monitor = self.shared.monitor.lock();
+        monitor.set_pinned_primaries(inputs.has_pinned_primaries);
         let (assessment, changes) = monitor.look_with(
             &Seen {
                 now,

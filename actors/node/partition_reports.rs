@@ -21,6 +21,8 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tumen_core::cluster::configuration::Configuration;
+use tumen_core::cluster::pins::Pins;
 use tumen_core::Moment;
 use tumen_core::cluster::coordinator::UnreadableReplicas;
 use tumen_core::cluster::health::{Reason, Told};
@@ -122,7 +124,7 @@ impl PartitionReports {
     }
 
     /// Returns this node's view of the cluster's health, and reports the state of its own partitions.
-    pub(super) fn collect_health(&self) -> HealthInputs {
+    pub(super) fn collect_health(&self, configuration: &Configuration) -> HealthInputs {
         let snapshot = self.view.snapshots.newest();
         let reports = match &snapshot {
             Some(snapshot) => {
@@ -149,7 +151,11 @@ impl PartitionReports {
         let others = others.chain(self.letters.reasons(self.clock.unix()));
         let others = others.chain(self.collect_damage());
 
+        let pins = snapshot.as_ref().map(|it| Pins::of(configuration, &it.members)).unwrap_or_default();
+        let has_pinned_primaries = pins.partitions().next().is_some();
+
         HealthInputs {
+            has_pinned_primaries,
             snapshot,
             has_leader: leader.is_some(),
             has_lease: !connectivity.cut_off,

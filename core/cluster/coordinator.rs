@@ -45,6 +45,7 @@ mod lease_change;
 mod losses;
 mod members;
 mod pending_draft;
+mod pinned;
 mod primaries;
 mod probing;
 mod proposals;
@@ -91,6 +92,7 @@ use crate::cluster::health::PausedFailback;
 use crate::cluster::kinds::{KnownKinds, UnknownNumbering};
 use crate::cluster::lease::{self, Grantor, Release, SnapshotId};
 use crate::cluster::member::NodeInfo;
+use crate::cluster::pins::Pins;
 use crate::cluster::requirements::Requirement;
 use crate::cluster::snapshot::Snapshot;
 use crate::cluster::voters::VOTERS_MAX;
@@ -420,6 +422,9 @@ impl Coordinator {
             self.creation_requested = false;
             self.known_nodes.record_statuses(now.moment, &snapshot.members);
             self.known_nodes.forget_non_members(&snapshot.members);
+            if self.primaries.handle_pins(Pins::of(&control.configuration, &snapshot.members)) {
+                self.follow_up.repeat(now.moment, self.config.rebalance == RebalancePolicy::Auto);
+            }
             self.grantor.handle_applied(&snapshot);
             self.lease_change.handle_snapshot(now.moment, &snapshot, self.grantor.setting());
             self.setting_change.handle_snapshot(&snapshot);

@@ -190,6 +190,7 @@ pub struct Monitor {
     last: Option<Arc<Assessment>>,
     /// True if a finding has to be checked again soon.
     recheck_soon: bool,
+    has_pinned_primaries: bool,
 }
 
 impl Monitor {
@@ -202,7 +203,13 @@ impl Monitor {
             balance: None,
             last: None,
             recheck_soon: false,
+            has_pinned_primaries: false,
         }
+    }
+
+    /// Sets whether primaries are [pinned](super::pins). The users' partitions are uneven on purpose then.
+    pub const fn set_pinned_primaries(&mut self, has_any: bool) {
+        self.has_pinned_primaries = has_any;
     }
 
     /// Runs one check. Returns the present state, and the changes since the last check.
@@ -214,7 +221,13 @@ impl Monitor {
     pub fn look_with(&mut self, seen: &Seen<'_>, reported: &[Reason]) -> (Arc<Assessment>, Vec<Change>) {
         self.forget_departed(seen);
         let partitions = partitions::partition_health(seen);
-        let balance = self.balance_of(seen.plan);
+        let mut balance = self.balance_of(seen.plan);
+        for (group, balance) in &mut balance {
+            if self.has_pinned_primaries && *group == GroupId::Users {
+                balance.primary_moves = 0;
+                balance.copy_moves = 0;
+            }
+        }
 
         let mut found = node_problems(seen);
         found

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 pub use self::sets::plan_swap;
 pub(super) use self::spread::spread;
 use crate::SortedMap;
+use crate::cluster::pins::Pins;
 use crate::ids::{Kind, NodeBoot};
 use crate::names::commands::{MemberFacts, fitting_hosts};
 use crate::names::placement::{Candidate, Placement, PlacementRequest, PlacementStrategy};
@@ -94,7 +95,12 @@ pub struct Move {
 /// Returns the fewest moves that reach a goal, shards first. `members` are sorted by name, and the order of `children` has no
 /// effect.
 pub fn plan(members: &[MemberFacts], children: &[ChildFacts], goal: Goal) -> Vec<Move> {
-    let mut groups = Group::of(members, children);
+    plan_around(members, children, goal, &Pins::default())
+}
+
+/// As [`plan`], but the moves undo nothing that an operator or the load has chosen.
+pub fn plan_around(members: &[MemberFacts], children: &[ChildFacts], goal: Goal, pins: &Pins) -> Vec<Move> {
+    let mut groups = Group::of(members, children, pins);
     let mut loads = Loads { members, costs: vec![0; members.len()] };
     let count_of_sets = groups.partition_point(|group| group.is_set);
     let (of_sets, others) = groups.split_at_mut(count_of_sets);
@@ -117,8 +123,26 @@ pub fn plan(members: &[MemberFacts], children: &[ChildFacts], goal: Goal) -> Vec
         }
     }
 
+    let is_held: Vec<bool> = members.iter().map(|member| pins.holds_node(&member.node)).collect();
+    groups.iter_mut().for_each(|group| group.cancel_moves_to(&is_held));
+
     let drafts = groups.iter().flat_map(|group| group.drafts.iter().rev());
     drafts.filter_map(|draft| draft.to_move(members)).collect()
+}
+
+/// Returns the children that may follow their load, in groups with the nodes that can run them.
+pub fn movable_groups<'a>(
+    members: &'a [MemberFacts],
+    children: &'a [ChildFacts],
+    pins: &Pins,
+) -> Vec<(Vec<&'a NodeBoot>, Vec<&'a Name>)> {
+    let mut movable = Vec::new();
+    for group in Group::of(members, children, pins) {
+        let hosts = group.hosts.iter().map(|host| &members[*host].node).collect();
+        let drafts = group.drafts.iter().filter(|draft| !draft.is_pinned && draft.present.is_some());
+        movable.push((hosts, drafts.map(|draft| &draft.child.name).collect()));
+    }
+    movable
 }
 
 /// Returns whether moves change some node's number of children by more than 5 %, and by more than `tolerated`.
@@ -146,9 +170,13 @@ struct Group<'a> {
 
 impl<'a> Group<'a> {
     /// Returns the sets, and then the other groups. Those with the least choice come first.
-    fn of(members: &[MemberFacts], children: &'a [ChildFacts]) -> Vec<Self> {
+    fn of(members: &[MemberFacts], children: &'a [ChildFacts], pins: &Pins) -> Vec<Self> {
         let mut alike: SortedMap<_, Vec<&ChildFacts>> = SortedMap::new();
         for child in children {
+            // Such a child doesn't count, so that it displaces no other.
+            if child.node.as_ref().is_some_and(|node| pins.holds_child(child.name.as_bytes(), node)) {
+                continue;
+            }
             let set = shards::parse(&child.name).map(|(set, _)| set);
             alike
                 .entry((set, &child.spec.kind, child.spec.needs(), child.spec.strategy()))
@@ -222,6 +250,19 @@ impl<'a> Group<'a> {
                 strategy.pick(&request).map(|at| self.hosts[at])
             };
             loads.assign(draft, next);
+        }
+    }
+
+    /// Cancels the moves to these hosts that only serve the counts.
+    fn cancel_moves_to(&mut self, is_held: &[bool]) {
+        for draft in &mut self.drafts {
+            let follows_hash = !self.is_set && *draft.child.spec.strategy() == PlacementStrategy::UniformActive;
+            if !follows_hash
+                && draft.next.is_some_and(|host| is_held[host])
+                && draft.present.is_some_and(|host| self.hosts.contains(&host))
+            {
+                draft.next = draft.present;
+            }
         }
     }
 

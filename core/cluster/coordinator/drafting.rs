@@ -320,6 +320,7 @@ impl Coordinator {
             let mut draft = self.setting_change.draft(snapshot, members);
             if changed || places_replicas {
                 replace_replicas(&self.departures, &self.voters, &mut draft, snapshot, node_returned);
+                self.primaries.apply_pins(&mut draft, snapshot);
             }
             self.primaries.promote(&mut draft, snapshot, |_| true);
             draft

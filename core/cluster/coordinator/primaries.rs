@@ -11,12 +11,14 @@ use super::fitness::contenders;
 use super::follow_up::RebalanceFollowUp;
 use super::lagging::{Lagging, LaggingReplicas};
 use super::members::have_same_servers;
+use super::pinned::PinnedPrimaries;
 use super::stalled_disks::{without_full_nodes, without_stalled_disks};
 use super::steering::Steering;
 use super::unreadable::{UnreadableReplicas, without_unreadable};
 use crate::cluster::draft::{Draft, Row};
 use crate::cluster::failed_starts::Reports;
-use crate::cluster::member::Member;
+use crate::cluster::member::{Member, Status};
+use crate::cluster::pins::Pins;
 use crate::cluster::programs::Programs;
 use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::Snapshot;
@@ -39,6 +41,7 @@ pub(super) struct Primaries {
     /// The snapshot in which no unreadable, stalled or full replica is primary without need.
     checked: Option<CheckedSnapshot>,
     failed_starts: Reports,
+    pins: Pins,
     /// Until then, members with different programs count as a deploy in progress.
     deploy_ends_at: Option<Moment>,
 }
@@ -130,6 +133,11 @@ impl Primaries {
         std::mem::replace(&mut self.failed_starts, reports) != self.failed_starts
     }
 
+    /// Replaces the pins. Returns whether they changed.
+    pub(super) fn handle_pins(&mut self, pins: Pins) -> bool {
+        std::mem::replace(&mut self.pins, pins) != self.pins
+    }
+
     /// Replaces the reports about replicas that lag. Returns whether one may have caught up.
     pub(super) fn handle_lagging(&mut self, reports: LaggingReplicas) -> bool {
         self.lagging.replace(reports)
@@ -210,8 +218,24 @@ impl Primaries {
     /// Corrects the balanced rows of the users' partitions, so that those move which a failover has displaced.
     pub(super) fn move_displaced_first(&self, rows: &mut [Row], promotable: &Snapshot, members: &[Member]) {
         // Otherwise it matters which node gets which partition.
-        if promotable.users().spec.strategy == "balanced" && self.steering(promotable, members).is_none() {
+        if promotable.users().spec.strategy == "balanced" && self.steering(promotable, members).is_none() && self.pinned(promotable, members).is_empty() {
             self.displaced.move_first(rows, promotable, members);
+        }
+    }
+
+    /// Returns the pins on members against which nothing speaks.
+    pub(super) fn pinned(&self, snapshot: &Snapshot, members: &[Member]) -> PinnedPrimaries {
+        let waits = self.failbacks.waiting_filter(members);
+        PinnedPrimaries::new(&self.pins, snapshot, members, &|member| {
+            let is_impaired = self.full_nodes.contains(member.name()) || self.stalled_disks.contains(member.name());
+            member.status == Status::Up && member.presence() == Presence::Present && !is_impaired && !waits(member)
+        })
+    }
+
+    /// Puts the pinned primaries first in a draft. [`Self::promote`] then checks their replicas.
+    pub(super) fn apply_pins(&self, draft: &mut Draft, snapshot: &Snapshot) {
+        if let Some(users) = snapshot.groups.iter().position(|group| group.id == GroupId::Users) {
+            self.pinned(snapshot, &draft.members).apply(&mut draft.rows[users], snapshot, &draft.members);
         }
     }
 

@@ -85,8 +85,14 @@ impl Strategies {
     ) -> Result<Draft, AskError> {
         let promotable = primaries.promotable_snapshot(snapshot, &draft.members);
         for (at, group) in promotable.groups.iter().enumerate() {
-            let previous = layout_of(snapshot, group);
-            let in_sync = group.spec.replicated.then(|| in_sync_of(snapshot, group));
+            let mut previous = layout_of(snapshot, group);
+            let mut in_sync = group.spec.replicated.then(|| in_sync_of(snapshot, group));
+            if group.id == GroupId::Users {
+                let pinned = primaries.pinned(snapshot, &draft.members);
+                previous = pinned.hide_in_rows(previous, group.spec.replication);
+                in_sync = in_sync.map(|layout| pinned.hide_in_sync(layout));
+            }
+
             draft.specs[at].replication =
                 wanted_replicas(departures, snapshot, group.id, &draft.specs[at], &draft.members);
             let spec = &draft.specs[at];
@@ -113,6 +119,7 @@ impl Strategies {
             draft.rows[at] = rows_of(&layout);
         }
 
+        primaries.apply_pins(&mut draft, snapshot);
         primaries.promote(&mut draft, snapshot, |_| true);
         if let Some(users) = snapshot.groups.iter().position(|group| group.id == GroupId::Users)
             && draft.specs[users] == snapshot.users().spec
@@ -143,11 +150,14 @@ impl Strategies {
 
         let users = snapshot.users();
         let previous = layout_of(snapshot, users);
+        let pinned = primaries.pinned(snapshot, &members);
+        let unpinned = pinned.hide_in_rows(previous.clone(), users.spec.replication);
         let nodes = candidates(departures, users.id, &users.spec, &members, Some(&previous));
         let layout =
-            self.compute_layout(nodes.clone(), &users.spec, &members, Some(&previous), None, primaries)?;
+            self.compute_layout(nodes.clone(), &users.spec, &members, Some(&unpinned), None, primaries)?;
         let layout = with_drained_replicas(departures, layout, snapshot, users, &users.spec, &members);
         let mut rows = rows_of(&layout);
+        pinned.apply(&mut rows, snapshot, &members);
         primaries.steer(&mut rows, snapshot, &members);
         primaries.move_displaced_first(&mut rows, snapshot, &members);
         let layout = Layout::from_names(&rows);

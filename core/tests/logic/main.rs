@@ -11,6 +11,7 @@ mod coordinator;
 mod delays;
 mod failures;
 mod fields;
+mod load;
 mod names_storm;
 mod outcomes;
 mod parked_shards;

@@ -1,0 +1,87 @@
+//! Placement by load: decides which children and primaries leave a busy node.
+//!
+//! ```text
+//!  a Report of each node ─▶ costs ─▶ Balancer: averages, and the evidence ─▶ plan ─▶ moves of children, and pins of primaries
+//! ```
+//!
+//! The unit of load is one handler that runs all the time. The tolerance, the price of a move and the base load are ideas of
+//! Databricks' Dicer.
+
+mod balancer;
+mod costs;
+pub mod plan;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::balancer::{Balancer, HotSpot, LoadMove, Proposal, SURVEY_EVERY, Surroundings};
+use crate::SortedMap;
+use crate::names::Name;
+use crate::sorting::SharedSort;
+
+/// The smallest thing that can move.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Subject {
+    /// A child or a shard.
+    Child(Name),
+    /// A users' partition, with all its workers and entities.
+    Partition(u32),
+    /// The actors for which a report has no room. They stay.
+    #[default]
+    Others,
+}
+
+/// The recent work of one actor.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Work {
+    /// What has to move for the actor to move.
+    pub subject: Subject,
+    /// Its kind.
+    pub kind: String,
+    /// Handlers a second.
+    pub handled: f64,
+    /// Refused calls a second.
+    pub refused: f64,
+    /// Mean number of running handlers.
+    pub busy: f64,
+    /// Mean number of waiting messages.
+    pub waiting: f64,
+    /// The load that a child states itself. It replaces the measured one.
+    pub reported: Option<f64>,
+    /// The entity that gets most calls of a partition.
+    pub entity: Option<String>,
+}
+
+/// The recent work of one node. Nodes send it with the names of its fields.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Report {
+    /// The actors that have any.
+    pub actors: Vec<Work>,
+    /// Number of its children and primaries, with the idle ones.
+    pub count: usize,
+    /// Share of its threads' time that is in use.
+    pub fullness: f64,
+}
+
+impl Report {
+    /// Keeps the busiest actors, and sums up the others by kind.
+    pub fn shorten(&mut self, len: usize) {
+        let size = |work: &Work| work.reported.unwrap_or(work.busy);
+        self.actors.shared_sort_by(|one, other| size(other).total_cmp(&size(one)));
+
+        let mut sums: SortedMap<(String, bool), Work> = SortedMap::new();
+        for work in self.actors.split_off(len.min(self.actors.len())) {
+            let sum = sums.entry((work.kind.clone(), work.reported.is_some())).or_default();
+            sum.kind = work.kind;
+            sum.handled += work.handled;
+            sum.refused += work.refused;
+            sum.busy += work.busy;
+            sum.waiting += work.waiting;
+            sum.reported = work.reported.map(|load| load + sum.reported.unwrap_or(0.0));
+        }
+        self.actors.extend(sums.values().cloned());
+    }
+
+    fn sum(&self, part: fn(&Work) -> f64) -> f64 {
+        self.actors.iter().map(part).sum()
+    }
+}

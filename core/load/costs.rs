@@ -1,0 +1,116 @@
+//! Turns measured work into costs that an actor would have on any node.
+//!
+//! Handlers take longer where they compete for a pool or a thread. So an actor's time is divided by its node's *crowding*: the
+//! time of the kind's typical actor there, compared with the quickest node.
+
+use super::{Report, Work};
+use crate::SortedMap;
+use crate::sorting::SharedSort;
+
+/// Nothing on a node can be full while its handlers run for less than this share of the time.
+const BUSY_FROM: f64 = 0.5;
+/// Share of the threads' time from which a node is short of room.
+const FULL_FROM: f64 = 0.7;
+/// Ratio of the time that calls spend on a node to the time that they need, from which it is short of room.
+const DELAYED_FROM: f64 = 1.5;
+/// Share of refused calls from which it is.
+const REFUSING_FROM: f64 = 0.01;
+/// Times within this factor of the kind's differ by chance. Those beyond twice the factor count as measured.
+const ALIKE_WITHIN: f64 = 1.5;
+
+/// The costs on one node.
+pub(super) struct NodeCosts {
+    /// One for each actor of the report.
+    pub(super) actors: Vec<f64>,
+    /// True if there is evidence that the node is short of room.
+    pub(super) is_pressed: bool,
+}
+
+/// The median time of a handler among the actors of one kind on one node.
+struct Typical {
+    seconds: f64,
+    actors: usize,
+}
+
+type ByKind<'a, T> = SortedMap<&'a str, T>;
+
+/// Returns the costs for each report.
+pub(super) fn of(reports: &[&Report]) -> Vec<NodeCosts> {
+    let typical: Vec<_> = reports.iter().map(|report| typical_times(report)).collect();
+    let quickest = quickest_times(&typical);
+    reports.iter().zip(&typical).map(|(report, typical)| of_node(report, typical, &quickest)).collect()
+}
+
+fn of_node(report: &Report, typical: &ByKind<'_, Typical>, quickest: &ByKind<'_, f64>) -> NodeCosts {
+    let busy = report.sum(|work| work.busy);
+    let mut needed = 0.0;
+    let mut actors = Vec::new();
+    for work in &report.actors {
+        let mut seconds = quickest.get(work.kind.as_str()).copied().unwrap_or(0.0);
+        let Some(measured) = seconds_of(work) else {
+            // All its calls were refused, or one handler has run all the time.
+            actors.push(work.reported.unwrap_or(work.busy + work.refused * seconds));
+            needed += work.busy;
+            continue;
+        };
+
+        // A handler can only have waited for those that ran beside it.
+        let crowding_max = 1.0 + (busy - work.busy.min(1.0)).max(0.0);
+        let crowding = (typical[work.kind.as_str()].seconds / seconds).max(1.0).min(crowding_max);
+        seconds *= without_chance(measured / crowding / seconds);
+        needed += work.handled * seconds;
+        actors.push(work.reported.unwrap_or((work.handled + work.refused) * seconds));
+    }
+
+    let is_delayed = busy + report.sum(|work| work.waiting) >= DELAYED_FROM * needed;
+    let refuses = report.sum(|work| work.refused) > REFUSING_FROM * report.sum(|work| work.handled);
+    let is_pressed = (busy >= BUSY_FROM && (is_delayed || refuses))
+        || report.fullness >= FULL_FROM
+        || report.sum(|work| work.reported.unwrap_or(0.0)) >= BUSY_FROM;
+    NodeCosts { actors, is_pressed }
+}
+
+fn seconds_of(work: &Work) -> Option<f64> {
+    (work.handled > 0.0 && work.busy > 0.0).then(|| work.busy / work.handled)
+}
+
+/// Draws a ratio towards 1, without a jump at which a cost would flap.
+fn without_chance(ratio: f64) -> f64 {
+    let distance = ratio.max(1.0 / ratio);
+    let trust = (distance / ALIKE_WITHIN - 1.0).clamp(0.0, 1.0);
+    1.0 + trust * (ratio - 1.0)
+}
+
+fn typical_times(report: &Report) -> ByKind<'_, Typical> {
+    let mut times: ByKind<'_, Vec<f64>> = SortedMap::new();
+    for work in &report.actors {
+        if let Some(seconds) = seconds_of(work) {
+            times.entry(&work.kind).or_default().push(seconds);
+        }
+    }
+
+    let mut typical = SortedMap::new();
+    for (kind, mut times) in times {
+        times.shared_sort_by(f64::total_cmp);
+        typical.insert(kind, Typical { seconds: times[(times.len() - 1) / 2], actors: times.len() });
+    }
+    typical
+}
+
+/// Leaves out a node with far fewer actors of a kind than another, because those may be unusual ones.
+fn quickest_times<'a>(nodes: &[ByKind<'a, Typical>]) -> ByKind<'a, f64> {
+    let mut most: ByKind<'_, usize> = SortedMap::new();
+    for (kind, typical) in nodes.iter().flatten() {
+        let most = most.entry(*kind).or_default();
+        *most = typical.actors.max(*most);
+    }
+
+    let mut quickest = SortedMap::new();
+    for (kind, typical) in nodes.iter().flatten() {
+        if typical.actors >= most[kind].isqrt() {
+            let seconds = quickest.entry(*kind).or_insert_with(|| typical.seconds);
+            *seconds = typical.seconds.min(*seconds);
+        }
+    }
+    quickest
+}
