@@ -108,6 +108,7 @@ use crate::calls::delivery::Delivery;
 use crate::calls::invariant_monitor::InvariantMonitor;
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
+use crate::cluster::config_store::ConfigStore;
 use crate::cluster::snapshots::Snapshots;
 use crate::opaque::Opaque;
 use crate::partitions::router::CallOptions;
@@ -146,6 +147,7 @@ pub(crate) struct Dependencies {
     pub(crate) me: NodeBoot,
     pub(crate) table: NameTable,
     pub(crate) kinds: ChildKinds,
+    pub(crate) configuration: ConfigStore,
     pub(crate) rebalance_after: Option<Duration>,
     pub(crate) placements: PlacementRegistry,
     pub(crate) snapshots: Snapshots,
@@ -186,6 +188,7 @@ impl Names {
             me,
             table,
             kinds,
+            configuration,
             rebalance_after,
             placements,
             snapshots,
@@ -256,6 +259,7 @@ impl Names {
             link: Arc::clone(&supervision_link),
         };
         let mover = Mover {
+            configuration,
             table: table.clone(),
             link: Arc::clone(&supervision_link),
             children: children.clone(),

@@ -13,6 +13,7 @@
 //! children starts, and from a node's death to the first reply of its children
 //! deploy   failed calls, pauses, moves and spread of children while all nodes are replaced
 //! presence a join among 1,000 and 10,000 entries, in one room and in many
+//! skew     answers and balance under a skewed load, with and without placement by load
 //! pubsub   messages to eight subscribers in other processes, compared with the groups of ractor_cluster
 //! streams  items of one streamed reply and of 1,000, compared with casts
 //! tables   a list at two lengths, a million idempotency keys, writes beyond the caches, a failover at two numbers of entities
@@ -41,6 +42,7 @@ mod processes;
 pub(crate) mod protocol;
 pub(crate) mod pubsub;
 pub(crate) mod route;
+pub(crate) mod skew;
 pub(crate) mod streams;
 pub(crate) mod tables;
 pub(crate) mod tls;

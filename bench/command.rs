@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::bench::measuring::default_threads;
 use crate::bench::protocol::{Contestant, Role};
 use crate::bench::{
     assign, calls, child, children, config, deploy, entities, failover, handover, indexes, names, presence,
-    pubsub, route, streams, tables, tls, write,
+    pubsub, route, skew, streams, tables, tls, write,
 };
 
 /// Writes an authority and one certificate for these nodes into a directory.
@@ -64,6 +64,18 @@ pub struct BenchArgs {
     /// For `deploy`: how long a new node is ready before the deploy continues.
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = <Duration as Value>::parse_input)]
     min_ready: Duration,
+    /// For `skew`: measure only this sort of actors.
+    #[arg(long)]
+    actors: Option<skew::Actors>,
+    /// For `skew`: calls a second to each cluster. The handlers' time follows, so that five nodes are 72 % busy.
+    #[arg(long, default_value_t = 360, value_parser = clap::value_parser!(u32).range(20..=1_000))]
+    rate: u32,
+    /// For `skew`: seconds after the nodes have joined, and again after the hot keys have changed.
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(3..=600))]
+    phase: u32,
+    /// For `skew`: draw the answers and the balance over time into this SVG file.
+    #[arg(long, value_name = "FILE")]
+    plot: Option<PathBuf>,
     /// For `handover`: number of partitions.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(3..=4_096))]
     partitions: u32,
@@ -207,6 +219,8 @@ enum Bench {
     Children,
     /// A rolling and a surge deploy under calls: failed calls, the longest pause, moves for each child, and their spread.
     Deploy,
+    /// A skewed load while three nodes become five, with and without `rebalance_by_load`: answers, balance and moves.
+    Skew,
     /// Writes of 64 bytes on three nodes, by mode and number of replicas, compared with a bare RPC over as many hops and
     /// with fsync.
     Write,
@@ -227,6 +241,18 @@ fn run_rounds<T: Serialize + ToString, E: ToString>(
             ExitCode::FAILURE
         }
     }
+}
+
+fn measure_skew(args: &BenchArgs) -> Result<skew::Figures, Box<dyn Error>> {
+    // A wrong path should fail before the run.
+    let file = args.plot.as_ref().map(std::fs::File::create).transpose();
+    let file = file.map_err(|why| format!("cannot create the file of --plot: {why}"))?;
+
+    let figures = skew::measure(skew::Options { actors: args.actors, rate: args.rate, phase_s: args.phase })?;
+    if let Some(mut file) = file {
+        file.write_all(skew::plot(&figures).as_bytes())?;
+    }
+    Ok(figures)
 }
 
 /// Runs one benchmark. `allocations` returns the number of allocations that the current thread has made.
@@ -310,6 +336,7 @@ pub fn run_bench(args: &BenchArgs, allocations: fn() -> u64, issue: IssueCertifi
             let BenchArgs { pooled_children, children, min_ready, .. } = *args;
             deploy::measure(deploy::Options { pooled_children, children, min_ready, threads })
         }),
+        Bench::Skew => run_rounds(args, |_, _| measure_skew(args)),
         Bench::Failover => match failover::measure(args.load, args.mode.unwrap_or_default()) {
             Ok(figures) => print_figures(args.json, &figures, || format_failover(&figures)),
             Err(error) => {

@@ -27,3 +27,4 @@ pub use crate::node::{
     RebalanceOutcome, ReplicaComparison, SecretsReloaded, SettingChanged, SyncTask, UndeliveredMessage,
     UpgradeOutcome,
 };
+pub use crate::reports::balance::{HotKey, LoadBalance, ProposedMove};

@@ -259,6 +259,7 @@ impl Builder {
         create(CreatePolicy) |when| when.show();
         rebalance(RebalancePolicy) |when| when.show();
         rebalance_children_after(Duration) |time| time.show();
+        rebalance_by_load(bool) |is_on| is_on.show();
         rebuild_after(Duration) |time| time.show();
         failback_pause(Duration) |time| time.show();
         silence_grace(Duration) |time| time.show();

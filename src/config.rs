@@ -321,6 +321,11 @@ settings_table! {
         /// through this setting.
         maybe release: String;
     }
+    "Load" {
+        /// Lets children, shards and the primaries of partitions follow their load. Once a node has been short of room for 15 s,
+        /// the cluster moves actors from the busiest nodes to others. Give all nodes the same value.
+        plain rebalance_by_load: bool = "false";
+    }
     "Role" {
         /// Joins the cluster only to call it, as a web server does. A caller has no data, no vote and no children, and no
         /// partition moves when it comes or goes. It calls workers, entities and children without registering them. It

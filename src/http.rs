@@ -16,6 +16,7 @@ mod actors;
 mod app;
 mod audit_layer;
 mod backup;
+mod balance;
 mod body_buffer;
 mod caveats;
 mod child_messages;

@@ -1,5 +1,6 @@
 //! The reports that a node writes or reads itself. [`shapes`](crate::http::shapes) exports them with the other JSON types.
 
+pub(crate) mod balance;
 pub(crate) mod cluster;
 pub(crate) mod error;
 pub(crate) mod events;

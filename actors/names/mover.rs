@@ -11,6 +11,7 @@
 //! An [optional] move goes to the child's node as an offer, and that node orders it between two handlers.
 
 mod balancing;
+mod by_load;
 mod leaving;
 mod optional;
 
@@ -35,6 +36,7 @@ use super::peer_requests::PeerRequests;
 use super::supervision_link::{SupervisionLink, primary_for_orders};
 use super::table::NameTable;
 use crate::clock::Clock;
+use crate::cluster::config_store::ConfigStore;
 use crate::restore_pause::RestorePause;
 use crate::task;
 
@@ -53,6 +55,7 @@ const OLDER_MOVES_MAX: usize = 25;
 #[derive(Clone)]
 pub struct Mover {
     pub(super) table: NameTable,
+    pub(super) configuration: ConfigStore,
     pub(super) link: Arc<SupervisionLink>,
     pub(super) children: Children,
     pub(super) peers: PeerRequests,
@@ -114,7 +117,7 @@ impl Mover {
             *counts.entry(node.node.clone()).or_default() += 1;
         }
 
-        let mut moves = planner::plan(&members, &children, Goal::Even);
+        let mut moves = planner::plan_around(&members, &children, Goal::Even, &self.pins());
         moves.retain(|planned| !planned.is_forced);
         let waits_for = self.children_down(&moves).into_iter().next().map(|(name, _)| name);
         Balance { counts, moves, waits_for }
@@ -201,7 +204,7 @@ impl Mover {
             return Err("it does not run at present; retry when it does");
         }
         let shards = pin_older_sets(&snapshot, self.table.shard_facts());
-        let mut moves = planner::plan_swap(&member_facts(&snapshot), &shards, name)
+        let mut moves = planner::plan_swap(&member_facts(&snapshot), &shards, name, &self.pins())
             .ok_or("no other node can take it while the sets stay balanced; add a node, or drain this one")?;
         // Half of a swap would be undone.
         moves.iter_mut().for_each(|planned| planned.is_forced = true);
@@ -256,7 +259,7 @@ impl Mover {
     fn plan(&self, members: &[MemberFacts], children: &[ChildFacts], goal: Goal) -> Vec<Move> {
         let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
         let open: Vec<_> = directories().filter(|id| primary_for_orders(&snapshot, *id).is_some()).collect();
-        let mut moves = planner::plan(members, children, goal);
+        let mut moves = planner::plan_around(members, children, goal, &self.pins());
         moves.retain(|planned| open.contains(&directory_of(&planned.order.name)));
         moves
     }

@@ -21,11 +21,11 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tumen_core::cluster::configuration::Configuration;
-use tumen_core::cluster::pins::Pins;
 use tumen_core::Moment;
+use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::coordinator::UnreadableReplicas;
 use tumen_core::cluster::health::{Reason, Told};
+use tumen_core::cluster::pins::Pins;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, NodeBoot, PartitionId};
 use tumen_core::partitions::replication::State;

@@ -294,8 +294,9 @@ async fn start_health_monitor(
     let here = Arc::downgrade(&parts);
     let there = Arc::downgrade(&parts);
     let source: HealthSource = Arc::new(move || {
-        let is_stopping = here.upgrade()?.lifecycle.is_stopping();
-        (!is_stopping).then(|| actors.reports.collect_health())
+        let parts = here.upgrade()?;
+        let view = parts.configuration.store.view();
+        (!parts.lifecycle.is_stopping()).then(|| actors.reports.collect_health(view.configuration()))
     });
     let listener: ChangeListener = Arc::new(move |change| {
         if let Some(parts) = there.upgrade() {

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use super::calls::{ractor_nodes, raw_rpc, tumen_nodes};
 use super::order_error::OrderError;
 use super::protocol::{BenchCommand, Contestant, Role};
-use super::{config, deploy, entities, handover, load, names, presence, pubsub, streams, tables, write};
+use super::{config, deploy, entities, handover, load, names, presence, pubsub, skew, streams, tables, write};
 
 /// Runs one child process. It reports its address, then carries out orders until its input ends.
 ///
@@ -27,6 +27,9 @@ pub(crate) async fn run(contestant: Contestant, role: Role, to: Option<String>) 
         (Contestant::Streams, Role::Caller | Role::Echo, to) => streams::run_commands(to, commands).await,
         (Contestant::Tables, Role::Caller | Role::Echo, to) => {
             tables::nodes::run_commands(to, commands).await
+        }
+        (Contestant::Skew, Role::Caller | Role::Echo, to) => {
+            skew::nodes::run_commands(role, to, commands).await
         }
         (Contestant::Deploy, Role::Caller | Role::Echo, to) => {
             deploy::nodes::run_commands(role, to, commands).await

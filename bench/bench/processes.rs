@@ -59,6 +59,7 @@ impl ProcessPair {
             | Contestant::Names
             | Contestant::Config
             | Contestant::Deploy
+            | Contestant::Skew
             | Contestant::Topics
             | Contestant::Presence
             | Contestant::Pg

@@ -34,6 +34,8 @@ pub(crate) enum Contestant {
     Handover,
     /// Children on three nodes that are replaced.
     Deploy,
+    /// Actors under a skewed load, on nodes with a pool each.
+    Skew,
     /// Entities on one of two nodes.
     Entities,
     /// Entities with collections on three nodes with disks.
@@ -90,6 +92,7 @@ impl fmt::Display for Contestant {
             Self::Pg => "pg",
             Self::Handover => "handover",
             Self::Deploy => "deploy",
+            Self::Skew => "skew",
             Self::Entities => "entities",
             Self::Tables => "tables",
             Self::Methods => "methods",
@@ -184,6 +187,8 @@ pub(super) enum BenchCommand {
     ReadStreams { count: u64 },
     /// An order for deploy only.
     Deploy(super::deploy::nodes::Order),
+    /// An order for skew only.
+    Skew(super::skew::nodes::Order),
     /// An order for tables only.
     Tables(super::tables::nodes::Order),
     /// An order of `bench indexes`, for tables only.

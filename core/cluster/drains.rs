@@ -34,6 +34,9 @@ pub struct NodeOrder {
 /// Why a request is invalid. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NodeOrderError {
+    /// The pins don't fit into their value.
+    #[error("the cluster has too many pins; nothing changed; remove them with `tumen rebalance --unpin`")]
+    TooManyPins,
     /// No member has this name.
     #[error("no member is named {0}")]
     NoSuchNode(NodeName),

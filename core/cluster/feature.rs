@@ -88,11 +88,13 @@ pub enum Feature {
     Top,
     /// The node reads the entries of rooms.
     Presence,
+    /// The node reports the work of its actors, and obeys [pins](super::pins).
+    Pins,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 41] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -133,6 +135,7 @@ impl Feature {
         Self::RefusedEnds,
         Self::Top,
         Self::Presence,
+        Self::Pins,
     ];
 }
 

@@ -4,7 +4,7 @@
 //! stored as hashes, so that a fixed number of pins fits into one value.
 
 use super::configuration::{Configuration, Json, Key};
-use super::drains::{NodeOrder, removal};
+use super::drains::{NodeOrder, NodeOrderError, removal};
 use super::member::{Member, Status};
 use super::programs::Programs;
 use super::snapshot::Snapshot;
@@ -96,7 +96,8 @@ impl Pins {
 
     /// The partitions whose primary is pinned.
     pub fn partitions(&self) -> impl Iterator<Item = u32> {
-        let keys = self.0.keys().filter(|(sort, _)| matches!(sort, Sort::OrderedPrimary | Sort::LoadedPrimary));
+        let keys =
+            self.0.keys().filter(|(sort, _)| matches!(sort, Sort::OrderedPrimary | Sort::LoadedPrimary));
         keys.filter_map(|(_, index)| u32::try_from(*index).ok())
     }
 
@@ -117,23 +118,26 @@ impl Pins {
         self.0.contains_key(&(Sort::OrderedPrimary, index.into()))
     }
 
-    /// Returns the write that stores these pins. `None`: they are stored, or more than [`PINS_MAX`].
-    pub fn to_order(&self, configuration: &Configuration) -> Option<NodeOrder> {
+    /// Returns the write that stores these pins. `None`: they are stored.
+    ///
+    /// # Errors
+    /// They are more than [`PINS_MAX`].
+    pub fn to_order(&self, configuration: &Configuration) -> Result<Option<NodeOrder>, NodeOrderError> {
         if self.count() > PINS_MAX {
-            return None;
+            return Err(NodeOrderError::TooManyPins);
         }
         let mut words = Vec::new();
         for ((sort, which), Pin { boot, origin }) in &self.0 {
-            let (_, letter) = LETTERS.iter().find(|(it, _)| it == sort)?;
+            let (_, letter) = LETTERS.iter().find(|(it, _)| it == sort).expect("each sort has a letter");
             words.push(format!("{letter}:{which:x}:{boot:x}:{origin:x}"));
         }
 
-        let text = Json::new(&format!("\"{}\"", words.join(" "))).ok()?;
+        let text = Json::new(&format!("\"{}\"", words.join(" "))).map_err(|_| NodeOrderError::TooManyPins)?;
         let value = (!words.is_empty()).then_some(text);
         if value.as_ref() == configuration.get(KEY).map(|entry| &entry.value) {
-            return None;
+            return Ok(None);
         }
-        Some(NodeOrder { value, ..removal(configuration, Key::new(KEY).ok()?) })
+        Ok(Some(NodeOrder { value, ..removal(configuration, Key::new(KEY).expect("a short key")) }))
     }
 
     fn of_primary(&self, index: u32) -> Option<&Pin> {

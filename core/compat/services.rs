@@ -230,6 +230,7 @@ impl Feature {
             Self::DetachedAttempts => "detached-attempts",
             Self::Streams => "streams",
             Self::TopicTraces => "topic-traces",
+            Self::Pins => "pins",
             Self::TaggedFields => "tagged-fields",
             Self::RequestTimes => "request-times",
             Self::RefusedEnds => "refused-ends",

@@ -108,8 +108,14 @@ pub struct HotSpot {
 }
 
 impl Balancer {
-    /// Adds a survey. Only its nodes give and take load. The reports are sorted by node.
-    pub fn handle_survey(&mut self, reports: &[(NodeBoot, Report)]) {
+    /// Adds a survey. Only the hosts among its nodes give and take load. The reports are sorted by node.
+    pub fn handle_survey(
+        &mut self,
+        mut reports: Vec<(NodeBoot, Report)>,
+        is_host: &dyn Fn(&NodeBoot) -> bool,
+    ) {
+        credit_refusals(&mut reports);
+        reports.retain(|(node, _)| is_host(node));
         if !self.nodes.keys().eq(reports.iter().map(|(node, _)| node)) {
             self.forget_loads();
         }
@@ -165,7 +171,7 @@ impl Balancer {
         for (host, (id, node)) in self.nodes.iter().enumerate() {
             let mut fixed = base * node.count.saturating_sub(node.subjects.len()) as f64;
             for (subject, load) in &node.subjects {
-                if *subject == Subject::Others || load.cost < base {
+                if *subject == Subject::Others || load.cost <= base {
                     fixed += load.cost + base;
                 } else {
                     items.push(Item { cost: load.cost + base, ..rules.item(subject, load, host) });
@@ -195,6 +201,23 @@ impl Balancer {
             }
         }
         proposal
+    }
+}
+
+/// Adds the calls that their senders have refused to the actors for which they were meant.
+fn credit_refusals(reports: &mut [(NodeBoot, Report)]) {
+    let mut at_senders: SortedMap<(Subject, String), Vec<&mut f64>> = SortedMap::new();
+    let mut receivers = Vec::new();
+    for work in reports.iter_mut().flat_map(|(_, report)| &mut report.actors) {
+        let actor = (work.subject.clone(), work.kind.clone());
+        if work.handled <= 0.0 {
+            at_senders.entry(actor).or_default().push(&mut work.refused);
+        } else if work.subject != Subject::Others {
+            receivers.push((actor, &mut work.refused));
+        }
+    }
+    for (actor, refused) in receivers {
+        *refused += at_senders.remove(&actor).into_iter().flatten().map(std::mem::take).sum::<f64>();
     }
 }
 
@@ -256,7 +279,8 @@ impl<'a> Rules<'a> {
         let node_of = around.children.iter().filter_map(|it| Some((&it.name, it.node.as_ref()?))).collect();
 
         let may_lead = |host: &usize| pins::check_primary(around.snapshot, &nodes[*host].node).is_ok();
-        let for_primaries = (0..nodes.len()).filter(|host| around.moves_primaries && may_lead(host)).collect();
+        let for_primaries =
+            (0..nodes.len()).filter(|host| around.moves_primaries && may_lead(host)).collect();
         Self { around, nodes, groups, group_of, node_of, for_primaries }
     }
 

@@ -201,7 +201,7 @@ impl<'a> Problem<'a> {
         let mut penalty: f64 = plan.moves.iter().map(|(at, _)| PRICE * self.items[*at].cost).sum();
         for (host, load) in self.hosts.iter().zip(&plan.after) {
             let share = self.level * host.weight;
-            penalty += (load - share).max(0.0) * (load / share).powi(4);
+            penalty += (load - share).max(0.0) * (load / share).powi(2);
         }
         penalty
     }

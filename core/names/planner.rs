@@ -256,7 +256,8 @@ impl<'a> Group<'a> {
     /// Cancels the moves to these hosts that only serve the counts.
     fn cancel_moves_to(&mut self, is_held: &[bool]) {
         for draft in &mut self.drafts {
-            let follows_hash = !self.is_set && *draft.child.spec.strategy() == PlacementStrategy::UniformActive;
+            let follows_hash =
+                !self.is_set && *draft.child.spec.strategy() == PlacementStrategy::UniformActive;
             if !follows_hash
                 && draft.next.is_some_and(|host| is_held[host])
                 && draft.present.is_some_and(|host| self.hosts.contains(&host))

@@ -12,6 +12,7 @@ pub(crate) const SERVICE: Service = Service::Load;
 /// The first match counts, so longer words precede their beginnings. The question for the load has none.
 const WORDS: [(Question, &str); 13] = [
     (Question::Ping, "ping"),
+    (Question::Work, "work"),
     (Question::Singletons, "singletons"),
     (Question::View, "view"),
     (Question::RemoveSetAside, "set-aside remove "),

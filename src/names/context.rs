@@ -20,6 +20,7 @@ use super::child::Receive;
 use super::schedules::Schedules;
 use crate::error::Result;
 use crate::message::{AnyHandler, Message, decode_message};
+use crate::node::load_survey::ReportedLoad;
 use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, failure_of};
 use crate::shards::Shard;
@@ -42,6 +43,7 @@ pub struct ChildContext<C> {
     pub(super) schedules: Schedules,
     /// Number of saves that this instance has begun.
     pub(super) saves: Arc<AtomicU64>,
+    reported_load: Option<Box<ReportedLoad>>,
     child: PhantomData<fn(&mut C)>,
 }
 
@@ -59,6 +61,7 @@ impl<C> ChildContext<C> {
             replies: Replies::new(),
             schedules: Schedules::new(),
             saves: Arc::default(),
+            reported_load: None,
             child: PhantomData,
         }
     }
@@ -186,6 +189,23 @@ impl<C> ChildContext<C> {
     /// The node has none.
     pub fn get<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
         self.node_handle().resource()
+    }
+
+    /// States this child's load for the setting `rebalance_by_load`, in place of the measured one. A child that works in a task
+    /// needs this, because only handlers are measured. A load of 1 equals one handler that runs all the time.
+    ///
+    /// The value counts until the next call, or until this instance ends. A negative value or NaN counts as 0.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # fn f(cx: &mut ChildContext<impl Child>, records_per_second: f64) {
+    /// cx.report_load(records_per_second * 0.002); // a record takes 2 ms
+    /// # }
+    /// ```
+    pub fn report_load(&mut self, load: f64) {
+        let surveys = &self.node.get().inquiries().load_surveys;
+        let new = || Box::new(surveys.reporter(self.info.name.clone(), self.info.number));
+        self.reported_load.get_or_insert_with(new).set(load);
     }
 
     /// Returns the bytes that the instance before this one has handed over. `None` if there was none, if it did not move in

@@ -25,6 +25,8 @@ pub(super) mod signals;
 mod supervision;
 pub(super) mod worker_registry;
 
+mod balance;
+
 // Repairs.
 mod losses;
 pub(super) mod message_check;

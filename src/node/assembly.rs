@@ -33,6 +33,8 @@ use super::index_client::IndexClient;
 use super::inquiries::Inquiries;
 use super::letters::Letters;
 use super::load::Loads;
+use super::load_balancer::follow_load;
+use super::load_survey::LoadSurveys;
 use super::message_names::{MessageNames, MessageSender};
 use super::name_client::NameClient;
 use super::partition_client::PartitionClient;
@@ -132,6 +134,7 @@ impl Node {
             loads: Loads::new(cluster.clone()),
             views: Views::new(cluster.clone(), Arc::clone(&readiness), config.is_findable()),
             indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
+            load_surveys: LoadSurveys::new(cluster.clone()),
             purges: Purges::new(cluster.clone(), partitions.clone()),
             declarations: Declarations::new(cluster.clone(), config.release.clone(), &singletons, &sets),
             set_aside: SetAsideData::new(cluster.clone()),
@@ -216,6 +219,9 @@ fn start_tasks(
     task::spawn(stopping.clone().run_until_cancelled_owned(settings));
     task::spawn(stopping.clone().run_until_cancelled_owned(certificates::watch(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(node.inquiries().trees.clone().follow_failures()));
+    if node.config().rebalance_by_load {
+        task::spawn(stopping.clone().run_until_cancelled_owned(follow_load(node.clone())));
+    }
     if has_http_port {
         let measuring = Arc::clone(&node.inner.round_trips).measure();
         task::spawn(stopping.clone().run_until_cancelled_owned(measuring));

@@ -13,7 +13,9 @@ use tumen_actors::node::ConfigFailure;
 use tumen_core::cluster::configuration::{Configuration, Refused};
 use tumen_core::cluster::coordinator::{AskError, Departure};
 use tumen_core::cluster::drains::{NodeOrder, NodeOrderError, Progress, Stage};
+use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::Status;
+use tumen_core::cluster::pins::Pins;
 use tumen_core::cluster::release::Release;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::snapshot::Snapshot;
@@ -109,6 +111,20 @@ impl NodeOrders {
         }
     }
 
+    /// Commits a change of the pins. Returns whether anything had to change.
+    pub(super) async fn change_pins(&self, change: &(dyn Fn(&mut Pins, &Snapshot) + Sync)) -> Result<bool> {
+        let older = self.cluster.require_snapshot()?.members_without(Feature::Pins);
+        if !older.is_empty() {
+            return Err(AskError::OlderNodes(older).into());
+        }
+        self.commit_order(|snapshot, configuration| {
+            let mut pins = Pins::of(configuration, &snapshot.members);
+            change(&mut pins, snapshot);
+            pins.to_order(configuration)
+        })
+        .await
+    }
+
     /// Waits for a snapshot that meets a condition, for at most [`SNAPSHOT_WITHIN`].
     pub(super) async fn await_snapshot(&self, condition: impl Fn(&Snapshot) -> bool) {
         let deadline = Instant::now() + SNAPSHOT_WITHIN;
@@ -166,6 +182,7 @@ impl From<NodeOrderError> for Error {
             NodeOrderError::Left(_)
             | NodeOrderError::Stopping(_)
             | NodeOrderError::Unreachable(_)
+            | NodeOrderError::TooManyPins
             | NodeOrderError::Weight(_) => Self::rejected(unfit),
         }
     }

@@ -10,6 +10,7 @@ use tumen_actors::transport::IncomingRequest;
 use super::declarations::Declarations;
 use super::index_client::IndexClient;
 use super::load::Loads;
+use super::load_survey::LoadSurveys;
 use super::purge::Purges;
 use super::question::Question;
 use super::set_aside::SetAsideData;
@@ -24,6 +25,7 @@ pub(crate) struct Inquiries {
     pub(crate) loads: Loads,
     pub(crate) views: Views,
     pub(crate) declarations: Declarations,
+    pub(crate) load_surveys: LoadSurveys,
     pub(crate) set_aside: SetAsideData,
     pub(crate) purges: Purges,
     pub(crate) tops: Tops,
@@ -54,6 +56,11 @@ impl Inquiries {
             Question::Load => reply.send(self.loads.own().to_string().as_bytes()),
             Question::Ping => reply.send(&[]),
             Question::Singletons => reply.send(&self.declarations.answer()),
+            Question::Work => {
+                task::spawn(async move {
+                    reply.send(&serde_json::to_vec(&self.load_surveys.own()).unwrap_or_default())
+                });
+            }
             Question::View => {
                 task::spawn(async move { reply.send(json!(self.views.own()).to_string().as_bytes()) });
             }

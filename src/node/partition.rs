@@ -183,7 +183,7 @@ impl fmt::Debug for Location {
     }
 }
 
-fn index_of_key(snapshot: &Snapshot, key: &[u8]) -> Result<u32> {
+pub(super) fn index_of_key(snapshot: &Snapshot, key: &[u8]) -> Result<u32> {
     let spec = &snapshot.users().spec;
     Ok(spec.partitioner.partition_of(key, spec.partitions).map_err(RouteError::from)?)
 }

@@ -7,6 +7,8 @@ pub(crate) enum Question {
     Load,
     /// An empty answer, which measures the round trip.
     Ping,
+    /// The work of its actors, for placement by load.
+    Work,
     /// Its declarations.
     Singletons,
     /// Its view of the cluster.

@@ -53,6 +53,7 @@ mod open_files;
 mod optional_moves;
 mod outage;
 mod partition_loss;
+mod pins;
 mod placement;
 mod proxies;
 mod purge;

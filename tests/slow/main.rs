@@ -14,6 +14,7 @@ mod http_client;
 
 mod arbiter;
 mod busy_keys;
+mod by_load;
 mod callers;
 mod cast_storm;
 mod cluster_size;

@@ -245,6 +245,7 @@ fn local_runtime(
         me: id.clone(),
         table: common.name_table.clone(),
         kinds: settings.child_kinds.clone(),
+        configuration: identity.client_writes.store.clone(),
         rebalance_after: settings.rebalance_children_after,
         placements: settings.placements.clone(),
         snapshots: snapshots.clone(),

@@ -116,7 +116,14 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     found.extend(arbiter::missing_rights(client)?);
     found.extend(violation_finding(&violations(client)?));
     found.extend(settings::differences(client)?.iter().map(|difference| setting_finding(difference)));
-    if found.iter().any(|finding| finding.code == "disk_stalled") {
+
+    let load = super::load_balance::read(client)?;
+    for what in super::load_balance::hot_keys(&load) {
+        let advice = "More nodes won't help. Spread its work over several keys, or shorten its handlers; `tumen top` shows both. \
+                      With --rebalance-by-load its neighbours move away.";
+        found.push(Finding::new("key_too_hot", what, advice));
+    }
+    if !load.pinned_primaries.is_empty() || found.iter().any(|finding| finding.code == "disk_stalled") {
         found.retain(|finding| finding.code != "uneven");
     }
 

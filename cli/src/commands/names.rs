@@ -129,7 +129,13 @@ pub(super) enum ChildrenCommand {
     /// End the report of dropped states in health. This deletes no state.
     Dismiss(CommonArgs),
     /// Move a child to another node.
-    Move(NameArgs),
+    Move {
+        #[command(flatten)]
+        one: NameArgs,
+        /// The next node. No rebalance moves the child until that node stops.
+        #[arg(long, value_name = "NODE")]
+        to: Option<String>,
+    },
     /// Send text to a child of the kind echo and print its reply. The text `crash` makes it panic, and `stop` makes it end.
     Echo {
         /// Name of the child.
@@ -221,7 +227,7 @@ impl ChildrenArgs {
             None => &self.list.common,
             Some(ChildrenCommand::List(list) | ChildrenCommand::States(list)) => &list.common,
             Some(ChildrenCommand::Start(start)) => &start.common,
-            Some(ChildrenCommand::Stop { one, .. } | ChildrenCommand::Move(one)) => &one.common,
+            Some(ChildrenCommand::Stop { one, .. } | ChildrenCommand::Move { one, .. }) => &one.common,
             Some(ChildrenCommand::Echo { common, .. } | ChildrenCommand::Dismiss(common)) => common,
         }
     }
@@ -336,7 +342,10 @@ pub(super) fn run_children(
             client.delete(&format!("{STATES_PATH}/dropped"))?;
             Ok(print_line(if json { r#"{"dismissed":true}"# } else { "the dropped states are dismissed" })?)
         }
-        Some(ChildrenCommand::Move(NameArgs { name, .. })) => {
+        Some(ChildrenCommand::Move { one, to: Some(to) }) => {
+            super::load_balance::pin(client, json, "child", &one.name, to)
+        }
+        Some(ChildrenCommand::Move { one: NameArgs { name, .. }, to: None }) => {
             let path = format!("{}/move", name_path(root, name));
             show(&client.post(&path, &serde_json::json!({}))?, json, move_text)
         }

@@ -16,7 +16,7 @@ use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
 use super::upgrade::{data_format, format_text};
 use super::{
     actors, backup, check, child_balance, cluster, configuration, doctor, draining, effects, entity,
-    exchange, founding, health, indexes, messages, names, partition, process, purge, restore, set_aside,
+    exchange, founding, health, indexes, load_balance, messages, names, partition, process, purge, restore, set_aside,
     settings, shards, state, storage, top, transfers, tree, watch,
 };
 
@@ -68,7 +68,16 @@ pub(super) enum OperatorCommand {
         common: CommonArgs,
     },
     /// Rebalance the partitions across all nodes with as few moves as possible, and then the children, as fast as they start.
-    Rebalance(PlainArgs),
+    Rebalance {
+        /// Change nothing. Show the load of each node, and the moves by load and by count with their reasons.
+        #[arg(long, visible_alias = "dry-run")]
+        preview: bool,
+        /// First remove all pins, so that what an operator or the load has placed may move too.
+        #[arg(long, conflicts_with = "preview")]
+        unpin: bool,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
     /// Show which replicas would move if nodes were added or removed, without changing anything.
     Plan {
         /// Assume this many additional nodes.
@@ -251,7 +260,12 @@ impl OperatorCommand {
                 common.json,
                 one_partition,
             ),
-            Self::Rebalance(_) => rebalance(&client, common.json),
+            Self::Rebalance { preview: true, .. } => load_balance::preview(&client, common.json),
+            Self::Rebalance { unpin: true, .. } => {
+                load_balance::unpin_all(&client)?;
+                rebalance(&client, common.json).map_err(CliError::after_partial_change)
+            }
+            Self::Rebalance { .. } => rebalance(&client, common.json),
             Self::Plan { add, remove, .. } => {
                 show(&client.get(&plan_path(*add, remove.as_deref()))?, common.json, plan_text)
             }
@@ -311,7 +325,7 @@ impl OperatorCommand {
             Self::Status(PlainArgs { common })
             | Self::Nodes(PlainArgs { common })
             | Self::Stats(PlainArgs { common })
-            | Self::Rebalance(PlainArgs { common })
+            | Self::Rebalance { common, .. }
             | Self::Doctor(PlainArgs { common })
             | Self::Reload(PlainArgs { common })
             | Self::Topics(PlainArgs { common })
@@ -319,6 +333,7 @@ impl OperatorCommand {
             | Self::Partition { command: partition::PartitionCommand::Show { common, .. } }
             | Self::Partition { command: partition::PartitionCommand::AcceptLoss { common, .. } }
             | Self::Partition { command: partition::PartitionCommand::Acknowledge { common, .. } }
+            | Self::Partition { command: partition::PartitionCommand::Move { common, .. } }
             | Self::Route { common, .. }
             | Self::Plan { common, .. }
             | Self::Undrain { common, .. }

@@ -1,4 +1,4 @@
-//! `tumen partition`: shows one partition, accepts the loss of data, or acknowledges a power cut.
+//! `tumen partition`: shows or moves one partition, accepts the loss of data, or acknowledges a power cut.
 
 mod accept_loss;
 
@@ -6,6 +6,7 @@ use clap::Subcommand;
 use tumen::http::shapes::{CopyDetail, PartitionDetail, PartitionIds};
 
 use super::client::{CliError, Client, CommonArgs, encoded};
+use super::load_balance;
 use super::output::{show, table};
 
 /// Subcommands of `tumen partition`.
@@ -15,6 +16,16 @@ pub(super) enum PartitionCommand {
     Show {
         /// Id of the partition, such as `partition-7`.
         id: String,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Move the primary of a partition to a node. No rebalance moves it until that node stops.
+    Move {
+        /// Id of the partition, such as `partition-7`.
+        id: String,
+        /// The next primary. If it has no replica, it first gets one.
+        #[arg(long, value_name = "NODE")]
+        to: String,
         #[command(flatten)]
         common: CommonArgs,
     },
@@ -48,6 +59,7 @@ pub(super) enum PartitionCommand {
 pub(super) fn run(client: &Client, json: bool, command: &PartitionCommand) -> Result<(), CliError> {
     match command {
         PartitionCommand::Show { id, .. } => show(&client.get(&partition_path(id))?, json, detail_text),
+        PartitionCommand::Move { id, to, .. } => load_balance::pin(client, json, "partition", id, to),
         PartitionCommand::AcceptLoss { args, .. } => accept_loss::run(client, json, args),
         PartitionCommand::Acknowledge { .. } => {
             show(&client.post("/partitions/acknowledge", &serde_json::json!({}))?, json, acknowledged_text)

@@ -218,7 +218,10 @@ impl Primaries {
     /// Corrects the balanced rows of the users' partitions, so that those move which a failover has displaced.
     pub(super) fn move_displaced_first(&self, rows: &mut [Row], promotable: &Snapshot, members: &[Member]) {
         // Otherwise it matters which node gets which partition.
-        if promotable.users().spec.strategy == "balanced" && self.steering(promotable, members).is_none() && self.pinned(promotable, members).is_empty() {
+        if promotable.users().spec.strategy == "balanced"
+            && self.steering(promotable, members).is_none()
+            && self.pinned(promotable, members).is_empty()
+        {
             self.displaced.move_first(rows, promotable, members);
         }
     }
@@ -227,8 +230,12 @@ impl Primaries {
     pub(super) fn pinned(&self, snapshot: &Snapshot, members: &[Member]) -> PinnedPrimaries {
         let waits = self.failbacks.waiting_filter(members);
         PinnedPrimaries::new(&self.pins, snapshot, members, &|member| {
-            let is_impaired = self.full_nodes.contains(member.name()) || self.stalled_disks.contains(member.name());
-            member.status == Status::Up && member.presence() == Presence::Present && !is_impaired && !waits(member)
+            let is_impaired =
+                self.full_nodes.contains(member.name()) || self.stalled_disks.contains(member.name());
+            member.status == Status::Up
+                && member.presence() == Presence::Present
+                && !is_impaired
+                && !waits(member)
         })
     }
 

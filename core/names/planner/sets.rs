@@ -1,12 +1,18 @@
 //! The part of a plan for shards. A host has its share of each set, rounded up or down, and its total of shards decides which.
 
-use super::{ChildFacts, Draft, Goal, Group, Loads, Move, hosts_of, index_of, plan, spread};
+use super::{ChildFacts, Draft, Goal, Group, Loads, Move, hosts_of, index_of, plan_around, spread};
+use crate::cluster::pins::Pins;
 use crate::names::commands::MemberFacts;
 use crate::names::{FencingToken, Name};
 
 /// Returns the move of a shard to another node, and the moves that keep the sets even with it. `None`: the next plan would
 /// undo any such move. `shards` are those of all sets.
-pub fn plan_swap(members: &[MemberFacts], shards: &[ChildFacts], name: &Name) -> Option<Vec<Move>> {
+pub fn plan_swap(
+    members: &[MemberFacts],
+    shards: &[ChildFacts],
+    name: &Name,
+    pins: &Pins,
+) -> Option<Vec<Move>> {
     let at = shards.iter().position(|shard| shard.name == *name)?;
     let child = &shards[at];
     let present = index_of(members, child.node.as_ref()?);
@@ -20,7 +26,7 @@ pub fn plan_swap(members: &[MemberFacts], shards: &[ChildFacts], name: &Name) ->
         let mut after = shards.to_vec();
         let node = first.order.to.clone();
         after[at] = ChildFacts { node, number: FencingToken(0), is_pinned: true, ..child.clone() };
-        let mut moves = plan(members, &after, Goal::Placed);
+        let mut moves = plan_around(members, &after, Goal::Placed, pins);
         moves.insert(0, first);
         if best.as_ref().is_some_and(|best| best.len() <= moves.len()) {
             continue;
@@ -31,7 +37,7 @@ pub fn plan_swap(members: &[MemberFacts], shards: &[ChildFacts], name: &Name) ->
             let shard = after.iter_mut().find(|shard| shard.name == planned.order.name)?;
             shard.node.clone_from(&planned.order.to);
         }
-        if plan(members, &after, Goal::Placed).is_empty() {
+        if plan_around(members, &after, Goal::Placed, pins).is_empty() {
             best = Some(moves);
         }
     }

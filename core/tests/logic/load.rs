@@ -14,7 +14,8 @@ enum Shape {
     Noisy,
 }
 
-const SHAPES: [Shape; 5] = [Shape::Even, Shape::Skewed(0.7), Shape::Skewed(1.1), Shape::Shifting, Shape::Noisy];
+const SHAPES: [Shape; 5] =
+    [Shape::Even, Shape::Skewed(0.7), Shape::Skewed(1.1), Shape::Shifting, Shape::Noisy];
 
 struct World {
     rng: SeededRng,
@@ -56,7 +57,12 @@ impl World {
         for (cost, host) in self.costs.iter().zip(&self.places) {
             let error = self.error * (self.rng.below(2001) as f64 / 1000.0 - 1.0);
             hosts[*host].noise = hosts[*host].noise.hypot(self.error * cost);
-            items.push(Item { host: *host, cost: cost * (1.0 + error), allowed: &all, preferred: Vec::new() });
+            items.push(Item {
+                host: *host,
+                cost: cost * (1.0 + error),
+                allowed: &all,
+                preferred: Vec::new(),
+            });
         }
 
         let begun = std::time::Instant::now();
@@ -136,7 +142,12 @@ fn hosts(weights: &[f64]) -> Vec<Host> {
 fn items(costs: [&[f64]; 3]) -> Vec<Item<'static>> {
     let mut items = Vec::new();
     for (host, costs) in costs.into_iter().enumerate() {
-        items.extend(costs.iter().map(|cost| Item { host, cost: *cost, allowed: &[0, 1, 2], preferred: Vec::new() }));
+        items.extend(costs.iter().map(|cost| Item {
+            host,
+            cost: *cost,
+            allowed: &[0, 1, 2],
+            preferred: Vec::new(),
+        }));
     }
     items
 }
