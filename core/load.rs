@@ -47,8 +47,17 @@ pub struct Work {
     pub waiting: f64,
     /// The load that a child states itself. It replaces the measured one.
     pub reported: Option<f64>,
-    /// The entity that gets most calls of a partition.
-    pub entity: Option<String>,
+}
+
+/// The calls to one key, as one node has counted them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct KeyCalls {
+    /// The partition or shard that has the key.
+    pub subject: Subject,
+    /// The key and its kind, for people.
+    pub key: String,
+    /// Calls a second.
+    pub calls: f64,
 }
 
 /// The recent work of one node. Nodes send it with the names of its fields.
@@ -56,6 +65,8 @@ pub struct Work {
 pub struct Report {
     /// The actors that have any.
     pub actors: Vec<Work>,
+    /// The keys with the most calls.
+    pub keys: Vec<KeyCalls>,
     /// Number of its children and primaries, with the idle ones.
     pub count: usize,
     /// Share of its threads' time that is in use.

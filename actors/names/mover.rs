@@ -128,7 +128,9 @@ impl Mover {
         let Some(snapshot) = self.link.snapshots.newest() else { return Outcome::default() };
         let members = member_facts(&snapshot);
         let children = pin_older_sets(&snapshot, self.table.child_facts(|_| true));
-        let mut moves = self.plan_idle_first(children, &|all| planner::plan(&members, all, Goal::Even)).await;
+        let mut moves = self
+            .plan_idle_first(children, &|all| planner::plan_around(&members, all, Goal::Even, &self.pins()))
+            .await;
         moves.retain(|planned| !planned.is_forced);
         let down = self.hold_back(&mut moves).await;
         if moves.is_empty() {

@@ -7,7 +7,9 @@ use tokio::sync::mpsc;
 use super::calls::{ractor_nodes, raw_rpc, tumen_nodes};
 use super::order_error::OrderError;
 use super::protocol::{BenchCommand, Contestant, Role};
-use super::{config, deploy, entities, handover, load, names, presence, pubsub, skew, streams, tables, write};
+use super::{
+    config, deploy, entities, handover, load, names, presence, pubsub, skew, streams, tables, write,
+};
 
 /// Runs one child process. It reports its address, then carries out orders until its input ends.
 ///

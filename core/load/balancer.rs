@@ -31,6 +31,8 @@ const SATURATED_FROM: f64 = 0.9;
 #[derive(Debug, Default)]
 pub struct Balancer {
     nodes: SortedMap<NodeBoot, NodeLoad>,
+    /// Calls a second to the busiest keys in the last survey.
+    keys: SortedMap<(Subject, String), f64>,
     /// Number of surveys in the averages.
     surveys: u32,
     pressed_for: u32,
@@ -53,7 +55,8 @@ struct Load {
     age: u32,
     has_long_handlers: bool,
     is_saturated: bool,
-    entity: Option<String>,
+    /// Calls a second in the last survey.
+    calls: f64,
 }
 
 /// The state of the cluster for which a plan is made.
@@ -99,8 +102,8 @@ pub struct LoadMove {
 pub struct HotSpot {
     /// The child or partition.
     pub subject: Subject,
-    /// The entity that gets most calls of the partition.
-    pub entity: Option<String>,
+    /// The key that gets most of its calls.
+    pub key: Option<String>,
     /// Its load.
     pub cost: f64,
     /// Its node.
@@ -114,6 +117,11 @@ impl Balancer {
         mut reports: Vec<(NodeBoot, Report)>,
         is_host: &dyn Fn(&NodeBoot) -> bool,
     ) {
+        self.keys.clear();
+        for counted in reports.iter_mut().flat_map(|(_, report)| report.keys.drain(..)) {
+            *self.keys.entry((counted.subject, counted.key)).or_default() += counted.calls;
+        }
+
         credit_refusals(&mut reports);
         reports.retain(|(node, _)| is_host(node));
         if !self.nodes.keys().eq(reports.iter().map(|(node, _)| node)) {
@@ -196,8 +204,10 @@ impl Balancer {
             let (subject, load, is_pressed) = subjects[at];
             if is_pressed && load.is_saturated {
                 let node = nodes[items[at].host].clone();
-                let entity = load.entity.clone();
-                proposal.hot_spots.push(HotSpot { subject: subject.clone(), entity, cost: load.cost, node });
+                let key =
+                    self.keys.iter().find(|((it, _), calls)| it == subject && 2.0 * **calls > load.calls);
+                let key = key.map(|((_, key), _)| key.clone());
+                proposal.hot_spots.push(HotSpot { subject: subject.clone(), key, cost: load.cost, node });
             }
         }
         proposal
@@ -243,9 +253,7 @@ impl NodeLoad {
             }
             load.has_long_handlers |= work.busy > LONG_HANDLER * work.handled && work.refused <= 0.0;
             load.is_saturated |= work.reported.unwrap_or(work.busy) >= SATURATED_FROM;
-            if work.entity.is_some() {
-                load.entity.clone_from(&work.entity);
-            }
+            load.calls += work.handled + work.refused;
         }
     }
 

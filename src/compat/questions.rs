@@ -10,7 +10,7 @@ use crate::node::question::Question;
 pub(crate) const SERVICE: Service = Service::Load;
 
 /// The first match counts, so longer words precede their beginnings. The question for the load has none.
-const WORDS: [(Question, &str); 13] = [
+const WORDS: [(Question, &str); 14] = [
     (Question::Ping, "ping"),
     (Question::Work, "work"),
     (Question::Singletons, "singletons"),

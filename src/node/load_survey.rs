@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tumen_actors::task;
-use tumen_actors::usage::{Row, View};
+use tumen_actors::usage::{Rates, Row, View};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
-use tumen_core::load::{Report, Subject, Work};
+use tumen_core::load::{KeyCalls, Report, Subject, Work};
 use tumen_core::names::{FencingToken, Name};
+use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::{ActorName, Role};
 use tumen_core::{PartitionId, SortedMap};
 
@@ -22,6 +23,8 @@ use super::question::Question;
 const REPORT_WITHIN: Duration = Duration::from_secs(1);
 /// Number of actors that all reports of a survey list together.
 const LISTED_MAX: usize = 16_384;
+/// Number of keys in a report.
+const KEYS_MAX: usize = 16;
 /// Highest load that a child can report. Sums of such loads stay finite.
 const REPORTED_MAX: f64 = 1e9;
 
@@ -67,7 +70,6 @@ impl LoadSurveys {
         let Some(snapshot) = self.cluster.snapshot() else { return Report::default() };
         let runtime = self.cluster.runtime();
         let overseer = runtime.lease_guard().overseer();
-        let busiest = self.busiest_entities(&snapshot);
         let mut reported: SortedMap<Subject, f64> = self
             .reported
             .lock()
@@ -78,11 +80,8 @@ impl LoadSurveys {
         let mut actors = Vec::new();
         for Row { actor, figures: rates, .. } in overseer.rates(View::Placed) {
             let Some(subject) = subject_of(&actor) else { continue };
-            let calls = rates.per_second + rates.refused_per_second;
-            let entity = busiest.get(&actor).filter(|(own_calls, _)| 2.0 * own_calls > calls);
             actors.push(Work {
                 reported: reported.remove(&subject),
-                entity: entity.map(|(_, entity)| entity.to_string()),
                 subject,
                 kind: actor.kind,
                 handled: rates.per_second,
@@ -98,21 +97,35 @@ impl LoadSurveys {
         let primaries = snapshot.users().assignments.iter().filter_map(|it| snapshot.primary(it));
         let count =
             primaries.filter(|it| it.id() == runtime.id()).count() + runtime.names().figures().children;
-        let mut report = Report { actors, count, fullness: overseer.usage().fullness() };
+        let mut report = Report {
+            actors,
+            keys: self.busiest_keys(&snapshot),
+            count,
+            fullness: overseer.usage().fullness(),
+        };
         report.shorten(LISTED_MAX / snapshot.servers().count().max(1));
         report
     }
 
-    /// Returns the entity with the most calls in each partition, and their rate.
-    fn busiest_entities(&self, snapshot: &Snapshot) -> SortedMap<ActorName, (f64, ActorName)> {
-        let mut busiest: SortedMap<ActorName, (f64, ActorName)> = SortedMap::new();
-        for (entity, rates) in self.cluster.runtime().lease_guard().overseer().usage().entities() {
-            let Ok(index) = index_of_key(snapshot, entity.name.as_bytes()) else { continue };
-            let worker = ActorName::entities(PartitionId::user(index));
-            let calls = rates.per_second + rates.refused_per_second;
-            if busiest.get(&worker).is_none_or(|(most, _)| *most < calls) {
-                busiest.insert(worker, (calls, entity));
-            }
+    /// An entity's calls are counted where it runs, and those to other keys where they are sent.
+    fn busiest_keys(&self, snapshot: &Snapshot) -> Vec<KeyCalls> {
+        let overseer = self.cluster.runtime().lease_guard().overseer();
+        let calls = |rates: &Rates| rates.per_second + rates.refused_per_second;
+        let mut rows = overseer.rates(View::Entities);
+        rows.extend(overseer.rates(View::Keys));
+        rows.shared_sort_by(|one, other| calls(&other.figures).total_cmp(&calls(&one.figures)));
+
+        let mut busiest = Vec::new();
+        for Row { actor, key, figures, .. } in rows.into_iter().take(KEYS_MAX) {
+            let (subject, key) = if actor.role == Role::Entity {
+                (
+                    index_of_key(snapshot, actor.name.as_bytes()).ok().map(Subject::Partition),
+                    actor.to_string(),
+                )
+            } else {
+                (subject_of(&actor), format!("key {:?} of the {actor}", String::from_utf8_lossy(&key)))
+            };
+            busiest.extend(subject.map(|subject| KeyCalls { subject, key, calls: calls(&figures) }));
         }
         busiest
     }

@@ -45,7 +45,7 @@ pub struct ProposedMove {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HotKey {
-    /// The child, the entity or the partition.
+    /// The key that gets most of its calls, or else the child or the partition.
     pub subject: String,
     /// Its node.
     pub node: String,

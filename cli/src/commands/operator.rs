@@ -16,8 +16,8 @@ use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
 use super::upgrade::{data_format, format_text};
 use super::{
     actors, backup, check, child_balance, cluster, configuration, doctor, draining, effects, entity,
-    exchange, founding, health, indexes, load_balance, messages, names, partition, process, purge, restore, set_aside,
-    settings, shards, state, storage, top, transfers, tree, watch,
+    exchange, founding, health, indexes, load_balance, messages, names, partition, process, purge, restore,
+    set_aside, settings, shards, state, storage, top, transfers, tree, watch,
 };
 
 /// The operator commands.

@@ -41,7 +41,7 @@ impl Admin<'_> {
             proposal.moves.iter().for_each(|it| add(&mut balance, describe_move(it, &proposal, &snapshot)));
         }
         for spot in proposal.hot_spots {
-            let subject = spot.entity.unwrap_or_else(|| describe(&spot.subject, &snapshot));
+            let subject = spot.key.unwrap_or_else(|| describe(&spot.subject, &snapshot));
             balance.hot_keys.push(HotKey { subject, node: spot.node.node.to_string(), load: spot.cost });
         }
 
