@@ -18,6 +18,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::time::Instant;
+use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::{Activity, ActorName, Role};
 
 use self::sampler::Sampler;
@@ -33,6 +34,8 @@ pub(crate) const COUNTED_FROM: Duration = Duration::from_millis(10);
 const METHODS_MAX: usize = 1024;
 /// Number of bytes of a worker's or shard's key that are kept.
 const KEY_LEN_MAX: usize = 256;
+/// No entity has a longer id, but a refused message may name one.
+const ID_LEN_MAX: usize = 2 * tumen_core::entities::KEY_LEN_MAX;
 /// A node is full if it refuses this share of a method's messages.
 const FULL_FROM: f64 = 0.01;
 /// Callers retry, so a higher fullness would overstate the demand.
@@ -103,9 +106,16 @@ impl Usage {
         self.add(receiver, tally, sample, now);
     }
 
-    /// A message was refused, or has expired before its turn.
+    /// A message was refused, or has expired before its turn. For an entity, `actor` is the worker that runs it.
     #[cold]
-    pub(crate) fn record_refusal(&self, receiver: Receiver<'_>, limit: Limit) {
+    pub(crate) fn count_refusal(
+        &self,
+        actor: &ActorName,
+        entity: Option<&str>,
+        method: MessageId,
+        limit: Limit,
+    ) {
+        let receiver = Receiver { actor: Some(actor), entity, method: Activity::Message(method) };
         let now = Instant::now();
         let tally = Tally { refused: 1, refused_by_node: (limit == Limit::Node).into(), ..Tally::default() };
         self.add(receiver, tally, Sample { weight: 0, begun_at: now }, now);
@@ -212,7 +222,7 @@ impl<'a> Receiver<'a> {
         }
         let own = match self.entity {
             Some(id) => {
-                let (kind, key) = id.split_once('/')?;
+                let (kind, key) = id.split_once('/').filter(|_| id.len() <= ID_LEN_MAX)?;
                 Subject::new(Role::Entity, kind, key)
             }
             None => Subject::of(self.actor.filter(|actor| !actor.is_built_in())?),

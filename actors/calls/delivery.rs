@@ -135,6 +135,8 @@ pub struct Delivery {
     pub body: Bytes,
     /// After this time no caller waits for the answer.
     pub deadline: Instant,
+    /// The time at which a call was made on this node, or has reached it.
+    pub(crate) arrived_at: Option<Instant>,
     /// Identity by which a replicated worker recognises a repetition.
     pub identity: Option<RequestIdentity>,
     /// The handlers that wait for the answer.
@@ -212,6 +214,7 @@ impl Delivery {
             body,
             deadline,
             identity,
+            arrived_at: None,
             callers: CallChain::EMPTY,
             key_note: None,
             key: None,

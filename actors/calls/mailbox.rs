@@ -6,11 +6,13 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::names::queue::outbox::MAILBOX_LEN_MAX;
+use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::ActorName;
 
 use crate::backlog::Backlog;
 use crate::queue_budget::{Entry, QueueLoad, queued_size};
 use crate::supervision::{Overseer, Watched};
+use crate::usage::Limit;
 
 /// Counts the messages that wait for one actor.
 #[derive(Debug, Default)]
@@ -94,6 +96,12 @@ impl Mailbox {
             self.record_overload(overseer);
         }
         false
+    }
+
+    pub(crate) fn count_refusal(&self, method: MessageId, overseer: &Overseer) {
+        if let Some(owner) = self.owner() {
+            overseer.usage().count_refusal(&owner, None, method, Limit::Actor);
+        }
     }
 
     pub(crate) fn record_overload(&self, overseer: &Overseer) {

@@ -6,6 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use tokio::time::Instant;
 use tumen_core::crashes::{Suspension, Work};
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::CallError;
@@ -21,6 +22,8 @@ pub(super) struct Oversight {
     pub(super) watched: Watched,
     pub(super) kind: Arc<EntityKind>,
     pub(super) id: Arc<str>,
+    /// The arrival of its call.
+    pub(super) arrived_at: Option<Instant>,
     /// Set for a call that may have to wait on a full node.
     pub(super) gate: Option<Box<Gate>>,
     /// `None` unless the node looks for code that ends its process.
@@ -76,6 +79,7 @@ impl Oversight {
             .watched
             .run(activity, noted)
             .of_entity(&self.id, &self.kind.supervision)
+            .arrived_at(self.arrived_at)
             .behind(self.gate.as_deref().map(Gate::duplicate))
             .within(self.limit_of(activity).within);
 

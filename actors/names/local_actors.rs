@@ -18,7 +18,7 @@ use tokio::sync::{Notify, broadcast};
 use tokio::time::Instant;
 use tumen_core::UnixMillis;
 use tumen_core::names::{Name, Reason};
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::supervision::ActorName;
 
 use super::child::{Arrival, ChildInbox};
@@ -125,6 +125,7 @@ impl MailboxPermit {
             && let Err(refusal) = delivery.enter(backlog, delivery.message)
         {
             self.place.mailbox.record_overload(overseer);
+            self.place.mailbox.count_refusal(delivery.message, overseer);
             return delivery.reply_in_place(Err(refusal));
         }
 
@@ -333,6 +334,14 @@ impl LocalActors {
             .reserve(deadline, entry, body_len, lease_guard.overseer())
             .ok_or(CallError::Overloaded)?;
         Ok(MailboxPermit { entrance, place })
+    }
+
+    /// Counts a call for which [`Self::admit`] had no room.
+    #[cold]
+    pub(super) fn count_refusal(&self, actor: u64, method: MessageId, overseer: &Overseer) {
+        if let Some(local) = self.shared.actors.get(&actor) {
+            local.mailbox.count_refusal(method, overseer);
+        }
     }
 
     /// Lends the inbox of a child, and its count. No actor begins or ends meanwhile.

@@ -329,7 +329,7 @@ impl Messenger {
             }
             self.spawn_resend(to.name, vec![item]);
         }
-        receipt.accept()
+        receipt.accept(message)
     }
 
     /// Returns the receiver of a queue's messages, as health and metrics name it.
@@ -398,7 +398,7 @@ impl Messenger {
         let mut parcel = Parcel { message, body, deadline: Deadline::after(within).instant(), is_cast: true };
         self.adapt_header(&holder.node, &mut parcel.message, &mut parcel.body);
         self.send_actor(self.way_to(holder, true), holder, parcel, Entry::Send, Box::new(on_end));
-        match receipt.accept() {
+        match receipt.accept(message) {
             Err(NameFailure::Call(why)) => Err(why.into()),
             Ok(()) | Err(_) => Ok(()),
         }
@@ -419,11 +419,13 @@ impl Messenger {
             Way::Local => {
                 let Parcel { message, body, deadline, is_cast } = parcel;
                 let callback = Box::new(|outcome: AttemptOutcome| on_end(Ending::of(outcome.into_reply())));
-                let delivery = if is_cast {
-                    Delivery::cast(message, body, Instant::now(), callback)
+                let now = Instant::now();
+                let mut delivery = if is_cast {
+                    Delivery::cast(message, body, now, callback)
                 } else {
                     Delivery::with_callback(message, body, deadline, callback)
                 };
+                delivery.arrived_at = Some(now);
                 let entry = if entry == Entry::Send { Entry::Receive } else { entry };
                 self.deliver(holder.actor, entry, delivery);
             }
@@ -481,6 +483,7 @@ impl Messenger {
             {
                 let mut delivery = Delivery::local(message, body, deadline.instant(), None, to);
                 delivery.call_id = id;
+                delivery.arrived_at = Some(deadline.begun_at());
                 self.deliver(holder.actor, Entry::Receive, delivery);
             }
             let mut reply = LocalReply::new(outcome);
@@ -544,7 +547,17 @@ impl Messenger {
         match self.shared.actors.admit(actor, deadline, entry, delivery.body.len(), &self.shared.lease_guard)
         {
             Ok(admission) => admission.deliver(delivery, self.shared.lease_guard.overseer()),
-            Err(why) => delivery.reply_in_place(Err(why)),
+            Err(why) => {
+                // A cast counts where it is sent, because its sender may keep it.
+                if why == CallError::Overloaded && !delivery.is_cast() && delivery.unwrap_header().is_ok() {
+                    self.shared.actors.count_refusal(
+                        actor,
+                        delivery.message,
+                        self.shared.lease_guard.overseer(),
+                    );
+                }
+                delivery.reply_in_place(Err(why));
+            }
         }
     }
 
@@ -798,6 +811,7 @@ fn check_len(body: &Bytes) -> Result<(), CallError> {
 impl Serve for Messenger {
     fn serve(&self, batch: &mut Vec<IncomingRequest>) {
         let callers = self.shared.lease_guard.overseer().callers();
+        let arrived_at = Instant::now();
         let reads_fields = batch.first().is_some_and(|request| callers.reads_fields(request.from().boot));
 
         for mut request in batch.drain(..) {
@@ -822,6 +836,7 @@ impl Serve for Messenger {
             }
             let mut delivery = Delivery::remote(message, body, deadline, None, reply);
             delivery.reads_fields = reads_fields;
+            delivery.arrived_at = Some(arrived_at);
             self.deliver(actor, Entry::Receive, delivery);
         }
     }

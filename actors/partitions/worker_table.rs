@@ -104,9 +104,11 @@ impl Mailbox {
         let needs_room = delivery.needs_room(ahead) && !delivery.is_cast();
         if ahead >= MAILBOX_LEN_MAX || (needs_room && !self.find_room(&mut delivery)) {
             self.watched.record_overload();
+            delivery.count_refusal(&self.watched);
             return delivery.reply_in_place(Err(CallError::Overloaded));
         }
         if self.watched.backlog().is_measured() && !self.admits(&mut delivery) {
+            delivery.count_refusal(&self.watched);
             return delivery.reply_in_place(Err(CallError::Overloaded));
         }
         self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -130,6 +132,7 @@ impl Mailbox {
             // A worker that just stopped drops the batch, and each dropped delivery answers its caller.
             drop(self.inbox.put(batch));
         }
+        refused.iter().for_each(|delivery| delivery.count_refusal(&self.watched));
         refused
     }
 

@@ -150,8 +150,7 @@ impl Overseer {
     /// For an entity, `actor` is the worker that runs it.
     #[cold]
     pub fn record_refusal(&self, actor: &ActorName, entity: Option<&str>, method: MessageId, limit: Limit) {
-        let receiver = Receiver { actor: Some(actor), entity, method: Activity::Message(method) };
-        self.usage().record_refusal(receiver, limit);
+        self.usage().count_refusal(actor, entity, method, limit);
         self.record_overload(entity.map(ActorName::entity).as_ref().unwrap_or(actor));
     }
 

@@ -29,7 +29,7 @@ use super::overseer::{Fault, Injector};
 use super::watched::{Order, Waiter, Watched};
 use crate::gate::Gate;
 use crate::threads::Line;
-use crate::usage::{COUNTED_FROM, Limit, Receiver, Sample};
+use crate::usage::{COUNTED_FROM, Receiver, Sample};
 
 /// Why a handler or hook did not return.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -328,7 +328,6 @@ impl Guard<'_> {
         match self.gate.get_or_insert_default().poll(cx, overseer.threads(), overseer.callers(), line) {
             Poll::Pending => Ok(false),
             Poll::Ready(false) => {
-                self.watched.record_refusal(self.entity.map(|id| &**id), method, Limit::Node);
                 // It must not count as a handler too.
                 self.sample = None;
                 if let Some(key) = self.waiter.take() {
@@ -339,6 +338,12 @@ impl Guard<'_> {
             Poll::Ready(true) => {
                 self.gate = None;
                 self.line = Some(line);
+                // The time at the gate belongs to the message's wait.
+                if !self.has_begun
+                    && let Some(sample) = &mut self.sample
+                {
+                    sample.begun_at = Instant::now();
+                }
                 Ok(true)
             }
         }
@@ -505,7 +510,7 @@ impl Guard<'_> {
     fn end_wait(&mut self, key: usize) {
         let since = self.watched.instance().remove_waiter(key).since;
         let now = Instant::now();
-        if now - since >= COUNTED_FROM {
+        if self.has_begun && now - since >= COUNTED_FROM {
             let begun_at = self.sample.as_ref().map_or(since, |sample| sample.begun_at);
             self.sample = Some(Box::new(Sample { weight: 1, begun_at }));
         }

@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use slab::Slab;
 use tokio::time::Instant;
 use tumen_core::crashes::Work;
-use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::{Activity, ActorName, Supervision};
 
 use super::ledger::Count;
@@ -19,7 +18,6 @@ use super::part::{Link, Part};
 use super::run::Run;
 use super::stop_signal::StopSignal;
 use crate::backlog::Backlog;
-use crate::usage::Limit;
 
 type OnRestart = Box<dyn Fn(&ActorName) + Send + Sync>;
 
@@ -203,11 +201,6 @@ impl Watched {
     /// See [`Overseer::record_overload`].
     pub fn record_overload(&self) {
         self.overseer().record_overload(self.actor());
-    }
-
-    /// See [`Overseer::record_refusal`].
-    pub fn record_refusal(&self, entity: Option<&str>, method: MessageId, limit: Limit) {
-        self.overseer().record_refusal(self.actor(), entity, method, limit);
     }
 
     /// Sets, once, the function that wakes the actor when an operator restarts it or one of its entities. The function must

@@ -38,7 +38,13 @@ impl Deadline {
 
     /// Returns the time since [`Self::after`] created this value.
     pub fn elapsed(self) -> Duration {
-        (self.at - self.within).elapsed()
+        self.begun_at().elapsed()
+    }
+
+    /// Returns the time at which [`Self::after`] created this value.
+    #[inline]
+    pub fn begun_at(self) -> Instant {
+        self.at - self.within
     }
 
     /// Returns the time at which the wait ends.

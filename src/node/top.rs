@@ -10,7 +10,7 @@ use tumen_actors::task;
 use tumen_actors::usage::{Rates, Row, View};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::sorting::SharedSort;
-use tumen_core::supervision::Role;
+use tumen_core::supervision::{ActorName, Role};
 use tumen_core::{NodeName, SortedMap};
 
 use super::cluster_client::ClusterClient;
@@ -36,6 +36,8 @@ pub(super) struct Report {
     actors: Vec<TopEntry>,
     keys: Vec<TopEntry>,
     methods: Vec<TopEntry>,
+    /// The actors for which the most casts of this node wait, with their numbers.
+    casts: Vec<(ActorName, usize)>,
 }
 
 /// Identifies an entry within its list.
@@ -58,6 +60,7 @@ impl Tops {
         let answers = task::join_all(questions).await;
 
         let mut top = ClusterTop::default();
+        let mut casts: SortedMap<ActorName, usize> = SortedMap::new();
         for (node, answer) in members.into_iter().zip(answers) {
             match answer {
                 Ok(report) => {
@@ -67,6 +70,9 @@ impl Tops {
                     }
                     top.actors.extend(report.actors);
                     top.keys.extend(report.keys);
+                    for (actor, count) in report.casts {
+                        *casts.entry(actor).or_default() += count;
+                    }
                 }
                 Err(why) => top.nodes.push(TopNode {
                     node,
@@ -79,6 +85,11 @@ impl Tops {
         }
 
         let mut actors = added_up(top.actors);
+        for (ActorName { role, kind, name }, count) in casts {
+            if let Some(actor) = actors.get_mut(&EntryId { role, kind, name, actor: None }) {
+                add_waiting_casts(actor, count);
+            }
+        }
         actors.retain(|_, actor| selects(query, actor.node.as_ref()));
         top.keys = added_up(top.keys).into_values().filter_map(|key| share_of_actor(key, &actors)).collect();
         top.actors = actors.into_values().collect();
@@ -109,6 +120,7 @@ impl Tops {
             actors,
             keys: busiest(self.entries(View::Keys), query),
             methods: busiest(methods, query),
+            casts: self.waiting_casts(),
         }
     }
 
@@ -126,6 +138,14 @@ impl Tops {
         report.ok_or_else(|| {
             format!("it did not answer within {ANSWER_WITHIN:?}; `tumen actors` shows whether a handler blocks its threads")
         })
+    }
+
+    fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
+        let mut casts = self.cluster.runtime().router().waiting_casts();
+        casts.extend(self.cluster.runtime().names().waiting_casts());
+        casts.shared_sort_by(|one, other| other.1.cmp(&one.1).then_with(|| one.0.cmp(&other.0)));
+        casts.truncate(SENT_MIN);
+        casts
     }
 
     fn entries(&self, view: View) -> Vec<TopEntry> {
@@ -200,6 +220,14 @@ fn added_up(mut parts: Vec<TopEntry>) -> SortedMap<EntryId, TopEntry> {
         }
     }
     sums
+}
+
+/// Casts carry no time of their arrival, so their wait is estimated from their number. The first one is in its handler.
+fn add_waiting_casts(actor: &mut TopEntry, count: usize) {
+    if actor.per_second > 0.0 {
+        let wait_ms = 1000.0 * count.saturating_sub(1) as f64 * actor.busy / actor.per_second;
+        actor.wait_ms = Some(wait_ms.max(actor.wait_ms.unwrap_or(0.0)));
+    }
 }
 
 /// Gives a key its share of its actor's figures. `None`: that actor is not among the busiest.

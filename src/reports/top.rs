@@ -83,7 +83,8 @@ pub struct TopEntry {
     pub per_second: f64,
     /// Seconds in handlers per second, including what they await. At 1 an actor is never free.
     pub busy: f64,
-    /// Mean time from the arrival of a message to its handler, in milliseconds, if that is known.
+    /// Mean time from the arrival of a call to its handler, in milliseconds. For an actor with waiting casts, it is at least
+    /// the time that those will take.
     pub wait_ms: Option<f64>,
     /// Messages per second that were refused, or have expired before their turn.
     pub refused_per_second: f64,

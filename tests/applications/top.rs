@@ -170,6 +170,30 @@ async fn casts_count_and_keys_share_the_time_of_their_actor() {
 }
 
 #[tokio::test]
+async fn a_backlog_of_casts_is_a_wait_and_its_refusals_count_on_any_node() {
+    let cluster = start(2).await;
+    for node in [cluster.node(0), cluster.node(1)] {
+        for _ in 0..50 {
+            node.child::<Job>("a").cast().work(100).unwrap();
+            node.worker::<Cache>("tea").cast().work(100).unwrap();
+        }
+    }
+    sleep(4 * SECOND).await;
+    let seen = top(&cluster, "").await;
+    assert_eq!(seen.actors.len(), 2);
+    seen.actors.iter().for_each(|it| assert_near(it.wait_ms.unwrap(), 6000.0));
+
+    let sender = cluster.node(1 - cluster.primary_of("tea"));
+    while sender.worker::<Cache>("tea").cast().work(0).is_ok() {}
+    while sender.child::<Job>("a").cast().work(0).is_ok() {}
+    for before in &seen.actors {
+        let after = top(&cluster, "").await;
+        assert!(named(&after.actors, &before.name).refused_per_second > 0.0, "{after:?}");
+        assert_eq!(named(&after.actors, &before.name).node, before.node);
+    }
+}
+
+#[tokio::test]
 async fn a_handler_counts_while_it_runs() {
     let cluster = start(1).await;
     cluster.node(0).child::<Job>("a").cast().work(20_000).unwrap();

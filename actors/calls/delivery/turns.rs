@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tumen_core::admission::{COUNTED_FROM, SLOW_FROM};
+use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::request::{CallError, MessageId};
-use tumen_core::supervision::ActorName;
 
 pub(crate) use self::running::{Handlers, Permission};
 use super::Delivery;
@@ -25,6 +25,7 @@ use crate::calls::inbox::release_receiver;
 use crate::crowds::CrowdKey;
 use crate::gate::Gate;
 use crate::supervision::{Overseer, Watched};
+use crate::usage::Limit;
 
 /// The actor and the method that handle one message.
 #[derive(Clone, Copy)]
@@ -61,6 +62,21 @@ impl Delivery {
             return None;
         }
         Some(Gate::of_call(self.caller()?, hold.cloned()))
+    }
+
+    /// Counts a call that a worker or one of its entities has refused before its turn. A sender repeats a cast by itself.
+    #[cold]
+    pub(crate) fn count_refusal(&self, worker: &Watched) {
+        if self.is_cast {
+            return;
+        }
+        let usage = worker.overseer().usage();
+        if [CALL, QUERY].contains(&self.message)
+            && let Some(Envelope { id, message, .. }) = Envelope::decode(&self.body)
+        {
+            return usage.count_refusal(worker.actor(), Some(id), message, Limit::Actor);
+        }
+        usage.count_refusal(worker.actor(), None, self.message, Limit::Actor);
     }
 
     /// The message arrives. An error refuses it.
@@ -139,7 +155,7 @@ impl<'a> Turn<'a> {
         let crowds = self.watched.overseer().crowds();
         if crowds.may_count(self.method) && delivery.caller().is_some() {
             let permit = crowds.enter(self.kind(), self.method, delivery.deadline, &delivery.callers);
-            delivery.permit = permit.inspect_err(|refusal| self.note_refusal(refusal))?;
+            delivery.permit = permit.inspect_err(|_| self.record_refusal(Limit::Node))?;
         }
         Ok(())
     }
@@ -148,8 +164,15 @@ impl<'a> Turn<'a> {
     #[cold]
     pub(crate) fn note_refusal(self, refusal: &CallError) {
         if matches!(refusal, CallError::Overloaded | CallError::Timeout { .. }) {
-            self.watched.overseer().record_overload(&self.actor_name());
+            self.record_refusal(Limit::Actor);
         }
+    }
+
+    /// This limit has refused the message.
+    #[cold]
+    pub(crate) fn record_refusal(self, limit: Limit) {
+        let entity = self.entity.map(|entity| entity.id);
+        self.watched.overseer().record_refusal(self.watched.actor(), entity, self.method, limit);
     }
 
     /// The handler has ended, after about this time. Handlers that never wait may share one reading of the clock, and report zero.
@@ -198,10 +221,6 @@ impl<'a> Turn<'a> {
             Some(entity) => entity.kind,
             None => &self.watched.actor().kind,
         }
-    }
-
-    fn actor_name(self) -> ActorName {
-        self.entity.map_or_else(|| self.watched.actor().clone(), |entity| ActorName::entity(entity.id))
     }
 
     fn backlog(self) -> &'a Arc<Backlog> {

@@ -97,6 +97,7 @@ impl EntityHost {
 
         let mut instance = self.take_instance(place, &cause);
         let callers = self.record_cause(place, &cause, &mut instance);
+        let arrived_at = if let Cause::Call(delivery) = &cause { delivery.arrived_at } else { None };
         let caller = if let Cause::Call(delivery) = &cause { delivery.caller() } else { None };
         let overseer = self.partition.watched.overseer();
         let gate = if let Cause::Call(delivery) = &cause { delivery.gate(overseer) } else { None };
@@ -115,7 +116,8 @@ impl EntityHost {
 
         let runs_twice = self.partition.records.kinds().hosting.runs_twice;
         let noting = self.suspects.crashes().is_alert().then_some(noting);
-        let oversight = Oversight { watched: self.partition.watched.clone(), kind, id, gate, noting };
+        let oversight =
+            Oversight { watched: self.partition.watched.clone(), kind, id, arrived_at, gate, noting };
         let mut handler = HandlerRun { instance, stored, trigger, runs_twice }
             .run(Running { place, lane }, oversight, callers, caller)
             .boxed();

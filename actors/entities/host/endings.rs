@@ -15,6 +15,7 @@ use super::{EntityHost, verdicts};
 use crate::calls::delivery::turns::Turn;
 use crate::entities::handler::{HandlerResult, Update};
 use crate::entities::oversight::Ending;
+use crate::usage::Limit;
 
 impl EntityHost {
     /// Prepares the log entry of a handler. The steps fill in one [`Ended`] in place, because it is large.
@@ -145,6 +146,9 @@ impl EntityHost {
             let entity = activation.for_turn();
             let turn = Turn::new(&self.partition.watched, activation.method).of_entity(&entity);
             delivery.is_refused = matches!(ending, Ending::Refused | Ending::Blocked);
+            if ending == Ending::Refused && matches!(reply, Err(CallError::Overloaded)) {
+                turn.record_refusal(Limit::Node);
+            }
             turn.measure(&mut delivery, reply.as_ref().err(), took);
 
             if self.partition.now.instant > delivery.deadline {

@@ -16,6 +16,7 @@ use crate::calls::delivery::turns::{Turn, TurnEntity};
 use crate::calls::delivery::{Answer, Delivery};
 use crate::entities::store::malformed;
 use crate::threads::Line;
+use crate::usage::Limit;
 
 /// The queries that wait at their gates.
 pub(super) type LongQueries = FuturesUnordered<BoxFuture<'static, Waited>>;
@@ -72,8 +73,11 @@ impl EntityHost {
         let entity = TurnEntity { id, kind, backlog: None };
         let turn = Turn::new(&self.partition.watched, message).of_entity(&entity);
 
-        let allowed = if may_run { self.admit(&delivery) } else { Err(CallError::Overloaded) };
-        if let Err(refusal) = allowed {
+        if !may_run {
+            turn.record_refusal(Limit::Node);
+            return delivery.reply(Err(CallError::Overloaded));
+        }
+        if let Err(refusal) = self.admit(&delivery) {
             turn.note_refusal(&refusal);
             return delivery.reply(Err(refusal));
         }

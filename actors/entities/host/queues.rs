@@ -59,6 +59,7 @@ impl Queues {
     ) {
         if activation.queue.len() >= QUEUE_LEN_MAX || !find_room(partition, activation, &mut delivery) {
             partition.watched.overseer().record_overload(&ActorName::entity(&activation.id));
+            delivery.count_refusal(&partition.watched);
             return delivery.reply(Err(CallError::Overloaded));
         }
         self.queued_count += 1;

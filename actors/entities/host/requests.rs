@@ -13,7 +13,7 @@ use tumen_core::entities::mail::requests::{
 };
 use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
 use tumen_core::partitions::refusal::{NEEDS_CUT, Refusal};
-use tumen_core::partitions::request::Reply;
+use tumen_core::partitions::request::{CallError, Reply};
 
 use super::handler_batch::BATCH_LEN;
 use super::reads::Finished;
@@ -61,7 +61,12 @@ impl EntityHost {
 
             delivery.count_with(counters.detach_request());
             match (self.admit(&delivery), delivery.message) {
-                (Err(refusal), _) => delivery.reply(Err(refusal)),
+                (Err(refusal), _) => {
+                    if matches!(refusal, CallError::Timeout { .. }) {
+                        delivery.count_refusal(&self.partition.watched);
+                    }
+                    delivery.reply(Err(refusal));
+                }
                 (Ok(()), CALL)
                     if delivery.turn.is_some() || self.partition.watched.backlog().is_measured() =>
                 {

@@ -151,6 +151,13 @@ impl Arrivals {
             match self.actors.admit(actor, deadline, Entry::Receive, offered.body.len(), &self.lease_guard) {
                 Ok(admission) => Arc::clone(link).deliver(admission, offered, deadline, now),
                 Err(why) if deadline.is_some() || matches!(why, CallError::Fenced { .. }) => {
+                    if why == CallError::Overloaded {
+                        self.actors.count_refusal(
+                            actor,
+                            MessageId(offered.message),
+                            self.lease_guard.overseer(),
+                        );
+                    }
                     link.end(number, Err(why));
                 }
                 Err(_) => {
@@ -217,7 +224,9 @@ impl Inbound {
         let overseer = self.lease_guard.overseer().clone();
         if let Some(deadline) = deadline {
             let callback = Box::new(move |outcome: AttemptOutcome| self.end(number, outcome.into_reply()));
-            return admission.deliver(Delivery::with_callback(message, body, deadline, callback), &overseer);
+            let mut delivery = Delivery::with_callback(message, body, deadline, callback);
+            delivery.arrived_at = Some(now);
+            return admission.deliver(delivery, &overseer);
         }
         let mailbox = admission.mailbox();
         let callback = Box::new(move |outcome: AttemptOutcome| {

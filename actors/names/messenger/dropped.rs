@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tumen_core::partitions::public_error::CallError;
+use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::{ActorName, Role};
 
 pub(in crate::names) use crate::calls::drop_reason::DropReason;
 use crate::names::failure::NameFailure;
 use crate::supervision::Overseer;
+use crate::usage::Limit;
 
 /// A hosted actor as a sender knows it. Directories don't record its kind.
 pub(super) fn hosted_receiver(name: &impl ToString) -> ActorName {
@@ -39,13 +41,13 @@ impl CastReceipt {
     }
 
     /// Returns the result for the sender. Later failures are counted.
-    pub(super) fn accept(&self) -> Result<(), NameFailure> {
+    pub(super) fn accept(&self, method: MessageId) -> Result<(), NameFailure> {
         let stage = std::mem::replace(&mut *self.stage.lock(), Stage::Accepted);
         let Stage::Refused(failure) = stage else { return Ok(()) };
 
         // The receiver's node never sees a cast for which this one has no room.
         if matches!(failure, NameFailure::QueueFull(_) | NameFailure::Call(CallError::Overloaded)) {
-            self.overseer.record_overload(&self.receiver);
+            self.overseer.record_refusal(&self.receiver, None, method, Limit::Actor);
         }
         Err(failure)
     }

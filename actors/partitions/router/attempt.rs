@@ -129,6 +129,7 @@ impl Router {
         let (to, reply) = oneshot::channel();
         let mut delivery = Delivery::local(header.message, body, deadline.instant(), header.identity, to);
         delivery.call_id = id;
+        delivery.arrived_at = Some(deadline.begun_at());
         if let Some(extras) = extras {
             delivery.set_header(extras);
         }

@@ -45,6 +45,7 @@ use crate::calls::drop_reason::DropReason;
 use crate::calls::inbox::{RELEASE_AT, release_receiver};
 use crate::queue_budget::{Entry, QueueBudget, queued_size};
 use crate::transport::Deadline;
+use crate::usage::Limit;
 
 /// Time for the answer to one cast.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3600);
@@ -217,8 +218,14 @@ impl Router {
             return Err(CallError::NoPartition("this node has stopped; nothing was sent".into()));
         }
 
+        let method = cast.message;
         let Some(accepted) = casts.accept(id, cast) else {
-            self.shared.lease_guard.overseer().record_overload(&self.receiver_of(id));
+            self.shared.lease_guard.overseer().record_refusal(
+                &self.receiver_of(id),
+                None,
+                method,
+                Limit::Actor,
+            );
             return Err(CallError::Overloaded);
         };
         changes::add();
@@ -257,7 +264,8 @@ impl Router {
                 let counted = self.count_unsent(&call, deadline);
                 let line = self.line_of(partition, call.message);
                 if let Err(refusal) = self.shared.casts.wait_for(line, call.options.within).await {
-                    self.shared.lease_guard.overseer().record_overload(&self.receiver_of(line));
+                    let overseer = self.shared.lease_guard.overseer();
+                    overseer.record_refusal(&self.receiver_of(line), None, call.message, Limit::Actor);
                     counted.end(true);
                     return Err(refusal);
                 }

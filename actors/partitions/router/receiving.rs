@@ -41,6 +41,7 @@ impl Serve for Router {
         let share = batch.len() / WORKERS_USUAL;
         let mut positions = foldhash::HashMap::with_capacity(expected);
         let now = self.now();
+        let arrived_at = tokio::time::Instant::now();
         let callers = self.shared.lease_guard.overseer().callers();
         let reads_fields = batch.first().is_some_and(|request| callers.reads_fields(request.from().boot));
 
@@ -53,6 +54,7 @@ impl Serve for Router {
 
             let mut delivery = Delivery::remote(message, body, deadline, identity, reply);
             delivery.reads_fields = reads_fields;
+            delivery.arrived_at = Some(arrived_at);
             if let Err(refusal) = delivery.unwrap_header() {
                 delivery.reply(Err(refusal));
                 continue;

@@ -191,7 +191,7 @@ pub(super) enum OperatorCommand {
     /// Show how full each node is, and the busiest actors, keys and methods of the last 5 to 10 s.
     ///
     /// BUSY is the share of the time in handlers, including what they await. WAIT is the mean time from the arrival of a
-    /// message to its handler. At high rates the figures are estimated from samples. `watch tumen top` follows them.
+    /// call to its handler. At high rates the figures are estimated from samples. `watch tumen top` follows them.
     Top(top::TopArgs),
     /// List or remove the data that nodes have set aside, such as damaged files and replicas that were given up.
     #[command(subcommand)]

@@ -18,6 +18,7 @@ use crate::calls::cast_run::failure_of;
 use crate::calls::delivery::Delivery;
 use crate::calls::kept_reply::KeptReply;
 use crate::supervision::Interrupted;
+use crate::usage::Limit;
 use crate::{call_chain, caller};
 
 /// The application's code in a worker, a child or a shard.
@@ -50,6 +51,8 @@ impl Turn<'_> {
     ) -> Result<Reply, Interrupted> {
         let caller = delivery.caller();
         let deadline = delivery.deadline;
+        // A cast also waits on the node of its sender.
+        let arrived_at = caller.and(delivery.arrived_at);
         let gate = delivery.gate(self.watched.overseer());
         let body = delivery.take_body();
         let content = self.content_of(&body);
@@ -67,11 +70,15 @@ impl Turn<'_> {
                 .run(Activity::Message(self.method), handler)
                 .content(content)
                 .behind(gate)
+                .arrived_at(arrived_at)
                 .answering_by(deadline);
             announcing_wait(&mut run, before_wait).await
         };
 
         delivery.is_refused = matches!(handled, Err(Interrupted::Refused));
+        if delivery.is_refused {
+            self.record_refusal(Limit::Node);
+        }
         delivery.has_changed_others = changes.has_any();
         handled
     }
@@ -107,7 +114,7 @@ impl Turn<'_> {
     ) -> Option<Arc<KeptReply>> {
         let kept = handlers.take_kept();
         if kept.is_none() && *failure == CallError::Overloaded {
-            self.watched.record_overload();
+            self.record_refusal(Limit::Actor);
         }
         kept
     }

@@ -133,6 +133,7 @@ impl Attempt {
             watched: watched.clone(),
             kind: Arc::clone(entity),
             id: letter.from.into(),
+            arrived_at: None,
             gate: None,
             noting,
         };
