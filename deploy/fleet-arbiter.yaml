@@ -93,7 +93,7 @@ spec:
           # `arbiter=may-fail` keeps the pods in the service while the API server is away. Only calls to actors fail then.
           readinessProbe: { httpGet: { path: "/ready?actors=tried&arbiter=may-fail", port: 8080 }, periodSeconds: 2 }
           livenessProbe: { httpGet: { path: /health, port: 8080 }, timeoutSeconds: 5, failureThreshold: 6 }
-          # There is no CPU limit, because a throttled node loses its lease.
+          # There is no CPU limit, because throttling delays each call and each renewal of the lease.
           resources: { requests: { cpu: 500m, memory: 1Gi }, limits: { memory: 1Gi } }
           securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
           volumeMounts:

@@ -92,7 +92,7 @@ spec:
           # `arbiter=may-fail` matters once you add an arbiter.
           readinessProbe: { httpGet: { path: "/ready?actors=tried&arbiter=may-fail", port: 8080 }, periodSeconds: 2 }
           livenessProbe: { httpGet: { path: /health, port: 8080 }, timeoutSeconds: 5, failureThreshold: 6 }
-          # There is no CPU limit, because a throttled node loses its lease.
+          # There is no CPU limit, because throttling delays each call and each renewal of the lease.
           # The node sizes its caches by the limit of memory, and stores no further data before it would reach it.
           resources: { requests: { cpu: 500m, memory: 1Gi }, limits: { memory: 1Gi } }
           securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
