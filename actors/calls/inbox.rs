@@ -7,6 +7,7 @@
 //!                                                               └─ dropped ─▶ so is that batch
 //! ```
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use ractor::{ActorRef, MessagingErr};
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 use tumen_core::Moment;
 
 use crate::task;
@@ -22,8 +24,14 @@ use crate::task;
 /// No message joins a batch of this length. The actor's timers and orders run between batches.
 const BATCH_LEN_MAX: usize = 64;
 
-/// Number of waiting casts at which their sender calls [`release_receiver`].
-pub(crate) const RELEASE_AT: usize = 32;
+/// Number of waiting casts from which their sender measures its burst. It reads the clock again at each doubling.
+const BURST_FROM: u64 = 16;
+/// A shorter burst is handled on its sender's thread afterwards. That is quicker than passing each cast to another core.
+const RELEASE_AFTER: Duration = Duration::from_micros(200);
+
+thread_local! {
+    static BURST_SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
+}
 
 /// Limits of the casts that count as one message against a task's budget.
 const STEP_LEN_MAX: u32 = 8;
@@ -67,6 +75,19 @@ impl CastSteps {
         }
         *self = Self { len: 0, ends_at: now + STEP_WITHIN };
         true
+    }
+}
+
+/// This many casts wait for an actor. [Releases](release_receiver) it if their sender has kept its thread for long.
+#[inline]
+pub(crate) fn release_in_long_burst(runtime: &Handle, waiting: u64) {
+    if waiting < BURST_FROM || !waiting.is_power_of_two() {
+        return;
+    }
+    if waiting == BURST_FROM {
+        BURST_SINCE.set(Some(Instant::now()));
+    } else if BURST_SINCE.get().is_none_or(|since| since.elapsed() >= RELEASE_AFTER) {
+        release_receiver(runtime);
     }
 }
 

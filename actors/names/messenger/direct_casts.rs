@@ -14,7 +14,7 @@ use tumen_core::partitions::request::{BODY_LEN_MAX, MessageId};
 use super::cast_batch::{CastBatch, Source, Stub};
 use super::dropped::CastReceipt;
 use super::{Ending, Messenger, MessengerParts, Recipient};
-use crate::calls::inbox::{RELEASE_AT, Refused, release_receiver};
+use crate::calls::inbox::{Refused, release_in_long_burst};
 use crate::names::child::{Arrival, ChildMsg};
 use crate::names::queue::{InFlight, NameMessage, NameQueue, Sender, ShardChoice};
 use crate::partitions::router::CallOptions;
@@ -85,8 +85,8 @@ impl Messenger {
             None => table.with_running_child(to.name, None, send),
         };
 
-        if delivered.is_some_and(|it| it.batch_len == RELEASE_AT) {
-            release_receiver(runtime);
+        if let Some(waiting) = delivered.map(|it| it.batch_len) {
+            release_in_long_burst(runtime, waiting as u64);
         }
         sent.ok_or(cast.body)
     }

@@ -42,7 +42,7 @@ use super::{Call, CallOptions, Router, Target};
 use crate::call_chain;
 use crate::caller::changes;
 use crate::calls::drop_reason::DropReason;
-use crate::calls::inbox::{RELEASE_AT, release_receiver};
+use crate::calls::inbox::release_in_long_burst;
 use crate::queue_budget::{Entry, QueueBudget, queued_size};
 use crate::transport::Deadline;
 use crate::usage::Limit;
@@ -231,8 +231,7 @@ impl Router {
         changes::add();
         match accepted {
             1 => self.continue_line(id),
-            count if count == RELEASE_AT as u64 => release_receiver(&casts.runtime),
-            _ => {}
+            count => release_in_long_burst(&casts.runtime, count),
         }
         Ok(())
     }
