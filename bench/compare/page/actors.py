@@ -14,6 +14,10 @@ from messages import ACTORS, REFERENCE, Figures, Roles
 from page.section import Run, Section, median, median_and_range, table
 
 COMPARE = Path(__file__).resolve().parents[1]
+OVERLOAD_SETTING = """\
+The plot and the first four tables show one actor whose handler takes 10 ms, and a second, quiet actor beside it.
+Their calls have 1 s. The other tables spread the calls over many actors, while probes request `/ready`.
+*Load 2* means that calls arrive at twice the capacity. A cell is empty if there was no such call."""
 
 
 def rates(run: Run) -> Section:
@@ -58,9 +62,15 @@ def overload(run: Run) -> Section:
         printed = tools.output(sys.executable, COMPARE, "overload", *flags, *run.size.overload_flags, seconds=None)
         svg = plot.read_text()
 
-    tables = "\n".join(line for line in printed.splitlines() if not line.startswith("- Machine:"))
+    # The command prints a list of its conditions before the first table, and that list begins with the machine.
+    heading, _, tables = printed.partition("\n\n")
+    conditions = " ".join(f"{line.removeprefix('- ')}." for line in heading.splitlines()[1:])
     image = "![Answers in time and their 99th percentile, as the load rises](../images/overload.svg)"
-    return Section(f"{image}\n\n{tables.strip()}", "", plots={"docs/images/overload.svg": svg})
+    return Section(
+        f"{OVERLOAD_SETTING}\n\n{image}\n\n{tables}",
+        f"For the single actor: {conditions}",
+        plots={"docs/images/overload.svg": svg},
+    )
 
 
 def measure(run: Run, one_round: Callable[[list[Roles], Namespace, Figures], None]) -> Figures:
