@@ -83,6 +83,8 @@ test("the page shows who is online and who types through a deploy, a crash and a
   };
   await showOnline(pages, names);
 
+  let reconnects = 0;
+  ann.on("websocket", () => reconnects++);
   const mute = await enterMute(t, cluster.urls[0], "mute");
   await showOnline(pages, [...names, "mute"]);
   await ann.fill("#text", "hel");
@@ -90,6 +92,7 @@ test("the page shows who is online and who types through a deploy, a crash and a
   await shows(ben, "typing", /^$/);
   await showOnline(pages, names);
   await eventually(() => assert.ok(mute.destroyed));
+  assert.equal(reconnects, 0, "a page that answers pings keeps its socket");
 
   for (const [at, signal] of [[0, "SIGTERM"], [1, "SIGTERM"], [2, "SIGTERM"], [0, "SIGKILL"]]) {
     await Promise.all([cluster.end(at, signal), othersMiss(at, signal)]);
