@@ -299,7 +299,7 @@ async fn pinned_primaries_keep_their_data_and_their_zones() {
 #[tokio::test]
 async fn pins_outlast_the_leader_and_end_on_request() {
     let cluster = start(setup).await;
-    let leader = cluster.number_of(&cluster.node(0).leader().unwrap());
+    let leader = cluster.number_of(&cluster.node(0).snapshot().unwrap().leader);
     let to = (leader + 1) % 3;
     let node = cluster.node(to);
     for number in 0..KEYS {
