@@ -73,7 +73,7 @@ pub struct Surroundings<'a> {
     pub moves_primaries: bool,
 }
 
-/// The loads of the nodes, and the moves that would even them.
+/// The loads of the nodes, and the moves that would balance them.
 #[derive(Clone, Debug, Default)]
 pub struct Proposal {
     /// Each node with its load before and after the moves.

@@ -92,7 +92,7 @@ fn is_in_charge(node: &Node, snapshot: &Snapshot) -> bool {
 
 /// Returns the number of children that failed to start.
 async fn carry_out(node: &Node, proposal: &Proposal) -> Result<usize> {
-    tracing::info!(moves = proposal.moves.len(), "moving children or primaries, to even the load");
+    tracing::info!(moves = proposal.moves.len(), "moving children or primaries, to balance the load");
     tracing::debug!(?proposal, "planned by load");
 
     // The pins come first, or balancing by count could take a child back.

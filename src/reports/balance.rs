@@ -1,4 +1,4 @@
-//! The load of the nodes, and the moves that would even them.
+//! The load of the nodes, and the moves that would balance them.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub struct ProposedMove {
     pub from: String,
     /// The same after the move.
     pub to: String,
-    /// Its load. `None` for a move that evens the counts.
+    /// Its load. `None` for a move that balances the counts.
     pub load: Option<f64>,
     /// Why, for people.
     pub reason: String,

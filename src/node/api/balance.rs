@@ -19,7 +19,7 @@ const LISTED_MAX: usize = 1000;
 
 /// # Load and pins
 impl Admin<'_> {
-    /// Measures the load of each node, and returns the moves that would even it. Nothing changes. With `rebalance_by_load` the
+    /// Measures the load of each node, and returns the moves that would balance it. Nothing changes. With `rebalance_by_load` the
     /// cluster makes such moves itself, from a longer measurement.
     ///
     /// # Errors
