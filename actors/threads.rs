@@ -30,6 +30,10 @@ const LAG_MAX: Duration = Duration::from_millis(50);
 const FULL_FOR: Duration = Duration::from_secs(1);
 /// Shorter steps never wait, because that would cost about as much as they do. In microseconds.
 const LONG_FROM: u32 = 50;
+/// Rounds of the other tasks between two slices. A reply passes several tasks that yield, and must not wait for a slice at each.
+const ROUNDS: usize = 10;
+/// No further round begins after this time.
+const ROUNDS_WITHIN: Duration = Duration::from_millis(20);
 /// Number of lines. Two methods rarely share one.
 const LINES: usize = 2048;
 
@@ -134,10 +138,12 @@ impl Threads {
         loop {
             upkeep::pause(CHECK_EVERY).await;
             let mut has_any_slept = false;
+            let mut is_any_asleep = false;
             for (thread, before) in counts.iter_mut().enumerate() {
                 // tokio counts each start and each end of a sleep.
                 let count = metrics.worker_park_unpark_count(thread);
-                has_any_slept |= count != *before || !count.is_multiple_of(2);
+                is_any_asleep |= !count.is_multiple_of(2);
+                has_any_slept |= is_any_asleep || count != *before;
                 *before = count;
             }
 
@@ -148,7 +154,7 @@ impl Threads {
             }
 
             let mut waiting = self.waiting.lock();
-            if has_any_slept && !waiting.slices.is_empty() {
+            if is_any_asleep && counts.len() > 1 && !waiting.slices.is_empty() {
                 // The dispatchers may be stuck behind a handler that blocks its thread.
                 waiting.dispatchers += 1;
                 task::spawn_on(&application, Arc::clone(&self).dispatch());
@@ -167,8 +173,13 @@ impl Threads {
         let threads = Handle::current().metrics().num_workers();
         let mut ends_at = Instant::now();
         loop {
-            // This returns after the steps of the last slice, and after tokio has read its sockets and timers.
-            tokio::task::yield_now().await;
+            for _ in 0..ROUNDS {
+                // This returns after the steps of the last slice, and after tokio has read its sockets and timers.
+                tokio::task::yield_now().await;
+                if ends_at.elapsed() > ROUNDS_WITHIN {
+                    break;
+                }
+            }
 
             let mut waiting = self.waiting.lock();
             let (steps, length) = waiting.slices.next_slice(ends_at.elapsed(), |line| self.cost(line));

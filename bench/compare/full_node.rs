@@ -48,7 +48,8 @@ pub(crate) async fn run(arguments: &[&str]) -> Result {
 
     let capacity = if has_pool { CONNECTIONS as f64 / POOL_WORK.as_secs_f64() } else { thread_capacity() };
     let start = node.entity::<InEntity>("start").within(Duration::from_secs(30)).common_start().await?;
-    sleep(start.duration_since(SystemTime::now())?).await;
+    let lead = start.duration_since(SystemTime::now());
+    sleep(lead.map_err(|_| "this node was ready 5 s after another; measure on a quiet machine")?).await;
 
     let address = node.http_address().ok_or("the node serves no HTTP")?;
     let probes = tokio::task::spawn_blocking(move || probe(address, peak));
@@ -158,7 +159,7 @@ struct InEntity {
 impl InEntity {
     /// Returns the time at which all nodes begin their calls. The shards are spread by then.
     fn common_start(&mut self) -> SystemTime {
-        *self.start.get_or_insert_with(|| SystemTime::now() + Duration::from_secs(3))
+        *self.start.get_or_insert_with(|| SystemTime::now() + Duration::from_secs(5))
     }
 
     async fn use_pool(&mut self) {

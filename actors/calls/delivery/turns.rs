@@ -201,8 +201,8 @@ impl<'a> Turn<'a> {
     /// Records the duration of a handler for the node's limit of its method.
     pub(crate) fn leave_crowd(self, delivery: &mut Delivery, failure: Option<&CallError>, took: Duration) {
         let permit = delivery.permit.take();
-        // Refusals would count as capacity.
-        if delivery.is_refused {
+        // Refusals at the gate would count as capacity. A handler that passes one on has another error.
+        if delivery.is_refused && matches!(failure, None | Some(CallError::Overloaded)) {
             return;
         }
 
