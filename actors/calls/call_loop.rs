@@ -103,3 +103,60 @@ impl<T> Drop for SendOnDrop<T> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Begins calls at this interval, and answers all but the last. Returns the deadline of that one.
+    fn call_in_a_row(count: u8, interval: Duration) -> Instant {
+        LAST_CALL.set(None);
+        let mut deadline = Instant::now();
+        for _ in 0..count {
+            note_reply(deadline);
+            deadline += interval;
+            note_call(Waker::noop(), deadline);
+        }
+        deadline
+    }
+
+    #[test]
+    fn a_loop_needs_quick_calls_in_a_row() {
+        assert!(note_reply(call_in_a_row(LOOP_FROM, NEXT_WITHIN / 2)));
+        assert!(!note_reply(call_in_a_row(LOOP_FROM - 1, NEXT_WITHIN / 2)));
+        assert!(!note_reply(call_in_a_row(LOOP_FROM, NEXT_WITHIN)));
+    }
+
+    #[test]
+    fn concurrent_calls_are_no_loop() {
+        let first = call_in_a_row(LOOP_FROM, NEXT_WITHIN / 2);
+        let second = first + NEXT_WITHIN / 2;
+        note_call(Waker::noop(), second);
+
+        assert!(!note_reply(first));
+        assert!(!note_reply(second));
+    }
+
+    #[tokio::test]
+    async fn the_whole_budget_is_used_up() {
+        use_up_budget();
+        assert!(!coop::has_budget_remaining());
+    }
+
+    #[test]
+    fn a_reply_outlives_its_runtime() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
+        let entered = runtime.enter();
+        let begun_at = Instant::now();
+        while !has_idle_thread(runtime.handle()) {
+            assert!(begun_at.elapsed() < Duration::from_secs(60), "no thread sleeps");
+            std::thread::yield_now();
+        }
+
+        let (to, mut received) = oneshot::channel();
+        reply(to, call_in_a_row(LOOP_FROM, NEXT_WITHIN / 2), 7);
+        drop(entered);
+        drop(runtime);
+        assert_eq!(received.try_recv(), Ok(7));
+    }
+}

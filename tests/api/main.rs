@@ -15,6 +15,7 @@ mod hanging_indexes;
 mod http_calls;
 mod isolation;
 mod life;
+mod local_messages;
 mod lone_node;
 mod names;
 mod old_names;
