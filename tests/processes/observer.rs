@@ -25,10 +25,8 @@ impl Job {
         std::future::pending::<()>().await;
     }
 
-    /// Keeps its thread for ever, in short turns.
-    fn grind(&mut self, cx: &mut ChildContext<Self>) -> Result<()> {
-        std::thread::sleep(Duration::from_millis(5));
-        cx.node().child::<Self>("job-7").cast().grind()
+    fn grind(&mut self) {
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 
@@ -46,7 +44,9 @@ fn run_node(_: &str) {
         std::process::exit(0);
     });
     let hang = |node: Node| async move { node.child::<Job>("job-249").cast().hang().map(Json) };
-    let grind = |node: Node| async move { node.child::<Job>("job-7").cast().grind().map(Json) };
+    let grind = |node: Node| async move {
+        (0..10_000).try_for_each(|_| node.child::<Job>("job-7").cast().grind()).map(Json)
+    };
     let routes = Router::new()
         .route("/start/{batch}", routing::get(start_batch))
         .route("/hang", routing::get(hang))
