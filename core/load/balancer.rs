@@ -20,6 +20,8 @@ const LASTING_FROM: u32 = 4;
 const URGED_FOR: u32 = 12;
 /// The averages follow about this many surveys.
 const AVERAGED_MAX: u32 = 4;
+/// They begin anew if a node's load changes by this share, beyond its noise.
+const SHIFT_FROM: f64 = 0.2;
 /// Load of each actor for being there, as a share of the mean load.
 const BASE_SHARE: f64 = 0.03;
 /// A partition stays while its handlers take longer than this many seconds, because a handover would interrupt them.
@@ -124,12 +126,13 @@ impl Balancer {
 
         credit_refusals(&mut reports);
         reports.retain(|(node, _)| is_host(node));
-        if !self.nodes.keys().eq(reports.iter().map(|(node, _)| node)) {
+        let costs = costs::of(&reports.iter().map(|(_, report)| report).collect::<Vec<_>>());
+        let has_same_nodes = self.nodes.keys().eq(reports.iter().map(|(node, _)| node));
+        if !has_same_nodes || (self.surveys == AVERAGED_MAX && self.has_shifted(&costs)) {
             self.forget_loads();
         }
-        self.surveys = AVERAGED_MAX.min(self.surveys + 1);
 
-        let costs = costs::of(&reports.iter().map(|(_, report)| report).collect::<Vec<_>>());
+        self.surveys = AVERAGED_MAX.min(self.surveys + 1);
         for ((node, report), costs) in reports.iter().zip(&costs) {
             self.nodes.entry(node.clone()).or_default().add(report, costs, 1.0 / f64::from(self.surveys));
         }
@@ -139,6 +142,15 @@ impl Balancer {
         if self.pressed_for >= LASTING_FROM {
             self.urged_for = URGED_FOR;
         }
+    }
+
+    /// Returns whether a node's load has changed so much that a plan from the averages would move the wrong actors.
+    fn has_shifted(&self, costs: &[costs::NodeCosts]) -> bool {
+        self.nodes.values().zip(costs).any(|(node, costs)| {
+            let average: f64 = node.subjects.values().map(|load| load.cost).sum();
+            let present: f64 = costs.actors.iter().sum();
+            (present - average).abs() > SHIFT_FROM * average + node.noise(1)
+        })
     }
 
     /// Actors have moved, so the averages no longer hold.

@@ -10,6 +10,10 @@ use crate::sorting::SharedSort;
 const TOLERANCE: f64 = 1.08;
 /// It stops at this factor. The gap between the two lets the cluster rest.
 const AIM: f64 = 1.03;
+/// The same for light items, of which the last percents would take many.
+const AIM_OF_LIGHT: f64 = 1.06;
+/// An item is light below this share of its host's bound.
+const LIGHT: f64 = 0.01;
 /// Price of a move, as a share of the load that it interrupts.
 const PRICE: f64 = 0.25;
 /// An item that exceeds the share of each host by this factor is too hot for any.
@@ -168,7 +172,8 @@ impl<'a> Problem<'a> {
 
     fn next_host(&self, item: &Item<'_>, drafts: &[Draft], may_displace: bool) -> Option<usize> {
         let from = &drafts[item.host];
-        if !from.gives || from.load <= AIM * from.bound {
+        let aim = if item.cost < LIGHT * from.bound { AIM_OF_LIGHT } else { AIM };
+        if !from.gives || from.load <= aim * from.bound {
             return None;
         }
 

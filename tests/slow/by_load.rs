@@ -85,7 +85,7 @@ enum Actors {
 
 fn setup(node: Builder) -> Builder {
     let node = node.partitions(24).replication(2).rebalance_children_after(SECOND).rebalance_by_load(true);
-    node.register::<Tenant>().register::<Account>()
+    node.register::<Tenant>().register::<Account>().register::<Consumer>()
 }
 
 /// The names need escapes when they are printed.
@@ -105,7 +105,10 @@ async fn start(setup: fn(Builder) -> Builder) -> TestCluster {
 }
 
 fn host(cluster: &TestCluster, name: &str) -> usize {
-    cluster.number_of(&cluster.node(0).lookup(name).unwrap().node.node)
+    let node = cluster.node(0);
+    let found =
+        node.lookup(name).unwrap_or_else(|| panic!("{name} does not run: {:?}", node.health().reasons));
+    cluster.number_of(&found.node.node)
 }
 
 fn places(cluster: &TestCluster, actors: Actors) -> Vec<usize> {
