@@ -1,9 +1,12 @@
 //! The part of a plan for shards. A host has its share of each set, rounded up or down, and its total of shards decides which.
 
+use std::cmp::Reverse;
+
 use super::{ChildFacts, Draft, Goal, Group, Loads, Move, hosts_of, index_of, plan_around, spread};
 use crate::cluster::pins::Pins;
 use crate::names::commands::MemberFacts;
 use crate::names::{FencingToken, Name};
+use crate::sorting::SharedSort;
 
 /// Returns the move of a shard to another node, and the moves that keep the sets even with it. `None`: the next plan would
 /// undo any such move. `shards` are those of all sets.
@@ -58,6 +61,10 @@ pub(super) fn place(sets: &mut [Group<'_>], loads: &mut Loads<'_>) {
 
     // Another host costs nothing for a shard that moves anyway, so those come first.
     for may_add_moves in [false, true] {
+        if may_add_moves {
+            // A shard of a larger set has fewer of its keys, so fewer calls wait for its move.
+            sets.shared_sort_by_key(|set| Reverse(set.drafts.len()));
+        }
         let mut has_changed = true;
         while std::mem::take(&mut has_changed) {
             for set in sets.iter_mut() {
