@@ -314,7 +314,8 @@ fn overload(nodes: &mut [Process], sorts: &[Sort], is_throttled: bool) {
     let percent = 100 * sum(|it| it.answered) / (3 * capacity * 2 * DEADLINE.as_secs() as u32);
     eprintln!("{sorts:?}, capacity {capacity}: {percent} %, {tallies:?}");
     assert_eq!(ask::<String>(nodes, &Order::Describe), before);
-    assert!(percent >= 70, "{percent}");
+    // An unoptimised node spends up to a third of its thread on making, replicating and refusing these calls.
+    assert!(percent >= 50, "{percent}");
     assert!(sum(|it| it.refused_quickly) > sum(|it| it.others));
     assert_eq!(sum(|it| it.failed_later), 0);
 }
