@@ -74,7 +74,7 @@ enum Cut {
     #[error("its actor has moved, restarted or stopped")]
     ActorEnded,
     #[error(
-        "its sender was dropped without `finish()`, as when its task fails, or another with the same name replaces it"
+        "its sender was dropped without `finish()` or `fail()`, as when its task fails or is replaced, or a failed handler of its entity is rolled back"
     )]
     Dropped,
     #[error("its task has failed")]

@@ -400,6 +400,7 @@ impl Exchange {
 
         let key = AnnouncementKey::Topic(topic.clone());
         if is_first {
+            self.count_from_start_if_late(topic);
             self.announce_at_once(&key, &mut effects);
         } else {
             self.announce(&key, &mut effects);

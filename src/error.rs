@@ -92,8 +92,8 @@ pub enum Error {
     /// The start of a worker or child fails or hangs, or it waits for a restart. The text names kind, node and error. Nothing changed.
     #[error("{0}")]
     NotRunning(String),
-    /// A started child requires labels that no node has at present. The cluster keeps the child, and runs it when such a node
-    /// joins. Its code is that of [`NameFailure::StartTimeout`].
+    /// A child doesn't run yet, for example because no node has its labels. The text gives the cause. The cluster keeps the
+    /// child, and runs it when it can. Its code is that of [`NameFailure::StartTimeout`].
     #[error("{0}")]
     ChildWaits(String),
     /// A handler could not read stored data, because a file is damaged or the disk refuses the read. If the handler returns this

@@ -16,6 +16,7 @@ mod child;
 mod child_handlers;
 mod child_ref;
 pub mod echo;
+mod on_demand;
 mod ractor_child;
 mod spec;
 

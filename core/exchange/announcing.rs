@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::BytesMut;
 
 use super::queue::AnnouncementKey;
-use super::{Effect, Exchange, GroupKey, Members, TopicState, packet};
+use super::{Effect, Exchange, GroupKey, Members, ReceivedPosition, TopicState, packet};
 use crate::SortedMap;
 use crate::cluster::topics::Topic;
 use crate::ids::NodeBoot;
@@ -91,6 +91,19 @@ impl Exchange {
         for (node, peer) in &mut self.peers {
             if let Some(batch) = peer.queue.take_express(key, |head| announced.put(key, head)) {
                 effects.push(Effect::SendExpress(node.clone(), batch));
+            }
+        }
+    }
+
+    /// A call may overtake a new subscription that has no room for an express batch. Nobody knows which messages that
+    /// loses, so all that the peer publishes until it knows the subscription count as missed.
+    pub(super) fn count_from_start_if_late(&mut self, topic: &Topic) {
+        let Some(state) = self.topics.get_mut(topic) else { return };
+        let key = AnnouncementKey::Topic(topic.clone());
+        for (node, peer) in &self.peers {
+            if !peer.queue.has_express_room(&key) {
+                let start = ReceivedPosition { publisher: peer.id.clone(), series: 0, number: 0 };
+                state.last_received.insert(node.clone(), start);
             }
         }
     }

@@ -17,7 +17,8 @@ use crate::SortedMap;
 use crate::cluster::topics::Topic;
 use crate::time::Moment;
 
-/// The most unanswered express batches to one node. They share the data lane's 16,384 requests with calls.
+/// The most unanswered express batches to one node, for subscriptions and for members each. They share the data lane's
+/// 16,384 requests with calls.
 const EXPRESS_MAX: usize = 4096;
 
 /// Subject of an announcement. Its state is read when the announcement is sent, so several changes in a row are sent
@@ -29,6 +30,10 @@ pub(super) enum AnnouncementKey {
 }
 
 impl AnnouncementKey {
+    const fn is_topic(&self) -> bool {
+        matches!(self, Self::Topic(_))
+    }
+
     pub(super) const fn is_room(&self) -> bool {
         matches!(self, Self::Member(GroupKey::Room(_), _))
     }
@@ -107,6 +112,8 @@ pub(super) struct MessageQueue {
     in_flight: Option<SentBatch>,
     /// Subjects of the unanswered express batches, by their numbers.
     express: SortedMap<u64, AnnouncementKey>,
+    /// Number of subscriptions in `express`.
+    express_topics: usize,
     /// The latest barrier that was set.
     pub(super) last_barrier: u64,
     /// The latest barrier that the node has passed in this stream.
@@ -129,6 +136,7 @@ impl MessageQueue {
             unsent_topics: BTreeSet::new(),
             in_flight: None,
             express: SortedMap::new(),
+            express_topics: 0,
             last_barrier,
             passed_barrier: 0,
             waits_for_retry: false,
@@ -213,15 +221,28 @@ impl MessageQueue {
         key: &AnnouncementKey,
         put: impl FnOnce(&mut BytesMut),
     ) -> Option<Arc<Batch>> {
-        if self.in_flight.is_none() || self.waits_for_retry || self.express.len() >= EXPRESS_MAX {
+        if self.in_flight.is_none() || self.waits_for_retry || !self.has_express_room(key) {
             return None;
         }
         let key = self.announcements.take(key)?;
+        self.express_topics += usize::from(key.is_topic());
         self.express.insert(self.number, key);
 
         let mut head = self.header();
         put(&mut head);
         Some(self.next_batch(head, Vec::new()))
+    }
+
+    pub(super) fn has_express_room(&self, key: &AnnouncementKey) -> bool {
+        let count =
+            if key.is_topic() { self.express_topics } else { self.express.len() - self.express_topics };
+        count < EXPRESS_MAX
+    }
+
+    fn remove_express(&mut self, id: BatchId) -> Option<AnnouncementKey> {
+        let key = self.express.remove(&id.number)?;
+        self.express_topics -= usize::from(key.is_topic());
+        Some(key)
     }
 
     fn header(&self) -> BytesMut {
@@ -239,7 +260,7 @@ impl MessageQueue {
     /// The node accepted the batch. Returns the requests for recipient counts in it, in order. `None`: it is an express
     /// batch, or outdated.
     pub(super) fn handle_accepted(&mut self, id: BatchId) -> Option<Vec<u64>> {
-        if !self.is_in_flight(id) || self.express.remove(&id.number).is_some() {
+        if !self.is_in_flight(id) || self.remove_express(id).is_some() {
             return None;
         }
         let SentBatch { batch, barrier, .. } = self.in_flight.take()?;
@@ -252,7 +273,7 @@ impl MessageQueue {
         if id.number + 1 != self.number {
             return Rejection::LeavesGap;
         }
-        if let Some(key) = self.express.remove(&id.number) {
+        if let Some(key) = self.remove_express(id) {
             self.number = id.number;
             self.announcements.insert(key);
             return Rejection::TakenBack;
@@ -284,6 +305,7 @@ impl MessageQueue {
         self.stream = stream;
         self.number = 0;
         self.express.clear();
+        self.express_topics = 0;
         self.passed_barrier = 0;
         self.announcements = announcements;
     }

@@ -132,6 +132,14 @@ impl Error {
         Self::Handler(Box::new(HandlerError::new(CallError::NotReady)))
     }
 
+    /// Creates a refusal that passes by itself, with one of the codes in `UNAVAILABLE`.
+    #[cold]
+    pub(crate) fn passing(code: &str, why: String) -> Self {
+        let mut failure = Failure::new(Cause::Refused(Refusal::Unavailable), why);
+        failure.source = Some(Source { code: code.to_owned(), actor: None });
+        CallError::Rejected(failure).into()
+    }
+
     /// Converts a handler's error into the failure that its caller receives.
     ///
     /// The failure of a call that the handler made becomes the source of another one. If the runtime received `NotReady` from the

@@ -58,6 +58,12 @@ impl ErrorResponse {
         self
     }
 
+    /// Changes the response to say that the request may have changed something.
+    pub(super) fn after_possible_change(mut self) -> Self {
+        self.body.error.changed = None;
+        self
+    }
+
     /// Creates the response to a request of several writes, of which others may have succeeded.
     pub(super) fn of_several_writes(error: impl Into<Self>) -> Self {
         let mut response: Self = error.into();

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -15,6 +16,7 @@ use tumen_core::names::{Name, NameLenError};
 
 use super::child::{Child, Receive};
 use super::child_ref::ChildRef;
+use super::on_demand::OnDemand;
 use crate::error::Result;
 use crate::message::Message;
 use crate::methods::ActorMethods;
@@ -27,13 +29,20 @@ use crate::streams::opening::ReadsStreams;
 /// the present instance, on whichever node that runs. To pass it in a message, send a [`ChildRef`].
 pub struct ChildClient<C> {
     node: Node,
-    name: Result<Name, NameLenError>,
-    /// Set if `name` is that of a set of shards.
-    shard: Option<Target>,
+    address: Address,
     /// The key that has chosen the shard, or empty.
     key: KeyBytes,
     options: CallOptions,
     child: PhantomData<fn() -> C>,
+}
+
+/// The child to which a reference sends.
+#[derive(Clone)]
+struct Address {
+    name: Result<Name, NameLenError>,
+    /// Set if `name` is that of a set of shards.
+    shard: Option<Target>,
+    on_demand: Option<Arc<OnDemand>>,
 }
 
 /// # Children and singletons
@@ -72,8 +81,7 @@ impl<C: Child> ChildClient<C> {
     fn new(node: &Node, name: Result<Name, NameLenError>) -> Self {
         Self {
             node: node.clone(),
-            name,
-            shard: None,
+            address: Address { name, shard: None, on_demand: None },
             key: KeyBytes::new(),
             options: node.call_options(),
             child: PhantomData,
@@ -81,7 +89,16 @@ impl<C: Child> ChildClient<C> {
     }
 
     pub(crate) fn of_shard(node: &Node, set: &str, target: Target, key: &[u8]) -> Self {
-        Self { shard: Some(target), key: KeyBytes::from_slice(key), ..Self::new(node, Name::new(set)) }
+        let mut client = Self::new(node, Name::new(set));
+        client.address.shard = Some(target);
+        client.key = KeyBytes::from_slice(key);
+        client
+    }
+
+    pub(super) fn of_on_demand(node: &Node, child: OnDemand) -> Self {
+        let mut client = Self::new(node, Ok(child.name.clone()));
+        client.address.on_demand = Some(Arc::new(child));
+        client
     }
 
     /// Returns a reference whose calls have another deadline. They fail if the options have an idempotency key, because a
@@ -175,13 +192,13 @@ impl<C> Within for ChildClient<C> {
 
 impl<C> Clone for ChildClient<C> {
     fn clone(&self) -> Self {
-        Self { node: self.node.clone(), name: self.name.clone(), key: self.key.clone(), ..*self }
+        Self { node: self.node.clone(), address: self.address.clone(), key: self.key.clone(), ..*self }
     }
 }
 
 impl<C> fmt::Debug for ChildClient<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.name {
+        match &self.address.name {
             Ok(name) => write!(f, "ChildClient({name})"),
             Err(why) => write!(f, "ChildClient({why})"),
         }
@@ -204,36 +221,38 @@ impl<'a, C> ChildCalls<'a, C> {
     where
         C: Receive<M>,
     {
-        let ChildClient { node, name, shard, options, .. } = self.0;
+        let ChildClient { node, address, options, .. } = self.0;
         count_key(self.0);
         let prepared = node.name_client().prepare(&message);
         drop(message);
         let options = node.partition_client().declared(M::CALL_DEADLINE, *options);
-        call_prepared(node, name, *shard, prepared, options).map(read_reply::<M::Reply>)
+        call_prepared(node, address, prepared, options).map(read_reply::<M::Reply>)
     }
 }
 
 async fn call_prepared(
     node: &Node,
-    name: &Result<Name, NameLenError>,
-    shard: Option<Target>,
+    address: &Address,
     prepared: PreparedCall,
     options: CallOptions,
 ) -> Result<ReplyBody> {
-    let name = name.as_ref().map_err(|why| *why)?;
-    node.name_client().call_prepared(Recipient { name, shard }, prepared, options).await
+    if let Some(child) = &address.on_demand {
+        return child.call(node, prepared, options).await;
+    }
+    let name = address.name.as_ref().map_err(|why| *why)?;
+    node.name_client().call_prepared(Recipient { name, shard: address.shard }, prepared, options).await
 }
 
 fn recipient_of<C>(client: &ChildClient<C>) -> Result<Recipient<'_>, NameLenError> {
     count_key(client);
-    let name = client.name.as_ref().map_err(|why| *why)?;
-    Ok(Recipient { name, shard: client.shard })
+    let name = client.address.name.as_ref().map_err(|why| *why)?;
+    Ok(Recipient { name, shard: client.address.shard })
 }
 
 #[inline]
 fn count_key<C>(client: &ChildClient<C>) {
     if !client.key.is_empty()
-        && let Ok(set) = &client.name
+        && let Ok(set) = &client.address.name
     {
         client.node.shard_client().count_key(set, &client.key);
     }

@@ -1,7 +1,9 @@
 //! Starts of children that return a reference with the child's methods.
 
 use futures_util::future::BoxFuture;
+use tumen_core::names::Name;
 
+use super::on_demand::OnDemand;
 use super::{Child, ChildClient, ChildContext, ChildSpec};
 use crate::error::Result;
 use crate::node::Node;
@@ -68,8 +70,11 @@ impl Node {
     /// exists keeps its own arguments. A new one is always restarted; see [`Self::get_or_spawn_child_with`].
     /// For a child that this node knows, no request is sent.
     ///
+    /// A call through this reference starts the child again if it has ended, even if it was terminated. A cast doesn't.
+    ///
     /// # Errors
-    /// As [`Self::spawn_child`]. The name is in use only if an actor or a child of another kind holds it.
+    /// As [`Self::spawn_child`]. The name is in use only if an actor or a child of another kind holds it. For a child that
+    /// exists and doesn't run, this waits until `start_deadline`, and then returns [`Error::ChildWaits`] with the cause.
     pub async fn get_or_spawn_child<C: Child>(
         &self,
         name: impl AsRef<[u8]>,
@@ -79,8 +84,8 @@ impl Node {
     }
 
     /// As [`Self::get_or_spawn_child`], with a specification for a new child. A transient child stays away after
-    /// [`ChildContext::stop`], until the next such call. A message that meets its stop fails, whereas an
-    /// [entity](macro@crate::entity) would become active again for it.
+    /// [`ChildContext::stop`], until its next use. That stop deletes its saved state, whereas an idle
+    /// [entity](macro@crate::entity) keeps its state.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -100,7 +105,13 @@ impl Node {
         args: C::Args,
         spec: ChildSpec,
     ) -> Result<ChildClient<C>> {
-        Ok(self.get_or_start_child_with::<C>(name, args, spec).await?.via(self))
+        let name = Name::new(name)?;
+        let (spec, value) = spec.of_child::<C>(&args)?;
+        drop(args);
+
+        let child = OnDemand { name, spec, value };
+        child.start(self).await?;
+        Ok(ChildClient::of_on_demand(self, child))
     }
 }
 

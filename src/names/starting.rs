@@ -44,23 +44,14 @@ impl Node {
         name: impl AsRef<[u8]>,
         args: C::Args,
     ) -> Result<ChildRef<C>> {
-        self.get_or_start_child_with(name, args, ChildSpec::new()).await
-    }
-
-    pub(super) async fn get_or_start_child_with<C: Child>(
-        &self,
-        name: impl AsRef<[u8]>,
-        args: C::Args,
-        spec: ChildSpec,
-    ) -> Result<ChildRef<C>> {
         let name = Name::new(name)?;
-        let (spec, value) = spec.of_child::<C>(&args)?;
+        let (spec, value) = ChildSpec::new().of_child::<C>(&args)?;
         drop(args);
         self.get_or_start(&name, spec, value).await?;
         Ok(ChildRef::of(name))
     }
 
-    async fn get_or_start(&self, name: &Name, spec: Specification, value: Bytes) -> Result<()> {
+    pub(super) async fn get_or_start(&self, name: &Name, spec: Specification, value: Bytes) -> Result<()> {
         let deadline = Instant::now() + self.config().start_deadline;
         loop {
             let spec = match self.name_client().child_info(name).filter(|child| child.spec.kind == spec.kind)

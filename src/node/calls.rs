@@ -225,6 +225,12 @@ impl EncodedMessage {
         Ok(Self { id, body, message_type, encoding, forms: Forms::of(keyed, moved) })
     }
 
+    /// Returns a copy for a call that has no idempotency key.
+    pub(crate) fn copy_without_key(&self) -> Self {
+        let moved = self.forms.as_ref().and_then(|forms| forms.moved);
+        Self { body: self.body.clone(), forms: Forms::of(None, moved), ..*self }
+    }
+
     /// The receiver of a call with this key.
     #[inline]
     pub(crate) const fn target<'a>(&self, key: &'a [u8]) -> Target<'a> {

@@ -291,7 +291,7 @@ impl NameClient {
     }
 
     /// Returns why a child has no instance that takes messages, as a sentence for people.
-    pub(super) fn why_not_running(&self, name: &Name) -> Option<String> {
+    pub(crate) fn why_not_running(&self, name: &Name) -> Option<String> {
         let child = self.child_info(name)?;
         let stage = match &child.stage {
             ChildStatus::Running { .. } => return None,

@@ -42,7 +42,7 @@ pub enum TopicEvent<T> {
     Missed {
         /// Node and boot that published them.
         from: NodeBoot,
-        /// Number of lost messages.
+        /// Number of lost messages. After more than 4,096 new subscriptions within one round trip, it may include earlier ones.
         count: u64,
     },
     /// A message cannot be decoded as a value of this type. The publisher runs a different build.
@@ -88,9 +88,12 @@ impl ExchangeGate {
         } else {
             format!("{} did not answer", missing.join(", "))
         };
-        Err(Error::refused(format!(
-            "not all nodes know this node's subscriptions and members after {within:?}, because {why}; they stay in force; wait again, or continue"
-        )))
+        Err(Error::passing(
+            "timeout",
+            format!(
+                "not all nodes know this node's subscriptions and members after {within:?}, because {why}; they stay in force; wait again, or continue"
+            ),
+        ))
     }
 
     /// Publishes JSON. Each [`Topic`](super::Topic) decodes it as a value of its type.

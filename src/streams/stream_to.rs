@@ -76,7 +76,8 @@ impl<T> StreamTo<T> {
     /// ```
     ///
     /// # Errors
-    /// The item exceeds 1 MiB or can't be encoded. No reader has received it, and all streams stay open.
+    /// The item exceeds 1 MiB or can't be encoded. No reader has received it, and all streams stay open. But an entity
+    /// that returns this error after a change is rolled back, which cuts the streams in its fields.
     pub fn broadcast(streams: &mut Vec<Self>, item: &T) -> Result<()>
     where
         T: Serialize,

@@ -200,9 +200,12 @@ fn follow(node: &Node, room: &Name) -> Subscription<FeedEvent> {
 }
 
 fn node_is_full() -> Error {
-    Error::refused(format!(
-        "this node has {ROOM_ENTRIES_MAX} entries of presence, which is the limit; nothing changed; retry later, or on another node"
-    ))
+    Error::passing(
+        "overloaded",
+        format!(
+            "this node has {ROOM_ENTRIES_MAX} entries of presence, which is the limit; nothing changed; retry later, or on another node"
+        ),
+    )
 }
 
 fn encode(key: &str, value: impl Serialize) -> Result<Bytes> {

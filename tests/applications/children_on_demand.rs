@@ -25,6 +25,24 @@ impl Game {
     }
 }
 
+/// A child that can start only once.
+struct Fragile;
+
+#[tumen::child("fragile")]
+impl Fragile {
+    async fn start(cx: &mut ChildContext<Self>) -> Result<Self> {
+        if cx.saved::<bool>()?.is_some() {
+            return Err(Error::rejected("db down"));
+        }
+        cx.save(&true).await?;
+        Ok(Self)
+    }
+
+    fn close(&mut self, cx: &mut ChildContext<Self>) {
+        cx.stop();
+    }
+}
+
 /// The code that terminates a child.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 enum Place {
@@ -104,4 +122,33 @@ async fn a_child_terminates_itself_without_waiting_for_its_end() {
         sleep(2 * SECOND).await;
         assert_eq!(node.which_children("quitter", 10).len(), 0, "{place:?}");
     }
+}
+
+#[tokio::test]
+async fn calls_that_meet_a_stop_start_the_child_again_and_run_once() {
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.register::<Game>()).await;
+    let game = async |index| {
+        let spec = ChildSpec::new().restart(Restart::Transient);
+        cluster.node(index).get_or_spawn_child_with::<Game>("game", (), spec).await.unwrap()
+    };
+    let play = async |index| game(index).await.play().await.unwrap();
+
+    for index in 0..3 {
+        game(index).await.close().await.unwrap();
+        let mut scores = futures_util::future::join_all((0..3).map(&play)).await;
+        scores.sort_unstable();
+        assert_eq!(scores, [1, 2, 3]);
+    }
+}
+
+#[tokio::test]
+async fn the_wait_for_a_child_that_cannot_restart_names_the_cause() {
+    let cluster = TestCluster::new(1).seed(1).start(|node| node.register::<Fragile>()).await;
+    let node = cluster.node(0);
+    node.get_or_spawn_child::<Fragile>("a", ()).await.unwrap().close().await.unwrap();
+    sleep(SECOND).await;
+
+    let error = node.get_or_spawn_child::<Fragile>("a", ()).await.unwrap_err();
+    assert_eq!(error.code(), "start_timeout");
+    assert!(error.to_string().contains("db down"), "{error}");
 }

@@ -108,6 +108,8 @@ async fn keys_values_and_entries_have_limits() {
     let room = room(&cluster.node(0));
     let _others: Vec<_> = (1..65_536).map(|value| room.track("", value).unwrap()).collect();
     assert_fails(room.track("ann", 0), "65536 entries");
+    let full = room.track("ann", 0).unwrap_err();
+    assert_eq!((full.code(), full.is_safe_to_retry()), ("overloaded", true));
     drop(longest);
     let _ann = room.track("ann", 0).unwrap();
     assert_eq!(room.count(), 65_536);

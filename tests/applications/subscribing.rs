@@ -102,11 +102,33 @@ async fn a_wait_that_fails_names_the_nodes_and_keeps_the_subscription() {
     cluster.split(&[0]);
     let topic = cluster.node(0).topic("news").unwrap();
     let mut subscription = topic.subscribe();
-    assert_fails(topic.await_visible().await, "node-1, node-2 did not answer");
+    let waited = topic.await_visible().await;
+    let error = waited.as_ref().unwrap_err();
+    assert_eq!((error.code(), error.is_safe_to_retry()), ("timeout", true));
+    assert_fails(waited, "node-1, node-2 did not answer");
 
     cluster.heal();
     cluster.settle().await;
     topic.await_visible().await.unwrap();
     cluster.node(2).topic::<u32>("news").unwrap().publish(&7).await.unwrap();
     assert_receives(&mut subscription).await;
+}
+
+#[tokio::test]
+async fn entries_leave_room_for_subscriptions_and_a_late_subscriber_learns_its_loss() {
+    let cluster = start().await;
+    let node = cluster.node(0);
+    let far = node.child::<Crier>("far");
+    let subscribe = |name: &str| node.topic::<u32>(name).unwrap().subscribe();
+    let room = node.presence::<()>("room").unwrap();
+
+    let _entries: Vec<_> = (0..4200).map(|_| room.track("ann", ()).unwrap()).collect();
+    let mut early = subscribe("early");
+    let _others: Vec<_> = (0..4200).map(|number| subscribe(&format!("news/{number}"))).collect();
+    let mut late = subscribe("late");
+    tokio::try_join!(far.cry("early".into()), far.cry("late".into())).unwrap();
+
+    assert_receives(&mut early).await;
+    let event = timeout(SECOND, late.next()).await;
+    assert!(matches!(event, Ok(Some(TopicEvent::Missed { count: 1, .. }))), "{event:?}");
 }

@@ -193,21 +193,27 @@ fn while_allowed(response: Response, access: Access) -> Response {
             if let Some(event) = allowed.next().await {
                 return Some((event, allowed));
             }
-            let why = allowed.take_result()?.ok()?;
-            let failure = streams::only_failure(Error::StreamCut(why.to_owned()).into());
+            let refusal = allowed.take_result()?.ok()?;
+            let failure = streams::only_failure(refusal);
             Some((failure.into_body().into_data_stream().next().await?, allowed))
         }))
     })
 }
 
 /// Returns the reason for the client.
-async fn wait_for_refusal(access: Access) -> &'static str {
+async fn wait_for_refusal(access: Access) -> ErrorResponse {
     loop {
         tokio::time::sleep(DECIDE_AGAIN_EVERY).await;
         match access.clone().decide().await {
             Ok(true) => {}
-            Ok(false) => return "the application no longer allows it",
-            Err(_) => return "the application has not confirmed that it still allows it",
+            Ok(false) => {
+                let message = "the stream has ended, because the application no longer allows it";
+                return forbidden("forbidden", message).after_possible_change();
+            }
+            Err(_) => {
+                let why = "the application has not confirmed that it still allows it";
+                return Error::StreamCut(why.to_owned()).into();
+            }
         }
     }
 }

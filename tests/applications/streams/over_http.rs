@@ -84,4 +84,7 @@ async fn a_logout_ends_a_stream() {
     assert!(begun.elapsed() > 40 * SECOND);
     assert!(events.contains("event: failed"), "{events}");
     assert!(events.contains("no longer allows it"), "{events}");
+    assert!(events.contains(r#""code":"forbidden""#), "{events}");
+    assert!(events.contains(r#""changed":null"#), "{events}");
+    assert!(!events.contains("again"), "{events}");
 }

@@ -1,0 +1,74 @@
+//! Children that a call starts again if they have ended.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, timeout};
+use tumen_actors::names::NameFailure;
+use tumen_actors::partitions::router::CallOptions;
+use tumen_core::names::{Name, Specification};
+
+use crate::error::{Error, Result};
+use crate::node::{Node, PreparedCall, ReplyBody};
+
+/// The most starts for one call, because a child may always stop before its first message.
+const STARTS_MAX: usize = 3;
+
+/// All that is needed to start a child.
+pub(super) struct OnDemand {
+    pub(super) name: Name,
+    pub(super) spec: Specification,
+    pub(super) value: Bytes,
+}
+
+impl OnDemand {
+    /// Starts the child if there is none, and waits until it runs.
+    pub(super) async fn start(&self, node: &Node) -> Result<()> {
+        match node.get_or_start(&self.name, self.spec.clone(), self.value.clone()).await {
+            Err(Error::Name(NameFailure::StartTimeout)) => {
+                Err(Error::ChildWaits(format!("{}; the cluster keeps trying; retry later", self.state(node))))
+            }
+            other => other,
+        }
+    }
+
+    /// Calls the child, and starts it if the call finds none. The box keeps the futures of other calls small.
+    pub(super) fn call<'a>(
+        &'a self,
+        node: &'a Node,
+        prepared: PreparedCall,
+        mut options: CallOptions,
+    ) -> BoxFuture<'a, Result<ReplyBody>> {
+        Box::pin(async move {
+            let message = prepared.map_err(|error| *error)?;
+            node.partition_client().inherit(&mut options)?;
+            let begun = Instant::now();
+            let time_left = || options.within.saturating_sub(begun.elapsed());
+            let send = || {
+                let options = CallOptions { within: time_left(), ..options };
+                node.name_client().call_prepared((&self.name).into(), Ok(message.copy_without_key()), options)
+            };
+
+            for _ in 0..STARTS_MAX {
+                match send().await {
+                    // A handler's own `NotFound` arrives as a rejection, so no handler has returned this one.
+                    Err(Error::NotFound(_)) => self.start_within(node, time_left()).await?,
+                    other => return other,
+                }
+            }
+            send().await
+        })
+    }
+
+    async fn start_within(&self, node: &Node, time: Duration) -> Result<()> {
+        timeout(time, self.start(node)).await.map_err(|_| {
+            Error::NotRunning(format!("{}; the message was not handled; retry later", self.state(node)))
+        })?
+    }
+
+    fn state(&self, node: &Node) -> String {
+        let why = node.name_client().why_not_running(&self.name);
+        why.unwrap_or_else(|| format!("the child {} did not start in time", self.name))
+    }
+}
