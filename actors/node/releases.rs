@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tumen_core::cluster::departures::Departures;
+use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::lease::Release;
-use tumen_core::ids::GroupId;
+use tumen_core::cluster::member::Status;
+use tumen_core::cluster::pins::Pins;
+use tumen_core::ids::{GroupId, PartitionId};
 
 use super::parts::NodeParts;
 use crate::opaque::Opaque;
@@ -19,7 +22,7 @@ use crate::task;
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 /// A handler that begins after the request counts from this age. A partition under load always runs younger ones.
 const LONG_FROM: Duration = Duration::from_secs(1);
-/// Longest wait. The request doesn't say why the partition moves, and a repair must not wait for a handler that hangs.
+/// Longest wait. After it a repair goes ahead, and an optional move is dropped until the leader requests it again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The leader requests the release of these partitions.
@@ -34,7 +37,10 @@ pub(super) fn handle_request(parts: &Arc<Opaque<NodeParts>>, releases: Vec<Relea
             && slot.fence().epoch == release.epoch
             && slot.has_work_since(Duration::ZERO)
         {
-            postponed.push(slot);
+            // The leader repeats its request, and one wait serves all.
+            if slot.postpone_release() {
+                postponed.push(slot);
+            }
         } else {
             due.push(release);
         }
@@ -54,11 +60,33 @@ async fn release_after_work(parts: Arc<Opaque<NodeParts>>, mut slots: Vec<Arc<Wo
         slots.retain(|slot| slot.is_open());
 
         let waited = begun.elapsed();
-        let must_move = waited >= WAIT_MAX || is_leaving(&parts);
-        let due = slots.extract_if(.., |slot| must_move || !slot.has_work_since(waited.min(LONG_FROM)));
-        let fences = due.map(|slot| slot.fence());
-        begin(&parts, fences.map(|it| Release { partition: it.partition, epoch: it.epoch }).collect());
+        let must_move = is_leaving(&parts);
+        let is_free = |slot: &WorkerSlot| must_move || !slot.has_work_since(waited.min(LONG_FROM));
+        let mut due = Vec::new();
+        for slot in slots.extract_if(.., |slot| waited >= WAIT_MAX || is_free(slot)) {
+            slot.forget_release();
+            let fence = slot.fence();
+            if is_free(&slot) || !is_optional(&parts, fence.partition) {
+                due.push(Release { partition: fence.partition, epoch: fence.epoch });
+            }
+        }
+        begin(&parts, due);
     }
+}
+
+/// Returns whether only the balance depends on a move. The request doesn't say so, and the leader changes no replica of a
+/// partition whose release it awaits. So any trouble counts as a possible repair.
+fn is_optional(parts: &NodeParts, partition: PartitionId) -> bool {
+    let Some(snapshot) = parts.view.snapshots.newest() else { return false };
+    let Some(assignment) = snapshot.assignment(partition) else { return false };
+    let Some((health, _)) = parts.view.health.last() else { return false };
+
+    let is_uneven = |it: &Reason| matches!(it, Reason::PrimariesUneven { .. } | Reason::CopiesUneven { .. });
+    let is_ordered = (parts.configuration.of(snapshot.cluster))
+        .is_some_and(|it| Pins::of(&it, &snapshot.members).is_by_operator(partition.index));
+    !is_ordered
+        && health.reasons.iter().all(is_uneven)
+        && assignment.copies.iter().all(|at| snapshot.members[*at as usize].status == Status::Up)
 }
 
 fn begin(parts: &NodeParts, releases: Vec<Release>) {

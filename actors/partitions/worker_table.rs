@@ -52,6 +52,8 @@ pub struct WorkerSlot {
     /// True until another node may serve the partition.
     may_reply: AtomicBool,
     is_stopping: AtomicBool,
+    /// True while a requested release waits for the workers.
+    is_release_postponed: AtomicBool,
     /// True while stopping workers leave calls from outside to the next primary.
     holds_calls: AtomicBool,
     workers: Box<[Mailbox]>,
@@ -182,6 +184,7 @@ impl WorkerSlot {
             open: AtomicBool::new(true),
             may_reply: AtomicBool::new(true),
             is_stopping: AtomicBool::new(false),
+            is_release_postponed: AtomicBool::new(false),
             holds_calls: AtomicBool::new(false),
             workers: workers.into(),
             counters,
@@ -299,6 +302,16 @@ impl WorkerSlot {
     /// Records that the orderly stop of the workers begins. `false`: it has begun before.
     pub(super) fn begin_stopping(&self) -> bool {
         !self.is_stopping.swap(true, Ordering::SeqCst)
+    }
+
+    /// Records that a requested release waits for the workers. `false`: one waits already.
+    pub(crate) fn postpone_release(&self) -> bool {
+        !self.is_release_postponed.swap(true, Ordering::SeqCst)
+    }
+
+    /// Records that no release waits any longer.
+    pub(crate) fn forget_release(&self) {
+        self.is_release_postponed.store(false, Ordering::SeqCst);
     }
 
     /// See [`Watched::has_work_since`].

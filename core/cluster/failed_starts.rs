@@ -61,6 +61,13 @@ pub struct Report {
     pub trial: Option<u32>,
 }
 
+impl Report {
+    /// Returns whether a worker fails to start on this node at present, so that it runs nowhere.
+    pub fn has_worker_down(&self) -> bool {
+        self.workers.values().any(|stage| *stage != Stage::Moved)
+    }
+}
+
 /// The reports of all nodes that have failures.
 pub type Reports = BTreeMap<NodeBoot, Report>;
 

@@ -12,7 +12,7 @@ use tumen_actors::names::DepartingChildren;
 use tumen_actors::node::ConfigFailure;
 use tumen_core::cluster::configuration::{Configuration, Refused};
 use tumen_core::cluster::coordinator::{AskError, Departure};
-use tumen_core::cluster::drains::{NodeOrder, NodeOrderError, Progress, Stage};
+use tumen_core::cluster::drains::{self, NodeOrder, NodeOrderError, Progress, Stage};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::Status;
 use tumen_core::cluster::pins::Pins;
@@ -123,6 +123,13 @@ impl NodeOrders {
             pins.to_order(configuration)
         })
         .await
+    }
+
+    /// Ends a drain. Returns whether the node was drained.
+    pub(super) async fn undrain(&self, node: &NodeName) -> Result<bool> {
+        // The node's pins are ignored but still stored, and would count again once it is up.
+        self.commit_order(|snapshot, all| Pins::of(all, &snapshot.members).to_order(all)).await?;
+        self.commit_order(|snapshot, all| drains::undrain(snapshot, all, node)).await
     }
 
     /// Waits for a snapshot that meets a condition, for at most [`SNAPSHOT_WITHIN`].

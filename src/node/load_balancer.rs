@@ -13,6 +13,7 @@ use tumen_actors::upkeep;
 use tumen_core::SortedMap;
 use tumen_core::backoff::Backoff;
 use tumen_core::cluster::coordinator::RebalancePolicy;
+use tumen_core::cluster::failed_starts::Report;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::{Member, Status};
 use tumen_core::cluster::pins::{PINS_MAX, Pins};
@@ -80,7 +81,9 @@ pub(super) fn hosts(snapshot: &Snapshot) -> impl Iterator<Item = &Member> {
 }
 
 pub(super) async fn propose(node: &Node, balancer: &Balancer, snapshot: &Snapshot) -> Proposal {
-    node.names().mover().propose(balancer, snapshot, node.config().rebalance == RebalancePolicy::Auto).await
+    let moves_primaries = node.config().rebalance == RebalancePolicy::Auto
+        && !node.runtime().failed_starts().values().any(Report::has_worker_down);
+    node.names().mover().propose(balancer, snapshot, moves_primaries).await
 }
 
 /// An older member would undo the moves.

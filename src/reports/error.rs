@@ -36,6 +36,8 @@ impl fmt::Display for Error {
             Some(true) => "something was changed",
             None => "it is unknown whether anything was changed",
         };
-        write!(f, "{}: {} ({changed})", self.code, self.message)
+        let prefix = format!("{}: ", self.code);
+        let message = self.message.strip_prefix(&prefix).unwrap_or(&self.message);
+        write!(f, "{prefix}{message} ({changed})")
     }
 }

@@ -35,6 +35,14 @@ fn an_operator_pins_and_unpins() {
     expect(&cluster, "children move nobody --to node-2", "there is no child nobody");
     expect(&cluster, "partition move partition-0 --to node-9", "node-9");
     expect(&cluster, "rebalance --unpin --json", r#""node-2":1"#);
+
+    assert!(
+        bare().args(["drain", "node-2", "--http", &cluster.node(0).http]).output().unwrap().status.success()
+    );
+    let words = ["partition", "move", "partition-0", "--to", "node-2", "--http", &cluster.node(0).http];
+    let refusal = String::from_utf8(bare().args(words).output().unwrap().stderr).unwrap();
+    assert!(refusal.contains("node-2 is drained"), "{refusal}");
+    assert_eq!(refusal.matches("rejected").count(), 1, "{refusal}");
 }
 
 #[test]

@@ -52,6 +52,7 @@ mod message_names;
 mod methods;
 mod moves;
 mod optional_moves;
+mod partition_moves;
 mod paused_code;
 mod placement;
 mod quorums;

@@ -375,9 +375,12 @@ impl Coordinator {
 
         let all_released = late.is_empty();
         self.window.close(now.moment);
-        if all_released {
+        // A busy partition may stay for good. An open request would repeat the attempt, and its pause, without a break.
+        if all_released || self.late_releases.is_lasting() {
             self.rebalance_requested = false;
-        } else if pending.matches(snapshot)
+        }
+        if !all_released
+            && pending.matches(snapshot)
             && released_partitions(snapshot, &self.grantor, &self.losses).is_empty()
         {
             return Vec::new();

@@ -19,6 +19,8 @@ pub(super) struct Handicap {
     /// The kinds that wouldn't run, measured as in [`Programs::deficit`].
     missing: usize,
     is_not_on_trial: bool,
+    /// False for a primary whose workers run while one of another partition is down. They might not start again elsewhere.
+    is_replaceable: bool,
 }
 
 /// A member that may become primary.
@@ -32,6 +34,8 @@ pub(super) struct Contender<'a> {
     pub(super) is_outweighed: bool,
     failing: SortedMap<&'a Kind, FailingKind>,
     trial: Option<u32>,
+    /// True while some worker of the cluster runs nowhere.
+    is_any_worker_down: bool,
 }
 
 /// A kind that didn't start on a member.
@@ -58,10 +62,12 @@ impl Contender<'_> {
             }
         };
         let failing: usize = self.failing.values().filter(fails).map(|kind| kind.hosts).sum();
+        let serves = is_primary && !self.failing.values().any(|kind| kind.failed.contains(&partition));
         Handicap {
             runs_nothing: self.runs_nothing,
             missing: self.deficit + failing,
             is_not_on_trial: !is_on_trial,
+            is_replaceable: !(serves && self.is_any_worker_down),
         }
     }
 }
@@ -87,6 +93,7 @@ pub(super) fn contenders<'a>(
     }
     let total: u64 = weight_by_deficit.values().sum();
 
+    let is_any_worker_down = reports.values().any(Report::has_worker_down);
     let contender = |member: &'a Member| {
         let report = reports.get(member.id());
         let deficit = programs.deficit(&member.info);
@@ -98,6 +105,7 @@ pub(super) fn contenders<'a>(
             is_outweighed: 2 * better >= total,
             failing: report.map(|report| failing_kinds(report, &programs, &nodes_tried)).unwrap_or_default(),
             trial: report.and_then(|report| report.trial),
+            is_any_worker_down,
         }
     };
 

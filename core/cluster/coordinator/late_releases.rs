@@ -43,6 +43,11 @@ impl LateReleases {
         self.balances = balances;
     }
 
+    /// Returns whether a release has been late so often that the pause no longer grows.
+    pub(super) fn is_lasting(&self) -> bool {
+        self.pause >= RETRY_PAUSE.longest
+    }
+
     /// Time of the next attempt.
     pub(super) const fn due_at(&self) -> Option<Moment> {
         self.retry_at

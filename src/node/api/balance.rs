@@ -1,6 +1,7 @@
 //! The load of the nodes, the preview of a rebalance, and moves to a named node.
 
 use tumen_core::cluster::coordinator::AskError;
+use tumen_core::cluster::member::Status;
 use tumen_core::cluster::pins::{self, Pins};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{GroupId, NodeBoot};
@@ -152,7 +153,13 @@ impl Admin<'_> {
 
 fn boot_of<'a>(snapshot: &'a Snapshot, node: &NodeName) -> Result<&'a NodeBoot> {
     let member = snapshot.member(node.as_str());
-    Ok(member.ok_or_else(|| Error::Refused(AskError::NoSuchNode(node.clone())))?.id())
+    let member = member.ok_or_else(|| Error::Refused(AskError::NoSuchNode(node.clone())))?;
+    if member.status == Status::Leaving {
+        return Err(Error::refused(format!(
+            "{node} is drained or stopping, so it takes no children or partitions; choose another node, or run `tumen undrain {node}`"
+        )));
+    }
+    Ok(member.id())
 }
 
 fn add(balance: &mut LoadBalance, proposed: ProposedMove) {

@@ -113,8 +113,7 @@ impl Admin<'_> {
     /// No member has this name, the node has left or is stopping, or the cluster has no leader: nothing changed.
     pub async fn undrain_node(self, node: &NodeName) -> Result<bool> {
         self.node.orders().check_node_orders_supported()?;
-        let done =
-            self.node.orders().commit_order(|snapshot, all| drains::undrain(snapshot, all, node)).await;
+        let done = self.node.orders().undrain(node).await;
         audit::record_program_call(self.node.name(), &format!("undrain {node}"), &done);
         let changed = done?;
         if changed {
