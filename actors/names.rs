@@ -226,6 +226,7 @@ impl Names {
         let peers = PeerRequests {
             link: Arc::clone(&supervision_link),
             handovers: Arc::default(),
+            lost_until: Arc::default(),
             running_children: Arc::clone(&running_children),
             stop_stage: Arc::default(),
             reclaims: Arc::clone(&reclaims),

@@ -136,12 +136,6 @@ impl Usage {
         self.threads_busy.store(threads_busy.to_bits(), Ordering::Relaxed);
     }
 
-    /// The rates of this node's children, shards and workers, sorted by name. The entities of a partition count together, as
-    /// [`ActorName::entities`]. An actor of another node appears if this node has refused to send to it.
-    pub fn placed(&self) -> Vec<(ActorName, Rates)> {
-        self.rates(View::Placed, &[]).into_iter().map(|row| (row.actor, row.figures)).collect()
-    }
-
     /// The rates of this node's entities, sorted by name.
     pub fn entities(&self) -> Vec<(ActorName, Rates)> {
         self.rates(View::Entities, &[]).into_iter().map(|row| (row.actor, row.figures)).collect()

@@ -11,10 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
-use tumen_core::SortedMap;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::names::directory::VALUE_LEN_MAX;
 use tumen_core::names::handover::{HANDOVER_LEN_MAX, Record, key_of};
@@ -26,14 +24,14 @@ use super::peer_requests::{KeptHandover, PeerReply, PeerRequest, PeerRequests};
 use crate::supervision::{Count, Overseer};
 use crate::task;
 
-/// Number of fetches at a time. They share the data lane with calls.
+/// Number of fetches at a time, each with one piece under way. They share the data lane with calls.
 const FETCHES_MAX: usize = 4;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Interval at which a name is checked without an event.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Deadline for the removal of a record.
 const REMOVE_WITHIN: Duration = Duration::from_secs(2);
-/// Time for which health reports a loss, and for which the kind accepts no optional move on the former node.
+/// Time for which health reports a loss, and for which the kind accepts no optional move.
 const LOSS_COUNTS_FOR: Duration = Duration::from_secs(600);
 
 /// The handovers from and to one node.
@@ -42,19 +40,11 @@ pub(super) struct Handovers {
     directories: DirectoryClient,
     overseer: Overseer,
     fetches: Semaphore,
-    /// Time at which this node last dropped a handover of each kind.
-    dropped_at: Mutex<SortedMap<String, Instant>>,
 }
 
 impl Handovers {
     pub(super) fn new(peers: PeerRequests, directories: DirectoryClient, overseer: Overseer) -> Self {
-        Self {
-            peers,
-            directories,
-            overseer,
-            fetches: Semaphore::new(FETCHES_MAX),
-            dropped_at: Mutex::default(),
-        }
+        Self { peers, directories, overseer, fetches: Semaphore::new(FETCHES_MAX) }
     }
 
     /// Takes the bytes of a moving child. Returns those that belong into the report of its end.
@@ -84,11 +74,16 @@ impl Handovers {
         }
 
         let _place = self.fetches.acquire().await;
+        let mut bytes = Vec::with_capacity(len);
         while self.peers.table.is_member(&node) || self.peers.has_session(&node) {
-            match self.peers.ask(&node, PeerRequest::Handed { name: name.clone(), number }).await {
-                Some(PeerReply::Handed(Some(bytes))) => return Some(bytes),
+            let request = PeerRequest::Handed { name: name.clone(), number, from: bytes.len() };
+            match self.peers.ask(&node, request).await {
+                Some(PeerReply::Handed(Some(piece))) => bytes.extend_from_slice(&piece),
                 Some(PeerReply::Handed(None)) => break,
                 _ => sleep(RETRY_AFTER).await,
+            }
+            if bytes.len() >= len {
+                return Some(bytes.into());
             }
         }
 
@@ -113,7 +108,7 @@ impl Handovers {
 
     /// Returns whether this node has recently dropped a handover of this kind.
     pub(super) fn has_lost_one_of(&self, kind: &str) -> bool {
-        self.dropped_at.lock().get(kind).is_some_and(|at| at.elapsed() < LOSS_COUNTS_FOR)
+        self.peers.lost_until.lock().get(kind).is_some_and(|until| Instant::now() < *until)
     }
 
     /// This node stops.
@@ -192,7 +187,7 @@ impl Handovers {
     }
 
     fn count_loss(&self, actor: &ActorName, why: &str) {
-        self.dropped_at.lock().insert(actor.kind.clone(), Instant::now());
+        self.peers.lost_until.lock().insert(actor.kind.clone(), Instant::now() + LOSS_COUNTS_FOR);
         self.overseer.count(actor, Count::LostHandover);
         tracing::warn!(%actor, why, "state of a moving child dropped");
     }

@@ -139,6 +139,7 @@ impl LogFollower {
             | PeerReply::Present { .. }
             | PeerReply::BusyChildren(_)
             | PeerReply::Handed(_)
+            | PeerReply::LostHandovers(_)
             | PeerReply::StopStage(_) => {}
         }
         None

@@ -132,9 +132,10 @@ impl Mover {
             .plan_idle_first(children, &|all| planner::plan_around(&members, all, Goal::Even, &self.pins()))
             .await;
         moves.retain(|planned| !planned.is_forced);
+        let lossy = self.hold_back_lossy(&mut moves).await;
         let down = self.hold_back(&mut moves).await;
         if moves.is_empty() {
-            return Outcome { down, ..Outcome::default() };
+            return Outcome { down, lossy, ..Outcome::default() };
         }
 
         let (mut moves, older): (Vec<_>, Vec<_>) =
@@ -268,9 +269,10 @@ impl Mover {
 
     /// Makes those of these optional moves that do no harm, and waits for them.
     pub async fn carry_out(&self, mut moves: Vec<Move>) -> Outcome {
+        let lossy = self.hold_back_lossy(&mut moves).await;
         let down = self.hold_back(&mut moves).await;
         let outcome = self.follow(moves).await;
-        Outcome { down: outcome.down.clone().or(down), ..outcome }
+        Outcome { down: outcome.down.clone().or(down), lossy: outcome.lossy.clone().or(lossy), ..outcome }
     }
 
     async fn follow(&self, moves: Vec<Move>) -> Outcome {
@@ -287,10 +289,17 @@ impl Mover {
 
     /// Sends the next orders, and pauses. Returns those that no primary takes.
     async fn tick(&self, pace: &mut Pace, stop: Option<StopTime>) -> Vec<MoveOrder> {
-        let begun = Instant::now();
+        let mut begun = Instant::now();
+        let proven = pace.proven_kinds();
         let mut orders = pace.handle_tick(self.clock.now(), stop, &|name| self.table.child_status(name));
         if pace.is_optional() {
             self.memory.lock().handle_outcome(pace.outcome());
+            // The first child of a kind runs, but it may have arrived without its state.
+            if pace.proven_kinds() > proven && !pace.is_done() {
+                let lossy = self.lossy_kinds().await;
+                pace.cancel_lossy(&lossy, &mut orders);
+                begun = Instant::now();
+            }
             orders = self.offer(orders);
         }
         let unsent = self.link.send_orders(orders);

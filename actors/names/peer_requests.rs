@@ -8,7 +8,8 @@
 //!  RollCall{fence, era}        ─▶ Present                     before a directory starts children after a loss
 //!  StopStage                   ─▶ StopStage                   before the last copy goes to the arbiter
 //!  BusyChildren                ─▶ their names                 before a rebalance picks children
-//!  Handed{name, number}        ─▶ the bytes                   before the start that follows a large handover
+//!  Handed{name, number, from}  ─▶ the next piece              before the start that follows a large handover
+//!  LostHandovers               ─▶ their kinds                 before a rebalance, and after the first move of each kind
 //! ```
 
 use std::sync::Arc;
@@ -54,6 +55,8 @@ const MEMBER_CHECK_AFTER: Duration = Duration::from_millis(500);
 const REPLY_LEN_MAX: usize = 8 << 20;
 /// Maximum length of a request. It has to hold the longest name.
 const REQUEST_LEN_MAX: usize = 4 << 10;
+/// Length of one piece of a handover. On a slow link, the renewals of leases wait behind the pieces that are under way.
+const PIECE_LEN: usize = 32 << 10;
 
 /// A request to another node.
 #[derive(Debug, Serialize, Deserialize)]
@@ -71,8 +74,10 @@ pub(super) enum PeerRequest {
     StopStage,
     /// Requests the children that have long work under way. Needs `Feature::OptionalMoves`.
     BusyChildren,
-    /// Requests the bytes that this instance has handed over. Needs `Feature::OptionalMoves`.
-    Handed { name: Name, number: FencingToken },
+    /// Requests a piece of the bytes that this instance has handed over. Needs `Feature::OptionalMoves`.
+    Handed { name: Name, number: FencingToken, from: usize },
+    /// Requests the kinds of which that node has recently lost a handover. Needs `Feature::OptionalMoves`.
+    LostHandovers,
 }
 
 /// The answer to a request.
@@ -94,14 +99,23 @@ pub(super) enum PeerReply {
     StopStage(StopStage),
     /// The node's busy children.
     BusyChildren(Vec<Name>),
-    /// The bytes of a handover. `None`: the node doesn't have them.
+    /// A piece of a handover. `None`: the node doesn't have it.
     Handed(Option<Bytes>),
+    /// The kinds of the handovers that the node has recently lost.
+    LostHandovers(Vec<String>),
 }
 
 /// The bytes of a large [handover](super::handovers), on the node of the former instance.
 pub(super) struct KeptHandover {
     pub(super) actor: ActorName,
     pub(super) bytes: Bytes,
+}
+
+impl KeptHandover {
+    fn piece(&self, from: usize) -> Option<Bytes> {
+        let len = self.bytes.len();
+        (from < len).then(|| self.bytes.slice(from..len.min(from + PIECE_LEN)))
+    }
 }
 
 /// The progress of a node's stop.
@@ -128,6 +142,8 @@ pub(super) struct PeerRequests {
     pub(super) link: Arc<SupervisionLink>,
     /// By the name and the number of their instances.
     pub(super) handovers: Arc<Mutex<SortedMap<(Name, FencingToken), KeptHandover>>>,
+    /// Time until which the last lost handover of each kind counts.
+    pub(super) lost_until: Arc<Mutex<SortedMap<String, Instant>>>,
     pub(super) snapshots: Snapshots,
     pub(super) transport: Transport,
     /// True if each side of a network partition keeps serving.
@@ -258,8 +274,13 @@ impl PeerRequests {
                 self.link.supervisor.cast(DistributedSupervisorMsg::ListBusy(reply));
                 PeerReply::BusyChildren(names.await.unwrap_or_default())
             }
-            PeerRequest::Handed { name, number } => {
-                PeerReply::Handed(self.handovers.lock().get(&(name, number)).map(|kept| kept.bytes.clone()))
+            PeerRequest::Handed { name, number, from } => PeerReply::Handed(
+                self.handovers.lock().get(&(name, number)).and_then(|kept| kept.piece(from)),
+            ),
+            PeerRequest::LostHandovers => {
+                let mut lost = self.lost_until.lock();
+                lost.retain(|_, until| Instant::now() < *until);
+                PeerReply::LostHandovers(lost.keys().cloned().collect())
             }
             PeerRequest::RollCall { boot, .. } if boot != self.me.boot => PeerReply::NotYet,
             PeerRequest::RollCall { fence, era, .. } => self.answer_roll_call(fence, era),

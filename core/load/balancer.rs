@@ -28,6 +28,8 @@ const BASE_SHARE: f64 = 0.03;
 const LONG_HANDLER: f64 = 0.5;
 /// Share of the time from which an actor counts as always busy.
 const SATURATED_FROM: f64 = 0.9;
+/// Share of its node's load from which an actor's backlog can't be the fault of its neighbours.
+const ALONE_FROM: f64 = 2.0 / 3.0;
 
 /// What the surveys have shown.
 #[derive(Debug, Default)]
@@ -57,6 +59,7 @@ struct Load {
     age: u32,
     has_long_handlers: bool,
     is_saturated: bool,
+    has_backlog: bool,
     /// Calls a second in the last survey.
     calls: f64,
 }
@@ -99,7 +102,7 @@ pub struct LoadMove {
     pub to: NodeBoot,
 }
 
-/// A child or partition that is always busy, and has more load than any node's share.
+/// A child or partition that is always busy. It has more load than any node's share, or a backlog without busy neighbours.
 #[derive(Clone, Debug)]
 pub struct HotSpot {
     /// The child or partition.
@@ -212,12 +215,15 @@ impl Balancer {
             let from = nodes[items[at].host].clone();
             proposal.moves.push(LoadMove { subject, cost: items[at].cost, from, to: nodes[to].clone() });
         }
-        for at in plan.too_hot {
-            let (subject, load, is_pressed) = subjects[at];
-            if is_pressed && load.is_saturated {
+        for (at, (subject, load, is_pressed)) in subjects.into_iter().enumerate() {
+            if !is_pressed || !load.is_saturated {
+                continue;
+            }
+            let key = self.keys.iter().find(|((it, _), calls)| it == subject && 2.0 * **calls > load.calls);
+            let is_one_actor = key.is_some() || matches!(subject, Subject::Child(_));
+            let is_alone = load.cost >= ALONE_FROM * plan.before[items[at].host];
+            if plan.too_hot.contains(&at) || (is_one_actor && is_alone && load.has_backlog) {
                 let node = nodes[items[at].host].clone();
-                let key =
-                    self.keys.iter().find(|((it, _), calls)| it == subject && 2.0 * **calls > load.calls);
                 let key = key.map(|((_, key), _)| key.clone());
                 proposal.hot_spots.push(HotSpot { subject: subject.clone(), key, cost: load.cost, node });
             }
@@ -265,6 +271,7 @@ impl NodeLoad {
             }
             load.has_long_handlers |= work.busy > LONG_HANDLER * work.handled && work.refused <= 0.0;
             load.is_saturated |= work.reported.unwrap_or(work.busy) >= SATURATED_FROM;
+            load.has_backlog |= work.waiting >= 1.0 || work.refused > 0.0;
             load.calls += work.handled + work.refused;
         }
     }

@@ -62,6 +62,8 @@ pub struct Outcome {
     pub busy: usize,
     /// A child that did not run again in time.
     pub down: Option<Name>,
+    /// A kind whose children stayed, because one of its handovers was lost.
+    pub lossy: Option<Kind>,
     /// Kinds that keep failing on a node. Their other moves to it were dropped.
     pub unfit: Vec<(NodeBoot, Kind)>,
     /// Number of moves that began early, to meet the deadline.
@@ -179,6 +181,23 @@ impl Pace {
     /// Drops the moves that have not begun.
     pub fn cancel_queued(&mut self) {
         self.lanes.values_mut().for_each(|lane| lane.queue.clear());
+    }
+
+    /// Drops the moves of these kinds whose children may still stay, and takes them out of the last tick's orders.
+    pub fn cancel_lossy(&mut self, kinds: &[String], orders: &mut Vec<MoveOrder>) {
+        for ((_, kind), lane) in &mut self.lanes {
+            if kinds.contains(&kind.to_string()) {
+                orders.retain(|order| !lane.flights.iter().any(|flight| flight.order.name == order.name));
+                lane.flights.retain(|flight| !flight.is_offer);
+                lane.queue.clear();
+                self.outcome.lossy = Some(kind.clone());
+            }
+        }
+    }
+
+    /// The number of kinds of which a child has arrived.
+    pub fn proven_kinds(&self) -> usize {
+        self.proven.len()
     }
 
     /// Returns whether all moves are optional. Their orders then go to the children's nodes first, as offers.

@@ -48,10 +48,14 @@ impl Node {
             format!("the child {name} does not run")
         } else if let Some((node, kind)) = outcome.unfit.first() {
             format!("children of the kind {kind} do not start on {}", node.node)
+        } else if let Some(kind) = outcome.lossy
+            && outcome.moved == 0
+        {
+            format!("a child of the kind {kind} has lost its handover within the last 10 minutes")
         } else {
             return Ok(ChildBalance { moved: outcome.moved, ..self.balance_of_children() });
         };
-        Err(Error::failed(format!("{why}, so no further ones move; see `tumen doctor`")))
+        Err(Error::RebalanceHalted(why))
     }
 }
 
@@ -67,7 +71,7 @@ impl Admin<'_> {
     /// A child that has long work under way stays too, and still counts in [`ChildBalance::to_move`].
     ///
     /// # Errors
-    /// A child of a kind that should move does not run. Earlier moves stay.
+    /// [`Error::RebalanceHalted`]: a child of a kind that should move does not run, or has lost its handover. Earlier moves stay.
     pub async fn rebalance_children(self) -> Result<ChildBalance> {
         let mut balance = self.child_balance();
         let moves_max = balance.moves_max();

@@ -22,6 +22,7 @@ use tumen_core::ids::NodeBoot;
 use tumen_core::load::{Balancer, Proposal, SURVEY_EVERY, Subject};
 
 use super::handle::Node;
+use super::rollout::unfit_hosts;
 use crate::error::Result;
 
 /// Pauses after moves that failed, or that didn't bring the cluster to rest.
@@ -83,7 +84,7 @@ pub(super) fn hosts(snapshot: &Snapshot) -> impl Iterator<Item = &Member> {
 pub(super) async fn propose(node: &Node, balancer: &Balancer, snapshot: &Snapshot) -> Proposal {
     let moves_primaries = node.config().rebalance == RebalancePolicy::Auto
         && !node.runtime().failed_starts().values().any(Report::has_worker_down);
-    node.names().mover().propose(balancer, snapshot, moves_primaries).await
+    node.names().mover().propose(balancer, snapshot, moves_primaries, &unfit_hosts(node)).await
 }
 
 /// An older member would undo the moves.

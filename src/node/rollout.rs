@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tumen_core::names::Name;
 
-pub(super) use self::own_failures::report_own_failures;
+pub(super) use self::own_failures::{report_own_failures, unfit_hosts};
 use self::trials::Trials;
 use super::handle::Node;
 use super::obstacles::{Obstacle, STEADY_FOR, failing_worker, untried_workers};

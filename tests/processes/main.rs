@@ -43,6 +43,7 @@ mod example_singleton;
 mod failing_disk;
 mod health;
 mod hosts;
+mod hot_keys;
 mod journal_end;
 mod lease;
 mod mailboxes;

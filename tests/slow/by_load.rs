@@ -21,6 +21,7 @@ const KEYS: usize = 24;
 
 thread_local! {
     static FREE_AT: RefCell<BTreeMap<String, Instant>> = RefCell::default();
+    static BROKEN_NODE: RefCell<String> = RefCell::default();
 }
 
 async fn query(node: String) {
@@ -36,8 +37,11 @@ struct Tenant;
 
 #[tumen::child("tenant")]
 impl Tenant {
-    fn start(_: ()) -> Self {
-        Self
+    fn start(_: (), cx: &mut ChildContext<Self>) -> Result<Self> {
+        if BROKEN_NODE.with_borrow(|broken| broken == cx.node().as_str()) {
+            return Err(Error::failed("no database"));
+        }
+        Ok(Self)
     }
 
     async fn work(&mut self, cx: &mut ChildContext<Self>) {
@@ -95,6 +99,7 @@ fn key(number: usize) -> String {
 
 async fn start(setup: fn(Builder) -> Builder) -> TestCluster {
     FREE_AT.take();
+    BROKEN_NODE.take();
     let cluster = TestCluster::new(3).seed(1).start(setup).await;
     for number in 0..KEYS {
         cluster.node(0).spawn_child::<Tenant>(key(number), ()).await.unwrap();
@@ -233,6 +238,44 @@ async fn a_hot_key_stays_and_is_named() {
     let hot = cluster.node(2).admin().load_balance().await.unwrap().hot_keys;
     let subjects: Vec<_> = hot.into_iter().map(|it| it.subject).collect();
     assert_eq!(subjects, [format!("entity account/{}", key(keys[0]).escape_debug())]);
+}
+
+#[tokio::test]
+async fn a_hot_child_on_each_node_is_named() {
+    let cluster = start(setup).await;
+    let places = places(&cluster, Actors::Children);
+    let hot = [0, 1, 2].map(|node| places.iter().position(|it| *it == node).unwrap());
+    call(&cluster, Actors::Children, &hot, 75, 12).await;
+
+    let balance = cluster.node(2).admin().load_balance().await.unwrap();
+    assert_eq!(balance.hot_keys.len(), 3, "{balance:?}");
+    assert_eq!(balance.moves, []);
+}
+
+#[tokio::test]
+async fn the_preview_lists_a_child_once_and_knows_a_broken_node() {
+    let cluster = start(|node| node.partitions(1).register::<Tenant>()).await;
+    BROKEN_NODE.set("node-3".to_owned());
+    cluster.add_node().await;
+    sleep(SECOND).await;
+    let halted = cluster.node(0).admin().rebalance_children().await.unwrap_err();
+    assert!(halted.to_string().starts_with("children of the kind tenant do not start on node-3"), "{halted}");
+
+    let places = places(&cluster, Actors::Children);
+    let hot: Vec<_> = (0..KEYS).filter(|it| places[*it] == 1).collect();
+    call(&cluster, Actors::Children, &hot, 24, 12).await;
+
+    let moves = cluster.node(0).admin().preview_rebalance().await.unwrap().moves;
+    assert!(moves.iter().any(|it| it.reason.contains("; or to node-3 by count")), "{moves:#?}");
+    for planned in &moves {
+        assert_eq!(moves.iter().filter(|it| it.subject == planned.subject).count(), 1);
+        if planned.to == "node-3" {
+            assert!(
+                planned.load.is_none() && planned.reason.ends_with("fails to start there"),
+                "{planned:?}"
+            );
+        }
+    }
 }
 
 fn shards(cluster: &TestCluster) -> Vec<(String, usize)> {

@@ -45,7 +45,7 @@ impl Mover {
         loop {
             if check_active_at.is_some_and(|at| Instant::now() >= at) {
                 let outcome = self.move_active_children(members).await;
-                let is_unfinished = outcome.busy > 0 || outcome.down.is_some();
+                let is_unfinished = outcome.busy > 0 || outcome.down.is_some() || outcome.lossy.is_some();
                 check_active_at = is_unfinished.then(|| Instant::now() + CHECK_ALL_EVERY);
             }
 

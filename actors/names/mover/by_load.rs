@@ -2,7 +2,7 @@
 
 use tumen_core::cluster::pins::Pins;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::NodeBoot;
+use tumen_core::ids::{Kind, NodeBoot, NodeName};
 use tumen_core::load::{Balancer, LoadMove, Proposal, Subject, Surroundings};
 use tumen_core::names::commands::fitting_hosts;
 use tumen_core::names::pace::Outcome;
@@ -20,8 +20,14 @@ impl Mover {
         Pins::of(self.configuration.view().configuration(), &snapshot.members)
     }
 
-    /// Plans the moves for the loads that a balancer has seen.
-    pub async fn propose(&self, balancer: &Balancer, snapshot: &Snapshot, moves_primaries: bool) -> Proposal {
+    /// Plans the moves for the loads that a balancer has seen. No child goes to a node for which its kind `is_unfit`.
+    pub async fn propose(
+        &self,
+        balancer: &Balancer,
+        snapshot: &Snapshot,
+        moves_primaries: bool,
+        is_unfit: &(dyn Fn(&NodeName, &Kind) -> bool + Sync),
+    ) -> Proposal {
         let mut children: Vec<_> = balancer.children().filter_map(|name| self.facts_of(name)).collect();
         if !children.is_empty() {
             // A child in a long call would decline its move, so others go in its place.
@@ -29,9 +35,14 @@ impl Mover {
             children.iter_mut().for_each(|child| child.is_pinned |= busy.contains(&child.name));
         }
 
+        let mut members = member_facts(snapshot);
+        for member in &mut members {
+            member.kinds.retain(|kind| !is_unfit(&member.node.node, kind));
+        }
+
         balancer.propose(&Surroundings {
             snapshot,
-            members: &member_facts(snapshot),
+            members: &members,
             children: &children,
             pins: &self.pins(),
             moves_primaries,

@@ -25,7 +25,7 @@ use crate::names::peer_requests::{PeerReply, PeerRequest};
 use crate::names::supervision_link::{ORDERS_MAX, SupervisionMessage};
 use crate::task;
 
-/// Time for a node to list its busy children.
+/// Time for a node to list its busy children, or its lost handovers.
 const LISTS_WITHIN: Duration = Duration::from_secs(1);
 /// Time for which moves wait for a child that restarts.
 const RESTARTS_WITHIN: Duration = Duration::from_secs(3);
@@ -86,21 +86,47 @@ impl Mover {
 
     /// Returns the children that have long work under way, as far as their nodes answer.
     pub async fn busy_children(&self) -> BTreeSet<Name> {
-        let Some(snapshot) = self.link.snapshots.newest() else { return BTreeSet::new() };
-        let mut requests = Vec::new();
-        for host in snapshot.servers() {
-            if host.status.may_serve() && host.info.has(Feature::OptionalMoves) {
-                requests.push(timeout(LISTS_WITHIN, self.peers.ask(host.id(), PeerRequest::BusyChildren)));
-            }
-        }
-
         let mut busy = BTreeSet::new();
-        for reply in task::join_all(requests).await {
-            if let Ok(Some(PeerReply::BusyChildren(names))) = reply {
+        for reply in self.ask_hosts(|| PeerRequest::BusyChildren).await {
+            if let PeerReply::BusyChildren(names) = reply {
                 busy.extend(names);
             }
         }
         busy
+    }
+
+    /// Returns the kinds of which some node has recently lost a handover.
+    pub(super) async fn lossy_kinds(&self) -> Vec<String> {
+        let mut lossy = Vec::new();
+        for reply in self.ask_hosts(|| PeerRequest::LostHandovers).await {
+            if let PeerReply::LostHandovers(kinds) = reply {
+                lossy.extend(kinds);
+            }
+        }
+        lossy
+    }
+
+    async fn ask_hosts(&self, request: fn() -> PeerRequest) -> Vec<PeerReply> {
+        let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
+        let mut requests = Vec::new();
+        for host in snapshot.servers() {
+            if host.status.may_serve() && host.info.has(Feature::OptionalMoves) {
+                requests.push(timeout(LISTS_WITHIN, self.peers.ask(host.id(), request())));
+            }
+        }
+        task::join_all(requests).await.into_iter().flatten().flatten().collect()
+    }
+
+    /// Removes the moves of each kind that has recently lost a handover. Returns such a kind.
+    pub(super) async fn hold_back_lossy(&self, moves: &mut Vec<Move>) -> Option<Kind> {
+        if moves.is_empty() {
+            return None;
+        }
+        let lossy = self.lossy_kinds().await;
+        let is_lossy = |planned: &Move| lossy.iter().any(|kind| kind == planned.kind.as_str());
+        let kind = moves.iter().find(|planned| is_lossy(planned))?.kind.clone();
+        moves.retain(|planned| !is_lossy(planned));
+        Some(kind)
     }
 
     /// Removes the moves of each kind with a child that runs nowhere, and all moves if this mover has caused that. Returns such

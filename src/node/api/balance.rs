@@ -13,6 +13,7 @@ use super::admin::Admin;
 use crate::audit;
 use crate::error::{Error, Result};
 use crate::node::load_balancer::{hosts, propose};
+use crate::node::rollout::unfit_hosts;
 use crate::reports::balance::{HotKey, LoadBalance, ProposedMove};
 
 /// Number of moves that a preview lists.
@@ -72,12 +73,15 @@ impl Admin<'_> {
         }
 
         let children = self.node.names().mover().balance();
+        let is_unfit = unfit_hosts(self.node);
         for planned in children.moves {
             let Some(to) = planned.order.to else { continue };
+            let warning =
+                if is_unfit(&to.node, &planned.kind) { ", but the kind fails to start there" } else { "" };
             let [(from, here), (to, there)] = [planned.from.node, to.node]
                 .map(|node| (node.to_string(), children.counts.get(&node).copied().unwrap_or(0)));
             let subject = describe(&Subject::Child(planned.order.name), &snapshot);
-            let reason = format!("count: {from} has {here} children, and {to} has {there}");
+            let reason = format!("count: {from} has {here} children, and {to} has {there}{warning}");
             add(&mut balance, ProposedMove { subject, from, to, load: None, reason });
         }
         Ok(balance)
@@ -162,11 +166,14 @@ fn boot_of<'a>(snapshot: &'a Snapshot, node: &NodeName) -> Result<&'a NodeBoot> 
     Ok(member.id())
 }
 
+/// A subject that would move both by load and by count gets one row.
 fn add(balance: &mut LoadBalance, proposed: ProposedMove) {
-    if balance.moves.len() < LISTED_MAX {
-        balance.moves.push(proposed);
-    } else {
+    if balance.moves.len() >= LISTED_MAX {
         balance.more += 1;
+    } else if let Some(listed) = balance.moves.iter_mut().find(|it| it.subject == proposed.subject) {
+        listed.reason = format!("{}; or to {} by {}", listed.reason, proposed.to, proposed.reason);
+    } else {
+        balance.moves.push(proposed);
     }
 }
 

@@ -6,6 +6,7 @@ use tumen_actors::names::child::actor_name;
 use tumen_actors::supervision::Reported;
 use tumen_actors::supervision::own_starts::{Family, Starts};
 use tumen_actors::upkeep;
+use tumen_core::ids::{Kind, NodeName};
 use tumen_core::supervision::Trouble;
 
 use super::trials::running_in;
@@ -14,6 +15,8 @@ use crate::node::Node;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Time for which a failure counts. Trials and rebalances repeat their moves sooner.
 const COUNTS_FOR: Duration = Duration::from_secs(660);
+/// The beginning of each report. It tells them from those about a child that starts nowhere.
+const RUNS_ELSEWHERE: &str = "it runs on";
 
 /// Runs for as long as the node.
 pub(in crate::node) async fn report_own_failures(node: Node) {
@@ -30,6 +33,13 @@ pub(in crate::node) async fn report_own_failures(node: Node) {
     }
 }
 
+/// Returns a test of whether a member has made such a report about a kind.
+pub(in crate::node) fn unfit_hosts(node: &Node) -> impl Fn(&NodeName, &Kind) -> bool + Send + Sync {
+    let mut reports = node.admin().troubled_actors();
+    reports.retain(|it| it.trouble == Trouble::FailsToStart && it.detail.starts_with(RUNS_ELSEWHERE));
+    move |host: &NodeName, kind: &Kind| reports.iter().any(|it| it.node == *host && it.kind == kind.as_str())
+}
+
 /// Reports the last failure of a family that has never started here, if that child runs on another node.
 pub(super) fn report(node: &Node, family: &Family) -> Option<Reported> {
     let overseer = node.runtime().lease_guard().overseer();
@@ -40,7 +50,7 @@ pub(super) fn report(node: &Node, family: &Family) -> Option<Reported> {
         return None;
     }
 
-    let detail = format!("it runs on {host}, but none like it has started on {}: {why}", node.name());
+    let detail = format!("{RUNS_ELSEWHERE} {host}, but none like it has started on {}: {why}", node.name());
     let reported = overseer.report(actor_name(&child.name, &child.spec), Trouble::FailsToStart, detail);
     let mover = node.names().mover().clone();
     let here = node.id().clone();

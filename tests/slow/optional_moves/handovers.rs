@@ -5,8 +5,8 @@ use tumen::supervision::ActorId;
 use tumen::testing::TestCluster;
 
 use super::application::{Game, host, rebalancing, setup, start, world};
-use crate::SECOND;
 use crate::http_client::http;
+use crate::{SECOND, assert_fails};
 
 const MIB: usize = 1 << 20;
 
@@ -78,4 +78,42 @@ async fn a_rebalance_ends_at_the_first_lost_handover() {
     cluster.add_node().await;
     sleep(8 * SECOND).await;
     assert_eq!(world(|it| it.stops), 1);
+}
+
+/// Returns three nodes with full games, and an empty one.
+async fn grown_cluster(games: usize, len: usize) -> TestCluster {
+    let cluster = start(3, games, setup).await;
+    for number in 0..games {
+        cluster.node(0).child::<Game>(number.to_string()).fill(len).await.unwrap();
+    }
+    cluster.add_node().await;
+    sleep(SECOND).await;
+    cluster
+}
+
+#[tokio::test]
+async fn a_lost_handover_keeps_the_children_of_all_nodes_and_is_given_as_the_reason() {
+    let cluster = grown_cluster(24, MIB + 1).await;
+    for number in 0..2 {
+        assert_fails(cluster.node(number).admin().rebalance_children().await, "has lost its handover");
+    }
+    assert_eq!(world(|it| it.stops), 1);
+}
+
+#[tokio::test]
+async fn handovers_on_a_slow_link_cost_no_lease() {
+    let cluster = grown_cluster(24, MIB - 1).await;
+    cluster.set_bandwidth(Some(1_250_000));
+    let check_leases = async {
+        for _ in 0..160 {
+            assert!((0..4).all(|number| cluster.node(number).runtime().lease_guard().is_open()));
+            sleep(SECOND / 20).await;
+        }
+    };
+    let node = cluster.node(0);
+    let (balance, ()) = tokio::join!(biased; node.admin().rebalance_children(), check_leases);
+    assert_eq!(balance.unwrap().to_move, 0);
+    for number in 0..24 {
+        assert_eq!(size_of(&cluster, &number.to_string()).await, MIB - 1);
+    }
 }
