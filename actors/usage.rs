@@ -38,6 +38,8 @@ const KEY_LEN_MAX: usize = 256;
 const ID_LEN_MAX: usize = 2 * tumen_core::entities::KEY_LEN_MAX;
 /// A node is full if it refuses this share of a method's messages.
 const FULL_FROM: f64 = 0.01;
+/// If this many actors of a kind refuse messages, they probably wait for something that they share.
+const MANY_FROM: usize = 5;
 /// Callers retry, so a higher fullness would overstate the demand.
 const FULLNESS_MAX: f64 = 2.0;
 
@@ -152,20 +154,47 @@ impl Usage {
         f64::from_bits(self.threads_busy.load(Ordering::Relaxed))
     }
 
-    /// How full the node is, from 0 to 2. It is [`Self::threads_busy`] until the node refuses a method, and then the ratio of
-    /// that method's messages to those that the node admits.
+    /// How full the node is, from 0 to 2. It is [`Self::threads_busy`] until the node or many of its actors refuse a
+    /// method, and then the ratio of that method's messages to the admitted ones.
     pub fn fullness(&self) -> f64 {
         let now = Instant::now();
         let methods = self.records.lock().recent.read(View::Methods, now);
 
         let mut fullness = self.threads_busy();
-        for Row { figures, .. } in methods.table.into_sorted() {
-            let refused = figures.refused_by_node as f64 / (figures.messages + figures.refused).max(1) as f64;
+        for Row { actor, figures, .. } in methods.table.into_sorted() {
+            let is_widespread = figures.refused > 0 && self.refusing_actors(&actor) >= MANY_FROM;
+            let refused =
+                figures.share_of(if is_widespread { figures.refused } else { figures.refused_by_node });
             if refused >= FULL_FROM {
                 fullness = fullness.max(1.0 / (1.0 - refused));
             }
         }
         fullness.min(FULLNESS_MAX)
+    }
+
+    /// Returns whether the node has lately refused any method because its threads or a pool are full.
+    pub(crate) fn is_full(&self) -> bool {
+        self.records.lock().recent.count(View::Methods, &is_refused_by_node) > 0
+    }
+
+    /// As [`Self::is_full`], for one method.
+    #[cold]
+    pub(crate) fn is_full_for(&self, kind: &str, method: MessageId) -> bool {
+        let matches = |row: &Row<Tally>| {
+            row.method == Activity::Message(method) && row.actor.kind == kind && is_refused_by_node(row)
+        };
+        self.records.lock().recent.count(View::Methods, &matches) > 0
+    }
+
+    /// Returns the number of actors with this role and kind that refuse messages.
+    fn refusing_actors(&self, like: &ActorName) -> usize {
+        let view = if like.role == Role::Entity { View::Entities } else { View::Placed };
+        let matches = |row: &Row<Tally>| {
+            // A sender also counts its refused casts to the actors of other nodes.
+            let runs_here = row.figures.messages > 0;
+            runs_here && row.figures.refused > 0 && row.actor.role == like.role && row.actor.kind == like.kind
+        };
+        self.records.lock().recent.count(view, &matches)
     }
 
     /// The rates of one view. `running` has the handlers that have not ended, with their ages.
@@ -229,4 +258,8 @@ impl<'a> Receiver<'a> {
             View::Keys => None,
         }
     }
+}
+
+fn is_refused_by_node(row: &Row<Tally>) -> bool {
+    row.figures.share_of(row.figures.refused_by_node) >= FULL_FROM
 }

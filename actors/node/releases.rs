@@ -22,6 +22,8 @@ use crate::task;
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 /// A handler that begins after the request counts from this age. A partition under load always runs younger ones.
 const LONG_FROM: Duration = Duration::from_secs(1);
+/// On a full node, ordinary handlers take most of the default deadline of calls, and only a move relieves them.
+const LONG_ON_FULL_NODE_FROM: Duration = Duration::from_secs(5);
 /// Longest wait. After it a repair goes ahead, and an optional move is dropped until the leader requests it again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -61,7 +63,9 @@ async fn release_after_work(parts: Arc<Opaque<NodeParts>>, mut slots: Vec<Arc<Wo
 
         let waited = begun.elapsed();
         let must_move = is_leaving(&parts);
-        let is_free = |slot: &WorkerSlot| must_move || !slot.has_work_since(waited.min(LONG_FROM));
+        let is_full = parts.runtime.lease_guard.overseer().usage().is_full();
+        let long_from = if is_full { LONG_ON_FULL_NODE_FROM } else { waited.min(LONG_FROM) };
+        let is_free = |slot: &WorkerSlot| must_move || !slot.has_work_since(long_from);
         let mut due = Vec::new();
         for slot in slots.extract_if(.., |slot| waited >= WAIT_MAX || is_free(slot)) {
             slot.forget_release();

@@ -106,6 +106,11 @@ impl Table {
         self.0.contains_key(&subject.id())
     }
 
+    /// Returns the number of rows that match.
+    pub(super) fn count(&self, matches: &dyn Fn(&Row<Tally>) -> bool) -> usize {
+        self.0.values().filter(|row| matches(row)).count()
+    }
+
     pub(super) fn into_sorted(self) -> Vec<Row<Tally>> {
         let mut rows: Vec<_> = self.0.into_values().map(|row| *row).collect();
         rows.shared_sort_by(|one, other| one.order().cmp(&other.order()));
@@ -157,6 +162,13 @@ impl Row<Tally> {
     const fn ranks(&self, id: u64) -> [(u64, u64); 3] {
         let Tally { messages, busy, refused, .. } = self.figures;
         [(messages, id), (refused, id), (busy.as_nanos() as u64, id)]
+    }
+}
+
+impl Tally {
+    /// Returns the share that this number has among its handled and refused messages.
+    pub(super) fn share_of(&self, number: u64) -> f64 {
+        number as f64 / (self.messages + self.refused).max(1) as f64
     }
 }
 

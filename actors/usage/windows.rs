@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Sample;
-use super::table::{Subject, Table, Tally};
+use super::table::{Row, Subject, Table, Tally};
 
 const WINDOW: Duration = Duration::from_secs(5);
 /// A shorter time would turn the first message into a high rate.
@@ -73,6 +73,12 @@ impl Windows {
             recent.span = (now - window.begun_at).max(SPAN_MIN);
         }
         recent
+    }
+
+    /// Returns the number of rows that match, in the window that has more of them.
+    pub(super) fn count(&self, view: View, matches: &dyn Fn(&Row<Tally>) -> bool) -> usize {
+        let windows = self.present.iter().chain(&self.former);
+        windows.map(|window| window.tables[view as usize].count(matches)).max().unwrap_or(0)
     }
 
     /// Drops the windows that are over.

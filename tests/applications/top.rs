@@ -263,6 +263,17 @@ async fn a_node_is_full_while_it_refuses_for_a_pool() {
 }
 
 #[tokio::test]
+async fn a_node_is_full_while_many_of_its_workers_refuse() {
+    let cluster = TestCluster::new(1).seed(1).start(|node| node.partitions(6).register::<Cache>()).await;
+    for nth in 0..900 {
+        let node = cluster.node(0);
+        tokio::spawn(async move { node.worker::<Cache>(&nth.to_string()).work(400).await });
+        sleep(TICK / 5).await;
+    }
+    assert_near(metric(&cluster, 0, "tumen_node_fullness_ratio").await, 2.0);
+}
+
+#[tokio::test]
 async fn older_and_silent_nodes_are_named_beside_the_others() {
     let cluster = TestCluster::new(3).seed(1).start(shop).await;
     cluster.deploy(|node| shop(node).hide_feature(Feature::Top));

@@ -1,9 +1,10 @@
 //! Optional moves of partitions spare workers that serve, and a drain ends a pin.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tumen::ReplyTo;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
@@ -12,6 +13,9 @@ use crate::{SECOND, assert_fails};
 
 thread_local! {
     static IS_DATABASE_AWAY: Cell<bool> = const { Cell::new(false) };
+    /// When the pool of each node has served all that wait for it.
+    static POOLS_FREE_AT: RefCell<BTreeMap<String, Instant>> = const { RefCell::new(BTreeMap::new()) };
+    static UNFINISHED: Cell<u32> = const { Cell::new(0) };
 }
 
 #[derive(Default)]
@@ -31,12 +35,36 @@ impl Desk {
     }
 }
 
+#[derive(Default, Serialize, Deserialize)]
+struct Cart;
+
+#[tumen::entity("cart")]
+impl Cart {
+    /// The pool of each node serves 25 calls a second.
+    async fn use_pool(&mut self, cx: &mut EntityContext<Self>) {
+        let end = POOLS_FREE_AT.with_borrow_mut(|pools| {
+            let free_at = pools.entry(cx.node_handle().name().to_string()).or_insert_with(Instant::now);
+            *free_at = Instant::now().max(*free_at) + SECOND / 25;
+            *free_at
+        });
+        UNFINISHED.set(UNFINISHED.get() + 1);
+        sleep_until(end).await;
+        UNFINISHED.set(UNFINISHED.get() - 1);
+    }
+
+    fn touch(&mut self) {}
+}
+
 /// Also returns one key of each partition.
 async fn start(nodes: usize, partitions: u32) -> (TestCluster, Vec<String>) {
     let cluster = TestCluster::new(nodes)
         .seed(1)
         .start(move |node| node.partitions(partitions).register::<Desk>())
         .await;
+    with_keys(cluster)
+}
+
+fn with_keys(cluster: TestCluster) -> (TestCluster, Vec<String>) {
     let node = cluster.node(0);
     let mut keys: Vec<String> = (0..200).map(|number| format!("key-{number}")).collect();
     keys.sort_by_key(|key| node.locate(key).unwrap().id());
@@ -122,4 +150,41 @@ async fn a_drain_ends_the_pins_of_its_node() {
     assert!(node.admin().undrain_node(node.name()).await.unwrap());
     sleep(5 * SECOND).await;
     assert_eq!(led_by(&cluster, &keys, 2), 1);
+}
+
+#[tokio::test]
+async fn partitions_leave_a_full_pool_quickly_and_kill_no_handler() {
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(6).register::<Cart>()).await;
+    let (cluster, keys) = with_keys(cluster);
+    let load = async {
+        for nth in 0_u32.. {
+            let cart = cluster.node(0).entity::<Cart>(nth.to_string());
+            tokio::spawn(async move { cart.use_pool().await });
+            sleep(SECOND / 125).await;
+        }
+    };
+    let quick_calls = async {
+        for key in keys.iter().cycle() {
+            cluster.node(0).entity::<Cart>(key).touch().await.unwrap();
+            sleep(SECOND / 10).await;
+        }
+    };
+    let moves = async {
+        sleep(25 * SECOND).await;
+        let begun = Instant::now();
+        cluster.stop(2).await;
+        assert!(begun.elapsed() < 6 * SECOND, "the stop took {:?}", begun.elapsed());
+
+        sleep(5 * SECOND).await;
+        tokio::join!(biased; cluster.restart(2), sleep(10 * SECOND));
+        assert_eq!(led_by(&cluster, &keys, 2), 2);
+    };
+    tokio::select! {
+        biased;
+        () = moves => {}
+        _ = futures_util::future::join(load, quick_calls) => unreachable!("the calls never end"),
+    }
+
+    sleep(20 * SECOND).await;
+    assert_eq!(UNFINISHED.get(), 0);
 }

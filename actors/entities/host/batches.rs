@@ -41,8 +41,9 @@ impl EntityHost {
 
         let entity = self.active[place].for_turn();
         let turn = Turn::new(&self.partition.watched, message).of_entity(&entity);
-        let has_room =
-            self.lanes.admits_call(self.active[place].kind.name, self.partition.watched.overseer().threads());
+        let kind = self.active[place].kind.name;
+        let has_room = self.lanes.admits_call(kind, self.partition.watched.overseer().threads())
+            && !self.would_prolong_stop(kind, message, &delivery);
         let room = if has_room { Ok(()) } else { Err(CallError::Overloaded) };
         let allowed = self.admit(&delivery).and(room).inspect_err(|refusal| turn.note_refusal(refusal));
         if let Err(refusal) = allowed.and_then(|()| turn.admit(&mut delivery)) {

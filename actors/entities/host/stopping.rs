@@ -10,11 +10,13 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::oneshot;
+use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::ActorName;
 
 use super::EntityHost;
 use super::activations::{ActivationPlace, Cause};
 use crate::alarm::Alarm;
+use crate::calls::delivery::Delivery;
 use crate::entities::kind::Trigger;
 use crate::supervision::{Count, Watched};
 
@@ -53,6 +55,16 @@ impl EntityHost {
             }
         }
         self.end_event();
+    }
+
+    /// Returns whether a stopping partition refuses this call. The handlers of a method for which the node is full overlap
+    /// without a gap, so the stop would have to kill them. Held calls would flood the next primary.
+    #[inline]
+    pub(super) fn would_prolong_stop(&self, kind: &str, method: MessageId, delivery: &Delivery) -> bool {
+        self.phase == Phase::Finishing
+            && !delivery.is_cast()
+            && !delivery.is_from_actor()
+            && self.partition.watched.overseer().usage().is_full_for(kind, method)
     }
 
     /// The node stops. Deactivates each active entity once it is free, and then drops `done`. Messages are still handled.
