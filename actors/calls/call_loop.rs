@@ -46,8 +46,6 @@ pub(super) fn note_call(waker: &Waker, deadline: Instant) {
         Some(last) if last.task == task && last.is_answered && deadline - last.deadline < NEXT_WITHIN => {
             last.in_a_row.saturating_add(1)
         }
-        // A loop outlasts a few pauses. If two threads share a core, a single wake-up leads to hundreds more.
-        Some(last) if last.task == task => last.in_a_row.div_ceil(2),
         _ => 1,
     };
     LAST_CALL.set(Some(LastCall { task, deadline, in_a_row, is_answered: false }));
@@ -75,8 +73,7 @@ pub(super) fn reply<T: Send + 'static>(to: oneshot::Sender<T>, deadline: Instant
 #[inline]
 fn note_reply(deadline: Instant) -> bool {
     let Some(last) = LAST_CALL.get() else { return false };
-    // If another thread has taken the caller, the loop's next call begins there.
-    if deadline < last.deadline || deadline - last.deadline >= NEXT_WITHIN {
+    if last.deadline != deadline {
         return false;
     }
     LAST_CALL.set(Some(LastCall { is_answered: true, ..last }));
@@ -128,20 +125,6 @@ mod tests {
         assert!(note_reply(call_in_a_row(LOOP_FROM, NEXT_WITHIN / 2)));
         assert!(!note_reply(call_in_a_row(LOOP_FROM - 1, NEXT_WITHIN / 2)));
         assert!(!note_reply(call_in_a_row(LOOP_FROM, NEXT_WITHIN)));
-    }
-
-    #[test]
-    fn a_long_loop_outlasts_a_pause() {
-        let late = call_in_a_row(2 * LOOP_FROM, NEXT_WITHIN / 2) + NEXT_WITHIN;
-        note_call(Waker::noop(), late);
-        assert!(note_reply(late));
-    }
-
-    #[test]
-    fn the_next_call_may_begin_on_another_thread() {
-        let last = call_in_a_row(LOOP_FROM, NEXT_WITHIN / 2);
-        assert!(note_reply(last + NEXT_WITHIN / 2));
-        assert!(!note_reply(last + NEXT_WITHIN));
     }
 
     #[test]

@@ -120,7 +120,7 @@ impl Turn<'_> {
     }
 
     /// Tells a message that crashes the process from others of its type. That is needed only after a crash.
-    #[inline(always)]
+    #[inline]
     fn content_of(self, body: &[u8]) -> u64 {
         if self.watched.overseer().crashes().is_alert() { fingerprint(body) } else { 0 }
     }
