@@ -101,7 +101,7 @@ pub(super) async fn run_commands(
         match command {
             BenchCommand::Connect => write_result(&wait_for_nodes(&node).await)?,
             BenchCommand::JoinRooms { entries, rooms } => {
-                write_result(&run_case(&node, entries, rooms).await)?
+                write_result(&run_case(&node, entries, rooms).await)?;
             }
             other => reject(other)?,
         }

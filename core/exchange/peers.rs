@@ -150,7 +150,7 @@ impl Exchange {
         match peer.queue.handle_rejected(batch) {
             Rejection::WaitsForRetry => effects.push(Effect::RetryAfter(to.clone(), self.config.retry_after)),
             Rejection::TakenBack => {
-                effects.extend(peer.queue.is_due().then(|| Effect::BatchReady(to.clone())))
+                effects.extend(peer.queue.is_due().then(|| Effect::BatchReady(to.clone())));
             }
             Rejection::LeavesGap => self.restart_stream(to, batch, &mut effects),
         }

@@ -102,7 +102,7 @@ fn message(route: &JsonRoute) -> Value {
     if route.is_stream {
         operation["responses"]["2XX"] = json!({
             "description": "An event for each item. Only a stream that ends with the event `end` is complete; `failed` has an error.",
-            "content": event_content(&reply, "The event `end`: the stream is complete.", ""),
+            "content": event_content(reply, "The event `end`: the stream is complete.", ""),
         });
     }
     let is_value = request.get("type").is_some_and(|it| it != "object" && it != "null");

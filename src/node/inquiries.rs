@@ -58,7 +58,7 @@ impl Inquiries {
             Question::Singletons => reply.send(&self.declarations.answer()),
             Question::Work => {
                 task::spawn(async move {
-                    reply.send(&serde_json::to_vec(&self.load_surveys.own()).unwrap_or_default())
+                    reply.send(&serde_json::to_vec(&self.load_surveys.own()).unwrap_or_default());
                 });
             }
             Question::View => {

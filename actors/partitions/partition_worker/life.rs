@@ -245,7 +245,7 @@ impl PartitionWorker {
                 return;
             }
             Interrupted::Failed(why) | Interrupted::PassedOn(why) => {
-                overseer.record_failure(self.watched.actor(), why)
+                overseer.record_failure(self.watched.actor(), why);
             }
             _ => {}
         }
