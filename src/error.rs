@@ -96,9 +96,6 @@ pub enum Error {
     /// child, and runs it when it can. Its code is that of [`NameFailure::StartTimeout`].
     #[error("{0}")]
     ChildWaits(String),
-    /// A rebalance of the children has ended early, because further moves would do harm. Its code is `worker_failed`.
-    #[error("{0}, so no further ones move; earlier moves stay; see `tumen doctor`")]
-    RebalanceHalted(String),
     /// A handler could not read stored data, because a file is damaged or the disk refuses the read. If the handler returns this
     /// error, its caller receives the contained one, and an idempotency key stays unused.
     #[error(transparent)]
@@ -359,7 +356,7 @@ impl Error {
             }
             Self::Typed(typed) if typed.maybe_changed => None,
             Self::Handler(handler) if handler.error.maybe_changed() => None,
-            Self::StreamCut(_) | Self::StreamClosed | Self::RebalanceHalted(_) => None,
+            Self::StreamCut(_) | Self::StreamClosed => None,
             Self::NoAnswer | Self::NotRecovered(NotRecovered::Failed(_)) => None,
             Self::NotRecovered(NotRecovered::Slow) | Self::ChildWaits(_) => Some(true),
             Self::Name(NameFailure::StartTimeout | NameFailure::NotVisible)
@@ -461,7 +458,6 @@ impl Error {
             Self::BacklogFull(_) => "backlog_full",
             Self::NodeFull(_) => "node_full",
             Self::NotRunning(_) => "not_running",
-            Self::RebalanceHalted(_) => "worker_failed",
             Self::Storage(_) => "storage",
             Self::Restoring => "restoring",
             Self::IndexNotReady(_) => "index_not_ready",

@@ -259,7 +259,6 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::Unmergeable { .. }
         | Error::Bind { .. }
         | Error::Start(_)
-        | Error::RebalanceHalted(_)
         | Error::System { .. } => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }

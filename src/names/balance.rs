@@ -55,7 +55,7 @@ impl Node {
         } else {
             return Ok(ChildBalance { moved: outcome.moved, ..self.balance_of_children() });
         };
-        Err(Error::RebalanceHalted(why))
+        Err(Error::failed(format!("{why}, so no further ones move; earlier moves stay; see `tumen doctor`")))
     }
 }
 
@@ -71,7 +71,7 @@ impl Admin<'_> {
     /// A child that has long work under way stays too, and still counts in [`ChildBalance::to_move`].
     ///
     /// # Errors
-    /// [`Error::RebalanceHalted`]: a child of a kind that should move does not run, or has lost its handover. Earlier moves stay.
+    /// A child of a kind that should move does not run, or has lost its handover. Earlier moves stay.
     pub async fn rebalance_children(self) -> Result<ChildBalance> {
         let mut balance = self.child_balance();
         let moves_max = balance.moves_max();
