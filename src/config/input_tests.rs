@@ -51,7 +51,7 @@ fn example(setting: &Setting, dir: &Path) -> String {
         (.., "PATH") => return dir.join("secret").display().to_string(),
         (.., "HOST:PORT") if setting.list => "localhost:7001,http://localhost:7002",
         (.., "HOST:PORT") => "localhost:7001",
-        (.., "NAME" | "ZONE") => "hall-a",
+        (.., "NAME" | "TEXT" | "ZONE") => "hall-a",
         (.., "SECRET") => SECRET,
         (.., "URL") => "postgres://db/shop",
         (.., shape) => panic!("no example of {shape} for {}", setting.name),
@@ -110,7 +110,7 @@ proptest! {
         source in select(sources().to_vec()),
     ) {
         // In these, another case is another value.
-        let settings = SETTINGS.iter().filter(|it| !["PATH", "SECRET", "NAME", "ZONE"].contains(&it.shape));
+        let settings = SETTINGS.iter().filter(|it| !["PATH", "SECRET", "NAME", "ZONE"].contains(&it.shape) && it.name != "release");
         for setting in settings {
             let clean = example(setting, Path::new(""));
             let expected = value_of(setting, source.clone(), &clean).unwrap();
