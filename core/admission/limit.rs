@@ -2,7 +2,7 @@
 //! or the threads. The limit refuses nothing: it only holds further calls, which would have waited in their handlers.
 //!
 //! No mailbox shows that overload, because the calls wait inside their handlers. A service that is only slow takes about
-//! equally long for each of them. Behind a full one, even the quickest handlers take longer and longer:
+//! equally long for each of them. Behind a full one, even the quickest handlers take longer and longer, or stay late after a stall:
 //!
 //! ```text
 //!  no limit ── the quickest handlers grow until they would be late ──▶ limit: as many as end in two thirds of a call's time
@@ -36,10 +36,10 @@ const SAMPLES_MAX: usize = 64;
 const RISES: usize = 3;
 /// Rounds are compared at these distances, because long handlers leave a pool in waves.
 const STRIDES: [usize; 2] = [1, 5];
+/// Number of rounds for which handlers must stay late. The one before them may span a stall, and shows no rate.
+const LATE_ROUNDS: usize = 4;
 /// Slower growth, in seconds per second, counts as noise.
 const GROWTH_MIN: f64 = 0.02;
-/// With this growth, three times as many calls arrive as end.
-const GROWTH_STEEP: f64 = 2.0 / 3.0;
 /// Part of a call's time that a limit lets the running handlers fill.
 const SHARE: f64 = 2.0 / 3.0;
 /// The same after handlers were cut short, or have waited for a thread. An overloaded actor that they call queues work for half of the time, and refuses more.
@@ -72,7 +72,7 @@ pub struct Handled {
     pub within: Duration,
     /// Time for which the handlers of its method now wait for a thread.
     pub thread_wait: Duration,
-    /// True if it made a change, and then failed because a further call was refused.
+    /// True if it failed because one of its own calls was refused. Its quick end must not hide how long the others take.
     pub is_cut_short: bool,
 }
 
@@ -94,6 +94,8 @@ struct Round {
     cut_short: u32,
     /// Seven of eight took at least this long, so stuck handlers don't change it.
     quickest: Duration,
+    /// Seven of eight took at most this long.
+    slowest: Duration,
     /// The median, so a few hasty callers don't change it.
     within: Duration,
 }
@@ -189,6 +191,9 @@ impl Limiter {
         {
             return self.begin_limit(now, RISES * stride, share);
         }
+        if self.running >= CROWD_MIN && self.limit.is_none() && self.is_backed_up() {
+            return self.begin_limit(now, LATE_ROUNDS, share);
+        }
 
         let rate = self.rate(now);
         if self.rounds.len() > RISES && self.step(0, RISES).growth <= GROWTH_MIN {
@@ -234,15 +239,25 @@ impl Limiter {
 
         // Unlike one that stalls, a full service keeps its rate, and its wait grows evenly by less than a second per second.
         let is_steady = rate_max < 2.0 * rate_min && growth_max < (4.0 * growth_min).min(1.5);
-        // A surge would fill the pool for many deadlines before a handler is overdue. A service that slows down loses rate instead.
-        let is_surge = growth_min > GROWTH_STEEP
-            && rate_min > self.calm_rate / 2.0
+        // A surge would fill the pool for several deadlines before a handler is overdue.
+        // A service that only slows down loses as large a part of its rate as it grows.
+        let is_surge = rate_min > self.calm_rate * (1.0 - growth_min / 2.0)
             && self.exceeds(rate_max * SHARE, newest.within)
             && newest.quickest < newest.within.mul_f64(SHARE);
         is_steady
             && (is_surge || newest.quickest > overdue_after(newest.within))
             && growth_min > GROWTH_MIN
             && newest.quickest.div_duration_f64(newest.within) > 1.0 - growth_min
+    }
+
+    /// Returns whether even the quickest handlers stay late behind a queue, such as the one that a stall has left.
+    fn is_backed_up(&self) -> bool {
+        let newest = self.rounds[0];
+        let late = self.rounds.iter().take_while(|round| round.quickest > round.within);
+
+        // A queue moves the durations of all handlers together. Those of a slow service stay in their range.
+        late.skip(LATE_ROUNDS)
+            .any(|earlier| earlier.slowest < newest.quickest || newest.slowest < earlier.quickest)
     }
 
     /// Compares a round with the one that lies `stride` rounds before it.
@@ -281,8 +296,8 @@ impl OpenRound {
         if self.samples.len() < SAMPLES_MIN || length <= round_length(handled.within, handled.took) {
             return None;
         }
-        let within = self.quantile(2, |sample| sample.within);
-        let quickest = self.quantile(8, |sample| sample.took);
+        let within = self.quantile(4, |sample| sample.within);
+        let quickest = self.quantile(1, |sample| sample.took);
         if length <= round_length(within, quickest) {
             return None;
         }
@@ -293,16 +308,17 @@ impl OpenRound {
             ended: self.ended,
             cut_short: self.cut_short,
             quickest,
+            slowest: self.quantile(7, |sample| sample.took),
             within,
         };
         *self = Self { since: now, ..Self::default() };
         Some(round)
     }
 
-    /// Returns the value below which one of `parts` samples lies.
-    fn quantile(&self, parts: usize, value: fn(&Handled) -> Duration) -> Duration {
+    /// Returns the value below which this many eighths of the samples lie.
+    fn quantile(&self, eighths: usize, value: fn(&Handled) -> Duration) -> Duration {
         let mut values: Vec<Duration> = self.samples.iter().map(value).collect();
-        *values.select_nth_unstable(self.samples.len() / parts).1
+        *values.select_nth_unstable(self.samples.len() * eighths / 8).1
     }
 }
 

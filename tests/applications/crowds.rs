@@ -26,6 +26,8 @@ thread_local! {
 enum Job {
     /// The pool serves 50 calls a second.
     UsePool,
+    /// Calls the entity with this number twice, which uses the pool each time.
+    UsePoolTwice(u32),
     Pause(Duration),
     /// Debits the entity with this number, and credits the first actor of this sort.
     Transfer(u32, Sort),
@@ -38,6 +40,10 @@ impl Job {
                 let end = POOL_FREE_AT.get().max(Some(Instant::now())).unwrap() + 20 * MILLI;
                 POOL_FREE_AT.set(Some(end));
                 sleep_until(end).await;
+            }
+            Self::UsePoolTwice(number) => {
+                Sort::OtherEntity.call(node, number, Self::UsePool).await?;
+                Sort::OtherEntity.call(node, number, Self::UsePool).await?;
             }
             Self::Pause(time) => sleep(time).await,
             Self::Transfer(from, to) => {
@@ -169,6 +175,31 @@ async fn actors_that_share_a_full_pool_keep_its_rate() {
         assert_eq!(beside.answered, 50, "{sort:?}");
         assert_eq!(offer(25, 0..2, pooled).await.answered, 50, "{sort:?}");
     }
+}
+
+#[tokio::test]
+async fn a_nearly_full_pool_answers_again_after_a_hang() {
+    let cluster = start().await;
+    let node = cluster.node(0);
+    let call = async |number| {
+        if number == 50 {
+            POOL_FREE_AT.set(Some(Instant::now() + 2 * SECOND));
+        }
+        Sort::Entity.call(&node, number, Job::UsePool).await
+    };
+
+    // By itself, the pool would need 25 s until a reply is in time.
+    assert_eq!(offer(48, 9..12, call).await.answered, 144);
+}
+
+#[tokio::test]
+async fn handlers_with_two_calls_keep_the_rate_of_a_full_pool() {
+    let cluster = start().await;
+    let node = cluster.node(0);
+    let call = async |number| Sort::Entity.call(&node, number, Job::UsePoolTwice(number)).await;
+
+    let peak = offer(150, 12..16, call).await;
+    assert!(peak.answered >= 80, "{peak:?}");
 }
 
 #[tokio::test]

@@ -208,7 +208,7 @@ impl<'a> Turn<'a> {
 
         let overseer = self.watched.overseer();
         if let Some(mut permit) = permit {
-            permit.is_cut_short = delivery.has_changed_others && failure.is_some_and(is_from_overload);
+            permit.is_cut_short = failure.is_some_and(is_from_overload);
             permit.record();
         } else if took >= COUNTED_FROM && overseer.is_application_method(self.method) {
             let key = CrowdKey::new(self.kind(), self.method, &delivery.callers);

@@ -1,6 +1,7 @@
 //! The calls that an actor with slow handlers refuses.
 
 mod crowds;
+mod nested;
 mod pool;
 mod queue;
 

@@ -103,6 +103,30 @@ fn a_pool_recovers_from_a_tenfold_jump_within_a_deadline() {
 }
 
 #[test]
+fn a_pool_answers_again_after_a_hang() {
+    for (rate, hang) in [(80, 5..15), (95, 5..15), (100, 5..15), (150, 0..8), (150, 25..35)] {
+        let mut calls = Dice(rate).calls(0..hang.end + 40, rate, 50..51);
+        for call in calls.iter_mut().filter(|call| call.at >= hang.start * 1000).take(5) {
+            call.takes += (hang.end - hang.start) * 1000;
+        }
+
+        let later = ends_in(hang.end + 20..hang.end + 40, &calls, 5, Rule::Admission);
+        let kept = answered(&later) as u64 / 20;
+        assert!(kept >= rate.min(100) * 9 / 10, "{rate} calls a second, {hang:?}: {kept}");
+    }
+}
+
+#[test]
+fn few_calls_are_late_when_a_pool_gets_twice_its_capacity() {
+    let run = |seed| serve(&Dice(seed).calls(0..25, 200, 50..51), 5, Rule::Admission);
+    let late = (0..10).flat_map(run).filter(|end| *end == End::Late).count() / 10;
+
+    // A limit that waited for an overdue handler would leave about 700.
+    eprintln!("{late} late calls");
+    assert!(late <= 350, "{late}");
+}
+
+#[test]
 fn full_threads_keep_their_rate_from_the_start() {
     for rate in [750, 5000] {
         let kept = answers_of_peak(0, 500, rate, 2, |calls| compute(calls, 1, Rule::Admission)) / 20;
