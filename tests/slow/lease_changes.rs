@@ -82,6 +82,8 @@ async fn a_chosen_lease_outlasts_restarts_until_all_nodes_have_a_new_one() {
     assert_eq!(lease(&cluster), SECOND);
     cluster.deploy(|node| setup(node).lease(2 * SECOND));
     cluster.rolling_restart().await;
+    // A longer lease takes two snapshots, and the cluster may settle between them.
+    sleep(SECOND).await;
     assert_eq!(lease(&cluster), 2 * SECOND);
     cluster.deploy(setup);
     let joined = cluster.add_node().await;
