@@ -1,5 +1,6 @@
 //! A source of configuration: code, a file, the environment, or flags.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::ops::Range;
@@ -348,9 +349,12 @@ fn suggestion(name: &str) -> String {
 /// Returns the candidate with the smallest edit distance, if it is similar to `name`.
 fn nearest(name: &str, candidates: impl Iterator<Item = String>) -> Option<String> {
     let name: String = name.chars().take(64).collect();
-    let distances = candidates.map(|candidate| (strsim::levenshtein(&name, &candidate), candidate));
-    distances
-        .min()
-        .filter(|(distance, _)| *distance <= name.chars().count() / 2)
-        .map(|(_, candidate)| candidate)
+    let ranked = candidates.map(|candidate| {
+        // A common beginning breaks ties: `replicas` is as far from `release` as from `replication`.
+        let common_len = name.bytes().zip(candidate.bytes()).take_while(|(one, other)| one == other).count();
+        (strsim::levenshtein(&name, &candidate), Reverse(common_len), candidate)
+    });
+
+    let (distance, _, candidate) = ranked.min()?;
+    (distance <= name.chars().count() / 2).then_some(candidate)
 }
