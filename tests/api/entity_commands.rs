@@ -100,7 +100,7 @@ fn entities_are_called_listed_read_and_deleted() {
     }
     for (line, error) in [
         ("call counter a/b add 100", "the counter is full"),
-        ("call counter a/b add {", "no valid \"add\""),
+        ("call counter a/b add {", "not a valid \"add\""),
         ("call counter a/b ad", "[\"add\", \"total\"]"),
         ("call counter a/b add --file missing.json", "missing.json"),
         ("get counter c", "no counter is stored"),

@@ -138,10 +138,11 @@ fn run_node(setup: &str) {
     });
 
     // The process ends with its parent.
+    let mut output = std::io::stdout();
     for line in std::io::stdin().lines() {
         let order = serde_json::from_str(&line.unwrap()).unwrap();
         let answer = runtime.block_on(runtime.spawn(obey(node.clone(), order))).unwrap();
-        writeln!(std::io::stdout(), "\nanswer {answer}").unwrap();
+        writeln!(output, "\nanswer {answer}").unwrap();
     }
 }
 

@@ -110,7 +110,7 @@ impl Users {
                 PresenceEvent::Present(entries) => self.watched = list_of(entries),
                 PresenceEvent::Joined(entry) => assert_eq!(self.watched.insert(entry.id, entry.value), None),
                 PresenceEvent::Updated(entry) => {
-                    assert!(self.watched.insert(entry.id, entry.value).unwrap() < entry.value)
+                    assert!(self.watched.insert(entry.id, entry.value).unwrap() < entry.value);
                 }
                 PresenceEvent::Left(entry) => assert_eq!(self.watched.remove(&entry.id), Some(entry.value)),
                 other => panic!("{other:?}"),
