@@ -97,7 +97,7 @@ async fn only_finish_completes_a_stream() {
     let build = node.shard::<Build>("builds", "a");
     let replaced = build.count_in_one_task().await.unwrap();
     let _second = build.count_in_one_task().await.unwrap();
-    assert_fails(read(replaced).await.1, "same name");
+    assert_fails(read(replaced).await.1, "its task fails or is replaced");
 }
 
 #[tokio::test]

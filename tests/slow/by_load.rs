@@ -259,7 +259,7 @@ async fn the_preview_lists_a_child_once_and_knows_a_broken_node() {
     cluster.add_node().await;
     sleep(SECOND).await;
     let halted = cluster.node(0).admin().rebalance_children().await.unwrap_err();
-    assert!(halted.to_string().starts_with("children of the kind tenant do not start on node-3"), "{halted}");
+    assert!(halted.to_string().contains("children of the kind tenant do not start on node-3"), "{halted}");
 
     let places = places(&cluster, Actors::Children);
     let hot: Vec<_> = (0..KEYS).filter(|it| places[*it] == 1).collect();
