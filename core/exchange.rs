@@ -67,7 +67,7 @@ struct Retained {
 }
 
 /// Place of a message among those that one node has published on a topic.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
     series: u64,
     number: u64,
@@ -112,8 +112,7 @@ struct RemoteSubscribers {
 #[derive(Debug)]
 struct ReceivedPosition {
     publisher: NodeBoot,
-    series: u64,
-    number: u64,
+    position: Position,
 }
 
 /// A node with a session.
@@ -132,16 +131,15 @@ struct Peer {
 }
 
 impl ReceivedPosition {
-    /// Returns whether a message of this series counts from here. After position 0, any series has begun during the
-    /// subscription.
-    fn precedes(&self, publisher: &NodeBoot, series: u64) -> bool {
-        self.publisher == *publisher && (self.series == series || self.number == 0)
-    }
-
-    /// Moves to a later position, and returns the distance.
-    const fn advance(&mut self, series: u64, number: u64) -> u64 {
-        self.series = series;
-        number - std::mem::replace(&mut self.number, number)
+    /// Moves to a later position, and returns the distance. `None`: it isn't later, as in a batch that arrives again.
+    fn advance(&mut self, to: Position) -> Option<u64> {
+        if to <= self.position {
+            return None;
+        }
+        // A later series has begun during the subscription, so all its messages count.
+        let from = if to.series == self.position.series { self.position.number } else { 0 };
+        self.position = to;
+        Some(to.number - from)
     }
 }
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::BytesMut;
 
 use super::queue::AnnouncementKey;
-use super::{Effect, Exchange, GroupKey, Members, ReceivedPosition, TopicState, packet};
+use super::{Effect, Exchange, GroupKey, Members, Position, ReceivedPosition, TopicState, packet};
 use crate::SortedMap;
 use crate::cluster::topics::Topic;
 use crate::ids::NodeBoot;
@@ -102,7 +102,7 @@ impl Exchange {
         let key = AnnouncementKey::Topic(topic.clone());
         for (node, peer) in &self.peers {
             if !peer.queue.has_express_room(&key) {
-                let start = ReceivedPosition { publisher: peer.id.clone(), series: 0, number: 0 };
+                let start = ReceivedPosition { publisher: peer.id.clone(), position: Position::default() };
                 state.last_received.insert(node.clone(), start);
             }
         }

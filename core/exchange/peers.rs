@@ -280,15 +280,14 @@ impl Exchange {
         }
 
         let count = state.subscribers.len();
-        let known = state.last_received.get_mut(&from.node).filter(|it| it.precedes(from, entry.series));
+        let position = Position { series: entry.series, number: entry.number };
+        let known = state.last_received.get_mut(&from.node).filter(|it| it.publisher == *from);
         let missed = match known {
-            Some(last) if entry.number <= last.number => None,
-            Some(last) => Some(last.advance(entry.series, entry.number) - 1),
+            Some(last) => last.advance(position).map(|distance| distance.saturating_sub(1)),
             // A repeated current value does not show which later messages were published. Their position follows.
             None if entry.repeated => Some(0),
             None => {
-                let received =
-                    ReceivedPosition { publisher: from.clone(), series: entry.series, number: entry.number };
+                let received = ReceivedPosition { publisher: from.clone(), position };
                 state.last_received.insert(from.node.clone(), received);
                 Some(0)
             }
@@ -308,12 +307,7 @@ impl Exchange {
         });
         if entry.retained {
             let known = state.remote_values.get(&from.node);
-            let position = Position { series: entry.series, number: entry.number };
-            if known.is_none_or(|it| {
-                it.value.publisher != *from
-                    || it.position.series != position.series
-                    || it.position.number < position.number
-            }) {
+            if known.is_none_or(|it| it.value.publisher != *from || it.position < position) {
                 state
                     .remote_values
                     .insert(from.node.clone(), RemoteValue { value: Arc::clone(&message), position });
@@ -340,7 +334,7 @@ impl Exchange {
         from: &NodeBoot,
         topic: &str,
         retains: bool,
-        Position { series, number }: Position,
+        position: Position,
         effects: &mut Vec<Effect>,
     ) {
         let Some(state) = self.topics.get_mut(topic).filter(|state| !state.subscribers.is_empty()) else {
@@ -350,16 +344,15 @@ impl Exchange {
             state.remote_values.remove(&from.node);
         }
 
-        let known = state.last_received.get_mut(&from.node).filter(|it| it.precedes(from, series));
+        let known = state.last_received.get_mut(&from.node).filter(|it| it.publisher == *from);
         let Some(last) = known else {
             state
                 .last_received
-                .insert(from.node.clone(), ReceivedPosition { publisher: from.clone(), series, number });
+                .insert(from.node.clone(), ReceivedPosition { publisher: from.clone(), position });
             return;
         };
 
-        if number > last.number {
-            let missed = last.advance(series, number);
+        if let Some(missed) = last.advance(position) {
             self.counts.missed += missed;
             let event = Event::Missed { publisher: from.clone(), count: missed };
             let deliver = |to: &_| Effect::Deliver { to: *to, event: event.clone() };

@@ -45,3 +45,20 @@ fn the_first_messages_of_a_publisher_count_as_missed_too() {
     world.run_until_idle();
     assert_eq!(world.received(1, listener), [missed(0, 1)]);
 }
+
+#[test]
+fn a_repeated_batch_with_the_position_before_a_first_message_delivers_it_once() {
+    let mut world = World::new(2, &Config::default());
+    let listener = world.subscribe(1, "a");
+    // The position and the message wait behind this announcement, so they share a batch.
+    world.subscribe(0, "b");
+    world.step(0, 0);
+    world.publish(0, "a", false, 1);
+    world.step(0, 0);
+
+    world.step(0, 2);
+    assert_eq!(world.received(1, listener), [message(0, 1)]);
+    world.run_until_idle();
+    assert_eq!(world.nodes[0].1.counts().restarts, 1);
+    assert_eq!(world.received(1, listener), [message(0, 1)]);
+}
