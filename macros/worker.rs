@@ -67,6 +67,7 @@ fn expand_with(
     let Target { kind, ty, .. } = target;
     let (of_worker, of_replicated): (Vec<_>, Vec<_>) =
         items.of_traits.iter().partition(|item| OF_WORKER.iter().any(|name| item.name == name));
+    let has_start = items.of_traits.iter().any(|item| item.name == "on_start" || item.name == "on_promote");
     let registrations = items.registrations(target);
     let replicated = is_replicated.then(|| replicated(target, &of_replicated, mistakes));
     let register = if is_replicated { quote!(replicated) } else { quote!(worker) };
@@ -75,6 +76,7 @@ fn expand_with(
     let traits = quote_spanned! {at(ty.span())=>
         impl ::tumen::Worker for #ty {
             const KIND: &'static str = #kind;
+            const HAS_START: bool = #has_start;
 
             #options
             #(#of_worker)*

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ractor::ActorCell;
-use tumen_actors::calls::WorkerInfo;
+use tumen_actors::calls::{WorkerInfo, WorkerKind};
 use tumen_actors::names::conflicts::Resolver;
 use tumen_core::NodeName;
 use tumen_core::assignment::Strategy;
@@ -835,10 +835,12 @@ impl<C> Builder<C> {
     /// Node::builder("shop", "node-1").worker::<Counter>(|w| w.handles::<Add>());
     /// ```
     pub fn worker<W: Worker + Default>(
-        self,
+        mut self,
         handlers: impl FnOnce(WorkerHandlers<W>) -> WorkerHandlers<W>,
     ) -> Self {
-        self.worker_with(|_| async { Ok(W::default()) }, handlers)
+        let kind = worker_kind(&mut self.application, |_| async { Ok(W::default()) }, handlers);
+        self.kinds.push(kind.map(|kind| WorkerKind { has_start: W::HAS_START, ..kind }));
+        self
     }
 
     /// Registers a kind of worker with a start function. The function receives the place of the worker. It may take a while,

@@ -151,6 +151,8 @@ pub struct WorkerKind {
     pub can_merge: bool,
     /// True if casts from other nodes travel in runs, even if they can't be repeated. Only for a plain kind.
     pub streams_casts: bool,
+    /// True if its start may run the application's code.
+    pub has_start: bool,
     /// Pauses and time limits of its workers.
     pub supervision: Supervision,
     /// Creates the workers of this kind.

@@ -20,7 +20,8 @@ use tokio::task::AbortHandle;
 use tumen_core::cluster::configuration::Key;
 use tumen_core::cluster::control::{Command, ControlState, Outcome};
 use tumen_core::cluster::coordinator::{
-    AskError, Coordinator, Effect, LaggingReplicas, LossOutcome, Now, UnreadableReplicas, certify_change,
+    AskError, Coordinator, Effect, LaggingReplicas, LossOutcome, Now, UnreadableReplicas, Urgency,
+    certify_change,
 };
 use tumen_core::cluster::failed_starts;
 use tumen_core::cluster::format::SwitchStage;
@@ -77,7 +78,7 @@ pub trait CoordinatorEnvironment: Send + Sync + 'static {
         within: Duration,
     ) -> BoxFuture<'static, Option<RequestResult>>;
     /// Requests this node to release these partitions. This node is the leader.
-    fn release_locally(&self, partitions: Vec<Release>);
+    fn release_locally(&self, partitions: Vec<Release>, urgency: Urgency);
     /// Delivers a lease reply for this node itself.
     fn reply_locally(&self, reply: Reply);
     /// Replaces the pauses that health shows.
@@ -148,6 +149,8 @@ pub enum AssignmentCoordinatorMsg {
     Lagging(LaggingReplicas),
     /// The reports of all nodes about workers that don't start.
     FailedStarts(failed_starts::Reports),
+    /// The newest snapshot under which some member has started all workers of a partition.
+    Started(Version),
     /// The complete list of leaving members whose children have moved.
     ChildrenMoved(BTreeSet<NodeBoot>),
     /// Outcome of a proposed snapshot.
@@ -220,6 +223,7 @@ impl fmt::Debug for AssignmentCoordinatorMsg {
             Self::FullNodes(_) => "FullNodes",
             Self::Lagging(_) => "Lagging",
             Self::FailedStarts(_) => "FailedStarts",
+            Self::Started(_) => "Started",
             Self::ChildrenMoved(_) => "ChildrenMoved",
             Self::Committed { .. } => "Committed",
             Self::InSyncUpdated => "InSyncUpdated",
@@ -323,7 +327,9 @@ impl AssignmentCoordinator {
         for effect in effects {
             match effect {
                 Effect::SendLeaseReply(reply) => self.reply(reply),
-                Effect::RequestRelease { to, partitions } => self.request_release(&to, partitions),
+                Effect::RequestRelease { to, partitions, urgency } => {
+                    self.request_release(&to, partitions, urgency)
+                }
                 Effect::RequestLostRelease { to, partition, epoch } => {
                     self.request_lost_release(myself, &to, partition, epoch);
                 }
@@ -348,12 +354,15 @@ impl AssignmentCoordinator {
         }
     }
 
-    fn request_release(&self, to: &NodeBoot, partitions: Vec<Release>) {
-        tracing::debug!(%to, partitions = partitions.len(), "requesting the release of partitions");
+    fn request_release(&self, to: &NodeBoot, partitions: Vec<Release>, urgency: Urgency) {
+        tracing::debug!(%to, partitions = partitions.len(), ?urgency, "requesting the release of partitions");
         if *to == self.me {
-            return self.environment.release_locally(partitions);
+            return self.environment.release_locally(partitions, urgency);
         }
-        let frame = codec::pack(&CoordinatorFrame::RequestRelease(partitions));
+        let frame = codec::pack(&match urgency {
+            Urgency::Needed => CoordinatorFrame::RequestRelease(partitions),
+            Urgency::Optional => CoordinatorFrame::RequestOptionalRelease(partitions),
+        });
         if let Err(error) = self.transport.cast(&to.node, Channel::Coordinator, &frame) {
             tracing::debug!(%to, %error, "release request not sent, the coordinator repeats it");
         }
@@ -759,6 +768,7 @@ impl Actor for AssignmentCoordinator {
             AssignmentCoordinatorMsg::Requirements(all) => coordinator.handle_requirements(now, all),
             AssignmentCoordinatorMsg::Lagging(reports) => coordinator.handle_lagging(now, reports),
             AssignmentCoordinatorMsg::FailedStarts(reports) => coordinator.handle_failed_starts(now, reports),
+            AssignmentCoordinatorMsg::Started(version) => coordinator.handle_started(now, version),
             AssignmentCoordinatorMsg::ChildrenMoved(members) => {
                 coordinator.handle_children_moved(now, members)
             }

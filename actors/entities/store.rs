@@ -67,6 +67,7 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
         mode: None,
         can_merge: false,
         streams_casts: false,
+        has_start: false,
         supervision,
         factory,
     }

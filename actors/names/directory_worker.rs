@@ -84,6 +84,7 @@ pub(crate) fn worker_kind(
         mode: None,
         can_merge: false,
         streams_casts: false,
+        has_start: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     }

@@ -24,6 +24,7 @@ pub(super) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
         (Mark::LimitsStarts, children.iter().any(|kind| children.policy(kind).concurrent_starts().is_some())),
         (Mark::FoundsOldFormat, settings.coordinator.initial_format < Format::Tables),
         (Mark::Replicates, serves && kinds.iter().any(WorkerKind::is_replicated)),
+        (Mark::StartsCanFail, serves && kinds.iter().any(|kind| kind.has_start)),
         (Mark::StrongKind, serves && has_strong_kind),
     ];
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tumen_core::Moment;
 use tumen_core::cluster::control::{Command, ControlState};
+use tumen_core::cluster::coordinator::Urgency;
 use tumen_core::cluster::health::PausedFailback;
 use tumen_core::cluster::kinds::KnownKinds;
 use tumen_core::cluster::lease::{Release, Reply, Setting};
@@ -113,9 +114,9 @@ impl CoordinatorEnvironment for NodeEnvironment {
         })
     }
 
-    fn release_locally(&self, partitions: Vec<Release>) {
+    fn release_locally(&self, partitions: Vec<Release>, urgency: Urgency) {
         if let Some(parts) = self.parts.upgrade() {
-            super::releases::handle_request(&parts, partitions);
+            super::releases::handle_request(&parts, partitions, urgency);
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  workers that don't start ─▶ topic `failed-starts` ─▶ every node: AssignmentCoordinator
+//!  workers that have started ─▶ topic `starts` ───────▶ the same
 //!  kinds that a member lacks, by the snapshot ────────▶ Overseer, if calls fail
 //!  effects may finish in place ─▶ topic `in-place` ───▶ the leader, which keeps a leaving member until they have ended
 //! ```
@@ -14,11 +15,12 @@ use std::time::Duration;
 use tumen_core::SortedMap;
 use tumen_core::cluster::failed_starts::{FailedStarts, Report, Reports, Whereabouts, WorkerId};
 use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::{Member, Status};
 use tumen_core::cluster::programs::{PartitionKind, Programs};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::entities::WORKER_KIND;
-use tumen_core::ids::{GroupId, Kind, NodeBoot, PartitionId};
+use tumen_core::ids::{GroupId, Kind, NodeBoot, PartitionId, Version};
 use tumen_core::supervision::{ActorName, Role, Trouble};
 
 use super::cluster_view::ClusterView;
@@ -53,8 +55,43 @@ pub(super) struct PlacementReports {
 }
 
 impl PlacementReports {
-    /// Runs the checks until the node stops.
+    /// Runs until the node stops.
     pub(super) async fn follow(self) {
+        tokio::join!(biased; self.check(), self.follow_starts());
+    }
+
+    /// Passes each successful start to the leader at once, because further moves wait for it.
+    async fn follow_starts(&self) {
+        let retained: RetainedReport<Version> = RetainedReport::new(&self.hub, "starts");
+        let mut reports = retained.changes();
+        let mut progress = self.progress.subscribe();
+        loop {
+            tokio::select! {
+                biased;
+                Ok(()) = progress.changed() => {
+                    let snapshot = self.view.snapshots.newest();
+                    let me = snapshot.as_ref().and_then(|it| it.member(self.id.node.as_str()));
+                    let started = progress.borrow().started;
+                    if me.is_some_and(|me| me.info.shows(Mark::StartsCanFail))
+                        && let Err(error) = retained.publish(started)
+                    {
+                        tracing::debug!(%error, "report about started workers not published");
+                    }
+                }
+                Some(_) = reports.recv() => {
+                    let Some(snapshot) = self.view.snapshots.newest() else { continue };
+                    if self.view.leader().as_ref() == Some(&self.id.node)
+                        && let Some(newest) = retained.collect(|it| snapshot.names(it)).map(|(_, it)| it).max()
+                    {
+                        self.coordinator.cast(AssignmentCoordinatorMsg::Started(newest));
+                    }
+                }
+                else => return,
+            }
+        }
+    }
+
+    async fn check(&self) {
         let mut starts = StartReports::new(&self.hub);
         let mut lacks = LackReports::default();
         let in_place = RetainedReport::new(&self.hub, "in-place");
@@ -63,10 +100,10 @@ impl PlacementReports {
         loop {
             ticks.tick().await;
             let Some(snapshot) = self.view.snapshots.newest() else { continue };
-            starts.refresh(&self, &snapshot);
+            starts.refresh(self, &snapshot);
             let is_new = checked.replace(snapshot.hash) != Some(snapshot.hash);
             if is_new {
-                lacks.refresh(&self, &snapshot);
+                lacks.refresh(self, &snapshot);
             }
 
             if let Err(error) = in_place.publish(self.may_run_in_place(&snapshot)) {

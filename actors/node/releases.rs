@@ -1,4 +1,4 @@
-//! Postpones the release of a partition while its stop could fail a call, unless this node leaves.
+//! Postpones the release of a partition while its stop would interrupt work, unless this node leaves.
 //!
 //! The partition serves as before meanwhile. The leader moves the others, and this one when its release arrives.
 
@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use tumen_core::cluster::coordinator::Urgency;
 use tumen_core::cluster::departures::Departures;
-use tumen_core::cluster::health::Reason;
+use tumen_core::cluster::failed_starts::Report;
 use tumen_core::cluster::lease::Release;
-use tumen_core::cluster::member::Status;
-use tumen_core::cluster::pins::Pins;
-use tumen_core::ids::{GroupId, PartitionId};
+use tumen_core::ids::GroupId;
 
 use super::parts::NodeParts;
+use super::placement_reports::failed_starts;
 use crate::opaque::Opaque;
 use crate::partitions::partition_manager::PartitionManagerMsg;
-use crate::partitions::worker_table::WorkerSlot;
+use crate::partitions::worker_table::{ReleaseRequest, WorkerSlot};
 use crate::task;
 
 const CHECK_EVERY: Duration = Duration::from_millis(10);
@@ -24,11 +24,15 @@ const CHECK_EVERY: Duration = Duration::from_millis(10);
 const LONG_FROM: Duration = Duration::from_secs(1);
 /// On a full node, ordinary handlers take most of the default deadline of calls, and only a move relieves them.
 const LONG_ON_FULL_NODE_FROM: Duration = Duration::from_secs(5);
-/// Longest wait. After it a repair goes ahead, and an optional move is dropped until the leader requests it again.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+/// Longest wait of a move that is needed.
+const NEEDED_WITHIN: Duration = Duration::from_secs(60);
+/// Longest wait for streams and tasks. A partition has many actors, so it may never be without them.
+const TASKS_WITHIN: Duration = Duration::from_secs(300);
+/// A leader that still wants an optional move has repeated its request by then.
+const REPEATED_WITHIN: Duration = Duration::from_secs(75);
 
 /// The leader requests the release of these partitions.
-pub(super) fn handle_request(parts: &Arc<Opaque<NodeParts>>, releases: Vec<Release>) {
+pub(super) fn handle_request(parts: &Arc<Opaque<NodeParts>>, releases: Vec<Release>, urgency: Urgency) {
     let may_wait = !is_leaving(parts);
     let mut due = Vec::new();
     let mut postponed = Vec::new();
@@ -37,10 +41,11 @@ pub(super) fn handle_request(parts: &Arc<Opaque<NodeParts>>, releases: Vec<Relea
             && release.partition.group == GroupId::Users
             && let Some(slot) = parts.runtime.worker_table.slot(release.partition)
             && slot.fence().epoch == release.epoch
-            && slot.has_work_since(Duration::ZERO)
+            && (slot.has_work_since(Duration::ZERO)
+                || (urgency == Urgency::Optional && slot.tasks().have_work()))
         {
             // The leader repeats its request, and one wait serves all.
-            if slot.postpone_release() {
+            if slot.postponed_release().replace(ReleaseRequest { urgency, at: Instant::now() }).is_none() {
                 postponed.push(slot);
             }
         } else {
@@ -61,36 +66,40 @@ async fn release_after_work(parts: Arc<Opaque<NodeParts>>, mut slots: Vec<Arc<Wo
         // The node may have joined another cluster, whose epochs are unrelated.
         slots.retain(|slot| slot.is_open());
 
-        let waited = begun.elapsed();
         let must_move = is_leaving(&parts);
         let is_full = parts.runtime.lease_guard.overseer().usage().is_full();
-        let long_from = if is_full { LONG_ON_FULL_NODE_FROM } else { waited.min(LONG_FROM) };
-        let is_free = |slot: &WorkerSlot| must_move || !slot.has_work_since(long_from);
         let mut due = Vec::new();
-        for slot in slots.extract_if(.., |slot| waited >= WAIT_MAX || is_free(slot)) {
-            slot.forget_release();
-            let fence = slot.fence();
-            if is_free(&slot) || !is_optional(&parts, fence.partition) {
-                due.push(Release { partition: fence.partition, epoch: fence.epoch });
+        slots.retain(|slot| {
+            let mut postponed = slot.postponed_release();
+            let Some(ReleaseRequest { urgency, at }) = *postponed else { return false };
+            let is_due = must_move || may_stop(slot, urgency, begun.elapsed(), is_full);
+            if !is_due && at.elapsed() < REPEATED_WITHIN {
+                return true;
             }
-        }
+
+            // The request may be older than the failure, and this partition might not start again either.
+            if is_due && (urgency == Urgency::Needed || must_move || !is_any_worker_down(&parts)) {
+                due.push(Release { partition: slot.fence().partition, epoch: slot.fence().epoch });
+            }
+            *postponed = None;
+            false
+        });
         begin(&parts, due);
     }
 }
 
-/// Returns whether only the balance depends on a move. The request doesn't say so, and the leader changes no replica of a
-/// partition whose release it awaits. So any trouble counts as a possible repair.
-fn is_optional(parts: &NodeParts, partition: PartitionId) -> bool {
-    let Some(snapshot) = parts.view.snapshots.newest() else { return false };
-    let Some(assignment) = snapshot.assignment(partition) else { return false };
-    let Some((health, _)) = parts.view.health.last() else { return false };
+fn may_stop(slot: &WorkerSlot, urgency: Urgency, waited: Duration, is_full: bool) -> bool {
+    let long_from = if is_full { LONG_ON_FULL_NODE_FROM } else { waited.min(LONG_FROM) };
+    let has_calls = slot.has_work_since(long_from);
+    match urgency {
+        Urgency::Needed => !has_calls || waited >= NEEDED_WITHIN,
+        Urgency::Optional => !has_calls && (is_full || waited >= TASKS_WITHIN || !slot.tasks().have_work()),
+    }
+}
 
-    let is_uneven = |it: &Reason| matches!(it, Reason::PrimariesUneven { .. } | Reason::CopiesUneven { .. });
-    let is_ordered = (parts.configuration.of(snapshot.cluster))
-        .is_some_and(|it| Pins::of(&it, &snapshot.members).is_by_operator(partition.index));
-    !is_ordered
-        && health.reasons.iter().all(is_uneven)
-        && assignment.copies.iter().all(|at| snapshot.members[*at as usize].status == Status::Up)
+fn is_any_worker_down(parts: &NodeParts) -> bool {
+    let Some(snapshot) = parts.view.snapshots.newest() else { return false };
+    failed_starts(&parts.hub, &snapshot).values().any(Report::has_worker_down)
 }
 
 fn begin(parts: &NodeParts, releases: Vec<Release>) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tumen_core::cluster::coordinator::Urgency;
 use tumen_core::cluster::frames::{CoordinatorFrame, LeaseFrame};
 use tumen_core::cluster::greeting::PeerRefusal;
 use tumen_core::ids::NodeBoot;
@@ -86,10 +87,13 @@ pub(super) fn register_handlers(parts: &Arc<Opaque<NodeParts>>) {
 
             match frame {
                 // The peer leads another cluster, whose epochs are unrelated to this cluster's.
-                Ok(CoordinatorFrame::RequestRelease(_))
+                Ok(CoordinatorFrame::RequestRelease(_) | CoordinatorFrame::RequestOptionalRelease(_))
                     if parts.identity.is_of_other_cluster(&session.peer) => {}
                 Ok(CoordinatorFrame::RequestRelease(releases)) => {
-                    super::releases::handle_request(&parts, releases);
+                    super::releases::handle_request(&parts, releases, Urgency::Needed);
+                }
+                Ok(CoordinatorFrame::RequestOptionalRelease(releases)) => {
+                    super::releases::handle_request(&parts, releases, Urgency::Optional);
                 }
                 // Two founders each lead their own cluster, in unrelated terms.
                 Ok(

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tumen_core::SortedMap;
 use tumen_core::cluster::lease::Release;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::{Epoch, GroupId, Kind, NodeBoot, PartitionId};
+use tumen_core::ids::{Epoch, GroupId, Kind, NodeBoot, PartitionId, Version};
 use tumen_core::partitions::entry::KindIndex;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::reconcile::{Effect, Reconciler};
@@ -161,6 +161,8 @@ struct RunningPartition {
     /// Actors of the workers, and whether each has started.
     workers: SortedMap<ActorId, Start>,
     started_at: Instant,
+    /// The snapshot under which they were spawned.
+    version: Version,
     /// Number of failures of its actors in a row.
     failures: u32,
     /// Time at which the snapshot that named this boot arrived. `None` once the partition has been served.
@@ -352,6 +354,7 @@ impl PartitionManager {
             has_log,
             workers,
             started_at,
+            version: snapshot.version,
             failures,
             named_at,
             is_counted: false,
@@ -571,7 +574,9 @@ impl PartitionManager {
         let Some(start) = running.workers.get_mut(&actor).filter(|start| **start == awaited) else { return };
         *start = Start::Done;
         if running.is_complete() {
-            self.progress.send_if_modified(|progress| progress.forget_failures(partition));
+            self.progress.send_if_modified(|progress| {
+                progress.forget_failures(partition) | progress.record_start(partition, running.version)
+            });
         }
         self.update_complete(state, partition);
         self.publish_progress(state);
@@ -673,6 +678,8 @@ impl Actor for PartitionManager {
                 self.replication.handle_left();
                 let effects = state.reconciler.handle_cluster_left();
                 state.snapshot = None;
+                // The versions of the next cluster are unrelated.
+                self.progress.send_modify(|progress| progress.started = Version::ZERO);
                 state.idle_waiter = Some(done);
                 self.close_overtaken(state);
                 self.apply_effects(&myself, state, effects, StopReason::Reassigned);

@@ -6,10 +6,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dashmap::DashMap;
+use parking_lot::{Mutex, MutexGuard};
 use ractor::{ActorId, ActorRef};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tumen_core::Moment;
+use tumen_core::cluster::coordinator::Urgency;
 use tumen_core::cluster::restore;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::entities::mail::requests::{DROP_ALL, SEND};
@@ -43,6 +45,13 @@ const REPLIES_WITHIN: Duration = Duration::from_secs(2);
 /// A stopping worker begins a call from outside only if the handler has at least this long.
 const LAST_CALL_NEEDS: Duration = Duration::from_millis(500);
 
+/// A request of the leader to release a partition.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReleaseRequest {
+    pub(crate) urgency: Urgency,
+    pub(crate) at: Instant,
+}
+
 /// The worker slot: the place of a partition's workers on this node under one epoch, with one worker of each kind.
 #[derive(Debug)]
 pub struct WorkerSlot {
@@ -52,8 +61,7 @@ pub struct WorkerSlot {
     /// True until another node may serve the partition.
     may_reply: AtomicBool,
     is_stopping: AtomicBool,
-    /// True while a requested release waits for the workers.
-    is_release_postponed: AtomicBool,
+    postponed_release: Mutex<Option<ReleaseRequest>>,
     /// True while stopping workers leave calls from outside to the next primary.
     holds_calls: AtomicBool,
     workers: Box<[Mailbox]>,
@@ -184,7 +192,7 @@ impl WorkerSlot {
             open: AtomicBool::new(true),
             may_reply: AtomicBool::new(true),
             is_stopping: AtomicBool::new(false),
-            is_release_postponed: AtomicBool::new(false),
+            postponed_release: Mutex::new(None),
             holds_calls: AtomicBool::new(false),
             workers: workers.into(),
             counters,
@@ -304,14 +312,9 @@ impl WorkerSlot {
         !self.is_stopping.swap(true, Ordering::SeqCst)
     }
 
-    /// Records that a requested release waits for the workers. `false`: one waits already.
-    pub(crate) fn postpone_release(&self) -> bool {
-        !self.is_release_postponed.swap(true, Ordering::SeqCst)
-    }
-
-    /// Records that no release waits any longer.
-    pub(crate) fn forget_release(&self) {
-        self.is_release_postponed.store(false, Ordering::SeqCst);
+    /// The leader's last request, while the release waits for the workers.
+    pub(crate) fn postponed_release(&self) -> MutexGuard<'_, Option<ReleaseRequest>> {
+        self.postponed_release.lock()
     }
 
     /// See [`Watched::has_work_since`].

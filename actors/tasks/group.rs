@@ -54,6 +54,15 @@ impl TaskGroup {
         task::join_all(entries.into_iter().map(|entry| entry.finish(spent))).await;
     }
 
+    /// See [`Tasks::have_work`].
+    pub(crate) fn have_work(&self) -> bool {
+        self.entries
+            .lock()
+            .iter()
+            .filter_map(|entry| entry.tasks.upgrade().map(Tasks))
+            .any(|it| it.have_work())
+    }
+
     /// See [`Tasks::close`].
     pub(crate) fn close(&self) {
         self.all().iter().for_each(Tasks::close);

@@ -20,7 +20,7 @@
 //! | May this node decide? | `Leadership` |
 //! | Which nodes are members? | `KnownNodes`, `Probes`, `Silence`, `Window` and `DepartureTracker`, combined in `members` |
 //! | Where do replicas go, and which one leads? | `Strategies`, `Primaries`, `RebalanceFollowUp` |
-//! | May a partition move yet? | `Grantor`, `PendingDraft`, `LateReleases` |
+//! | May a partition move yet? | `FirstMove`, `Grantor`, `PendingDraft`, `LateReleases` |
 //! | What else changes with a snapshot? | `PendingLosses`, `SettingChange`, `LeaseChange`, `FormatSwitch`, `KindRecords` |
 //! | What is being committed? | `Proposals` |
 
@@ -31,6 +31,7 @@ mod displaced;
 mod drafting;
 mod expected_returns;
 mod failback;
+mod first_move;
 mod fitness;
 mod follow_up;
 mod grace;
@@ -65,6 +66,7 @@ use std::time::Duration;
 pub use self::ask_error::AskError;
 pub use self::config::{Config, CrashDetection, CreatePolicy, RebalancePolicy};
 use self::departure_tracker::DepartureTracker;
+use self::first_move::FirstMove;
 use self::follow_up::RebalanceFollowUp;
 use self::kinds::KindRecords;
 pub use self::known_nodes::{Departure, WindowConfig};
@@ -76,6 +78,7 @@ use self::lease_change::LeaseChange;
 pub use self::losses::LossOutcome;
 use self::losses::PendingLosses;
 use self::pending_draft::PendingDraft;
+pub use self::pending_draft::Urgency;
 use self::primaries::Primaries;
 use self::probing::Probes;
 use self::proposals::Proposals;
@@ -125,6 +128,8 @@ pub enum Effect {
         to: NodeBoot,
         /// The partitions and epochs to release.
         partitions: Vec<Release>,
+        /// Whether they may stay while they have work.
+        urgency: Urgency,
     },
     /// Ask a primary to release a partition that is lost. Answered by [`Coordinator::handle_lost_release`].
     RequestLostRelease {
@@ -169,6 +174,7 @@ pub struct Coordinator {
     strategies: Strategies,
     primaries: Primaries,
     follow_up: RebalanceFollowUp,
+    first_move: FirstMove,
     pending_draft: Option<PendingDraft>,
     late_releases: LateReleases,
     proposals: Proposals,
@@ -214,6 +220,7 @@ impl Coordinator {
             strategies: Strategies::new(strategies),
             primaries: Primaries::default(),
             follow_up: RebalanceFollowUp::default(),
+            first_move: FirstMove::default(),
             pending_draft: None,
             late_releases: LateReleases::default(),
             proposals: Proposals::new(),
@@ -379,6 +386,7 @@ impl Coordinator {
 
     /// Forgets the work that this node began as leader of an earlier term.
     fn abandon_term(&mut self) {
+        self.first_move = FirstMove::default();
         self.pending_draft = None;
         self.proposals.start_term();
         self.departures.start_term();
@@ -512,6 +520,11 @@ impl Coordinator {
 
     /// Returns whether the current snapshot is the wanted one, so that nothing is being planned, waited for or committed.
     pub fn is_settled(&self) -> bool {
+        self.are_needed_moves_done() && !self.first_move.holds_others()
+    }
+
+    /// As [`Self::is_settled`], but optional moves may wait for the first one.
+    fn are_needed_moves_done(&self) -> bool {
         let idle = self.is_idle() && !self.is_updating_in_sync();
         let replicas_in_sync = self.control.snapshot.as_ref().is_none_or(|s| self.follow_up.is_settled(s));
         idle && replicas_in_sync && !self.rebalance_requested && !self.window.is_open()

@@ -60,7 +60,7 @@ impl Draft {
         Self { members, rows, specs, renewed_groups: BTreeSet::new() }
     }
 
-    fn member(&self, name: &str) -> Option<&Member> {
+    pub(super) fn member(&self, name: &str) -> Option<&Member> {
         self.members.binary_search_by(|m| m.name().as_str().cmp(name)).ok().map(|at| &self.members[at])
     }
 
@@ -255,6 +255,17 @@ impl Draft {
             (!keeps).then(|| Handover { partition, from: from.clone(), epoch: old.epoch, to: to.cloned() })
         });
         changed.collect()
+    }
+
+    /// Leaves a partition with its present primary. The planned replicas of stored data stay in its row.
+    pub fn keep_primary(&mut self, previous: &Snapshot, partition: PartitionId) {
+        let Some((primary, _)) = previous.primary_of(partition) else { return };
+        let Some(at) = previous.groups.iter().position(|group| group.id == partition.group) else { return };
+        if previous.groups[at].spec.replicated {
+            put_first(&mut self.rows[at][partition.index as usize], primary.node.clone());
+        } else {
+            self.prefer_primary(previous, partition, &primary.node);
+        }
     }
 
     /// Leaves one partition as it was, if its former primary is still a member that may serve.

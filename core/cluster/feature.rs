@@ -66,7 +66,8 @@ pub enum Feature {
     CopyParts,
     /// The node moves its children when it leaves, and its directories take the orders of movers.
     Mover,
-    /// The node moves a child between two handlers if a mover offers that, and fetches large handovers.
+    /// The node moves a child between two handlers if a mover offers that, fetches large handovers, and reads requests for
+    /// optional releases.
     OptionalMoves,
     /// The node reads calls that carry their id, and reports of dropped calls.
     CallIds,

@@ -50,4 +50,6 @@ pub enum CoordinatorFrame {
         /// True if the sender's current snapshot still contains the receiver as a member that may serve.
         receiver_may_serve: bool,
     },
+    /// As [`Self::RequestRelease`], for moves that only improve the balance. The receiver has `Feature::OptionalMoves`.
+    RequestOptionalRelease(Vec<lease::Release>),
 }

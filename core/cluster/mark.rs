@@ -27,6 +27,8 @@ pub enum Mark {
     KeepsCopy,
     /// One of its kinds limits its starts, so callers report the children that they wait for.
     LimitsStarts,
+    /// One of its workers runs the application's code when it starts. The node reports the starts that succeed.
+    StartsCanFail,
 }
 
 impl NodeInfo {

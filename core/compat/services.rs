@@ -266,6 +266,7 @@ impl Mark {
             Self::Arbiter => "arbiter",
             Self::KeepsCopy => "keeps-copy",
             Self::LimitsStarts => "limits-starts",
+            Self::StartsCanFail => "starts-can-fail",
             Self::Caller => "caller",
             Self::LeaseRecorded => "lease-recorded",
             Self::LeaseUnrecorded => "lease-unrecorded",

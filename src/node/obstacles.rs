@@ -109,7 +109,7 @@ pub(super) fn eldest<'a>(members: impl Iterator<Item = &'a Member>) -> Option<&'
 }
 
 /// Returns the indexes of the users' partitions whose primary is this node.
-fn led_by(snapshot: &Snapshot, node: &NodeBoot) -> Vec<u32> {
+pub(super) fn led_by(snapshot: &Snapshot, node: &NodeBoot) -> Vec<u32> {
     let assignments = (0..).zip(snapshot.users().assignments.iter());
     let led = assignments.filter(|(_, it)| snapshot.primary(it).is_some_and(|primary| primary.id() == node));
     led.map(|(index, _)| index).collect()

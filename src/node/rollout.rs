@@ -6,6 +6,7 @@
 //!
 //! While any node has the old release, the oldest node has: the one that started first.
 
+mod first_partition;
 mod own_failures;
 mod trials;
 
@@ -14,6 +15,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tumen_core::names::Name;
 
+use self::first_partition::awaited_partition;
 pub(super) use self::own_failures::{report_own_failures, unfit_hosts};
 use self::trials::Trials;
 use super::handle::Node;
@@ -27,9 +29,13 @@ pub(super) async fn follow(node: Node, singletons: Vec<Name>) {
     rollout.probed.notified().await;
 
     let mut trials = Trials::new(&node, singletons);
-    let mut steady_since = Instant::now();
+    let probed_at = Instant::now();
+    let mut steady_since = probed_at;
     loop {
-        let worker = failing_worker(node.runtime()).or_else(|| untried_workers(node.runtime()));
+        let mut worker = failing_worker(node.runtime());
+        if worker.is_none() {
+            worker = awaited_partition(&node, probed_at).await.or_else(|| untried_workers(node.runtime()));
+        }
         if worker.is_some() || node.not_ready().is_some() {
             steady_since = Instant::now();
         }

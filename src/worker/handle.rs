@@ -32,6 +32,10 @@ pub trait Worker: Sized + Send + 'static {
     /// A replicated worker doesn't need it: its casts travel together, and none is lost.
     const STREAM_CASTS: bool = false;
 
+    /// `false` if the worker has neither `on_start` nor `on_promote`. Only for the macro.
+    #[doc(hidden)]
+    const HAS_START: bool = true;
+
     /// Registers the messages that are methods. Only for the macro.
     #[doc(hidden)]
     fn register_worker_methods(handlers: WorkerHandlers<Self>) -> WorkerHandlers<Self> {

@@ -182,6 +182,7 @@ where
         mode: None,
         can_merge: false,
         streams_casts: W::STREAM_CASTS,
+        has_start: true,
         supervision: W::SUPERVISION,
         factory: begin,
     })

@@ -225,6 +225,7 @@ impl Kv {
 
 impl Worker for Kv {
     const KIND: &'static str = "kv";
+    const HAS_START: bool = false;
 }
 
 /// A change of a partition's entries.

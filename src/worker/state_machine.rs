@@ -60,6 +60,7 @@ pub(crate) fn replicated_kind<W: Replicated>(
         mode: W::MODE,
         can_merge: merge.is_some(),
         streams_casts: false,
+        has_start: W::HAS_START,
         supervision: W::SUPERVISION,
         factory: begin,
     })

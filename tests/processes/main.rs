@@ -54,6 +54,7 @@ mod open_files;
 mod optional_moves;
 mod outage;
 mod partition_loss;
+mod partition_moves;
 mod pins;
 mod placement;
 mod proxies;

@@ -2,17 +2,21 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tumen::ReplyTo;
+use tokio::time::{Instant, sleep, sleep_until};
 use tumen::prelude::*;
-use tumen::testing::TestCluster;
+use tumen::testing::{Hook, Injection, TestCluster};
+use tumen::{RebalancePolicy, ReplyTo, StreamTo};
 
+use crate::http_client::http;
 use crate::{SECOND, assert_fails};
 
 thread_local! {
     static IS_DATABASE_AWAY: Cell<bool> = const { Cell::new(false) };
+    static START_TAKES: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// When the pool of each node has served all that wait for it.
     static POOLS_FREE_AT: RefCell<BTreeMap<String, Instant>> = const { RefCell::new(BTreeMap::new()) };
     static UNFINISHED: Cell<u32> = const { Cell::new(0) };
@@ -23,7 +27,13 @@ struct Desk;
 
 #[tumen::worker("desk")]
 impl Desk {
-    fn on_start(&mut self) -> Result<()> {
+    async fn on_start(&mut self, cx: &mut Context<Self>) -> Result<()> {
+        let myself = cx.myself();
+        cx.spawn("poll", async move {
+            myself.stopping().await;
+            Ok(())
+        })?;
+        sleep(START_TAKES.get()).await;
         if IS_DATABASE_AWAY.get() { Err(Error::failed("the database is away")) } else { Ok(()) }
     }
 
@@ -53,6 +63,28 @@ impl Cart {
     }
 
     fn touch(&mut self) {}
+
+    fn count(&mut self, cx: &mut EntityContext<Self>, seconds: u32, items: StreamTo<u32>) -> Result<()> {
+        cx.spawn("count", async move {
+            for second in 0..seconds {
+                sleep(SECOND).await;
+                items.send(second).await?;
+            }
+            items.finish()
+        })
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Book;
+
+#[tumen::worker("book", replicated)]
+impl Book {
+    fn apply(&mut self, (): ()) {}
+
+    fn on_promote(&mut self) {}
+
+    fn read(&mut self, _cx: &mut Context<Self>) {}
 }
 
 /// Also returns one key of each partition.
@@ -74,7 +106,7 @@ fn with_keys(cluster: TestCluster) -> (TestCluster, Vec<String>) {
 
 /// Calls each key once a second, and returns the number of failures.
 async fn call(cluster: &TestCluster, keys: &[String], seconds: u32) -> usize {
-    let node = &cluster.node(0);
+    let node = &cluster.ready_nodes()[0];
     let calls = keys.iter().flat_map(|key| {
         (0..seconds).map(move |second| async move {
             sleep(second * SECOND).await;
@@ -84,9 +116,8 @@ async fn call(cluster: &TestCluster, keys: &[String], seconds: u32) -> usize {
     join_all(calls).await.iter().filter(|reply| reply.is_err()).count()
 }
 
-/// Doesn't wait until the node has its share.
 async fn add_node(cluster: &TestCluster) {
-    let _ = timeout(15 * SECOND, cluster.add_node()).await;
+    cluster.add_node().await;
     sleep(10 * SECOND).await;
 }
 
@@ -95,18 +126,131 @@ fn led_by(cluster: &TestCluster, keys: &[String], node: usize) -> usize {
 }
 
 #[tokio::test]
-async fn no_further_partition_moves_while_a_worker_runs_nowhere() {
-    let (cluster, keys) = start(3, 10).await;
-    IS_DATABASE_AWAY.set(true);
-    for _ in 0..2 {
+async fn an_outage_costs_one_partition_however_many_nodes_join() {
+    // A start that hangs has neither succeeded nor failed.
+    for start_takes in [Duration::ZERO, 15 * SECOND] {
+        let (cluster, keys) = start(3, 12).await;
+        IS_DATABASE_AWAY.set(true);
+        START_TAKES.set(start_takes);
+        tokio::join!(biased; add_node(&cluster), add_node(&cluster));
+        assert_eq!(call(&cluster, &keys, 1).await, 1);
         add_node(&cluster).await;
-        assert_eq!(call(&cluster, &keys, 1).await, 2, "only the share of the first new node is down");
-    }
+        assert_eq!(call(&cluster, &keys, 1).await, 1);
 
-    IS_DATABASE_AWAY.set(false);
+        IS_DATABASE_AWAY.set(false);
+        START_TAKES.set(Duration::ZERO);
+        sleep(45 * SECOND).await;
+        assert_eq!(call(&cluster, &keys, 1).await, 0);
+        assert_eq!([3, 4, 5].map(|node| led_by(&cluster, &keys, node)), [2, 2, 2]);
+    }
+}
+
+#[tokio::test]
+async fn an_outage_costs_one_partition_of_replicated_workers() {
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(16).register::<Book>()).await;
+    let (cluster, keys) = with_keys(cluster);
+    cluster.inject(Injection::error().kind("book").hook(Hook::Start));
+    add_node(&cluster).await;
+
+    let node = cluster.node(0);
+    let replies = join_all(keys.iter().map(async |key| node.worker::<Book>(key).read().await)).await;
+    assert_eq!(replies.iter().filter(|reply| reply.is_err()).count(), 1);
+
+    cluster.end_failures();
     sleep(60 * SECOND).await;
-    assert_eq!(call(&cluster, &keys, 1).await, 0);
-    assert_eq!([3, 4].map(|node| led_by(&cluster, &keys, node)), [2, 2]);
+    assert_eq!(led_by(&cluster, &keys, 3), 4);
+}
+
+#[tokio::test]
+async fn the_others_follow_the_first_partition_at_once() {
+    let (cluster, keys) = start(3, 16).await;
+    let begun = Instant::now();
+    cluster.add_node().await;
+    cluster.settle().await;
+    assert_eq!(led_by(&cluster, &keys, 3), 4);
+    assert!(begun.elapsed() < 5 * SECOND, "the join took {:?}", begun.elapsed());
+}
+
+#[tokio::test]
+async fn a_requested_rebalance_returns_after_its_last_move() {
+    let is_manual = |node: tumen::Builder| node.rebalance(RebalancePolicy::Manual);
+    let cluster = TestCluster::new(3)
+        .seed(1)
+        .start(move |node| is_manual(node).partitions(16).register::<Desk>())
+        .await;
+    let (cluster, keys) = with_keys(cluster);
+    START_TAKES.set(2 * SECOND);
+    cluster.add_node().await;
+    cluster.settle().await;
+    assert_eq!(led_by(&cluster, &keys, 3), 0);
+
+    cluster.node(0).admin().rebalance_partitions().await.unwrap();
+    sleep(SECOND / 10).await;
+    assert_eq!(led_by(&cluster, &keys, 3), 4);
+}
+
+#[tokio::test]
+async fn a_busy_partition_lets_another_go_first() {
+    let (cluster, keys) = start(3, 8).await;
+    let moves = cluster.node(0).admin().preview(1, Vec::new()).await.unwrap().moves;
+    let first = moves.iter().find(|it| it.from[0] != it.to[0]).unwrap().partition.index as usize;
+    let join = async {
+        add_node(&cluster).await;
+        assert_eq!(led_by(&cluster, &keys, 3), 1);
+    };
+    let (failures, ()) = tokio::join!(biased; call(&cluster, &keys[first..=first], 15), join);
+    assert_eq!(failures, 0);
+
+    sleep(2 * SECOND).await;
+    assert_eq!(led_by(&cluster, &keys, 3), 2);
+}
+
+/// Opens a stream in each partition, and lets a node join. Returns the number of streams that were cut.
+async fn join_beside_streams(seconds: u32) -> usize {
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(4).register::<Cart>()).await;
+    let (cluster, keys) = with_keys(cluster);
+    let node = cluster.node(0);
+    let read = async |key: &String| {
+        let items = node.entity::<Cart>(key).count(seconds).await.unwrap();
+        items.try_collect::<Vec<u32>>().await
+    };
+    let (streams, ()) = tokio::join!(biased; join_all(keys.iter().map(read)), add_node(&cluster));
+
+    sleep(5 * SECOND).await;
+    assert_eq!(led_by(&cluster, &keys, 3), 1);
+    streams.iter().filter(|items| items.is_err()).count()
+}
+
+#[tokio::test]
+async fn a_partition_waits_for_its_streams() {
+    assert_eq!(join_beside_streams(80).await, 0);
+}
+
+#[tokio::test]
+#[ignore = "simulates five minutes: .ci/full runs it"]
+async fn a_partition_waits_only_five_minutes_for_its_streams() {
+    assert_eq!(join_beside_streams(320).await, 1);
+}
+
+#[tokio::test]
+async fn the_check_of_a_release_waits_for_its_first_partition() {
+    let setup = |node: tumen::Builder| node.partitions(4).register::<Desk>().register::<Cart>();
+    let (cluster, keys) = with_keys(TestCluster::new(2).seed(1).start(setup).await);
+    let node = cluster.node(0);
+    let _streams =
+        join_all(keys.iter().map(async |key| node.entity::<Cart>(key).count(12).await.unwrap())).await;
+    cluster.deploy(setup);
+    let added = cluster.add_node().await;
+
+    let probe = async |seconds: u32| {
+        sleep(seconds * SECOND).await;
+        http(&cluster, added, "GET /ready?actors=tried", &[], "").await
+    };
+    probe(1).await;
+    let (status, why) = probe(8).await;
+    assert_eq!(status, 503);
+    assert!(why.contains("its first partition has not arrived"), "{why}");
+    assert_eq!(probe(10).await.0, 200);
 }
 
 #[tokio::test]
@@ -187,4 +331,35 @@ async fn partitions_leave_a_full_pool_quickly_and_kill_no_handler() {
 
     sleep(20 * SECOND).await;
     assert_eq!(UNFINISHED.get(), 0);
+}
+
+/// Pins, faults and operations take turns. After each, a node joins while the database is away.
+#[tokio::test]
+async fn in_a_storm_each_outage_costs_at_most_one_partition() {
+    for seed in tumen_harness::storm_seeds(0, 40) {
+        let setup = move |node: tumen::Builder| {
+            let node = node.partitions(12).rebalance_by_load(seed % 2 == 0).register::<Desk>();
+            if seed % 3 == 0 { node.register::<Book>() } else { node }
+        };
+        let (cluster, keys) = with_keys(TestCluster::new(3).seed(seed).disks().start(setup).await);
+        for _ in 0..tumen_harness::quick_or_long(1, 3) {
+            let node = cluster.any_node();
+            let partition = node.locate(&keys[cluster.random(keys.len())]).unwrap().id();
+            node.admin().move_primary_to(partition, node.name()).await.unwrap();
+            cluster.random_fault().await;
+            cluster.random_operation().await;
+            cluster.settle().await;
+
+            IS_DATABASE_AWAY.set(true);
+            add_node(&cluster).await;
+            let down = call(&cluster, &keys, 1).await;
+            assert!(down <= 1, "seed {seed}: {down} partitions are down");
+
+            IS_DATABASE_AWAY.set(false);
+            sleep(40 * SECOND).await;
+            assert_eq!(call(&cluster, &keys, 1).await, 0, "seed {seed}");
+            let added = *cluster.numbers().last().unwrap();
+            assert_ne!(led_by(&cluster, &keys, added), 0, "seed {seed}");
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tumen_core::ids::{Kind, PartitionId, Version};
+use tumen_core::ids::{GroupId, Kind, PartitionId, Version};
 
 /// Progress towards the newest snapshot, for operators and the readiness check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,6 +13,8 @@ pub struct Progress {
     pub wanted: usize,
     /// Number of partitions whose workers have all started.
     pub running: usize,
+    /// The newest snapshot under which all workers of one of the users' partitions have started.
+    pub started: Version,
     /// Partitions whose workers failed and wait for a restart, with the last failure.
     pub failing: BTreeMap<PartitionId, String>,
     /// The workers whose starts keep failing, with the last error.
@@ -23,6 +25,15 @@ impl Progress {
     /// Returns whether all partitions are served.
     pub const fn is_complete(&self) -> bool {
         self.wanted == self.running
+    }
+
+    /// All workers of a partition have started under this snapshot. Returns whether that is news.
+    pub(super) fn record_start(&mut self, partition: PartitionId, version: Version) -> bool {
+        let is_newer = partition.group == GroupId::Users && self.started < version;
+        if is_newer {
+            self.started = version;
+        }
+        is_newer
     }
 
     /// Returns whether the partition had failures.

@@ -171,6 +171,7 @@ impl PartitionWorker {
                 state.worker = worker;
                 state.life = Life::Running { since: Instant::now() };
                 state.slot.iter().for_each(|slot| slot.set_running(state.actor, true));
+                state.tasks.handle_owner_started();
                 if state.tasks.has_news() {
                     state.alarm.wake();
                 }

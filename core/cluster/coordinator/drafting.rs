@@ -33,6 +33,7 @@ impl Coordinator {
     pub(super) fn decide(&mut self, now: Now) -> Vec<Effect> {
         let Some(term) = self.leadership.ready_term() else { return Vec::new() };
         self.primaries.advance(now.moment, &self.config, &mut self.follow_up);
+        self.first_move.advance(now.moment, &mut self.follow_up);
         self.retry_late_releases(now.moment);
 
         let members = self.control.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.members);
@@ -249,6 +250,7 @@ impl Coordinator {
     fn draft_change(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Effect> {
         if self.config.rebalance == RebalancePolicy::Manual
             && !self.rebalance_requested
+            && !self.first_move.holds_others()
             && !self.primaries.lagging().any_lags(&snapshot.members)
         {
             self.follow_up.end_once_settled(snapshot);
@@ -307,7 +309,7 @@ impl Coordinator {
             self.follow_up.schedule(balancing);
         }
 
-        let draft = if balancing {
+        let mut draft = if balancing {
             match self.draft_balanced(snapshot, members) {
                 Ok(draft) => draft,
                 Err(error) => {
@@ -326,6 +328,10 @@ impl Coordinator {
             draft
         };
 
+        if balancing || places_replicas {
+            let optional = self.primaries.optional_moves(&draft, snapshot);
+            self.first_move.hold_back(now.moment, &mut draft, optional, snapshot, &self.late_releases);
+        }
         if draft.matches(snapshot) {
             self.rebalance_requested = false;
             return Vec::new();
@@ -335,8 +341,8 @@ impl Coordinator {
 
     /// Requests the releases that a draft needs. If it needs none, it is proposed at once.
     fn await_releases(&mut self, now: Now, term: Term, snapshot: &Snapshot, draft: Draft) -> Vec<Effect> {
-        let pending =
-            PendingDraft::new(now.moment, draft, snapshot, &self.grantor, self.config.release_within);
+        let within = self.config.release_within;
+        let pending = PendingDraft::new(now.moment, draft, snapshot, &self.grantor, &self.primaries, within);
         let mut effects = self.pending_draft.insert(pending).request_releases();
         effects.extend(self.advance_draft(now, term, snapshot));
         effects
@@ -468,6 +474,7 @@ impl Coordinator {
             .chain(self.losses.deadlines())
             .chain(self.departures.due_at())
             .chain(self.follow_up.due_at())
+            .chain(self.first_move.due_at())
             .chain(self.primaries.due_at())
             .chain(self.late_releases.due_at())
             .chain(pauses)

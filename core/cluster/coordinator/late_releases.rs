@@ -36,11 +36,16 @@ impl LateReleases {
         if late.is_empty() {
             return;
         }
-        let is_repeated = late.iter().any(|handover| self.moves.get(&handover.partition) == Some(handover));
+        let is_repeated = late.iter().any(|handover| self.contains(handover));
         self.pause = if is_repeated { RETRY_PAUSE.next(self.pause) } else { RETRY_PAUSE.first };
         self.moves = late.iter().map(|handover| (handover.partition, handover.clone())).collect();
         self.retry_at = Some(now + self.pause);
         self.balances = balances;
+    }
+
+    /// Returns whether this move was left out of the last draft.
+    pub(super) fn contains(&self, handover: &Handover) -> bool {
+        self.moves.get(&handover.partition) == Some(handover)
     }
 
     /// Returns whether a release has been late so often that the pause no longer grows.

@@ -7,16 +7,28 @@ use super::Effect;
 use super::losses::PendingLosses;
 use super::primaries::Primaries;
 use super::setting_change::SettingChange;
+use crate::SortedMap;
 use crate::cluster::draft::{Draft, Handover};
+use crate::cluster::feature::Feature;
 use crate::cluster::lease::{Grantor, Release};
 use crate::cluster::member::Member;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{NodeBoot, PartitionId};
 use crate::mark;
+use crate::sorting::CollectOrdered;
 use crate::time::Moment;
 
 /// If no further release arrives for this long, the remaining partitions are busy.
 const RELEASES_GAP: Duration = Duration::from_millis(50);
+
+/// Why the leader requests a release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Urgency {
+    /// A node leaves or is impaired, a setting changes, or an operator has ordered the move.
+    Needed,
+    /// Only the balance depends on it.
+    Optional,
+}
 
 /// A draft that waits for releases.
 #[derive(Debug)]
@@ -24,6 +36,8 @@ pub(super) struct PendingDraft {
     draft: Draft,
     /// Handovers whose former primary has not released the partition yet.
     unreleased: Vec<Handover>,
+    /// The partitions that move only for the balance, as far as their primaries can take that into account.
+    optional: BTreeSet<PartitionId>,
     /// Time at which the partitions that are released by then move without the others.
     interim_at: Option<Moment>,
     requested_at: Moment,
@@ -36,32 +50,31 @@ impl PendingDraft {
         draft: Draft,
         snapshot: &Snapshot,
         grantor: &Grantor,
+        primaries: &Primaries,
         within: Duration,
     ) -> Self {
         let unreleased = still_serving(now, grantor, draft.handovers(snapshot));
-        Self { draft, unreleased, interim_at: None, requested_at: now, deadline: now + within }
+        let knows_urgency = |it: &Handover| {
+            snapshot.member(it.from.node.as_str()).is_some_and(|from| from.info.has(Feature::OptionalMoves))
+        };
+        let optional = primaries.optional_moves(&draft, snapshot);
+        let optional = optional.into_iter().filter(knows_urgency).map(|it| it.partition).collect_set();
+        Self { draft, unreleased, optional, interim_at: None, requested_at: now, deadline: now + within }
     }
 
-    /// Returns one request for each primary that has partitions to release.
+    /// Returns one request for each primary and urgency that has partitions to release.
     pub(super) fn request_releases(&self) -> Vec<Effect> {
-        let mut effects: Vec<Effect> = Vec::new();
-        let mut unreleased: Vec<&Handover> = self.unreleased.iter().collect();
-        unreleased.sort_by(|a, b| a.from.cmp(&b.from));
-        for handover in unreleased {
-            let release = Release { partition: handover.partition, epoch: handover.epoch };
-            match effects.last_mut() {
-                Some(Effect::RequestRelease { to, partitions }) if *to == handover.from => {
-                    partitions.push(release);
-                }
-                _ => {
-                    effects.push(Effect::RequestRelease {
-                        to: handover.from.clone(),
-                        partitions: vec![release],
-                    });
-                }
-            }
+        let mut requests: SortedMap<(&NodeBoot, Urgency), Vec<Release>> = SortedMap::new();
+        for Handover { partition, from, epoch, .. } in &self.unreleased {
+            let urgency = if self.optional.contains(partition) { Urgency::Optional } else { Urgency::Needed };
+            requests
+                .entry((from, urgency))
+                .or_default()
+                .push(Release { partition: *partition, epoch: *epoch });
         }
-        effects
+        (requests.into_iter())
+            .map(|((to, urgency), partitions)| Effect::RequestRelease { to: to.clone(), partitions, urgency })
+            .collect()
     }
 
     /// Stops waiting for the releases that have arrived. Returns whether the wait for others continues.
@@ -110,7 +123,14 @@ impl PendingDraft {
         primaries.promote(&mut self.draft, snapshot, |_| true);
         let late = std::mem::take(&mut self.unreleased);
         setting_change.abandon_unreleased(&mut self.draft, snapshot, &late);
-        late.iter().for_each(|handover| self.draft.keep_partition(snapshot, handover.partition));
+        for Handover { partition, .. } in &late {
+            if self.optional.contains(partition) {
+                // It may stay for good, so the repair of its replicas doesn't wait.
+                self.draft.keep_primary(snapshot, *partition);
+            } else {
+                self.draft.keep_partition(snapshot, *partition);
+            }
+        }
         late
     }
 

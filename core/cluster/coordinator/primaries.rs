@@ -15,7 +15,7 @@ use super::pinned::PinnedPrimaries;
 use super::stalled_disks::{without_full_nodes, without_stalled_disks};
 use super::steering::Steering;
 use super::unreadable::{UnreadableReplicas, without_unreadable};
-use crate::cluster::draft::{Draft, Row};
+use crate::cluster::draft::{Draft, Handover, Row};
 use crate::cluster::failed_starts::Reports;
 use crate::cluster::member::{Member, Status};
 use crate::cluster::pins::Pins;
@@ -23,6 +23,7 @@ use crate::cluster::programs::Programs;
 use crate::cluster::silence::Presence;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{GroupId, NodeName, Version};
+use crate::sorting::CollectOrdered;
 use crate::time::Moment;
 
 /// The reasons why a replica should not be primary.
@@ -205,6 +206,28 @@ impl Primaries {
                 assignment.members.is_empty() || assignment.is_in_sync(node)
             });
         }
+    }
+
+    /// Returns the moves of the users' partitions that a draft makes only for the balance.
+    pub(super) fn optional_moves(&self, draft: &Draft, snapshot: &Snapshot) -> Vec<Handover> {
+        let mut moves = draft.handovers(snapshot);
+        moves.retain(|it| {
+            let keeps_a_share = draft.member(it.from.node.as_str()).is_some_and(|from| from.info.weight > 0);
+            it.partition.group == GroupId::Users
+                && keeps_a_share
+                && !self.pins.is_by_operator(it.partition.index)
+        });
+        if moves.is_empty() {
+            return moves;
+        }
+
+        // A move is needed if the partition would also leave its primary without a rebalance.
+        let mut repair = Draft::new(snapshot, draft.members.clone());
+        repair.renewed_groups.clone_from(&draft.renewed_groups);
+        self.promote(&mut repair, snapshot, |_| true);
+        let needed = repair.handovers(snapshot).into_iter().map(|it| it.partition).collect_set();
+        moves.retain(|it| !needed.contains(&it.partition));
+        moves
     }
 
     /// Corrects the rows of the users' partitions to what they become once all their replicas are in sync.

@@ -7,7 +7,7 @@ use super::lagging::LaggingReplicas;
 use super::unreadable::UnreadableReplicas;
 use super::{Coordinator, Effect, Now};
 use crate::cluster::failed_starts::Reports;
-use crate::ids::{NodeBoot, NodeName};
+use crate::ids::{NodeBoot, NodeName, Version};
 
 impl Coordinator {
     /// Replaces the list of replicas that cannot be read.
@@ -49,6 +49,12 @@ impl Coordinator {
             return Vec::new();
         }
         self.follow_up.repeat(now.moment, self.config.rebalance == RebalancePolicy::Auto);
+        self.decide(now)
+    }
+
+    /// A member runs all workers of a users' partition, which it has begun under the snapshot with this version.
+    pub fn handle_started(&mut self, now: Now, version: Version) -> Vec<Effect> {
+        self.first_move.handle_started(now.moment, version, &mut self.follow_up);
         self.decide(now)
     }
 

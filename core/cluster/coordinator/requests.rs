@@ -48,7 +48,7 @@ impl Coordinator {
                 self.is_idle()
                     && self.departures.may_exit(snapshot, member, &Floor::of(&self.control.configuration))
             }
-            false => self.is_settled(),
+            false => self.are_needed_moves_done(),
         };
         done && !leads
     }

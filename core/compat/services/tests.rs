@@ -83,9 +83,10 @@ fn features_and_marks_keep_their_spelling() {
         Mark::Caller,
         Mark::LeaseRecorded,
         Mark::LeaseUnrecorded,
+        Mark::StartsCanFail,
     ];
     let expected = "+in-memory +founds +replicates +founds-old-format +strong-kind +arbiter +keeps-copy +limits-starts +caller \
-        +lease-recorded +lease-unrecorded";
+        +lease-recorded +lease-unrecorded +starts-can-fail";
     assert_eq!(marks.map(Mark::service).join(" "), expected);
 }
 

@@ -261,7 +261,7 @@ impl Subject {
 }
 
 /// Returns the hosts with this node's release. `None`: one of them doesn't answer.
-async fn with_same_release<'a>(node: &Node, hosts: &[&'a Member]) -> Option<Vec<&'a NodeBoot>> {
+pub(super) async fn with_same_release<'a>(node: &Node, hosts: &[&'a Member]) -> Option<Vec<&'a NodeBoot>> {
     let mut alike = Vec::new();
     for host in hosts {
         if host.info.has(Feature::Singletons)

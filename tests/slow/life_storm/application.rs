@@ -343,6 +343,9 @@ pub(super) struct Cache;
 
 #[tumen::worker("cache")]
 impl Cache {
+    /// With this hook, one partition goes first in a rebalance.
+    fn on_start(&mut self) {}
+
     pub(super) fn note(&mut self, cx: &mut Context<Self>, message: Stamp) {
         model(|model| model.handle_work(&["cache".to_owned()], cx.fencing_token().0));
         model(|model| model.handle_message(message));

@@ -52,6 +52,7 @@ pub fn kinds() -> Kinds {
         mode: None,
         can_merge: false,
         streams_casts: false,
+        has_start: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
@@ -62,6 +63,7 @@ pub fn kinds() -> Kinds {
         mode: Some(Mode::Async),
         can_merge: false,
         streams_casts: false,
+        has_start: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };

@@ -81,6 +81,7 @@ pub fn kinds() -> Kinds {
         mode: None,
         can_merge: true,
         streams_casts: false,
+        has_start: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
@@ -91,6 +92,7 @@ pub fn kinds() -> Kinds {
         mode: None,
         can_merge: false,
         streams_casts: false,
+        has_start: false,
         supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };

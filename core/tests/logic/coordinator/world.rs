@@ -298,7 +298,7 @@ impl World {
                     self.send(&to, Event::Reply(reply));
                 }
                 Effect::RequestRelease { .. } if self.loses_release_requests => {}
-                Effect::RequestRelease { to, partitions } => {
+                Effect::RequestRelease { to, partitions, .. } => {
                     self.send(&to, Event::ReleaseRequested(partitions));
                 }
                 Effect::RequestLostRelease { to, partition, epoch } => {
