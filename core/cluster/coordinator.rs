@@ -520,10 +520,13 @@ impl Coordinator {
 
     /// Returns whether the current snapshot is the wanted one, so that nothing is being planned, waited for or committed.
     pub fn is_settled(&self) -> bool {
-        self.are_needed_moves_done() && !self.first_move.holds_others()
+        let snapshot = self.control.snapshot.as_deref();
+        let is_moving = self.late_releases.awaits_second_attempt()
+            || snapshot.is_some_and(|it| self.first_move.is_progressing(it, &self.late_releases));
+        self.are_needed_moves_done() && (!is_moving || self.primaries.is_any_worker_down())
     }
 
-    /// As [`Self::is_settled`], but optional moves may wait for the first one.
+    /// As [`Self::is_settled`], but optional moves may still follow.
     fn are_needed_moves_done(&self) -> bool {
         let idle = self.is_idle() && !self.is_updating_in_sync();
         let replicas_in_sync = self.control.snapshot.as_ref().is_none_or(|s| self.follow_up.is_settled(s));

@@ -6,6 +6,7 @@ use std::process::{Child, Stdio};
 use serde_json::json;
 use tempfile::TempDir;
 use tumen::prelude::*;
+use tumen_harness::node::bare;
 use tumen_harness::{Http, PATIENCE, check, own_process, ports, wait_until};
 
 const ROLE: &str = "PARTITION_MOVES_NODE";
@@ -88,6 +89,13 @@ fn a_join_during_an_outage_stops_one_partition() {
     std::fs::write(&outage, "").unwrap();
     let mut second = launch(1);
     wait_until("one worker is down", PATIENCE, || check_answers(address, &keys, "the database is away", 1));
+
+    wait_until("the command says that partitions stay", PATIENCE, || {
+        let output = bare().args(["rebalance", "--http", address]).output().unwrap();
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!printed.contains("is balanced"), "{printed}");
+        check(printed.contains("not balanced yet"), || printed.clone())
+    });
 
     std::fs::remove_file(&outage).unwrap();
     wait_until("the others follow", PATIENCE, || {

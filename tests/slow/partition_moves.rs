@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tumen::prelude::*;
+use tumen::streams::ReplyStream;
 use tumen::testing::{Hook, Injection, TestCluster};
 use tumen::{RebalancePolicy, ReplyTo, StreamTo};
 
@@ -67,7 +68,9 @@ impl Cart {
     fn count(&mut self, cx: &mut EntityContext<Self>, seconds: u32, items: StreamTo<u32>) -> Result<()> {
         cx.spawn("count", async move {
             for second in 0..seconds {
-                sleep(SECOND).await;
+                if timeout(SECOND, items.closed()).await.is_ok() {
+                    return Ok(());
+                }
                 items.send(second).await?;
             }
             items.finish()
@@ -232,14 +235,53 @@ async fn a_partition_waits_only_five_minutes_for_its_streams() {
     assert_eq!(join_beside_streams(320).await, 1);
 }
 
+/// Starts a cluster with workers and entities.
+async fn start_with_carts(partitions: u32) -> (TestCluster, Vec<String>) {
+    let setup = move |node: tumen::Builder| node.partitions(partitions).register::<Desk>().register::<Cart>();
+    with_keys(TestCluster::new(3).seed(1).start(setup).await)
+}
+
+async fn open_streams(cluster: &TestCluster, keys: &[String], seconds: u32) -> Vec<ReplyStream<u32>> {
+    let node = cluster.node(0);
+    join_all(keys.iter().map(async |key| node.entity::<Cart>(key).count(seconds).await.unwrap())).await
+}
+
+#[tokio::test]
+async fn a_postponed_move_does_not_delay_a_stop() {
+    for stop_after in [SECOND, 3 * SECOND] {
+        let (cluster, keys) = start_with_carts(12).await;
+        let _streams = open_streams(&cluster, &keys, 60).await;
+        cluster.add_node().await;
+        sleep(stop_after).await;
+
+        let begun = Instant::now();
+        cluster.stop(2).await;
+        assert!(begun.elapsed() < 2 * SECOND, "the stop took {:?}", begun.elapsed());
+    }
+}
+
+#[tokio::test]
+async fn the_trial_of_a_broken_node_cuts_no_stream() {
+    let (cluster, keys) = start_with_carts(4).await;
+    let failures = cluster.inject(Injection::error().kind("desk").hook(Hook::Start).node(3));
+    cluster.add_node().await;
+    sleep(6 * SECOND).await;
+    let before = failures.hits();
+    assert_ne!(before, 0);
+
+    let streams = open_streams(&cluster, &keys, 15).await;
+    for items in join_all(streams.into_iter().map(TryStreamExt::try_collect::<Vec<u32>>)).await {
+        assert_eq!(items.unwrap().len(), 15);
+    }
+    sleep(2 * SECOND).await;
+    assert!(failures.hits() > before, "the trial follows the streams");
+}
+
 #[tokio::test]
 async fn the_check_of_a_release_waits_for_its_first_partition() {
-    let setup = |node: tumen::Builder| node.partitions(4).register::<Desk>().register::<Cart>();
-    let (cluster, keys) = with_keys(TestCluster::new(2).seed(1).start(setup).await);
-    let node = cluster.node(0);
-    let _streams =
-        join_all(keys.iter().map(async |key| node.entity::<Cart>(key).count(12).await.unwrap())).await;
-    cluster.deploy(setup);
+    let (cluster, keys) = start_with_carts(4).await;
+    let _streams = open_streams(&cluster, &keys, 12).await;
+    cluster.deploy(|node| node.partitions(4).register::<Desk>().register::<Cart>());
     let added = cluster.add_node().await;
 
     let probe = async |seconds: u32| {

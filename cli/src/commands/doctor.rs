@@ -397,7 +397,12 @@ fn findings(
         && stats.partitions_per_node.len() == weights.len()
     {
         let what = format!("The primaries are unbalanced: one node has {least}, another {most}.");
-        add("uneven", what, "Wait until all moves are complete, then run `tumen rebalance`.");
+        add(
+            "uneven",
+            what,
+            "Partitions stay while they are busy or a worker fails to start. With `rebalance = \"manual\"`, run `tumen rebalance` \
+                      afterwards.",
+        );
     }
 
     for node in cluster

@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use tumen::http::shapes::{
-    Cluster, Departed, Node, NodeLabels, Partition, PartitionStats, Partitions, Plan, Rebalanced,
+    Cluster, ClusterHealth, Departed, Node, NodeLabels, Partition, PartitionStats, Partitions, Plan,
+    Rebalanced,
 };
 
 use super::client::{CliError, Client, CommonArgs, ParsedResponse, encoded};
@@ -678,13 +679,28 @@ fn rebalance(client: &Client, json: bool) -> Result<(), CliError> {
         )?);
     }
 
-    if partitions.changed || children.moved == 0 {
+    let staying = staying_primaries(client, partitions.version);
+    if partitions.changed || (children.moved == 0 && staying.is_none()) {
         print_line(rebalance_text(&partitions))?;
+    }
+    if let Some(count) = staying {
+        print_line(format!(
+            "not balanced yet: {count} primaries have to move. Partitions stay while they are busy or a worker fails to start; \
+             see `tumen actors`"
+        ))?;
     }
     if children.moved > 0 {
         print_line(child_balance::moved_text(&children))?;
     }
     Ok(())
+}
+
+/// Returns the number of primaries that a rebalance has left in place, if health knows its snapshot.
+fn staying_primaries(client: &Client, version: u64) -> Option<u64> {
+    let health = client.get::<ClusterHealth>("/health/cluster").ok()?.value;
+    let reason =
+        health.reasons.iter().find(|it| health.version >= version && it.code == "primaries_uneven")?;
+    reason.numbers.get("moves").copied()
 }
 
 fn rebalance_text(done: &Rebalanced) -> String {

@@ -331,6 +331,10 @@ impl Coordinator {
         if balancing || places_replicas {
             let optional = self.primaries.optional_moves(&draft, snapshot);
             self.first_move.hold_back(now.moment, &mut draft, optional, snapshot, &self.late_releases);
+            if self.first_move.holds_others() {
+                // The end of the wait checks the primaries again, and must not add a move whose release wasn't requested.
+                self.primaries.promote(&mut draft, snapshot, |_| true);
+            }
         }
         if draft.matches(snapshot) {
             self.rebalance_requested = false;
@@ -361,17 +365,25 @@ impl Coordinator {
     /// Commits the waiting draft once the releases have arrived, or will not arrive.
     fn advance_draft(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Effect> {
         let Some(mut pending) = self.pending_draft.take() else { return Vec::new() };
-        if pending.collect_releases(now.moment, &self.grantor) {
+        pending.collect_releases(now.moment, &self.grantor);
+        if snapshot.members.iter().any(|it| it.status.may_serve() && self.departures.is_stopping(it)) {
+            pending.hurry();
+        }
+        if pending.waits(now.moment) {
             let interim =
                 pending.interim_draft(now.moment, snapshot, &self.grantor, &self.losses, &self.primaries);
             self.pending_draft = Some(pending);
             return interim.map_or_else(Vec::new, |draft| self.propose_draft(now, term, snapshot, &draft));
         }
 
+        let are_optional = pending.lacks_only_optional_releases();
         let late = pending.end_wait(snapshot, &self.primaries, &mut self.setting_change);
-        self.late_releases.record(now.moment, &late, self.follow_up.balances());
+        self.late_releases.record(now.moment, &late, self.follow_up.balances(), are_optional);
         if !late.is_empty() {
-            self.planning_paused_until = now.moment + PLANNING_PAUSE;
+            // A partition may decline an optional move for minutes, which must delay no join and no departure.
+            if !are_optional {
+                self.planning_paused_until = now.moment + PLANNING_PAUSE;
+            }
             if pending.wait_again(now.moment, snapshot, &self.grantor, self.config.release_within) {
                 mark!("coordinator: a draft waits again for a node that departs");
                 // A departing node must release its partitions, and one that cannot loses its lease in time.
@@ -382,7 +394,7 @@ impl Coordinator {
         let all_released = late.is_empty();
         self.window.close(now.moment);
         // A busy partition may stay for good. An open request would repeat the attempt, and its pause, without a break.
-        if all_released || self.late_releases.is_lasting() {
+        if are_optional || self.late_releases.is_lasting() {
             self.rebalance_requested = false;
         }
         if !all_released

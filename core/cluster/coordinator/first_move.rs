@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use super::PLANNING_PAUSE;
 use super::follow_up::RebalanceFollowUp;
 use super::late_releases::LateReleases;
 use crate::cluster::draft::{Draft, Handover};
@@ -32,7 +33,7 @@ pub(super) enum FirstMove {
         moves: Vec<Handover>,
         /// The snapshot before these moves.
         after: Version,
-        until: Moment,
+        since: Moment,
         holds_others: bool,
     },
     /// The others may follow.
@@ -55,13 +56,20 @@ impl FirstMove {
         });
 
         let has_moved = |it: &Handover| snapshot.epoch_of(it.partition) != Some(it.epoch);
+        let mut begun = now;
         let first_len = match self {
             Self::Goes { moves, holds_others, .. } if moves.iter().any(has_moved) => {
                 *holds_others |= !optional.is_empty();
                 0
             }
-            Self::Goes { moves, .. } if moves.iter().all(|it| late_releases.contains(it)) => 2 * moves.len(),
-            Self::Goes { moves, .. } => moves.len(),
+            Self::Goes { moves, since, .. } => {
+                if now >= *since + PLANNING_PAUSE && moves.iter().all(|it| late_releases.contains(it)) {
+                    2 * moves.len()
+                } else {
+                    begun = *since;
+                    moves.len()
+                }
+            }
             Self::None => 1,
             Self::HasStarted => {
                 *self = Self::None;
@@ -81,8 +89,12 @@ impl FirstMove {
         *self = if optional.is_empty() {
             Self::None
         } else {
-            let until = now + STARTS_WITHIN;
-            Self::Goes { moves: optional, after: snapshot.version, until, holds_others: !others.is_empty() }
+            Self::Goes {
+                moves: optional,
+                after: snapshot.version,
+                since: begun,
+                holds_others: !others.is_empty(),
+            }
         };
     }
 
@@ -98,7 +110,7 @@ impl FirstMove {
         }
     }
 
-    /// Gives up a first move that has had no result.
+    /// Lets another partition go first if this one has had no result.
     pub(super) fn advance(&mut self, now: Moment, follow_up: &mut RebalanceFollowUp) {
         if self.due_at().is_some_and(|at| at <= now) {
             self.end(now, Self::None, follow_up);
@@ -120,9 +132,16 @@ impl FirstMove {
         matches!(self, Self::Goes { holds_others: true, .. } | Self::HasStarted)
     }
 
-    pub(super) const fn due_at(&self) -> Option<Moment> {
+    /// Returns whether the others are about to follow, because the first partition is not known to be busy.
+    pub(super) fn is_progressing(&self, snapshot: &Snapshot, late_releases: &LateReleases) -> bool {
+        let is_busy =
+            |it: &Handover| late_releases.contains(it) && snapshot.epoch_of(it.partition) == Some(it.epoch);
+        self.holds_others() && !matches!(self, Self::Goes { moves, .. } if moves.iter().all(is_busy))
+    }
+
+    pub(super) fn due_at(&self) -> Option<Moment> {
         match self {
-            Self::Goes { until, .. } => Some(*until),
+            Self::Goes { since, .. } => Some(*since + STARTS_WITHIN),
             Self::None | Self::HasStarted => None,
         }
     }

@@ -28,19 +28,32 @@ pub(super) struct LateReleases {
     retry_at: Option<Moment>,
     /// True if they were made for the sake of balance.
     balances: bool,
+    /// True if their primaries may postpone them.
+    are_optional: bool,
 }
 
 impl LateReleases {
     /// The wait for a draft's releases has ended without those of `late`.
-    pub(super) fn record(&mut self, now: Moment, late: &[Handover], balances: bool) {
+    pub(super) fn record(&mut self, now: Moment, late: &[Handover], balances: bool, are_optional: bool) {
         if late.is_empty() {
             return;
         }
         let is_repeated = late.iter().any(|handover| self.contains(handover));
-        self.pause = if is_repeated { RETRY_PAUSE.next(self.pause) } else { RETRY_PAUSE.first };
+        // Other drafts repeat optional moves between two attempts.
+        let is_between_attempts = is_repeated && are_optional && self.retry_at.is_some();
+        if !is_between_attempts {
+            self.pause = if is_repeated { RETRY_PAUSE.next(self.pause) } else { RETRY_PAUSE.first };
+            self.retry_at = Some(now + self.pause);
+        }
+
         self.moves = late.iter().map(|handover| (handover.partition, handover.clone())).collect();
-        self.retry_at = Some(now + self.pause);
         self.balances = balances;
+        self.are_optional = are_optional;
+    }
+
+    /// Returns whether optional moves have missed only their first attempt. Their partitions may just be slow to stop.
+    pub(super) fn awaits_second_attempt(&self) -> bool {
+        self.are_optional && self.retry_at.is_some() && self.pause == RETRY_PAUSE.first
     }
 
     /// Returns whether this move was left out of the last draft.

@@ -21,6 +21,9 @@ use crate::time::Moment;
 /// If no further release arrives for this long, the remaining partitions are busy.
 const RELEASES_GAP: Duration = Duration::from_millis(50);
 
+/// Longest wait for optional releases while a node stops. Its time to hand over is short.
+const OPTIONAL_IN_STOP_WITHIN: Duration = Duration::from_millis(250);
+
 /// Why the leader requests a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
@@ -77,15 +80,30 @@ impl PendingDraft {
             .collect()
     }
 
-    /// Stops waiting for the releases that have arrived. Returns whether the wait for others continues.
-    pub(super) fn collect_releases(&mut self, now: Moment, grantor: &Grantor) -> bool {
+    /// Stops waiting for the releases that have arrived.
+    pub(super) fn collect_releases(&mut self, now: Moment, grantor: &Grantor) {
         let awaited = self.unreleased.len();
         self.unreleased = still_serving(now, grantor, std::mem::take(&mut self.unreleased));
-        let continues = !self.unreleased.is_empty() && now < self.deadline;
-        if continues && self.unreleased.len() < awaited {
+        if self.waits(now) && self.unreleased.len() < awaited {
             self.interim_at = Some(now + RELEASES_GAP);
         }
-        continues
+    }
+
+    /// Returns whether the wait for releases continues.
+    pub(super) fn waits(&self, now: Moment) -> bool {
+        !self.unreleased.is_empty() && now < self.deadline
+    }
+
+    /// A node stops, so the draft no longer waits long for optional releases.
+    pub(super) fn hurry(&mut self) {
+        if self.lacks_only_optional_releases() {
+            self.deadline = self.deadline.min(self.requested_at + OPTIONAL_IN_STOP_WITHIN);
+        }
+    }
+
+    /// Returns whether each missing release is optional.
+    pub(super) fn lacks_only_optional_releases(&self) -> bool {
+        self.unreleased.iter().all(|it| self.optional.contains(&it.partition))
     }
 
     /// Returns the part of a waiting draft that is possible now, once its releases have stopped arriving. No node serves a

@@ -16,7 +16,7 @@ use super::stalled_disks::{without_full_nodes, without_stalled_disks};
 use super::steering::Steering;
 use super::unreadable::{UnreadableReplicas, without_unreadable};
 use crate::cluster::draft::{Draft, Handover, Row};
-use crate::cluster::failed_starts::Reports;
+use crate::cluster::failed_starts::{Report, Reports};
 use crate::cluster::member::{Member, Status};
 use crate::cluster::pins::Pins;
 use crate::cluster::programs::Programs;
@@ -208,7 +208,7 @@ impl Primaries {
         }
     }
 
-    /// Returns the moves of the users' partitions that a draft makes only for the balance.
+    /// Returns the moves of the users' partitions that a draft makes only for the balance, or for a trial.
     pub(super) fn optional_moves(&self, draft: &Draft, snapshot: &Snapshot) -> Vec<Handover> {
         let mut moves = draft.handovers(snapshot);
         moves.retain(|it| {
@@ -226,8 +226,25 @@ impl Primaries {
         repair.renewed_groups.clone_from(&draft.renewed_groups);
         self.promote(&mut repair, snapshot, |_| true);
         let needed = repair.handovers(snapshot).into_iter().map(|it| it.partition).collect_set();
-        moves.retain(|it| !needed.contains(&it.partition));
+        moves.retain(|it| !needed.contains(&it.partition) || self.is_trial(it, draft));
         moves
+    }
+
+    /// Returns whether a partition moves to a node that has asked for it, to try its workers again.
+    fn is_trial(&self, handover: &Handover, draft: &Draft) -> bool {
+        let report = |name: &NodeName| self.failed_starts.get(draft.member(name.as_str())?.id());
+        let from_serves = draft.member(handover.from.node.as_str()).is_some_and(|it| it.status == Status::Up);
+        from_serves
+            && handover
+                .to
+                .as_ref()
+                .and_then(report)
+                .is_some_and(|it| it.trial == Some(handover.partition.index))
+    }
+
+    /// Returns whether some worker fails to start, so that it runs nowhere.
+    pub(super) fn is_any_worker_down(&self) -> bool {
+        self.failed_starts.values().any(Report::has_worker_down)
     }
 
     /// Corrects the rows of the users' partitions to what they become once all their replicas are in sync.
