@@ -56,7 +56,7 @@ fn a_repeated_batch_with_the_position_before_a_first_message_delivers_it_once() 
     world.publish(0, "a", false, 1);
     world.step(0, 0);
 
-    world.step(0, 2);
+    world.step(1, 2);
     assert_eq!(world.received(1, listener), [message(0, 1)]);
     world.run_until_idle();
     assert_eq!(world.nodes[0].1.counts().restarts, 1);
