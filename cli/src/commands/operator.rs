@@ -679,7 +679,7 @@ fn rebalance(client: &Client, json: bool) -> Result<(), CliError> {
         )?);
     }
 
-    let staying = staying_primaries(client, partitions.version);
+    let staying = staying_primaries(client, &partitions);
     if partitions.changed || (children.moved == 0 && staying.is_none()) {
         print_line(rebalance_text(&partitions))?;
     }
@@ -695,12 +695,11 @@ fn rebalance(client: &Client, json: bool) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Returns the number of primaries that a rebalance has left in place, if health knows its snapshot.
-fn staying_primaries(client: &Client, version: u64) -> Option<u64> {
-    let health = client.get::<ClusterHealth>("/health/cluster").ok()?.value;
-    let reason =
-        health.reasons.iter().find(|it| health.version >= version && it.code == "primaries_uneven")?;
-    reason.numbers.get("moves").copied()
+/// Returns the number of primaries that a rebalance has left in place, if there are any.
+fn staying_primaries(client: &Client, done: &Rebalanced) -> Option<u64> {
+    let ClusterHealth { version, balance, .. } = client.get("/health/cluster").ok()?.value;
+    let is_outdated = done.changed && version < done.version;
+    (!is_outdated && balance.judged && balance.primary_moves > 0).then_some(balance.primary_moves)
 }
 
 fn rebalance_text(done: &Rebalanced) -> String {
