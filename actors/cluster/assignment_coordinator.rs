@@ -328,7 +328,7 @@ impl AssignmentCoordinator {
             match effect {
                 Effect::SendLeaseReply(reply) => self.reply(reply),
                 Effect::RequestRelease { to, partitions, urgency } => {
-                    self.request_release(&to, partitions, urgency)
+                    self.request_release(&to, partitions, urgency);
                 }
                 Effect::RequestLostRelease { to, partition, epoch } => {
                     self.request_lost_release(myself, &to, partition, epoch);
