@@ -131,7 +131,7 @@ fn led_by(cluster: &TestCluster, keys: &[String], node: usize) -> usize {
 #[tokio::test]
 async fn an_outage_costs_one_partition_however_many_nodes_join() {
     // A start that hangs has neither succeeded nor failed.
-    for start_takes in [Duration::ZERO, 15 * SECOND] {
+    for start_takes in [15 * SECOND, Duration::ZERO].into_iter().take(tumen_harness::quick_or_long(1, 2)) {
         let (cluster, keys) = start(3, 12).await;
         IS_DATABASE_AWAY.set(true);
         START_TAKES.set(start_takes);

@@ -366,7 +366,9 @@ impl Coordinator {
     fn advance_draft(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Effect> {
         let Some(mut pending) = self.pending_draft.take() else { return Vec::new() };
         pending.collect_releases(now.moment, &self.grantor);
-        if snapshot.members.iter().any(|it| it.status.may_serve() && self.departures.is_stopping(it)) {
+        let is_any_stopping =
+            snapshot.members.iter().any(|it| it.status.may_serve() && self.departures.is_stopping(it));
+        if is_any_stopping {
             pending.hurry();
         }
         if pending.waits(now.moment) {
@@ -380,8 +382,10 @@ impl Coordinator {
         let late = pending.end_wait(snapshot, &self.primaries, &mut self.setting_change);
         self.late_releases.record(now.moment, &late, self.follow_up.balances(), are_optional);
         if !late.is_empty() {
-            // A partition may decline an optional move for minutes, which must delay no join and no departure.
-            if !are_optional {
+            // Without the pause, the next draft could request other partitions in place of those that are slow to stop.
+            // But a node that stops has no time for it.
+            let is_in_hurry = is_any_stopping || !self.departures.is_settled();
+            if !(are_optional && is_in_hurry) {
                 self.planning_paused_until = now.moment + PLANNING_PAUSE;
             }
             if pending.wait_again(now.moment, snapshot, &self.grantor, self.config.release_within) {

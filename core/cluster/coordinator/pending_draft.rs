@@ -11,7 +11,7 @@ use crate::SortedMap;
 use crate::cluster::draft::{Draft, Handover};
 use crate::cluster::feature::Feature;
 use crate::cluster::lease::{Grantor, Release};
-use crate::cluster::member::Member;
+use crate::cluster::member::{Member, Status};
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{NodeBoot, PartitionId};
 use crate::mark;
@@ -142,7 +142,7 @@ impl PendingDraft {
         let late = std::mem::take(&mut self.unreleased);
         setting_change.abandon_unreleased(&mut self.draft, snapshot, &late);
         for Handover { partition, .. } in &late {
-            if self.optional.contains(partition) {
+            if self.optional.contains(partition) && self.lacks_replicas(snapshot, *partition) {
                 // It may stay for good, so the repair of its replicas doesn't wait.
                 self.draft.keep_primary(snapshot, *partition);
             } else {
@@ -150,6 +150,17 @@ impl PendingDraft {
             }
         }
         late
+    }
+
+    /// Returns whether one of the users' partitions has too few replicas on nodes that keep them.
+    fn lacks_replicas(&self, snapshot: &Snapshot, partition: PartitionId) -> bool {
+        let Some(assignment) = snapshot.assignment(partition) else { return false };
+        let keeps_replica = |at: &u32| {
+            let member = self.draft.member(snapshot.members[*at as usize].name().as_str());
+            member.is_some_and(|it| it.status == Status::Up && it.info.weight > 0)
+        };
+        assignment.copies.len() < snapshot.users().spec.replication as usize
+            || !assignment.copies.iter().all(keeps_replica)
     }
 
     /// Begins another wait for the partitions that can't stay in place. Returns whether there are any.
