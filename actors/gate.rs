@@ -45,19 +45,25 @@ impl Gate {
         callers: &Callers,
         line: Line,
     ) -> Poll<bool> {
-        let Poll::Ready(may_run) = self.poll_turn(cx, threads, line) else {
-            self.since.get_or_insert_with(Instant::now);
+        let now = Instant::now();
+        let Poll::Ready(may_run) = self.poll_turn(cx, threads, line, now) else {
+            self.since.get_or_insert(now);
             return Poll::Pending;
         };
         let (Some(caller), Some(since)) = (self.caller, self.since) else { return Poll::Ready(may_run) };
 
-        // These calls came before the node held any. Each would begin just before its deadline, and none would end in time.
-        let is_too_late = Instant::now() + since.elapsed() / 8 >= caller.deadline;
+        let is_too_late = now >= late_at(caller, since);
         let is_unwanted = caller.ends_handler && callers.is_gone(caller);
         Poll::Ready(may_run && !is_too_late && !is_unwanted)
     }
 
-    fn poll_turn(&mut self, cx: &mut Context<'_>, threads: &Arc<Threads>, line: Line) -> Poll<bool> {
+    fn poll_turn(
+        &mut self,
+        cx: &mut Context<'_>,
+        threads: &Arc<Threads>,
+        line: Line,
+        now: Instant,
+    ) -> Poll<bool> {
         if let Some(hold) = &self.hold
             && !ready!(hold.poll_released(cx))
         {
@@ -65,8 +71,15 @@ impl Gate {
         }
 
         if self.thread.is_none() {
-            self.thread = threads.enter(line);
+            let late_at = self.caller.map(|caller| late_at(caller, self.since.unwrap_or(now)));
+            self.thread = threads.enter(line, late_at);
         }
         self.thread.as_mut().map_or(Poll::Ready(true), |turn| turn.poll_unpin(cx).map(|_| true))
     }
+}
+
+/// Returns the time from which a call that waits is refused. Such calls came before the node held any. Each would begin just
+/// before its deadline, and none would end in time.
+fn late_at(caller: Caller, since: Instant) -> Instant {
+    caller.deadline - caller.deadline.saturating_duration_since(since) / 9
 }

@@ -51,10 +51,17 @@ pub(crate) struct Threads {
 
 #[derive(Debug, Default)]
 struct Waiting {
-    /// Dropping a channel lets its step run.
-    slices: Slices<oneshot::Sender<()>>,
+    slices: Slices<Step>,
     /// Number of tasks that give out slices: one for each thread, and as many again for those that are stuck.
     dispatchers: usize,
+}
+
+/// A step that waits. Dropping it ends the wait.
+#[derive(Debug)]
+struct Step {
+    turn: oneshot::Sender<()>,
+    /// From this time its call is refused.
+    late_at: Option<Instant>,
 }
 
 /// The first steps of a method's handlers, or their later ones. So a handler that has begun doesn't wait behind new calls.
@@ -89,8 +96,12 @@ impl Threads {
         self.are_full() && self.costs[line.0].load(Ordering::Relaxed) >= LONG_FROM
     }
 
-    /// Returns a channel that closes when the step may run. `None`: it may run now.
-    pub(crate) fn enter(self: &Arc<Self>, line: Line) -> Option<oneshot::Receiver<()>> {
+    /// Returns a channel that closes when the step may run, or after `late_at`. `None`: it may run now.
+    pub(crate) fn enter(
+        self: &Arc<Self>,
+        line: Line,
+        late_at: Option<Instant>,
+    ) -> Option<oneshot::Receiver<()>> {
         if !self.is_long(line) {
             return None;
         }
@@ -99,14 +110,14 @@ impl Threads {
             return None;
         }
 
-        let (step, turn) = oneshot::channel();
-        waiting.slices.push(self.now(), line.0, step);
+        let (turn, wait) = oneshot::channel();
+        waiting.slices.push(self.now(), line.0, Step { turn, late_at });
         let runtime = Handle::current();
         if waiting.dispatchers < runtime.metrics().num_workers() {
             waiting.dispatchers += 1;
             task::spawn_on(&runtime, Arc::clone(self).dispatch());
         }
-        Some(turn)
+        Some(wait)
     }
 
     /// A step has taken this long. Quick methods write nothing, so that they share no memory between the threads.
@@ -182,6 +193,10 @@ impl Threads {
             }
 
             let mut waiting = self.waiting.lock();
+            let now = Instant::now();
+            waiting
+                .slices
+                .remove_void(|step| step.turn.is_closed() || step.late_at.is_some_and(|at| at <= now));
             let (steps, length) = waiting.slices.next_slice(ends_at.elapsed(), |line| self.cost(line));
             if steps.is_empty() || waiting.dispatchers > 2 * threads {
                 waiting.dispatchers -= 1;

@@ -72,6 +72,15 @@ impl<T> Slices<T> {
         (steps, filled.max(length))
     }
 
+    /// Removes the first steps of each line that won't run. If they used their line's share, a long line would never reach a
+    /// step that is in time.
+    pub fn remove_void(&mut self, is_void: impl Fn(&T) -> bool) {
+        for line in &mut self.lines {
+            while line.steps.pop_front_if(|(step, _)| is_void(step)).is_some() {}
+        }
+        self.lines.retain(|line| !line.steps.is_empty());
+    }
+
     /// Returns whether no step waits.
     pub const fn is_empty(&self) -> bool {
         self.lines.is_empty()
