@@ -169,7 +169,8 @@ async fn obey(node: Node, order: Order) -> serde_json::Value {
     }
 }
 
-/// Makes calls whether or not replies come: three times the capacity for four deadlines, and then half of it for two.
+/// Makes calls whether or not replies come: three times the capacity for four deadlines, and then a third of it for two.
+/// That is about half of what an unoptimised node answers.
 async fn offer(node: &Node, sorts: &[Sort], capacity: u32) -> Tally {
     let begun = Instant::now();
     let gap = Duration::from_secs(1) / capacity;
@@ -181,7 +182,7 @@ async fn offer(node: &Node, sorts: &[Sort], capacity: u32) -> Tally {
         let sort = sorts[calls.len() % sorts.len()];
         let number = std::process::id() * 700 + calls.len() as u32;
         calls.spawn(async move { (start, call(&node, sort, number).await, (begun + start).elapsed()) });
-        start += if start < 4 * DEADLINE { gap / 3 } else { gap * 2 };
+        start += if start < 4 * DEADLINE { gap / 3 } else { gap * 3 };
     }
 
     let mut tally = Tally::default();

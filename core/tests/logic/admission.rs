@@ -130,6 +130,17 @@ fn methods_share_full_threads_by_time() {
 }
 
 #[test]
+fn void_steps_use_no_share_of_their_method() {
+    let mut slices = Slices::default();
+    (0..100).for_each(|step| slices.push(at(0), 0, step));
+    slices.push(at(0), 1, 0);
+
+    slices.remove_void(|step| *step < 98);
+    assert_eq!(slices.next_slice(Duration::ZERO, |_| Duration::from_millis(2)).0, [98, 99]);
+    assert!(slices.is_empty());
+}
+
+#[test]
 fn uneven_handlers_keep_their_capacity_under_any_load() {
     // Each has a mean of 100 ms.
     let mixes: [&[u64]; 4] = [
