@@ -199,7 +199,9 @@ async fn a_busy_partition_lets_another_go_first() {
     let first = moves.iter().find(|it| it.from[0] != it.to[0]).unwrap().partition.index as usize;
     let join = async {
         add_node(&cluster).await;
-        assert_eq!(led_by(&cluster, &keys, 3), 1);
+        // The next plan may give the new node other partitions in place of the busy one.
+        assert_ne!(cluster.primary_of(&keys[first]), 3);
+        assert_ne!(led_by(&cluster, &keys, 3), 0);
     };
     let (failures, ()) = tokio::join!(biased; call(&cluster, &keys[first..=first], 15), join);
     assert_eq!(failures, 0);
