@@ -10,14 +10,21 @@ import tools
 
 
 def describe() -> dict[str, str]:
-    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     return {
-        "processor": model.group(1) if model else platform.machine(),
+        "processor": cpu_name(),
         "cores": str(len(os.sched_getaffinity(0))),
         "memory": f"{memory / 2**30:.0f} GiB",
         "kernel": f"Linux {platform.release()}",
     }
+
+
+def cpu_name() -> str:
+    """Leaves out trademarks and filler words, because the name goes into the cells of tables."""
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    if not model:
+        return platform.machine()
+    return re.sub(r"\(R\)|\(TM\)| Processor| CPU", "", model.group(1))
 
 
 def describe_with_disk(data: Path) -> dict[str, str]:

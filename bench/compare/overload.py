@@ -58,7 +58,8 @@ def compare_actors(program: Path, erl: Path, options: Namespace) -> None:
         panels = measure(commands, options)
 
     print("- Machine: " + ", ".join(f"{name} {value}" for name, value in machine.describe().items()))
-    print(f"- Erlang/OTP {erlang_release(erl)}; {options.seconds} s for each load; median of rounds: {options.rounds}")
+    print(f"- Rounds: {options.rounds}")
+    print(f"- The single actor had each load for {options.seconds} s, beside Erlang/OTP {erlang_release(erl)}")
     for title, lines in panels.items():
         print("\n" + as_markdown(title, lines))
 

@@ -62,13 +62,13 @@ def overload(run: Run) -> Section:
         printed = tools.output(sys.executable, COMPARE, "overload", *flags, *run.size.overload_flags, seconds=None)
         svg = plot.read_text()
 
-    # The command prints a list of its conditions before the first table, and that list begins with the machine.
+    # The command lists its conditions before the first table. Each section states all but the last one itself.
     heading, _, tables = printed.partition("\n\n")
-    conditions = " ".join(f"{line.removeprefix('- ')}." for line in heading.splitlines()[1:])
+    conditions = heading.splitlines()[-1].removeprefix("- ")
     image = "![Answers in time and their 99th percentile, as the load rises](../images/overload.svg)"
     return Section(
         f"{OVERLOAD_SETTING}\n\n{image}\n\n{tables}",
-        f"For the single actor: {conditions}",
+        f"{conditions}.",
         plots={"docs/images/overload.svg": svg},
     )
 
