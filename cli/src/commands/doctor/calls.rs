@@ -20,6 +20,8 @@ struct Path<'a> {
     calls: &'a RecentCalls,
     /// The end whose load explains failures, so that the link between them is no suspect.
     busy_node: Option<&'a str>,
+    /// The receiver's disk or memory is full, so it refuses writes.
+    is_to_full_node: bool,
 }
 
 /// What several paths have in common. Of two that explain the failures equally well, the first is named.
@@ -83,6 +85,9 @@ fn finding(first: Suspect<'_>, others: &[Suspect<'_>], explained: &[Path<'_>]) -
         names.join(", or ")
     );
     let advice = match first {
+        _ if explained.iter().all(|path| path.is_to_full_node) => {
+            "These calls go to a node that has no room for writes. Make room first, and then run `tumen doctor` again."
+        }
         _ if explained.iter().all(|path| path.busy_node.is_some()) => {
             "Busy actors or threads delay these calls. `tumen top` shows them. If their handlers wait, check what for, such as \
              a pool or another service."
@@ -105,6 +110,11 @@ fn finding(first: Suspect<'_>, others: &[Suspect<'_>], explained: &[Path<'_>]) -
     Finding::new(CODE, what, advice)
 }
 
+fn is_full(survey: &Survey, node: &str) -> bool {
+    let mut reasons = survey.views.values().flat_map(|view| &view.reasons);
+    reasons.any(|it| matches!(&*it.code, "disk_full" | "memory_full") && it.node.as_deref() == Some(node))
+}
+
 impl<'a> Path<'a> {
     fn new(survey: &Survey, from: &'a str, calls: &'a RecentCalls) -> Self {
         let busy_node = match calls.node.as_deref() {
@@ -115,7 +125,8 @@ impl<'a> Path<'a> {
             }
             _ => load::has_busy_threads(survey, from).then_some(from),
         };
-        Self { from, calls, busy_node }
+        let is_to_full_node = calls.node.as_deref().is_some_and(|to| is_full(survey, to));
+        Self { from, calls, busy_node, is_to_full_node }
     }
 
     const fn fails(&self) -> bool {
@@ -196,6 +207,19 @@ mod tests {
         assert!(found[0].advice.contains("tumen top"), "{found:?}");
         assert_eq!(load::findings(&survey, &found)[0].node.as_deref(), Some("b"));
         assert_eq!(load::findings(&survey, &[]), []);
+    }
+
+    #[test]
+    fn only_the_failures_on_a_full_node_are_explained_by_its_room() {
+        let mut survey = survey(&["a", "b", "c"], |from, to, _| to == "b" || (from, to) == ("a", "c"));
+        let full =
+            json!({ "code": "disk_full", "status": "degraded", "message": "", "numbers": {}, "node": "b" });
+        survey.views.get_mut("b").unwrap().reasons.push(from_value(full).unwrap());
+
+        let found = findings(&survey);
+        assert_eq!(found.len(), 2);
+        assert!(found[0].advice.contains("no room"), "{found:?}");
+        assert!(found[1].advice.contains("firewalls"), "{found:?}");
     }
 
     #[test]
