@@ -79,7 +79,8 @@ async fn deposit(cluster: &TestCluster, name: &str, is_sent: bool) -> Result<()>
 async fn a_call_and_a_sent_message_with_one_key_count_once() -> Result<()> {
     for is_first_sent in [false, true] {
         // In one partition the first entity's key is stored in another form than those of the others.
-        let cluster = TestCluster::new(3).start(|node| node.partitions(1).register::<Account>()).await;
+        let cluster =
+            TestCluster::new(3).seed(1).start(|node| node.partitions(1).register::<Account>()).await;
         for name in ["ann", "ben"] {
             deposit(&cluster, name, is_first_sent).await?;
             assert_fails(deposit(&cluster, name, !is_first_sent).await, CONFLICT);
@@ -111,7 +112,7 @@ async fn a_call_and_a_sent_message_with_one_key_count_once() -> Result<()> {
 
 #[tokio::test]
 async fn a_method_changes_between_query_and_handler_during_a_deploy() -> Result<()> {
-    let cluster = TestCluster::new(3).start(|node| node.partitions(12).register::<Account>()).await;
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(12).register::<Account>()).await;
     cluster.deploy(|node| node.partitions(12).register::<CountingAccount>());
     cluster.stop(1).await;
     cluster.restart(1).await;
@@ -152,7 +153,7 @@ async fn a_method_changes_between_query_and_handler_during_a_deploy() -> Result<
 
 #[tokio::test]
 async fn keys_have_short_forms() -> Result<()> {
-    let cluster = TestCluster::new(1).start(|node| node.register::<Account>()).await;
+    let cluster = TestCluster::new(1).seed(1).start(|node| node.register::<Account>()).await;
     let account = cluster.node(0).entity::<Account>("ann");
     account.once_for("k")?.reward().await?;
     account.once_for(String::from("k"))?.reward().await?;
@@ -201,7 +202,8 @@ impl CountingPage {
 
 #[tokio::test]
 async fn a_query_that_is_a_handler_of_its_worker_counts_once_through_a_failover() -> Result<()> {
-    let cluster = TestCluster::new(3).start(|node| node.partitions(1).register::<CountingPage>()).await;
+    let cluster =
+        TestCluster::new(3).seed(1).start(|node| node.partitions(1).register::<CountingPage>()).await;
     cluster.deploy(|node| node.partitions(1).register::<Page>());
     let caller = cluster.add_node().await;
     cluster.settle().await;
@@ -231,7 +233,7 @@ impl Voucher {
 
 #[tokio::test]
 async fn an_entity_keeps_its_own_method_with_the_name_of_a_short_form() -> Result<()> {
-    let cluster = TestCluster::new(1).start(|node| node.register::<Voucher>()).await;
+    let cluster = TestCluster::new(1).seed(1).start(|node| node.register::<Voucher>()).await;
     assert_eq!(cluster.node(0).entity::<Voucher>("a").once_for(7).await?, 7);
     Ok(())
 }

@@ -130,7 +130,7 @@ async fn start() -> TestCluster {
         let node = node.partitions(ACTORS).register::<AnEntity>().register::<Other>().register::<AChild>();
         node.register::<Plain>().register::<Logged>().shards::<AChild>("set", ACTORS, ())
     };
-    let cluster = TestCluster::new(2).start(setup).await;
+    let cluster = TestCluster::new(2).seed(1).start(setup).await;
     cluster.wait_for_shards().await;
     cluster
 }

@@ -13,7 +13,7 @@ use crate::http_client::http;
 #[tokio::test]
 async fn a_slow_service_fills_only_the_places_and_the_backlog_of_its_own_effect() {
     let bank = Bank::default();
-    let cluster = TestCluster::new(1).start(bank.shop()).await;
+    let cluster = TestCluster::new(1).seed(1).start(bank.shop()).await;
     for key in 0..20 {
         order(&cluster, key).place(vec![Card::Hangs]).await.unwrap();
     }
@@ -32,7 +32,7 @@ async fn a_slow_service_fills_only_the_places_and_the_backlog_of_its_own_effect(
 
 #[tokio::test]
 async fn a_handler_at_its_limit_of_messages_can_still_emit_or_delete() {
-    let cluster = TestCluster::new(1).start(Bank::default().shop()).await;
+    let cluster = TestCluster::new(1).seed(1).start(Bank::default().shop()).await;
     for deletes in [false, true] {
         order(&cluster, deletes).crowd(deletes).await.unwrap();
     }
@@ -40,7 +40,7 @@ async fn a_handler_at_its_limit_of_messages_can_still_emit_or_delete() {
 
 #[tokio::test]
 async fn health_reports_an_effect_that_fails_and_none_within_its_limit() {
-    let cluster = TestCluster::new(1).start(Bank::default().shop()).await;
+    let cluster = TestCluster::new(1).seed(1).start(Bank::default().shop()).await;
     order(&cluster, 1).place(vec![Card::Hangs]).await.unwrap();
     for (seconds, is_stuck) in [(45, false), (15, true)] {
         sleep(seconds * SECOND).await;
@@ -55,7 +55,7 @@ async fn health_reports_an_effect_that_fails_and_none_within_its_limit() {
 #[tokio::test]
 async fn a_failure_that_no_method_takes_is_a_dead_letter_and_is_retried_under_its_id() {
     let bank = Bank::default();
-    let cluster = TestCluster::new(1).start(bank.shop()).await;
+    let cluster = TestCluster::new(1).seed(1).start(bank.shop()).await;
     let node = cluster.node(0);
     order(&cluster, 1).write(4).await.unwrap();
     drain(&cluster).await;
@@ -75,7 +75,7 @@ async fn a_failure_that_no_method_takes_is_a_dead_letter_and_is_retried_under_it
 #[tokio::test]
 async fn a_result_neither_revives_a_deleted_entity_nor_reaches_its_successor() {
     let bank = Bank::default();
-    let cluster = TestCluster::new(1).start(bank.shop()).await;
+    let cluster = TestCluster::new(1).seed(1).start(bank.shop()).await;
     for key in ["gone", "again"] {
         let order = order(&cluster, key);
         order.place(vec![Card::Takes(2)]).await.unwrap();
@@ -96,7 +96,7 @@ async fn a_result_neither_revives_a_deleted_entity_nor_reaches_its_successor() {
 async fn in_async_no_effect_runs_for_a_change_that_a_failover_loses() {
     let bank = Bank::default();
     let shop = bank.shop();
-    let cluster = TestCluster::new(3).start(move |node| shop(node).mode(Mode::Async)).await;
+    let cluster = TestCluster::new(3).seed(1).start(move |node| shop(node).mode(Mode::Async)).await;
     let primary = cluster.primary_of("1");
     let local = cluster.node(primary).entity::<Order>("1");
     local.place(Vec::new()).await.unwrap();
@@ -110,7 +110,7 @@ async fn in_async_no_effect_runs_for_a_change_that_a_failover_loses() {
 #[tokio::test]
 async fn a_stop_lets_a_handler_finish_beside_an_effect() {
     let bank = Bank::default();
-    let cluster = TestCluster::new(3).start(bank.shop()).await;
+    let cluster = TestCluster::new(3).seed(1).start(bank.shop()).await;
     order(&cluster, 1).place(vec![Card::Takes(0), Card::Takes(4)]).await.unwrap();
     sleep(SECOND).await;
     order(&cluster, 1).wake().await.unwrap();
@@ -122,7 +122,7 @@ async fn a_stop_lets_a_handler_finish_beside_an_effect() {
 
 #[tokio::test]
 async fn an_effect_that_outlasts_the_stop_time_is_repeated_under_its_id() {
-    let cluster = TestCluster::new(3).start(Bank::default().shop()).await;
+    let cluster = TestCluster::new(3).seed(1).start(Bank::default().shop()).await;
     order(&cluster, 1).place(vec![Card::Takes(12)]).await.unwrap();
     sleep(SECOND).await;
     let begun = Instant::now();
@@ -136,7 +136,7 @@ async fn an_effect_that_outlasts_the_stop_time_is_repeated_under_its_id() {
 async fn through_random_faults_each_effect_that_ran_has_one_result() {
     let bank = Bank::default();
     let shop = bank.shop();
-    let cluster = TestCluster::new(3).start(move |node| shop(node).mode(Mode::Async)).await;
+    let cluster = TestCluster::new(3).seed(1).start(move |node| shop(node).mode(Mode::Async)).await;
     for _ in 0..3 {
         for key in 0..8 {
             drop(order(&cluster, key).place(vec![Card::Takes(2), Card::FailsTwice]).await);

@@ -213,6 +213,7 @@ impl Clerk {
 
 async fn start() -> TestCluster {
     let cluster = TestCluster::new(2)
+        .seed(1)
         .start(|node| {
             node.partitions(2)
                 .register::<Account>()

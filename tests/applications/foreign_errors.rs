@@ -86,7 +86,7 @@ impl Importer {
 }
 
 async fn start() -> TestCluster {
-    let cluster = TestCluster::new(1).start(|node| node.register::<Importer>()).await;
+    let cluster = TestCluster::new(1).seed(1).start(|node| node.register::<Importer>()).await;
     cluster.node(0).start_child::<Importer>("one", ()).await.unwrap();
     cluster
 }

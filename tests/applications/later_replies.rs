@@ -111,7 +111,7 @@ impl Setting {
                 .worker::<Desk>(|w| w.handles::<Ask>().handles::<LongPoll>())
                 .child::<Desk>(|c| c.receives::<Ask>().receives::<LongPoll>())
         };
-        let cluster = TestCluster::new(3).start(setup).await;
+        let cluster = TestCluster::new(3).seed(1).start(setup).await;
         cluster.node(0).start_singleton::<Desk>("desk", ()).await.unwrap();
         cluster.node(0).await_visible("desk").await.unwrap();
         Self { cluster, is_child: false }

@@ -22,7 +22,7 @@ fn assert_lease(cluster: &TestCluster, length: Duration, reason: LeaseReason) {
 
 #[tokio::test]
 async fn a_program_sets_the_lease_and_returns_it_to_automatic() {
-    let cluster = TestCluster::new(3).start(|node| node.lease(3 * SECOND / 2)).await;
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.lease(3 * SECOND / 2)).await;
     let node = cluster.node(1);
     assert_lease(&cluster, 3 * SECOND / 2, LeaseReason::Set);
     assert_eq!(node.admin().setting_differences(), []);
@@ -41,15 +41,15 @@ async fn a_program_sets_the_lease_and_returns_it_to_automatic() {
 
 #[tokio::test]
 async fn the_first_lease_follows_the_format_and_the_elections() {
-    let old = TestCluster::new(3).old_format().start(|node| node).await;
+    let old = TestCluster::new(3).seed(1).old_format().start(|node| node).await;
     assert_lease(&old, 3 * SECOND / 2, LeaseReason::Inherited);
-    let slow = TestCluster::new(3).start(|node| node.set("election_timeout_max", "1s")).await;
+    let slow = TestCluster::new(3).seed(1).start(|node| node.set("election_timeout_max", "1s")).await;
     assert_lease(&slow, 2 * SECOND, LeaseReason::Automatic);
 }
 
 #[tokio::test]
 async fn routes_show_the_lease_and_refuse_invalid_ones() {
-    let cluster = TestCluster::new(3).start(|node| node).await;
+    let cluster = TestCluster::new(3).seed(1).start(|node| node).await;
     let http = HttpClient::of(&cluster);
     for (value, expected) in [
         (r#""599ms""#, "at least 600ms"),

@@ -12,7 +12,7 @@ use crate::http_client::http;
 
 #[tokio::test]
 async fn an_attempt_finishes_on_its_stopping_node_and_the_next_waits_for_it() {
-    let cluster = TestCluster::new(3).start(stories).await;
+    let cluster = TestCluster::new(3).seed(1).start(stories).await;
     let first = cluster.primary_of(KEY);
     let story = cluster.node((first + 1) % 3).entity::<Story>(KEY);
     story.begin(7).await.unwrap();
@@ -30,7 +30,7 @@ async fn an_attempt_finishes_on_its_stopping_node_and_the_next_waits_for_it() {
 #[tokio::test]
 async fn a_cancellation_arrives_at_once_before_and_after_a_move() {
     for moves in [false, true] {
-        let cluster = TestCluster::new(2).start(|node| stories(node).replication(1)).await;
+        let cluster = TestCluster::new(2).seed(1).start(|node| stories(node).replication(1)).await;
         story(&cluster).begin(50).await.unwrap();
         sleep(SECOND / 4).await;
         if moves {
@@ -48,7 +48,7 @@ async fn a_cancellation_arrives_at_once_before_and_after_a_move() {
 #[tokio::test]
 async fn an_event_neither_revives_its_entity_nor_reaches_a_successor() {
     for has_successor in [false, true] {
-        let cluster = TestCluster::new(1).start(stories).await;
+        let cluster = TestCluster::new(1).seed(1).start(stories).await;
         let story = story(&cluster);
         story.begin_ordinary(5).await.unwrap();
         sleep(SECOND / 2).await;
@@ -68,7 +68,7 @@ async fn an_event_neither_revives_its_entity_nor_reaches_a_successor() {
 
 #[tokio::test]
 async fn the_last_node_finishes_its_attempt_and_begins_no_other() {
-    let cluster = TestCluster::new(1).disks().start(stories).await;
+    let cluster = TestCluster::new(1).seed(1).disks().start(stories).await;
     story(&cluster).begin(7).await.unwrap();
     story(&cluster).begin(3).await.unwrap();
     sleep(SECOND / 2).await;
@@ -82,7 +82,7 @@ async fn the_last_node_finishes_its_attempt_and_begins_no_other() {
 
 #[tokio::test]
 async fn an_effect_behind_a_long_attempt_is_not_stuck() {
-    let cluster = TestCluster::new(1).start(stories).await;
+    let cluster = TestCluster::new(1).seed(1).start(stories).await;
     story(&cluster).begin(55).await.unwrap();
     story(&cluster).begin(1).await.unwrap();
     sleep(45 * SECOND).await;
@@ -94,7 +94,7 @@ async fn an_effect_behind_a_long_attempt_is_not_stuck() {
 #[tokio::test]
 async fn a_stopping_node_is_not_ready_while_its_attempt_finishes() {
     for nodes in [1, 3] {
-        let cluster = TestCluster::new(nodes).start(stories).await;
+        let cluster = TestCluster::new(nodes).seed(1).start(stories).await;
         let first = cluster.primary_of(KEY);
         let node = cluster.node(first);
         story(&cluster).begin(7).await.unwrap();

@@ -114,7 +114,7 @@ mod rooms {
 }
 
 async fn start() -> TestCluster {
-    TestCluster::new(3).start(tumen::Builder::register::<Room>).await
+    TestCluster::new(3).seed(1).start(tumen::Builder::register::<Room>).await
 }
 
 fn line(text: &str) -> rooms::Line {

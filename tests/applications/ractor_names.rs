@@ -60,7 +60,7 @@ impl RactorChild for Office {
 }
 
 async fn start() -> TestCluster {
-    TestCluster::new(1).start(|node| node.partitions(1).child::<Ractor<Office>>(|child| child)).await
+    TestCluster::new(1).seed(1).start(|node| node.partitions(1).child::<Ractor<Office>>(|child| child)).await
 }
 
 #[tokio::test]

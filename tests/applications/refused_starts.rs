@@ -45,7 +45,8 @@ impl Job {
 
 /// Lets this many children crash together. Returns the number of those that are given up.
 async fn given_up_of(count: usize, is_broken: bool) -> usize {
-    let cluster = TestCluster::new(1).start(|node| node.register::<Catalogue>().register::<Job>()).await;
+    let cluster =
+        TestCluster::new(1).seed(1).start(|node| node.register::<Catalogue>().register::<Job>()).await;
     let node = cluster.node(0);
     let mut jobs = Vec::new();
     for number in 0..count {

@@ -81,6 +81,7 @@ async fn fail_soon(error: Error) -> Result<()> {
 /// Returns how often a child starts whose first instances fail in this part.
 async fn starts_with(part: Part, hidden: Option<Feature>) -> u32 {
     let cluster = TestCluster::new(2)
+        .seed(1)
         .start(move |node| hidden.into_iter().fold(node.register::<Job>(), tumen::Builder::hide_feature))
         .await;
     let spec = ChildSpec::new().restarts_max(RESTARTS_MAX);

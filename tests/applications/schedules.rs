@@ -94,7 +94,7 @@ async fn start(nodes: usize, times: impl Into<Schedule>) -> (TestCluster, System
     TIMES.set(Some(times.into()));
     let setup =
         |node: tumen::Builder| node.partitions(1).child::<Job>(|c| c.receives::<Set>().receives::<Cancel>());
-    let cluster = TestCluster::new(nodes).disks().start(setup).await;
+    let cluster = TestCluster::new(nodes).seed(1).disks().start(setup).await;
     let begun = cluster.node(0).now();
     cluster.node(0).start_singleton::<Job>("job", ()).await.unwrap();
     sleep(SECOND).await;

@@ -9,8 +9,11 @@ use crate::assert_fails;
 
 #[tokio::test(start_paused = true)]
 async fn the_task_of_an_entity_survives_a_rollback_and_ends_with_a_deletion() {
-    let cluster =
-        TestCluster::new(1).handlers_twice().start(|node| node.partitions(1).register::<Meter>()).await;
+    let cluster = TestCluster::new(1)
+        .seed(1)
+        .handlers_twice()
+        .start(|node| node.partitions(1).register::<Meter>())
+        .await;
     let meter = cluster.node(0).entity::<Meter>(KEY);
     meter.begin().await.unwrap();
     assert_eq!(stepping().await, [1]);

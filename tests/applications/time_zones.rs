@@ -35,7 +35,7 @@ impl Bell {
 
 #[tokio::test]
 async fn a_time_of_day_runs_once_when_the_clocks_change_and_a_wildcard_follows_the_clock() {
-    let cluster = TestCluster::new(1).start(|node| node.partitions(1).register::<Bell>()).await;
+    let cluster = TestCluster::new(1).seed(1).start(|node| node.partitions(1).register::<Bell>()).await;
     let node = cluster.node(0);
     let bell = node.child::<Bell>("bell");
     let cases: [(u64, &str, &[u64]); 9] = [

@@ -15,7 +15,7 @@ use crate::{SECOND, assert_fails};
 #[tokio::test]
 async fn children_outlast_restarts_and_moves_of_their_owner_and_end_with_it() {
     const ALL: &str = "a a/0 a/0/0 extra";
-    let cluster = TestCluster::new(3).start(setup).await;
+    let cluster = TestCluster::new(3).seed(1).start(setup).await;
     let node = cluster.node(0);
     for end in ["terminated", "stops", "given up"] {
         let spec = ChildSpec::new().restart(Restart::Transient).restarts_max(1);
@@ -44,7 +44,7 @@ async fn children_outlast_restarts_and_moves_of_their_owner_and_end_with_it() {
 
 #[tokio::test]
 async fn a_new_owner_of_the_same_name_has_new_children_and_other_arguments_replace_one() {
-    let cluster = TestCluster::new(3).start(setup).await;
+    let cluster = TestCluster::new(3).seed(1).start(setup).await;
     let node = cluster.node(0);
     let spec = ChildSpec::new().restart(Restart::Transient);
     plant(&node, "a", &[&[Rule::Alone]], spec).await;
@@ -61,7 +61,7 @@ async fn a_new_owner_of_the_same_name_has_new_children_and_other_arguments_repla
 
 #[tokio::test]
 async fn an_owner_that_is_still_starting_ends_with_its_node() {
-    let cluster = TestCluster::new(1).start(setup).await;
+    let cluster = TestCluster::new(1).seed(1).start(setup).await;
     cluster.inject(Injection::hang().name("a/0").hook(Hook::Start));
     let node = cluster.node(0);
     let start = node.start_child::<Branch>("a", vec![vec![Rule::Alone]]);
@@ -74,7 +74,7 @@ async fn an_owner_that_is_still_starting_ends_with_its_node() {
 
 #[tokio::test]
 async fn cycles_foreign_children_and_too_deep_trees_are_refused() {
-    let cluster = TestCluster::new(1).start(setup).await;
+    let cluster = TestCluster::new(1).seed(1).start(setup).await;
     let node = cluster.node(0);
     plant(&node, "0", &[], ChildSpec::new()).await;
     for depth in 0..DEPTH_MAX {
@@ -95,7 +95,7 @@ async fn cycles_foreign_children_and_too_deep_trees_are_refused() {
 #[tokio::test]
 async fn siblings_restart_alone_or_all_end_before_any_starts() {
     const ALL: &str = "a a/0 a/1 a/2 a/3";
-    let cluster = TestCluster::new(4).start(setup).await;
+    let cluster = TestCluster::new(4).seed(1).start(setup).await;
     let node = cluster.node(0);
     plant(&node, "a", &[&[Rule::Together, Rule::Together, Rule::Together, Rule::Alone]], ChildSpec::new())
         .await;
@@ -119,7 +119,7 @@ async fn siblings_restart_alone_or_all_end_before_any_starts() {
 #[tokio::test]
 async fn a_failure_is_passed_up_once_and_counts_against_each_owner() {
     const ALL: &str = "a a/0 a/0/0 a/0/1 a/0/2";
-    let cluster = TestCluster::new(3).start(setup).await;
+    let cluster = TestCluster::new(3).seed(1).start(setup).await;
     let node = cluster.node(0);
     let leaves = [Rule::Escalates, Rule::Alone, Rule::Temporary];
     plant(&node, "a", &[&[Rule::EscalatesSecond], &leaves], ChildSpec::new()).await;
@@ -139,7 +139,7 @@ async fn a_failure_is_passed_up_once_and_counts_against_each_owner() {
 
 #[tokio::test]
 async fn a_given_up_child_keeps_its_owner_and_its_report_ends_with_it() {
-    let cluster = TestCluster::new(1).start(setup).await;
+    let cluster = TestCluster::new(1).seed(1).start(setup).await;
     let node = cluster.node(0);
     plant(&node, "a", &[&[Rule::Fragile, Rule::Fragile]], ChildSpec::new()).await;
     for name in ["a/0", "a/1"] {

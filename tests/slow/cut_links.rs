@@ -16,7 +16,7 @@ fn link(a: usize, b: usize) -> String {
 
 /// Cuts these directions between the nodes, of which 0 is the leader, under load, and heals them again.
 async fn serves_through(count: usize, cuts: &[(usize, usize)]) {
-    let cluster = TestCluster::new(count).start(setup).await;
+    let cluster = TestCluster::new(count).seed(1).start(setup).await;
     let nodes = leader_first(&cluster, count);
     under_load(&cluster, count, async |load| {
         for (from, to) in cuts {
@@ -68,7 +68,7 @@ async fn one_of_five_nodes_reaches_only_one_follower() {
 
 #[tokio::test]
 async fn another_node_relays_when_the_relay_crashes() {
-    let cluster = TestCluster::new(5).start(setup).await;
+    let cluster = TestCluster::new(5).seed(1).start(setup).await;
     let nodes = leader_first(&cluster, 5);
     under_load(&cluster, 5, async |load| {
         cluster.cut(nodes[1], nodes[2]);
@@ -85,7 +85,7 @@ async fn another_node_relays_when_the_relay_crashes() {
 
 #[tokio::test]
 async fn a_node_that_starts_behind_a_cut_receives_its_data_and_serves_names_and_topics() {
-    let cluster = TestCluster::new(3).start(|node| setup(node).echo()).await;
+    let cluster = TestCluster::new(3).seed(1).start(|node| setup(node).echo()).await;
     let [leader, a, b] = leader_first(&cluster, 3)[..] else { unreachable!() };
     let keys: Vec<String> = (0..40).map(|index| index.to_string()).collect();
     let value = Value { bytes: vec![7; 100].into(), content_type: String::new() };

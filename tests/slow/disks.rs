@@ -41,7 +41,7 @@ async fn start(mode: Mode, replication: u32) -> TestCluster {
     let setup = move |node: tumen::Builder| {
         node.mode(mode).replication(replication).entity::<Values>(|e| e.handles::<Push>().queries::<Last>())
     };
-    TestCluster::new(3).disks().start(setup).await
+    TestCluster::new(3).seed(1).disks().start(setup).await
 }
 
 /// Runs `faults` beside clients on all nodes. Returns the acknowledged values, each with the time of its reply.
@@ -156,7 +156,7 @@ async fn in_strong_power_cuts_of_all_nodes_around_the_switch_of_formats_lose_not
     let setup = |node: tumen::Builder| {
         node.mode(Mode::Strong).entity::<Values>(|e| e.handles::<Push>().queries::<Last>())
     };
-    let cluster = TestCluster::new(3).disks().old_format().start(setup).await;
+    let cluster = TestCluster::new(3).seed(1).disks().old_format().start(setup).await;
     let cut_power = async || {
         join_all((0..3).map(|number| cluster.crash(number))).await;
         for number in 0..3 {

@@ -25,7 +25,7 @@ use crate::http_client::http;
 async fn effects_of_one_entity_end_independently_and_each_result_counts_once() {
     use Card::*;
     let bank = Bank::default();
-    let cluster = TestCluster::new(1).handlers_twice().start(bank.shop()).await;
+    let cluster = TestCluster::new(1).seed(1).handlers_twice().start(bank.shop()).await;
     let order = order(&cluster, 1);
     order.place_and_fail().await.unwrap_err();
     order.place(vec![Hangs, Panics, Takes(1), Declined, FailsTwice, Huge, CallsBack]).await.unwrap();

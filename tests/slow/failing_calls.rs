@@ -56,7 +56,7 @@ async fn start() -> TestCluster {
         let node = node.partitions(2).replication(2).kv();
         node.register::<Cart>().register::<Cache>().register::<Job>().shards::<Job>("set", 1, ())
     };
-    let cluster = TestCluster::new(2).start(setup).await;
+    let cluster = TestCluster::new(2).seed(1).start(setup).await;
     cluster.node(0).start_singleton::<Job>("job", ()).await.unwrap();
     cluster.wait_for_shards().await;
     cluster

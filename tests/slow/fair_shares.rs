@@ -113,20 +113,21 @@ async fn quick_work_passes_a_crowd(cluster: TestCluster, way: Way, ballast: usiz
 #[tokio::test]
 async fn slow_handlers_of_one_kind_delay_no_other_kind() -> Result<()> {
     for way in WAYS {
-        quick_work_passes_a_crowd(TestCluster::new(1).start(application).await, way, 0).await?;
+        quick_work_passes_a_crowd(TestCluster::new(1).seed(1).start(application).await, way, 0).await?;
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_reminder_in_a_file_passes_those_of_a_slow_kind() -> Result<()> {
-    let cluster = TestCluster::new(1).disks().start(|node| application(node).memory_budget(1_500_000)).await;
+    let cluster =
+        TestCluster::new(1).seed(1).disks().start(|node| application(node).memory_budget(1_500_000)).await;
     quick_work_passes_a_crowd(cluster, Way::Reminder, 100).await
 }
 
 #[tokio::test]
 async fn calls_share_the_time_of_an_entity_with_its_messages_and_reminders() -> Result<()> {
-    let cluster = TestCluster::new(1).start(application).await;
+    let cluster = TestCluster::new(1).seed(1).start(application).await;
     let time_of_calls = async |entity: &EntityRef<Slow>, takes| {
         let begun = Instant::now();
         try_join_all((0..20).map(|_| entity.work(takes))).await.unwrap();

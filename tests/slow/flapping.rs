@@ -27,7 +27,7 @@ async fn flap(cluster: &TestCluster, number: usize) {
 
 #[tokio::test]
 async fn only_the_first_flaps_move_partitions_and_the_node_takes_over_if_it_is_needed() {
-    let cluster = TestCluster::new(3).start(setup).await;
+    let cluster = TestCluster::new(3).seed(1).start(setup).await;
     let [leader, flapping, other] = leader_first(&cluster, 3)[..] else { unreachable!() };
     under_load(&cluster, 3, async |load| {
         flap(&cluster, flapping).await;
@@ -62,7 +62,7 @@ async fn only_the_first_flaps_move_partitions_and_the_node_takes_over_if_it_is_n
 
 #[tokio::test]
 async fn a_pause_ends_by_itself_or_on_request_and_outlasts_its_leader() {
-    let cluster = TestCluster::new(5).start(|node| setup(node).partitions(10)).await;
+    let cluster = TestCluster::new(5).seed(1).start(|node| setup(node).partitions(10)).await;
     let [leader, crashing, ..] = leader_first(&cluster, 5)[..] else { unreachable!() };
     let crash = async || {
         cluster.crash(crashing).await;
@@ -95,7 +95,7 @@ async fn a_pause_ends_by_itself_or_on_request_and_outlasts_its_leader() {
 
 #[tokio::test]
 async fn orderly_restarts_cause_no_pause() {
-    let cluster = TestCluster::new(3).start(setup).await;
+    let cluster = TestCluster::new(3).seed(1).start(setup).await;
     for _ in 0..3 {
         cluster.rolling_restart().await;
     }
@@ -107,7 +107,7 @@ async fn orderly_restarts_cause_no_pause() {
 
 #[tokio::test]
 async fn a_paused_node_gets_no_partition_that_has_a_single_node() {
-    let cluster = TestCluster::new(3).start(|node| node.replication(1).silence_grace(SECOND)).await;
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.replication(1).silence_grace(SECOND)).await;
     let flapping = leader_first(&cluster, 3)[1];
     flap(&cluster, flapping).await;
     flap(&cluster, flapping).await;

@@ -68,7 +68,7 @@ async fn caveat(cluster: &TestCluster, number: usize, request: &str) -> String {
 
 #[tokio::test]
 async fn a_rolling_deploy_through_one_name_keeps_all_children() {
-    let cluster = start(TestCluster::new(3)).await;
+    let cluster = start(TestCluster::new(3).seed(1)).await;
     for old in 0..3 {
         cluster.add_node().await;
         settle_within(&cluster, 8 * SECOND).await;
@@ -82,7 +82,7 @@ async fn a_rolling_deploy_through_one_name_keeps_all_children() {
 
 #[tokio::test]
 async fn new_pods_that_reach_only_each_other_found_nothing_and_say_so() {
-    let cluster = start(TestCluster::new(2)).await;
+    let cluster = start(TestCluster::new(2).seed(1)).await;
     let new = [cluster.add_node().await, cluster.add_node().await];
     cluster.split(&new);
     sleep(5 * SECOND).await;
@@ -104,7 +104,7 @@ async fn new_pods_that_reach_only_each_other_found_nothing_and_say_so() {
 
 #[tokio::test]
 async fn children_survive_two_of_five_pods() {
-    let cluster = start(TestCluster::new(5)).await;
+    let cluster = start(TestCluster::new(5).seed(1)).await;
     for number in &leader_first(&cluster, 5)[..2] {
         cluster.kill(*number).await;
     }
@@ -119,7 +119,7 @@ async fn children_survive_two_of_five_pods() {
 #[tokio::test]
 async fn children_survive_surge_pods_that_crash_while_they_join() {
     for lifetime_ms in [400, 900, 3000] {
-        let cluster = start(TestCluster::new(3)).await;
+        let cluster = start(TestCluster::new(3).seed(1)).await;
         let surge = [cluster.add_node().await, cluster.add_node().await];
         sleep(Duration::from_millis(lifetime_ms)).await;
         for number in surge {
@@ -134,12 +134,12 @@ async fn children_survive_surge_pods_that_crash_while_they_join() {
 
 #[tokio::test]
 async fn one_or_two_pods_are_healthy_and_a_replacement_is_ready_at_once() {
-    let lone = start(TestCluster::new(1)).await;
+    let lone = start(TestCluster::new(1).seed(1)).await;
     sleep(2 * SECOND).await;
     assert_eq!(lone.node(0).health().reasons, []);
     drop(lone);
 
-    let cluster = start(TestCluster::new(2)).await;
+    let cluster = start(TestCluster::new(2).seed(1)).await;
     let nodes = leader_first(&cluster, 2);
     sleep(2 * SECOND).await;
     assert_eq!(cluster.node(0).health().reasons, []);
@@ -155,7 +155,7 @@ async fn one_or_two_pods_are_healthy_and_a_replacement_is_ready_at_once() {
 
 #[tokio::test]
 async fn elections_and_the_lease_adapt_to_slow_disks() {
-    let cluster = start(TestCluster::new(3).disks()).await;
+    let cluster = start(TestCluster::new(3).seed(1).disks()).await;
     (0..3).for_each(|number| cluster.slow_disk(number, Duration::from_millis(400)));
     sleep(15 * SECOND).await;
     assert!(reason(&cluster, 0, "disk_slow").unwrap().contains("400 ms"));
@@ -254,7 +254,7 @@ async fn lost_directories_are_listed_and_noted_in_answers_about_names() {
 #[tokio::test]
 async fn a_pod_takes_the_name_of_its_host_and_the_port_of_its_seed() {
     let pod = |_| Node::fleet("shop").join(["shop-nodes:7345"]).bootstrap_expect(1);
-    let cluster = start_with(TestCluster::new(1), pod).await;
+    let cluster = start_with(TestCluster::new(1).seed(1), pod).await;
     let node = cluster.node(0);
     assert_eq!(Some(node.name().to_string()), platform::host_name());
     assert_eq!(node.config().listen.0.port, 7345);

@@ -19,7 +19,7 @@ fn assert_format(cluster: &TestCluster, numbers: impl IntoIterator<Item = usize>
 
 #[tokio::test]
 async fn a_new_cluster_has_the_newest_format_whatever_later_nodes_are_started_with() {
-    let cluster = TestCluster::new(3).start(|node| node).await;
+    let cluster = TestCluster::new(3).seed(1).start(|node| node).await;
     assert_format(&cluster, 0..3, Format::Tables);
     assert!(!cluster.node(1).upgrade_cluster().await.unwrap().changed);
     cluster.deploy(|node| node.initial_format(2));
@@ -29,7 +29,7 @@ async fn a_new_cluster_has_the_newest_format_whatever_later_nodes_are_started_wi
 
 #[tokio::test]
 async fn the_old_format_stays_until_the_switch_and_never_returns() {
-    let cluster = TestCluster::new(3).start(|node| register(node.initial_format(2), KINDS)).await;
+    let cluster = TestCluster::new(3).seed(1).start(|node| register(node.initial_format(2), KINDS)).await;
     let mut sums = Sums::default();
     sums.add_and_check(&cluster.any_node(), KINDS).await;
     cluster.deploy(|node| register(node, KINDS));
@@ -53,7 +53,7 @@ async fn the_old_format_stays_until_the_switch_and_never_returns() {
 
 #[tokio::test]
 async fn the_next_leader_completes_a_switch_that_has_begun() {
-    let cluster = TestCluster::new(3).old_format().start(|node| node).await;
+    let cluster = TestCluster::new(3).seed(1).old_format().start(|node| node).await;
     let before = cluster.node(0).snapshot().unwrap();
     let leader = cluster.number_of(&before.leader);
     let node = cluster.node((leader + 1) % 3);
@@ -74,7 +74,7 @@ async fn the_next_leader_completes_a_switch_that_has_begun() {
 #[tokio::test]
 async fn sides_keep_their_format_and_a_switch_on_one_of_them_holds_after_they_meet() {
     let available = |node: tumen::Builder| node.mode(Mode::Async).consistency(SplitPolicy::Available);
-    let cluster = TestCluster::new(3).old_format().start(available).await;
+    let cluster = TestCluster::new(3).seed(1).old_format().start(available).await;
     let split = async || {
         cluster.split(&[2]);
         tokio::time::sleep(10 * SECOND).await;
@@ -94,7 +94,7 @@ async fn sides_keep_their_format_and_a_switch_on_one_of_them_holds_after_they_me
 
 #[tokio::test]
 async fn routes_and_metrics_remind_of_the_switch_while_the_cluster_is_healthy() {
-    let cluster = TestCluster::new(3).old_format().start(|node| node.health_interval(SECOND)).await;
+    let cluster = TestCluster::new(3).seed(1).old_format().start(|node| node.health_interval(SECOND)).await;
     tokio::time::sleep(3 * SECOND).await;
     let http = HttpClient::of(&cluster);
     for (request, expected) in [

@@ -13,7 +13,7 @@ use crate::clients::{reason, setup};
 async fn restarted_nodes_are_neither_lost_nor_unreachable() {
     for proof in ["loopback", "never"] {
         let setup = move |node| setup(node).mode(Mode::Strong).set("crash_proof", proof);
-        let cluster = TestCluster::new(3).disks().start(setup).await;
+        let cluster = TestCluster::new(3).seed(1).disks().start(setup).await;
         for number in 0..3 {
             cluster.crash(number).await;
         }

@@ -43,7 +43,7 @@ async fn pause_after_kill(cluster: &TestCluster, victim: usize, client: usize) -
 
 #[tokio::test]
 async fn a_killed_node_pauses_its_keys_for_little_more_than_a_short_lease() {
-    let cluster = TestCluster::new(3).disks().start(between_hosts).await;
+    let cluster = TestCluster::new(3).seed(1).disks().start(between_hosts).await;
     for round in 0..8 {
         sleep(2 * SECOND + ms(cluster.random(300) as u64)).await;
         let nodes = leader_first(&cluster, 3);
@@ -60,7 +60,7 @@ async fn a_killed_node_pauses_its_keys_for_little_more_than_a_short_lease() {
 
 #[tokio::test]
 async fn a_successor_waits_for_the_long_leases_of_an_unfinished_change() {
-    let cluster = TestCluster::new(3).start(|node| between_hosts(node).lease(8 * SECOND)).await;
+    let cluster = TestCluster::new(3).seed(1).start(|node| between_hosts(node).lease(8 * SECOND)).await;
     sleep(10 * SECOND).await;
     set(&cluster, Some(ms(700))).await;
     let nodes = leader_first(&cluster, 3);
@@ -72,7 +72,7 @@ async fn a_successor_waits_for_the_long_leases_of_an_unfinished_change() {
 
 #[tokio::test]
 async fn a_chosen_lease_outlasts_restarts_until_all_nodes_have_a_new_one() {
-    let cluster = TestCluster::new(3).disks().start(|node| setup(node).lease(ms(1500))).await;
+    let cluster = TestCluster::new(3).seed(1).disks().start(|node| setup(node).lease(ms(1500))).await;
     assert_eq!(lease(&cluster), ms(1500));
     set(&cluster, Some(SECOND)).await;
     cluster.rolling_restart().await;
@@ -95,7 +95,7 @@ async fn a_chosen_lease_outlasts_restarts_until_all_nodes_have_a_new_one() {
 
 #[tokio::test]
 async fn a_cluster_in_the_old_format_keeps_the_former_default() {
-    let cluster = TestCluster::new(1).old_format().start(setup).await;
+    let cluster = TestCluster::new(1).seed(1).old_format().start(setup).await;
     cluster.upgrade().await;
     sleep(70 * SECOND).await;
     assert_eq!(lease(&cluster), ms(1500));
@@ -104,6 +104,7 @@ async fn a_cluster_in_the_old_format_keeps_the_former_default() {
 #[tokio::test]
 async fn a_side_continues_with_the_lease_of_its_cluster() {
     let cluster = TestCluster::new(3)
+        .seed(1)
         .start(|node| node.consistency(SplitPolicy::Available).mode(tumen::Mode::Async))
         .await;
     set(&cluster, Some(SECOND)).await;
@@ -114,7 +115,7 @@ async fn a_side_continues_with_the_lease_of_its_cluster() {
 }
 
 async fn slow_for_a_while() -> TestCluster {
-    let cluster = TestCluster::new(3).start(between_hosts).await;
+    let cluster = TestCluster::new(3).seed(1).start(between_hosts).await;
     let epochs =
         || cluster.node(0).snapshot().unwrap().partitions().map(|(_, it)| it.epoch).collect::<Vec<_>>();
     let before = epochs();
@@ -152,7 +153,7 @@ async fn a_lengthened_lease_returns_slowly() {
 #[ignore = "simulates three clusters for a minute each"]
 async fn nodes_found_join_and_fail_over_on_slow_links() {
     for latency in [ms(70), ms(150), ms(240)] {
-        let cluster = TestCluster::new(3).start(between_hosts).await;
+        let cluster = TestCluster::new(3).seed(1).start(between_hosts).await;
         // Without disks the nodes found a new cluster.
         cluster.kill_all().await;
         cluster.set_latency(latency);
@@ -174,7 +175,7 @@ async fn nodes_found_join_and_fail_over_on_slow_links() {
 
 #[tokio::test]
 async fn only_repeated_lapses_lengthen_the_lease() {
-    let cluster = TestCluster::new(3).start(between_hosts).await;
+    let cluster = TestCluster::new(3).seed(1).start(between_hosts).await;
     let follower = leader_first(&cluster, 3)[1];
     for frozen_for in [ms(5000), ms(800), ms(800), ms(800)] {
         assert_eq!(lease(&cluster), ms(600));
@@ -202,7 +203,8 @@ impl Actor for Parent {
 async fn a_restarted_coordinator_grants_and_changes_leases_again() {
     let (parent, _) = Actor::spawn(None, Parent, ()).await.unwrap();
     let supervisor = parent.get_cell();
-    let cluster = TestCluster::new(3).start(move |node| between_hosts(node).under(supervisor.clone())).await;
+    let cluster =
+        TestCluster::new(3).seed(1).start(move |node| between_hosts(node).under(supervisor.clone())).await;
     let mut coordinators: Vec<_> = parent.get_children().iter().flat_map(ActorCell::get_children).collect();
     coordinators.retain(|actor| actor.is_message_type_of::<AssignmentCoordinatorMsg>() == Some(true));
     coordinators.sort_by_key(ActorCell::get_id);

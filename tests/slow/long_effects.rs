@@ -22,7 +22,7 @@ async fn assert_repeated(cluster: &TestCluster, words: u32) {
 
 #[tokio::test]
 async fn a_node_leaves_the_cluster_only_after_its_attempt() {
-    let cluster = TestCluster::new(4).disks().start(stories).await;
+    let cluster = TestCluster::new(4).seed(1).disks().start(stories).await;
     begin(&cluster, 6).await;
     let runner = cluster.primary_of(KEY);
     let name = cluster.node(runner).name().clone();
@@ -34,7 +34,7 @@ async fn a_node_leaves_the_cluster_only_after_its_attempt() {
 
 #[tokio::test]
 async fn one_attempt_outlives_several_moves_and_the_crash_of_a_later_primary() {
-    let cluster = TestCluster::new(4).disks().start(stories).await;
+    let cluster = TestCluster::new(4).seed(1).disks().start(stories).await;
     begin(&cluster, 25).await;
     let runner = cluster.node(move_away(&cluster).await);
     cluster.restart(cluster.primary_of(KEY)).await;
@@ -50,7 +50,7 @@ async fn one_attempt_outlives_several_moves_and_the_crash_of_a_later_primary() {
 #[tokio::test]
 async fn a_crash_repeats_the_attempt_before_and_after_a_move() {
     for moves in [false, true] {
-        let cluster = TestCluster::new(4).start(stories).await;
+        let cluster = TestCluster::new(4).seed(1).start(stories).await;
         begin(&cluster, 5).await;
         let runner = if moves { move_away(&cluster).await } else { cluster.primary_of(KEY) };
 
@@ -65,7 +65,8 @@ async fn a_crash_repeats_the_attempt_before_and_after_a_move() {
 async fn a_replaced_attempt_neither_emits_nor_acts_when_its_node_returns() {
     let outside = Outside::default();
     let provided = outside.clone();
-    let cluster = TestCluster::new(4).start(move |node| stories(node).provide(provided.clone())).await;
+    let cluster =
+        TestCluster::new(4).seed(1).start(move |node| stories(node).provide(provided.clone())).await;
     story(&cluster).begin_silent(8).await.unwrap();
     begin(&cluster, 6).await;
     cluster.freeze(move_away(&cluster).await);
@@ -80,7 +81,7 @@ async fn a_replaced_attempt_neither_emits_nor_acts_when_its_node_returns() {
 
 #[tokio::test]
 async fn an_attempt_that_outlasts_the_stop_is_repeated_at_once() {
-    let cluster = TestCluster::new(3).start(|node| stories(node).stop_deadline(5 * SECOND)).await;
+    let cluster = TestCluster::new(3).seed(1).start(|node| stories(node).stop_deadline(5 * SECOND)).await;
     begin(&cluster, 6).await;
 
     let begun = Instant::now();
@@ -92,7 +93,7 @@ async fn an_attempt_that_outlasts_the_stop_is_repeated_at_once() {
 
 #[tokio::test]
 async fn nodes_that_stop_together_end_before_their_deadline() {
-    let cluster = TestCluster::new(3).disks().start(stories).await;
+    let cluster = TestCluster::new(3).seed(1).disks().start(stories).await;
     begin(&cluster, 8).await;
 
     let begun = Instant::now();
@@ -107,7 +108,7 @@ async fn an_attempt_that_reaches_no_primary_is_dropped_before_it_is_repeated() {
     let outside = Outside::default();
     let provided = outside.clone();
     let setup = move |node| stories(node).replication(1).provide(provided.clone());
-    let cluster = TestCluster::new(3).disks().start(setup).await;
+    let cluster = TestCluster::new(3).seed(1).disks().start(setup).await;
     story(&cluster).begin_silent(50).await.unwrap();
     sleep(SECOND / 2).await;
     move_away(&cluster).await;

@@ -19,7 +19,7 @@ async fn start(replicas: u32, witnesses: usize, rebuild_after: Duration) -> Test
         let node = node.partitions(1).replication(replicas).rebuild_after(rebuild_after);
         register(node.weight(u32::from(stores)), &[Kind::Credits])
     };
-    let cluster = TestCluster::new(replicas as usize + witnesses).start(setup).await;
+    let cluster = TestCluster::new(replicas as usize + witnesses).seed(1).start(setup).await;
     assert_eq!(write(&cluster).await.unwrap(), 1);
     cluster
 }

@@ -24,7 +24,7 @@ fn setup(node: Builder) -> Builder {
 async fn with_witnesses() -> TestCluster {
     let started = AtomicU32::new(0);
     let first = move |node| setup(node).weight(u32::from(started.fetch_add(1, Ordering::Relaxed) < 3));
-    let cluster = TestCluster::new(5).disks().start(first).await;
+    let cluster = TestCluster::new(5).seed(1).disks().start(first).await;
     cluster.deploy(|node| setup(node).weight(1));
     assert_eq!(write(&cluster, 1).await.unwrap(), 1);
     cluster
@@ -100,7 +100,7 @@ async fn strong_acknowledges_nothing_on_one_of_three_disks() {
 #[tokio::test]
 async fn an_operator_lowers_the_floor_and_health_names_the_single_replica() {
     for way in ["floor", "replication", "loss"] {
-        let cluster = TestCluster::new(3).disks().start(setup).await;
+        let cluster = TestCluster::new(3).seed(1).disks().start(setup).await;
         let node = cluster.node(2);
         assert_eq!(node.admin().min_replicas(), 2);
         stop_quickly(&cluster, 0).await;
@@ -124,6 +124,7 @@ async fn an_operator_lowers_the_floor_and_health_names_the_single_replica() {
 async fn sync_has_a_floor_if_an_operator_sets_one_or_a_kind_is_strong() {
     for kinds in [&[][..], &[Kind::Ledger]] {
         let cluster = TestCluster::new(3)
+            .seed(1)
             .disks()
             .start(move |node| register(setup(node).mode(Mode::Sync), kinds))
             .await;
@@ -142,7 +143,7 @@ async fn sync_has_a_floor_if_an_operator_sets_one_or_a_kind_is_strong() {
 
 #[tokio::test]
 async fn a_strong_cluster_grows_restarts_stops_and_is_scaled_down() {
-    let cluster = TestCluster::new(1).disks().start(|node| setup(node).replication(3)).await;
+    let cluster = TestCluster::new(1).seed(1).disks().start(|node| setup(node).replication(3)).await;
     for count in 1..3 {
         assert_eq!(write(&cluster, 1).await.unwrap(), count);
         cluster.add_node().await;
@@ -225,7 +226,8 @@ async fn a_better_replica_that_returns_after_an_accepted_loss_starts_again() {
 
 #[tokio::test]
 async fn partitions_open_after_a_power_cut_that_follows_an_unacknowledged_one() {
-    let cluster = TestCluster::new(3).disks().start(|node| setup(node).partitions(6).mode(Mode::Sync)).await;
+    let cluster =
+        TestCluster::new(3).seed(1).disks().start(|node| setup(node).partitions(6).mode(Mode::Sync)).await;
     for _ in 0..2 {
         cluster.crash_all().await;
         cluster.restart_all().await;
@@ -237,7 +239,8 @@ async fn partitions_open_after_a_power_cut_that_follows_an_unacknowledged_one() 
 
 #[tokio::test]
 async fn health_names_the_partitions_after_a_power_cut_until_an_operator_acknowledges_it() {
-    let cluster = TestCluster::new(3).disks().start(|node| setup(node).partitions(6).mode(Mode::Sync)).await;
+    let cluster =
+        TestCluster::new(3).seed(1).disks().start(|node| setup(node).partitions(6).mode(Mode::Sync)).await;
     write(&cluster, 1).await.unwrap();
     cluster.kill_all().await;
     cluster.restart_all().await;

@@ -121,7 +121,7 @@ impl NewShop {
 
 #[tokio::test]
 async fn a_refusal_that_a_handler_passes_on_leaves_the_key_unused_and_lets_messages_wait() -> Result<()> {
-    let cluster = TestCluster::new(3).start(|node| node.partitions(1).register::<NewShop>()).await;
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(1).register::<NewShop>()).await;
     cluster.node(0).entity::<NewShop>("Item").fill().await?;
     cluster.deploy(|node| node.partitions(1).register::<OldShop>());
     cluster.rolling_restart().await;
@@ -149,7 +149,7 @@ async fn a_refusal_that_a_handler_passes_on_leaves_the_key_unused_and_lets_messa
 
 #[tokio::test]
 async fn a_rejection_is_no_refusal_whatever_its_text() -> Result<()> {
-    let cluster = TestCluster::new(1).start(|node| node.partitions(1).register::<OldShop>()).await;
+    let cluster = TestCluster::new(1).seed(1).start(|node| node.partitions(1).register::<OldShop>()).await;
     let texts = [
         "a node is full: of tea",
         " a node is full: of tea",
@@ -182,7 +182,7 @@ async fn a_rejection_is_no_refusal_whatever_its_text() -> Result<()> {
 
 #[tokio::test]
 async fn a_deletion_removes_the_reminders_that_were_set_before_it() -> Result<()> {
-    let cluster = TestCluster::new(1).start(|node| node.register::<OldShop>()).await;
+    let cluster = TestCluster::new(1).seed(1).start(|node| node.register::<OldShop>()).await;
     cluster.node(0).entity::<OldShop>("a").close().await?;
     assert_eq!(cluster.node(0).entities::<OldShop>().count("").await?, 0);
     Ok(())

@@ -186,7 +186,7 @@ fn assert_leads_some(cluster: &TestCluster, number: usize) {
 
 #[tokio::test]
 async fn an_added_node_catches_up() {
-    let cluster = start(TestCluster::new(3), 8).await;
+    let cluster = start(TestCluster::new(3).seed(1), 8).await;
     fill(&cluster.node(0), 1).await;
     assert_catches_up(&cluster, 3, [0, 1], async { assert_eq!(cluster.add_node().await, 3) }).await;
     assert_leads_some(&cluster, 3);
@@ -195,7 +195,7 @@ async fn an_added_node_catches_up() {
 #[tokio::test]
 #[ignore = "a long variant: .ci/full runs it"]
 async fn a_node_that_lost_its_data_catches_up() {
-    let cluster = start(TestCluster::new(3), 8).await;
+    let cluster = start(TestCluster::new(3).seed(1), 8).await;
     fill(&cluster.node(0), 1).await;
     cluster.crash(2).await;
     cluster.settle().await;
@@ -206,7 +206,7 @@ async fn a_node_that_lost_its_data_catches_up() {
 #[tokio::test]
 #[ignore = "a long variant: .ci/full runs it"]
 async fn a_node_that_missed_writes_catches_up() {
-    let cluster = start(TestCluster::new(3), 8).await;
+    let cluster = start(TestCluster::new(3).seed(1), 8).await;
     cluster.split(&[2]);
     cluster.settle().await;
     sleep(2 * SECOND).await;
@@ -217,7 +217,7 @@ async fn a_node_that_missed_writes_catches_up() {
 
 #[tokio::test]
 async fn a_node_that_returns_with_its_disk_counts_and_catches_up() {
-    let cluster = start(TestCluster::new(3).disks(), 8).await;
+    let cluster = start(TestCluster::new(3).seed(1).disks(), 8).await;
     cluster.stop(2).await;
     cluster.settle().await;
     fill(&cluster.node(0), 1).await;
@@ -230,7 +230,7 @@ async fn a_node_that_returns_with_its_disk_counts_and_catches_up() {
 
 #[tokio::test]
 async fn a_node_catches_up_from_a_state_snapshot() {
-    let cluster = start(TestCluster::new(3), 1).await;
+    let cluster = start(TestCluster::new(3).seed(1), 1).await;
     fill(&cluster.node(0), 4).await;
     cluster.crash(2).await;
     cluster.settle().await;
@@ -241,7 +241,7 @@ async fn a_node_catches_up_from_a_state_snapshot() {
 
 #[tokio::test]
 async fn a_new_primary_that_lags_fetches_the_state_once() {
-    let cluster = start(TestCluster::new(3), 1).await;
+    let cluster = start(TestCluster::new(3).seed(1), 1).await;
     let primary = cluster.primary_of("any");
     // The first of the others by name takes over. It is cut off too briefly to learn that it lags.
     let (heir, source) = [(1, 2), (0, 2), (0, 1)][primary];
@@ -268,7 +268,7 @@ async fn a_new_primary_that_lags_fetches_the_state_once() {
 
 #[tokio::test]
 async fn nodes_stay_ready_while_they_take_over_the_replicas_of_another() {
-    let cluster = start(TestCluster::new(4), 8).await;
+    let cluster = start(TestCluster::new(4).seed(1), 8).await;
     // Each node sends and receives, so calls pass twice as many queues.
     fill(&cluster.node(0), 2).await;
     cluster.set_bandwidth(Some(2 * BYTES_PER_SECOND));

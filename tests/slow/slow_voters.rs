@@ -9,7 +9,7 @@ use crate::SECOND;
 use crate::clients::{leader_first, reason, setup, under_load};
 
 async fn start(lease: Duration) -> TestCluster {
-    TestCluster::new(3).start(move |node| setup(node).lease(lease).call_deadline(10 * SECOND)).await
+    TestCluster::new(3).seed(1).start(move |node| setup(node).lease(lease).call_deadline(10 * SECOND)).await
 }
 
 async fn serves_and_fails_over(lease: Duration, round_trip: Duration) {

@@ -18,7 +18,7 @@ use crate::http_client::http;
 #[tokio::test]
 async fn a_tree_survives_a_power_cut_and_a_restore() {
     const ALL: &str = "a b z z/0 z/1";
-    let cluster = TestCluster::new(3).disks().start(|node| setup(node).mode(Mode::Strong)).await;
+    let cluster = TestCluster::new(3).seed(1).disks().start(|node| setup(node).mode(Mode::Strong)).await;
     let levels: &[&[Rule]] = &[&[Rule::Together, Rule::Together]];
     plant(&cluster.node(0), "z", levels, ChildSpec::new()).await;
     own(&cluster.node(0), "z", "b").await.unwrap();
@@ -63,7 +63,7 @@ async fn a_tree_survives_a_power_cut_and_a_restore() {
 #[tokio::test]
 async fn trees_stay_whole_when_the_sides_of_a_split_merge() {
     let available = |node| setup(node).mode(Mode::Async).consistency(SplitPolicy::Available);
-    let cluster = TestCluster::new(3).start(available).await;
+    let cluster = TestCluster::new(3).seed(1).start(available).await;
     let levels: &[&[Rule]] = &[&[Rule::Alone], &[Rule::Alone]];
     plant(&cluster.node(0), "a", levels, ChildSpec::new()).await;
     own(&cluster.node(0), "a", "before").await.unwrap();

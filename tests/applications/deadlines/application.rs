@@ -143,7 +143,7 @@ pub(super) async fn start(nodes: usize) -> TestCluster {
         let node = node.partitions(2).register::<AnEntity>().register::<Plain>().register::<Logged>();
         node.register::<Clock>().register::<Area>().register::<AChild>().shards::<AChild>("set", 1, ())
     };
-    let cluster = TestCluster::new(nodes).start(setup).await;
+    let cluster = TestCluster::new(nodes).seed(1).start(setup).await;
     cluster.node(0).start_singleton::<AChild>("k", ()).await.unwrap();
     cluster.node(0).await_visible("k").await.unwrap();
     cluster.wait_for_shards().await;

@@ -173,7 +173,7 @@ pub(crate) enum Move {
 pub(crate) async fn move_partitions(mode: Mode, moves: &[Move]) {
     let bank = Bank::default();
     let shop = bank.shop();
-    let cluster = TestCluster::new(3).disks().start(move |node| shop(node).mode(mode)).await;
+    let cluster = TestCluster::new(3).seed(1).disks().start(move |node| shop(node).mode(mode)).await;
     for (step, &next) in moves.iter().enumerate() {
         for key in 0..8 {
             order(&cluster, key).place(vec![Card::Takes(6)]).await.unwrap();

@@ -118,7 +118,7 @@ async fn start(lines_max: usize) -> Result<TestCluster> {
     let register = |node: Builder| {
         node.child::<Log>(|c| c.receives_http::<Count>("count")).child::<Empty>(|c| c.receives::<Count>())
     };
-    let cluster = TestCluster::new(3).start(register).await;
+    let cluster = TestCluster::new(3).seed(1).start(register).await;
     let node = cluster.node(0);
     let log = node.start_child::<Log>("logs/a", ("title".into(), lines_max)).await?;
     assert_eq!(log.via(&node).lines().await?, ["title"]);

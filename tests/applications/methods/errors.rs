@@ -121,7 +121,7 @@ fn bank(node: Builder) -> Builder {
 
 #[tokio::test]
 async fn a_typed_error_rolls_back_and_reaches_callers_on_all_nodes() -> Result<()> {
-    let cluster = TestCluster::new(3).start(bank).await;
+    let cluster = TestCluster::new(3).seed(1).start(bank).await;
     cluster.node(0).entity::<Account>("ann").deposit("3".into(), "1".into()).await?;
     for node in 0..3 {
         let account = cluster.node(node).entity::<Account>("ann");
@@ -143,7 +143,7 @@ async fn a_typed_error_rolls_back_and_reaches_callers_on_all_nodes() -> Result<(
 #[tokio::test]
 async fn an_idempotency_key_keeps_a_typed_error_through_a_failover() -> Result<()> {
     for old_format in [false, true] {
-        let cluster = TestCluster::new(3);
+        let cluster = TestCluster::new(3).seed(1);
         let cluster = if old_format { cluster.old_format() } else { cluster }.start(bank).await;
         let key = IdempotencyKey::new("rent").unwrap();
         let withdraw =
@@ -159,7 +159,7 @@ async fn an_idempotency_key_keeps_a_typed_error_through_a_failover() -> Result<(
 
 #[tokio::test]
 async fn the_question_mark_converts_every_error() -> Result<()> {
-    let cluster = TestCluster::new(1).start(bank).await;
+    let cluster = TestCluster::new(1).seed(1).start(bank).await;
     let account = cluster.node(0).entity::<Account>("ann");
     let own = account.deposit("3".into(), "high".into()).await.unwrap_err();
     assert!(matches!(own, BankError::BadRate(_)) && own.to_string() == "{that} is no rate", "{own:?}");
@@ -190,7 +190,7 @@ fn a_type_takes_only_its_own_variants() {
 
 #[tokio::test]
 async fn workers_and_children_return_typed_errors() -> Result<()> {
-    let cluster = TestCluster::new(2).start(bank).await;
+    let cluster = TestCluster::new(2).seed(1).start(bank).await;
     let teller = cluster.node(0).start_child::<Teller>("teller", ()).await?;
     for node in [cluster.node(0), cluster.node(1)] {
         assert!(matches!(node.call("a", Serve).await.map_err(BankError::from), Err(BankError::Closed)));
@@ -201,7 +201,7 @@ async fn workers_and_children_return_typed_errors() -> Result<()> {
 
 #[tokio::test]
 async fn an_http_client_receives_the_value_and_its_status() {
-    let cluster = TestCluster::new(1).start(bank).await;
+    let cluster = TestCluster::new(1).seed(1).start(bank).await;
     let ask = async |request: &str, body: Value| {
         let (status, text) = http(&cluster, 0, request, &[], &body.to_string()).await;
         (status, serde_json::from_str::<Value>(&text).unwrap())
@@ -232,7 +232,7 @@ async fn an_http_client_receives_the_value_and_its_status() {
 
 #[tokio::test]
 async fn a_text_never_passes_for_a_typed_error_and_a_large_value_becomes_one() {
-    let cluster = TestCluster::new(1).start(bank).await;
+    let cluster = TestCluster::new(1).seed(1).start(bank).await;
     let account = cluster.node(0).entity::<Account>("ann");
     let lookalike = r#"typed error {"message":"m","type":"BankError","status":409,"value":"Closed"}"#;
     assert!(matches!(CallError::Rejected(lookalike.into()).into(), Error::Typed(_)));

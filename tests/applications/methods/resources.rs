@@ -55,7 +55,7 @@ fn application(node: Builder) -> Builder {
 async fn each_actor_gets_the_last_resource_of_its_own_node() -> Result<()> {
     let setup =
         |node| application(node).provide(Pool("real".into())).provide_with(|name| Pool(name.to_string()));
-    let cluster = TestCluster::new(3).start(setup).await;
+    let cluster = TestCluster::new(3).seed(1).start(setup).await;
     let node = cluster.node(0);
     assert_eq!(node.resource::<Pool>()?.0, "node-0");
     for key in ["a", "b", "c", "d", "e", "f"] {
@@ -70,7 +70,7 @@ async fn each_actor_gets_the_last_resource_of_its_own_node() -> Result<()> {
 
 #[tokio::test]
 async fn a_missing_resource_is_named() {
-    let cluster = TestCluster::new(1).start(|node| application(node).provide(7_u32)).await;
+    let cluster = TestCluster::new(1).seed(1).start(|node| application(node).provide(7_u32)).await;
     let result = cluster.node(0).entity::<User>("a").whose().await;
     assert_fails(result, "resources::Pool; pass one to Builder::provide");
 }

@@ -123,7 +123,7 @@ impl Shop {
 
 async fn start() -> TestCluster {
     let bank = |node: Builder| node.register::<Account>().register::<Shop>().provide(Outages(3.into()));
-    TestCluster::new(3).start(bank).await
+    TestCluster::new(3).seed(1).start(bank).await
 }
 
 async fn state(cluster: &TestCluster, key: &str) -> Result<(u64, Vec<String>)> {

@@ -104,6 +104,7 @@ fn key_of(cx: &Context<Clock>) -> Option<Vec<u8>> {
 async fn start() -> TestCluster {
     let clock = |_| async { Ok(Clock { ticks: 0, waiting: Vec::new() }) };
     TestCluster::new(3)
+        .seed(1)
         .start(move |node: Builder| node.partitions(4).register::<Stock>().worker_with(clock, |w| w))
         .await
 }

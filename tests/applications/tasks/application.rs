@@ -188,7 +188,7 @@ impl Scene {
             Role::Child => node.child::<Importer>(|c| c.receives::<Order>()),
             Role::Entity => node.entity::<Download>(|e| e.handles::<Order>()),
         };
-        let cluster = TestCluster::new(3).start(move |node| setup(node.partitions(1))).await;
+        let cluster = TestCluster::new(3).seed(1).start(move |node| setup(node.partitions(1))).await;
         if role == Role::Child {
             cluster.node(0).start_child::<Importer>(KEY, ()).await.unwrap();
         }

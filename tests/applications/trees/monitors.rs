@@ -124,7 +124,7 @@ async fn every_kind_of_actor_receives_the_end_of_a_name() {
         let node = setup(node).register::<Guard>().register::<Fan>();
         node.child::<Watcher>(|c| c.receives::<Note>().receives::<Demonitor>())
     };
-    let cluster = TestCluster::new(3).start(watchers).await;
+    let cluster = TestCluster::new(3).seed(1).start(watchers).await;
     let node = cluster.node(0);
     plant(&node, "a", &[], ChildSpec::new()).await;
     node.start_child::<Watcher>("watcher", ()).await.unwrap();
@@ -151,7 +151,7 @@ async fn every_kind_of_actor_receives_the_end_of_a_name() {
 
 #[tokio::test]
 async fn a_monitor_reports_each_reason_and_an_end_while_it_was_cut_off() {
-    let cluster = TestCluster::new(4).start(setup).await;
+    let cluster = TestCluster::new(4).seed(1).start(setup).await;
     let node = cluster.node(0);
     assert!(!next(&mut node.monitor("a").unwrap()).await.unwrap().will_restart);
     plant(&node, "a", &[], ChildSpec::new()).await;
@@ -180,7 +180,7 @@ async fn a_monitor_reports_each_reason_and_an_end_while_it_was_cut_off() {
 
 #[tokio::test]
 async fn the_events_of_a_group_add_up_to_its_members() {
-    let cluster = TestCluster::new(3).start(setup).await;
+    let cluster = TestCluster::new(3).seed(1).start(setup).await;
     plant(&cluster.node(0), "a", &[&[Rule::Alone, Rule::Alone]], ChildSpec::new()).await;
     let host = host_of(&cluster, "a");
     let node = cluster.node((host + 1) % 3);

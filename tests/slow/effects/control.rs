@@ -90,7 +90,7 @@ async fn start(nodes: usize) -> (TestCluster, Bank) {
     let bank = Bank::default();
     let provided = bank.clone();
     let setup = move |node: Builder| node.mode(Mode::Sync).provide(provided.clone()).register::<Invoice>();
-    (TestCluster::new(nodes).disks().start(setup).await, bank)
+    (TestCluster::new(nodes).seed(1).disks().start(setup).await, bank)
 }
 
 fn invoice(cluster: &TestCluster, key: &str) -> EntityRef<Invoice> {

@@ -68,7 +68,7 @@ async fn ordered_effects_keep_a_table_equal_to_the_entities() -> Result<()> {
     let database = Database { connection, is_down: Arc::default(), requests: Arc::default() };
     let provided = database.clone();
     let setup = move |node: Builder| node.mode(Mode::Sync).provide(provided.clone()).register::<Customer>();
-    let cluster = TestCluster::new(3).start(setup).await;
+    let cluster = TestCluster::new(3).seed(1).start(setup).await;
 
     for round in 0..3 {
         database.is_down.store(round != 1, Ordering::Relaxed);

@@ -92,7 +92,7 @@ async fn start_with(partitions: u32, has_disks: bool) -> (TestCluster, Delays) {
     let provided = delays.clone();
     let setup =
         move |node: Builder| node.partitions(partitions).provide(provided.clone()).register::<Customer>();
-    let cluster = if has_disks { TestCluster::new(1).disks() } else { TestCluster::new(1) };
+    let cluster = if has_disks { TestCluster::new(1).seed(1).disks() } else { TestCluster::new(1).seed(1) };
     (cluster.start(setup).await, delays)
 }
 

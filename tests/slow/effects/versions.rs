@@ -30,7 +30,7 @@ impl Next {
 #[tokio::test]
 async fn a_renamed_effect_continues_and_an_unknown_one_waits_for_its_version() {
     let bank = Bank::default();
-    let cluster = TestCluster::new(1).disks().start(bank.shop()).await;
+    let cluster = TestCluster::new(1).seed(1).disks().start(bank.shop()).await;
     order(&cluster, 1).write(1).await.unwrap();
     order(&cluster, 1).place(vec![Card::Hangs]).await.unwrap();
     sleep(SECOND).await;
@@ -50,7 +50,7 @@ async fn a_renamed_effect_continues_and_an_unknown_one_waits_for_its_version() {
 #[tokio::test]
 async fn after_a_restore_unfinished_effects_keep_their_ids_and_new_ones_get_others() {
     let bank = Bank::default();
-    let cluster = TestCluster::new(3).start(bank.shop()).await;
+    let cluster = TestCluster::new(3).seed(1).start(bank.shop()).await;
     order(&cluster, 1).place(vec![Card::Takes(3)]).await.unwrap();
     let backup = back_up(&cluster).await;
     drain(&cluster).await;
@@ -65,7 +65,7 @@ async fn after_a_restore_unfinished_effects_keep_their_ids_and_new_ones_get_othe
     drop(cluster);
 
     let shop = bank.shop();
-    let cluster = TestCluster::new(1).start(move |node| shop(node).partitions(5)).await;
+    let cluster = TestCluster::new(1).seed(1).start(move |node| shop(node).partitions(5)).await;
     restore(&cluster, &backup).await;
     sleep(4 * SECOND).await;
     assert_eq!(order(&cluster, 1).results().await.unwrap(), ["Takes(3) paid in attempt 3"]);

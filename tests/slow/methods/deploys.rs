@@ -126,7 +126,7 @@ async fn deploy_methods_and_take_them_back(sends_paths: bool) -> Result<()> {
             if has_methods { node.register::<Account>() } else { hand_written(node) }
         }
     };
-    let cluster = TestCluster::new(3).start(version(false)).await;
+    let cluster = TestCluster::new(3).seed(1).start(version(false)).await;
     let mut has_methods = [false; 3];
     let mut total = 100;
     for (restarted, methods) in [(0, true), (1, true), (2, true), (0, false), (1, false), (2, false)] {
@@ -189,7 +189,7 @@ impl Tally {
 #[tokio::test]
 async fn a_method_is_renamed_and_gains_a_parameter() -> Result<()> {
     assert_eq!(name_of(&Counter::MESSAGES.add()), "counter.add");
-    let cluster = TestCluster::new(3).start(Builder::register::<Counter>).await;
+    let cluster = TestCluster::new(3).seed(1).start(Builder::register::<Counter>).await;
     assert_eq!(
         cluster.node(0).entity::<Tally>("a").raise(5).await?,
         1,

@@ -193,7 +193,7 @@ async fn deploy_methods_and_take_them_back(sends_paths: bool) -> Result<()> {
             register(if sends_paths { node.send_message_paths() } else { node }.partitions(6), has_methods)
         }
     };
-    let cluster = TestCluster::new(3).start(version(false)).await;
+    let cluster = TestCluster::new(3).seed(1).start(version(false)).await;
     let mut tally = 7;
     for key in KEYS {
         let node = cluster.node(0);
@@ -252,7 +252,7 @@ impl CountedSum {
 
 #[tokio::test]
 async fn a_query_of_a_worker_becomes_a_handler() -> Result<()> {
-    let cluster = TestCluster::new(3).start(|node| node.partitions(6).register::<Sum>()).await;
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(6).register::<Sum>()).await;
     cluster.deploy(|node| node.partitions(6).register::<CountedSum>());
     cluster.stop(0).await;
     cluster.restart(0).await;

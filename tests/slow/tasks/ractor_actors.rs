@@ -116,6 +116,7 @@ impl Forward<Act> for Ticker {
 
 async fn start(below: u8) -> TestCluster {
     let cluster = TestCluster::new(3)
+        .seed(1)
         .start(|node| node.partitions(1).child::<Ractor<Ticker>>(|c| c.receives::<Act>()))
         .await;
     let spec = ChildSpec::new().restart(Restart::Transient);
@@ -206,7 +207,7 @@ impl Keeper {
 
 #[tokio::test(start_paused = true)]
 async fn a_linked_actor_fails_its_worker_and_outlasts_its_stop_hook() {
-    let cluster = TestCluster::new(1).start(|node| node.partitions(1).register::<Keeper>()).await;
+    let cluster = TestCluster::new(1).seed(1).start(|node| node.partitions(1).register::<Keeper>()).await;
     let keeper = cluster.node(0).worker::<Keeper>(KEY);
     assert_fails(keeper.replace_and_fail().await, "as ordered");
     assert_eq!(stepping().await, [1]);
@@ -292,6 +293,7 @@ impl Forward<Print> for Printer {
 #[tokio::test(start_paused = true)]
 async fn a_factory_finishes_its_accepted_jobs_in_a_deploy() {
     let cluster = TestCluster::new(3)
+        .seed(1)
         .start(|node| node.partitions(1).child::<Ractor<Printer>>(|c| c.receives::<Print>()))
         .await;
     cluster.node(0).start_singleton::<Ractor<Printer>>(KEY, ()).await.unwrap();

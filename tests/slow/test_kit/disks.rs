@@ -13,7 +13,7 @@ async fn add(cluster: &TestCluster, amount: u64) -> u64 {
 async fn a_data_dir_is_a_simulated_disk_that_can_be_lost() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("data");
-    let cluster = TestCluster::new(1).start(move |node| counters(node).data_dir(&dir)).await;
+    let cluster = TestCluster::new(1).seed(1).start(move |node| counters(node).data_dir(&dir)).await;
     add(&cluster, 5).await;
     cluster.rolling_restart().await;
     assert_eq!(add(&cluster, 0).await, 5);
@@ -43,7 +43,7 @@ async fn only_a_power_cut_loses_what_no_fsync_has_covered() {
 
 #[tokio::test]
 async fn strong_keeps_every_write_through_power_cuts_of_all_nodes_and_lost_disks() {
-    let cluster = TestCluster::new(3).disks().start(|node| counters(node).mode(Mode::Strong)).await;
+    let cluster = TestCluster::new(3).seed(1).disks().start(|node| counters(node).mode(Mode::Strong)).await;
     for number in 0..3 {
         assert_eq!(add(&cluster, 1).await, number as u64 + 1);
         cluster.crash_all().await;
@@ -58,5 +58,5 @@ async fn strong_keeps_every_write_through_power_cuts_of_all_nodes_and_lost_disks
 #[tokio::test]
 #[should_panic(expected = "use `disks()` or `data_dir`")]
 async fn a_node_without_a_disk_cannot_stall() {
-    TestCluster::new(1).start(counters).await.stall_disk(0);
+    TestCluster::new(1).seed(1).start(counters).await.stall_disk(0);
 }
