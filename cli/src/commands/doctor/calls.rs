@@ -24,7 +24,7 @@ struct Path<'a> {
     is_to_full_node: bool,
 }
 
-/// What several paths have in common. Of two that explain the failures equally well, the first is named.
+/// A possible cause that several paths share. If two explain the failures equally well, the earlier variant is named.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Suspect<'a> {
     Kind { role: &'a str, kind: &'a str },
@@ -85,7 +85,10 @@ fn finding(first: Suspect<'_>, others: &[Suspect<'_>], explained: &[Path<'_>]) -
         names.join(", or ")
     );
     let advice = match first {
-        _ if explained.iter().all(|path| path.is_to_full_node) => {
+        // A full node refuses all its callers alike, so it doesn't explain a fault of links.
+        Suspect::Kind { .. } | Suspect::KindOnNode { .. } | Suspect::Node(_)
+            if explained.iter().all(|path| path.is_to_full_node) =>
+        {
             "These calls go to a node that has no room for writes. Make room first, and then run `tumen doctor` again."
         }
         _ if explained.iter().all(|path| path.busy_node.is_some()) => {
@@ -195,6 +198,14 @@ mod tests {
         survey
     }
 
+    fn findings_while_b_is_full(fails: fn(&str, &str, &str) -> bool) -> Vec<Finding> {
+        let mut survey = survey(&["a", "b", "c"], fails);
+        let full =
+            json!({ "code": "disk_full", "status": "degraded", "message": "", "numbers": {}, "node": "b" });
+        survey.views.get_mut("b").unwrap().reasons.push(from_value(full).unwrap());
+        findings(&survey)
+    }
+
     #[test]
     fn busy_threads_are_not_taken_for_a_broken_link() {
         let mut survey = survey(&["a", "b", "c"], |from, to, _| (from == "b") != (to == "b"));
@@ -211,15 +222,16 @@ mod tests {
 
     #[test]
     fn only_the_failures_on_a_full_node_are_explained_by_its_room() {
-        let mut survey = survey(&["a", "b", "c"], |from, to, _| to == "b" || (from, to) == ("a", "c"));
-        let full =
-            json!({ "code": "disk_full", "status": "degraded", "message": "", "numbers": {}, "node": "b" });
-        survey.views.get_mut("b").unwrap().reasons.push(from_value(full).unwrap());
-
-        let found = findings(&survey);
+        let found = findings_while_b_is_full(|from, to, _| to == "b" || (from, to) == ("a", "c"));
         assert_eq!(found.len(), 2);
         assert!(found[0].advice.contains("no room"), "{found:?}");
         assert!(found[1].advice.contains("firewalls"), "{found:?}");
+    }
+
+    #[test]
+    fn a_broken_link_to_a_full_node_keeps_its_advice() {
+        let found = findings_while_b_is_full(|from, to, _| (from, to) == ("a", "b"));
+        assert!(found[0].advice.contains("firewalls"), "{found:?}");
     }
 
     #[test]
