@@ -116,8 +116,8 @@ async fn a_quick_method_is_served_beside_an_overloaded_one_with_more_time() {
         let work = |_| patient.pause(50).boxed_local();
         let quick = |_| hasty.seconds_left().map(|left| left.map(drop)).boxed_local();
 
-        // The overload shows 800 ms after a quick call. Until the next slow call, its queue can't be told from a burst that
-        // will drain, and a quick call would rightly be refused. At this distance none arrives in those 5 ms.
+        // Refusals begin 800 ms after a quick call, but the queue shrinks only when the next slow call is refused.
+        // A quick call in the 5 ms between would be refused too, so the gap must not divide 800 ms.
         let quick_gap = 110 * MILLI;
         let (_, (answered, _)) = tokio::join!(offer(400, 5 * MILLI, &work), offer(20, quick_gap, &quick));
         assert_eq!(answered.len(), 20);

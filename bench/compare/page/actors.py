@@ -62,7 +62,7 @@ def overload(run: Run) -> Section:
         printed = tools.output(sys.executable, COMPARE, "overload", *flags, *run.size.overload_flags, seconds=None)
         svg = plot.read_text()
 
-    # The command lists its conditions before the first table. Each section states all but the last one itself.
+    # The command first lists its conditions. Only the last is needed, because `write_section` adds the others.
     heading, _, tables = printed.partition("\n\n")
     conditions = heading.splitlines()[-1].removeprefix("- ")
     image = "![Answers in time and their 99th percentile, as the load rises](../images/overload.svg)"
