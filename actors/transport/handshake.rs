@@ -20,7 +20,7 @@
 use std::io;
 
 use bytes::Bytes;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 use subtle::ConstantTimeEq;
@@ -287,7 +287,7 @@ pub(super) fn control_cookie(cookie: &Cookie) -> Secret {
 /// Returns 32 random bytes.
 pub(super) fn random_secret() -> Secret {
     let mut secret = [0; 32];
-    rand::RngCore::fill_bytes(&mut rand::rng(), &mut secret);
+    rand::Rng::fill_bytes(&mut rand::rng(), &mut secret);
     secret
 }
 

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use data_encoding::HEXLOWER;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
 use sha2::{Digest, Sha256};
@@ -98,7 +99,7 @@ pub(crate) fn issue(
 /// The authority's name follows from its key, so issuing needs no parser for `ca.crt`. It must never change.
 fn authority_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
-    let fingerprint = format!("{:x}", Sha256::digest(key.public_key_raw()));
+    let fingerprint = HEXLOWER.encode(&Sha256::digest(key.public_key_raw()));
     params.distinguished_name.push(DnType::CommonName, format!("tumen authority {}", &fingerprint[..12]));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

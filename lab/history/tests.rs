@@ -1,6 +1,6 @@
 use proptest::prelude::*;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::order::{Finding, explain};
 use super::*;

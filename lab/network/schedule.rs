@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::Instant;
 use tumen_core::ids::{NodeBoot, NodeName};
 

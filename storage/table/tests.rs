@@ -7,7 +7,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tumen_core::entities::Reminders;
 use tumen_core::entities::export::ExportPart;
 use tumen_core::entities::requests::Envelope;

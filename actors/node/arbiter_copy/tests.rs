@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tumen_core::cluster::recovery::Lineage;
 use tumen_core::ids::{ClusterId, Generation, LogPosition};
 use tumen_core::names::cluster_copy::ClusterCopy;

@@ -10,6 +10,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
+use data_encoding::HEXLOWER;
 use flate2::Compression;
 use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
@@ -230,7 +231,13 @@ impl NewFile {
         let NewFileState { file, hash, records, bytes } = self.state.into_inner();
         file.sync_all().map_err(file_error(&self.path))?;
         let name = self.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        Ok(FileInfo { name, records, bytes, sha256: format!("{:x}", hash.finalize()), ..FileInfo::default() })
+        Ok(FileInfo {
+            name,
+            records,
+            bytes,
+            sha256: HEXLOWER.encode(&hash.finalize()),
+            ..FileInfo::default()
+        })
     }
 }
 
@@ -294,7 +301,7 @@ impl Archive {
                 }
             }
         }
-        if format!("{:x}", hash.finalize()) == info.sha256 {
+        if HEXLOWER.encode(&hash.finalize()) == info.sha256 {
             return Ok(());
         }
         let why =

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tumen_core::cluster::configuration::Key;
 use tumen_core::cluster::control::{Command, ControlState, Founding, InSyncUpdate};
 use tumen_core::cluster::coordinator::{

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tumen_core::Moment;
 use tumen_core::ids::Epoch;
 use tumen_core::partitions::identity::{Keyed, RequestIdentity, SessionId};

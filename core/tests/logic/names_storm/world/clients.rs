@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use tumen_core::names::claim::ActorAddress;
 use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::specification::{RestartLimit, Specification};

@@ -1,7 +1,7 @@
 //! Messages under way, which may be lost, duplicated and delayed.
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use tumen_core::ids::NodeBoot;
 use tumen_core::names::claim::ActorAddress;
 use tumen_core::names::name::Name;

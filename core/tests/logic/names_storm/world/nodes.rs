@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use tumen_core::ids::{Epoch, NodeBoot, NodeName, Version};
 use tumen_core::names::commands::MemberFacts;
 use tumen_core::names::name::Name;

@@ -1,7 +1,7 @@
 //! The directory's primary, and a former one that does not know of its successor: committed log, and commands derived
 //! from it.
 
-use rand::Rng;
+use rand::RngExt;
 use tumen_core::ids::Version;
 use tumen_core::names::claim::Reason;
 use tumen_core::names::commands::{self, StartCommands};

@@ -2,7 +2,7 @@
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tumen_core::cluster::lease::{Origin, Setting};
 
 use super::action::{self, Action, FAILOVER, LONG, MEDIUM, SHORT};
