@@ -124,7 +124,7 @@ impl Search {
                 Some(older) => action::restart(older),
                 None => [action::roll_back(any), action::elect(any, other_than(any))].concat(),
             },
-            Kind::Any => self.actions.choose_multiple(rng, 4).copied().collect(),
+            Kind::Any => self.actions.sample(rng, 4).copied().collect(),
         }
     }
 }
