@@ -846,7 +846,7 @@ impl Names {
     /// Starts a child under a name on some node, and waits until it runs. Repeating the request has no further effect.
     ///
     /// # Errors
-    /// As [`Self::start_with_timeouts`].
+    /// As [`Self::start_with_timeouts`]. It also fails if the child has already ended, because there is no holder then.
     pub fn start<'a>(
         &'a self,
         name: &'a Name,
@@ -854,11 +854,14 @@ impl Names {
         value: Bytes,
         within: Duration,
     ) -> BoxFuture<'a, Result<NameHolder, NameFailure>> {
-        self.start_with_timeouts(name, spec, value, within, within)
+        Box::pin(async move {
+            let holder = self.start_with_timeouts(name, spec, value, within, within).await?;
+            holder.ok_or(NameFailure::NoSuchActor)
+        })
     }
 
     /// Like [`Self::start`], with a limit of its own for the directory's answer: `request_within`. The limit for the
-    /// whole start is `within`.
+    /// whole start is `within`. `None`: the child has started, and has already ended.
     ///
     /// # Errors
     /// See [`NameFailure`]: the name is taken, no node can start the child, its factory failed or decided that it
@@ -870,7 +873,7 @@ impl Names {
         value: Bytes,
         request_within: Duration,
         within: Duration,
-    ) -> BoxFuture<'a, Result<NameHolder, NameFailure>> {
+    ) -> BoxFuture<'a, Result<Option<NameHolder>, NameFailure>> {
         Box::pin(self.parts.children.start(name, spec, value, None, request_within, within))
     }
 

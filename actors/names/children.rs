@@ -14,7 +14,9 @@ use tumen_core::names::commands::{fitting_hosts, missing_labels};
 use tumen_core::names::request::Request;
 use tumen_core::names::specification::is_same_child;
 use tumen_core::names::tree::Record;
-use tumen_core::names::{Name, Reason, Specification, given_up};
+use tumen_core::names::{FencingToken, Name, Reason, Specification, given_up};
+use tumen_core::partitions::request::CallError;
+use tumen_core::supervision::Restart;
 
 use super::child::ChildKinds;
 use super::departing_children::has_children_for_others;
@@ -44,6 +46,7 @@ pub(super) struct Children {
 impl Children {
     /// Starts a child under a name on some node, and waits until it runs. The limit for the directory's answer is
     /// `request_within`. If no member has the child's labels, the child stays and `StartTimeout` returns at once.
+    /// `None`: the child has started, and has already ended.
     pub(super) async fn start(
         &self,
         name: &Name,
@@ -52,7 +55,7 @@ impl Children {
         record: Option<Box<Record>>,
         request_within: Duration,
         within: Duration,
-    ) -> Result<NameHolder, NameFailure> {
+    ) -> Result<Option<NameHolder>, NameFailure> {
         let deadline = Instant::now() + within;
         if self.kinds.get(&spec.kind).is_none() {
             let known = self.child_kinds();
@@ -82,7 +85,7 @@ impl Children {
 
         loop {
             if let Some(found) = self.table.lookup(name) {
-                return Ok(found);
+                return Ok(Some(found));
             }
             if self.directories.reclaims.left_count() != left_count {
                 // The request went to a cluster that this node has left.
@@ -92,12 +95,7 @@ impl Children {
             }
 
             if self.table.claim(name).is_none() {
-                return Err(match watch.exit_reason(accepted.number) {
-                    Some(Reason::Ignored) => NameFailure::Ignored,
-                    Some(Reason::StartFailed(why)) => NameFailure::StartFailed(why),
-                    Some(other) => NameFailure::StartFailed(other.to_string()),
-                    None => NameFailure::StartFailed("it ended immediately".to_owned()),
-                });
+                return check_ended(&watch, accepted.number, spec.restart).map(|()| None);
             }
             if self.missing_labels(&spec).is_some() {
                 return Err(NameFailure::StartTimeout);
@@ -260,6 +258,25 @@ impl Children {
         self.snapshots
             .newest()
             .is_some_and(|snapshot| has_children_for_others(&self.table, &snapshot, &self.me))
+    }
+}
+
+/// Returns why a child that no longer has its name has never started, if that is so.
+fn check_ended(watch: &NameWatch, since: Option<FencingToken>, restart: Restart) -> Result<(), NameFailure> {
+    if watch.has_run(since) {
+        return Ok(());
+    }
+
+    // The report of an end can overtake that of the start. A permanent child doesn't end by itself.
+    match watch.exit_reason(since) {
+        Some(Reason::Normal | Reason::Crashed(_)) if restart != Restart::Permanent => Ok(()),
+        Some(Reason::Ignored) => Err(NameFailure::Ignored),
+        Some(Reason::StartFailed(why)) => Err(NameFailure::StartFailed(why)),
+        Some(other) => Err(NameFailure::StartFailed(other.to_string())),
+        None => {
+            let why = "the child has ended, and this node has missed whether it had started";
+            Err(CallError::WorkerFailed(why.into()).into())
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! `/children` and `/singletons`: lists of the cluster's children, and requests to start, terminate and move them. A
 //! singleton is a child that is always restarted, so both lists contain it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -8,6 +9,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tumen_actors::names::NameFailure;
@@ -25,7 +27,7 @@ use super::{json_body, kv, shapes};
 use crate::error::Error;
 use crate::names::echo::Say;
 use crate::names::{ChildBalance, ChildSpec};
-use crate::node::{KnownChild, Registration, knowledge};
+use crate::node::{KnownChild, knowledge};
 use crate::text::text_of;
 
 /// Maximum length, in bytes, of a text that is sent to an echo.
@@ -177,11 +179,20 @@ async fn start_child(
     let name = Name::new(&request.child.name).map_err(Error::from)?;
     let (spec, value) = spec(app, request)?;
     let before = app.node.lookup(name.as_bytes());
-    let found = app.node.name_client().start(&name, spec, value.into()).await?;
-    let was_running = before.is_some_and(|before| before.fence == found.fence);
+    let value = Bytes::from(value);
+    let found = app.node.name_client().start(&name, spec.clone(), value.clone()).await?;
+    let fence = found.map(|found| found.fence);
+    let was_running = before.is_some_and(|before| Some(before.fence) == fence);
     let status = if was_running { StatusCode::OK } else { StatusCode::CREATED };
-    let child = app.node.name_client().child_info(&name).ok_or_else(|| ended_error(&found))?;
-    Ok((status, Json(child_shape(&child))))
+    if let Some(child) = app.node.name_client().child_info(&name) {
+        return Ok((status, Json(child_shape(&child))));
+    }
+
+    let fence = fence.unwrap_or_default();
+    let stage = ChildStatus::Waiting;
+    let mut ended = child_shape(&KnownChild { name, fence, stage, spec: Arc::new(spec), restarts: 0, value });
+    "ended".clone_into(&mut ended.child.state);
+    Ok((status, Json(ended)))
 }
 
 /// Reads the specification of a child and its public value.
@@ -206,7 +217,7 @@ fn spec(app: &AppState, request: StartRequest) -> Result<(Specification, String)
 }
 
 /// Encodes the arguments for the kind's start function. Only a node that can start the kind knows the encoding.
-fn read_args(app: &AppState, kind: &Kind, args: &str) -> Result<bytes::Bytes, ErrorResponse> {
+fn read_args(app: &AppState, kind: &Kind, args: &str) -> Result<Bytes, ErrorResponse> {
     if let Some(read) = app.node.name_client().read_args(kind) {
         let bytes = match args {
             // A kind that takes text gets an empty text if there are no arguments.
@@ -287,9 +298,4 @@ fn child_shape(child: &KnownChild) -> ChildResponse {
 
 fn no_child(name: &Name) -> ErrorResponse {
     ErrorResponse::not_found(format!("there is no child {name}"))
-}
-
-fn ended_error(found: &Registration) -> Error {
-    let Registration { name, node, .. } = found;
-    Error::Name(NameFailure::StartFailed(format!("{name} started on {node}, but has already ended")))
 }

@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tumen_actors::names::NameFailure;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_core::backoff::Backoff;
 use tumen_core::names::{Name, Specification};
 
 use crate::error::{Error, Result};
 use crate::node::{Node, PreparedCall, ReplyBody};
 
-/// The most starts for one call, because a child may always stop before its first message.
-const STARTS_MAX: usize = 3;
+/// Pauses before the starts for one call. A child that always stops before its first message must not keep the nodes busy.
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(20));
 
 /// All that is needed to start a child.
 pub(super) struct OnDemand {
@@ -33,7 +34,7 @@ impl OnDemand {
         }
     }
 
-    /// Calls the child, and starts it if the call finds none. The box keeps the futures of other calls small.
+    /// Calls the child, and starts it each time the call finds none, until the deadline. The box keeps the futures of other calls small.
     pub(super) fn call<'a>(
         &'a self,
         node: &'a Node,
@@ -50,19 +51,26 @@ impl OnDemand {
                 node.name_client().call_prepared((&self.name).into(), Ok(message.copy_without_key()), options)
             };
 
-            for _ in 0..STARTS_MAX {
+            let mut starts = 0;
+            loop {
                 match send().await {
                     // A handler's own `NotFound` arrives as a rejection, so no handler has returned this one.
-                    Err(Error::NotFound(_)) => self.start_within(node, time_left()).await?,
+                    Err(Error::NotFound(_)) => {
+                        self.start_within(node, PAUSE.after(starts), time_left()).await?;
+                    }
                     other => return other,
                 }
+                starts += 1;
             }
-            send().await
         })
     }
 
-    async fn start_within(&self, node: &Node, time: Duration) -> Result<()> {
-        timeout(time, self.start(node)).await.map_err(|_| {
+    async fn start_within(&self, node: &Node, pause: Duration, time: Duration) -> Result<()> {
+        let start = async {
+            sleep(pause).await;
+            self.start(node).await
+        };
+        timeout(time, start).await.map_err(|_| {
             Error::NotRunning(format!("{}; the message was not handled; retry later", self.state(node)))
         })?
     }

@@ -126,7 +126,13 @@ impl NameClient {
         self.read_args.get(kind).copied()
     }
 
-    pub(crate) async fn start(&self, name: &Name, spec: Specification, value: Bytes) -> Result<Registration> {
+    /// `None`: the child has started, and has already ended.
+    pub(crate) async fn start(
+        &self,
+        name: &Name,
+        spec: Specification,
+        value: Bytes,
+    ) -> Result<Option<Registration>> {
         let call_within = self.config.call_deadline;
         let start_within = self.config.start_deadline;
         let started = self.names().start_with_timeouts(name, spec, value, call_within, start_within).await;
@@ -134,7 +140,7 @@ impl NameClient {
             knowledge::check_members(self.runtime())?;
         }
         let found = started.explained(self.runtime()).map_err(|error| self.explain_start(name, error))?;
-        Ok(registration(name.clone(), found))
+        Ok(found.map(|found| registration(name.clone(), found)))
     }
 
     /// Names the missing labels in place of the timeout of a start.

@@ -169,7 +169,10 @@ async fn request(node: &Node, name: &Name, spec: &Specification) -> Result<Fenci
     let started = node.name_client().start(name, spec.clone(), bytes::Bytes::new()).await;
     audit::record_program_call(node.name(), &format!("start singleton {name}"), &started);
     match started {
-        Ok(found) => Ok(found.fence),
+        Ok(Some(found)) => Ok(found.fence),
+        Ok(None) => {
+            Err(Error::NotFound(format!("the singleton {name} was terminated right after its start")))
+        }
         Err(
             why @ (Error::Name(NameFailure::StartFailed(_) | NameFailure::StartTimeout)
             | Error::ChildWaits(_)),

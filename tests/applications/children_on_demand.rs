@@ -1,5 +1,6 @@
 //! Children that begin with their first use, and end themselves.
 
+use futures_util::future::join_all;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{sleep, timeout};
 use tumen::ChildSpec;
@@ -8,6 +9,7 @@ use tumen::prelude::*;
 use tumen::testing::TestCluster;
 
 use crate::SECOND;
+use crate::http_client::http;
 
 #[derive(Default)]
 struct Game(u32);
@@ -151,4 +153,68 @@ async fn the_wait_for_a_child_that_cannot_restart_names_the_cause() {
     let error = node.get_or_spawn_child::<Fragile>("a", ()).await.unwrap_err();
     assert_eq!(error.code(), "start_timeout");
     assert!(error.to_string().contains("db down"), "{error}");
+}
+
+/// Ends as soon as it runs.
+struct Job;
+
+#[tumen::child("job")]
+impl Job {
+    fn start(cx: &mut ChildContext<Self>) -> Result<Self> {
+        cx.after("end", std::time::Duration::ZERO, Self::MESSAGES.end())?;
+        Ok(Self)
+    }
+
+    fn end(&mut self, cx: &mut ChildContext<Self>) {
+        cx.stop();
+    }
+}
+
+#[tokio::test]
+async fn a_child_that_ends_at_once_was_started() {
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.register::<Job>()).await;
+    let node = cluster.node(0);
+    for restart in [Restart::Temporary, Restart::Transient] {
+        let spec = ChildSpec::new().restart(restart);
+        let starts =
+            (0..100).map(|n| node.spawn_child_with::<Job>(format!("{restart:?}/{n}"), (), spec.clone()));
+        for started in join_all(starts).await {
+            started.unwrap();
+        }
+    }
+
+    let start = async |n| {
+        let body = format!(r#"{{"name": "job/{n}", "kind": "job", "restart": "temporary"}}"#);
+        http(&cluster, 0, "POST /children", &[], &body).await
+    };
+    for (status, body) in join_all((0..50).map(start)).await {
+        assert_eq!(status, 201, "{body}");
+    }
+}
+
+/// Stops when four players sit.
+#[derive(Default)]
+struct Table(u32);
+
+#[tumen::child("table")]
+impl Table {
+    fn sit(&mut self, cx: &mut ChildContext<Self>) -> u32 {
+        self.0 += 1;
+        if self.0 == 4 {
+            cx.stop();
+        }
+        self.0
+    }
+}
+
+#[tokio::test]
+async fn a_call_starts_its_child_again_until_its_deadline() {
+    let cluster = TestCluster::new(3).seed(1).start(|node| node.register::<Table>()).await;
+    let sit = async |player: usize| {
+        let spec = ChildSpec::new().restart(Restart::Transient);
+        cluster.node(player % 3).get_or_spawn_child_with::<Table>("table", (), spec).await?.sit().await
+    };
+
+    let seats: Vec<u32> = join_all((0..40).map(sit)).await.into_iter().map(Result::unwrap).collect();
+    assert_eq!(seats.iter().filter(|seat| **seat == 4).count(), 10);
 }

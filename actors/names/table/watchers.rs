@@ -24,6 +24,8 @@ struct Ends {
     last: Option<End>,
     /// The last one without a restart.
     last_exit: Option<End>,
+    /// The number of the last instance that has run.
+    last_run: Option<FencingToken>,
 }
 
 #[derive(Clone, Default)]
@@ -55,7 +57,13 @@ impl Watchers {
         | DirectoryEvent::Unregistered { name, .. }) = event;
         let Some(watched) = self.0.get(name) else { return };
         watched.ends.send_modify(|ends| {
-            let DirectoryEvent::Unregistered { number, reason, will_restart, .. } = event else { return };
+            let DirectoryEvent::Unregistered { number, holder, reason, will_restart, .. } = event else {
+                return;
+            };
+            if holder.is_some() {
+                ends.last_run = Some(*number);
+            }
+
             let nth = ends.last.as_ref().map_or(0, |last| last.nth) + 1;
             ends.last =
                 Some(End { nth, number: *number, reason: reason.clone(), will_restart: *will_restart });
@@ -76,6 +84,11 @@ impl NameWatch {
     /// Returns why a claim with at least this number has ended for good.
     pub(in crate::names) fn exit_reason(&self, since: Option<FencingToken>) -> Option<Reason> {
         self.ends.borrow().last_exit.clone().filter(|end| Some(end.number) >= since).map(|end| end.reason)
+    }
+
+    /// Returns whether an instance with at least this number has run, and has ended.
+    pub(in crate::names) fn has_run(&self, since: Option<FencingToken>) -> bool {
+        self.ends.borrow().last_run.is_some_and(|number| Some(number) >= since)
     }
 
     pub(in crate::names) fn end_count(&self) -> u64 {

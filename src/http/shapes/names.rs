@@ -50,6 +50,7 @@ pub struct Child {
     /// - `waiting`: it is about to be started, or no node can run it.
     /// - `moving`: it stops on its node and then starts on another one.
     /// - `stopping`: it is being terminated.
+    /// - `ended`: it has started and already ended. Only the response to its start has this state.
     pub state: String,
     /// Node that runs the child or received the order to start it. `null` while the child waits.
     pub node: Option<String>,
