@@ -5,8 +5,9 @@
 
 pub(crate) mod arguments;
 pub mod call_header;
+pub mod doubt;
 pub(crate) mod effect_progress;
-mod failure;
+pub mod failure;
 pub(crate) mod format_switch;
 pub(crate) mod formats;
 mod greeting_modes;

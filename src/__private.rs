@@ -2,6 +2,7 @@
 
 pub use bytes::Bytes;
 pub use serde;
+pub use tumen_actors::caller::changes::note_async;
 pub use tumen_actors::streams::Ticket as StreamTicket;
 pub use tumen_core::entities::index::PartType;
 pub use tumen_core::entities::index::requests::RowRange;
@@ -17,8 +18,8 @@ pub use crate::index::variants::{read_variant, variant_name};
 pub use crate::json::ErrorSchema;
 pub use crate::methods::delivery::{CastWithin, Deliver, Delivered};
 pub use crate::methods::errors::{
-    ConvertDirectly, ConvertThroughError, ConvertToText, MethodError, QuestionMark, conversion, error_schema,
-    typed, typed_value,
+    ConvertBoxed, ConvertDirectly, ConvertThroughError, ConvertToText, ConvertWithSources, MethodError,
+    QuestionMark, conversion, error_schema, typed, typed_value,
 };
 pub use crate::methods::message::{
     IsNoResult, Method, MethodMessage, NoReply, ReturnType, Returns, StartsAsDefault, Within,

@@ -2,6 +2,7 @@
 
 pub(crate) mod config;
 mod handler;
+pub(crate) mod sources;
 mod typed;
 
 use std::fmt::{self, Display};
@@ -15,12 +16,13 @@ use tumen_core::cluster::capacity::KEYS_FULL;
 use tumen_core::cluster::configuration::{Invalid, Refused as NotWritten};
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::restore;
+use tumen_core::compat::doubt;
 use tumen_core::entities;
 use tumen_core::ids::NameError;
 use tumen_core::names::NameLenError;
 use tumen_core::names::directory::Refused;
 use tumen_core::names::placement_registry::NameTaken;
-use tumen_core::partitions::failure::{Cause, Failure};
+use tumen_core::partitions::failure::{self, Cause, Failure};
 use tumen_core::partitions::public_error::CallError;
 use tumen_core::partitions::refusal::{self, Refusal};
 use tumen_core::partitions::request;
@@ -43,7 +45,7 @@ pub enum Error {
     /// The handler rejected the message with an error of the application's own type.
     #[error("{0}")]
     Typed(Box<TypedError>),
-    /// The handler passed on an error of tumen, or was rejected after it may have changed something, such as another actor.
+    /// The handler passed on an error of tumen. Its own rejection is [`CallError::Rejected`].
     #[error(transparent)]
     Handler(Box<HandlerError>),
     /// The key is empty or too long. Nothing was sent.
@@ -81,16 +83,17 @@ pub enum Error {
          a key expires after `idempotency_retention`, by default an hour after its first use"
     )]
     KeysFull,
-    /// Too many [sent](crate::EntityContext::send) messages wait for an entity or a partition. Nothing changed. A handler that
-    /// returns this error passes it on to its caller.
-    #[error("{0}")]
+    /// Too many [sent](crate::EntityContext::send) messages wait for an entity or a partition. A handler that returns this error
+    /// passes it on to its caller. Nothing changed, unless [`Error::changed`] is `None` for that caller.
+    #[error("{}", describe_refusal(.0))]
     BacklogFull(String),
-    /// The write needs room, and a node with a replica of its partition has no disk or memory left. Nothing changed, and an
-    /// idempotency key stays unused. A handler that returns this error passes it on to its caller.
-    #[error("{0}")]
+    /// The write needs room, and a node with a replica of its partition has no disk or memory left. A handler that returns this error
+    /// passes it on to its caller. Nothing changed, unless [`Error::changed`] is `None` for that caller.
+    #[error("{}", describe_refusal(.0))]
     NodeFull(String),
-    /// The start of a worker or child fails or hangs, or it waits for a restart. The text names kind, node and error. Nothing changed.
-    #[error("{0}")]
+    /// The start of a worker or child fails or hangs, or it waits for a restart. The text names kind, node and error. Nothing changed,
+    /// unless [`Error::changed`] is `None` because a handler has passed it on.
+    #[error("{}", describe_refusal(.0))]
     NotRunning(String),
     /// A child doesn't run yet, for example because no node has its labels. The text gives the cause. The cluster keeps the
     /// child, and runs it when it can. Its code is that of [`NameFailure::StartTimeout`].
@@ -226,6 +229,10 @@ pub enum Error {
     StreamClosed,
 }
 
+fn describe_refusal(text: &String) -> String {
+    if doubt::is_in(text) { failure::in_doubt(text) } else { text.clone() }
+}
+
 impl From<LeaderRequestError> for Error {
     fn from(failure: LeaderRequestError) -> Self {
         match failure {
@@ -245,7 +252,7 @@ impl fmt::Debug for Error {
 
 impl Error {
     /// Creates an error for handlers that reject a message without having changed anything. The caller receives it as
-    /// [`CallError::Rejected`], or as [`Error::Handler`] if the handler may have changed another actor.
+    /// [`CallError::Rejected`]. If the handler may have changed another actor, its [`changed`](Self::changed) is `None`.
     ///
     /// ```
     /// # use tumen::prelude::*;
@@ -293,10 +300,11 @@ impl Error {
     }
 
     /// True if the runtime has refused something. A handler that returns this error counts as not run:
-    /// its idempotency key stays unused, and its sent message waits unless it is [invalid](Self::invalid).
+    /// its idempotency key stays unused unless it has changed other actors, and its sent message waits unless it is [invalid](Self::invalid).
     pub(crate) fn is_refusal(&self) -> bool {
         match self {
             Self::Typed(_) => false,
+            Self::BacklogFull(_) | Self::NodeFull(_) | Self::NotRunning(_) => true,
             Self::Call(failure @ (CallError::Rejected(_) | CallError::WorkerFailed(_))) => {
                 Refusal::of(&failure.clone().into()).is_some()
             }
@@ -317,6 +325,7 @@ impl Error {
     /// # Ok(()) }
     /// ```
     pub fn failed(why: impl Display) -> Self {
+        sources::forget();
         Self::Call(request::CallError::WorkerFailed(why.to_string().into()).into())
     }
 
@@ -335,7 +344,8 @@ impl Error {
     }
 
     /// Returns whether the failed request changed anything, or `None` if this node cannot know. That includes the calls and
-    /// casts of its handler.
+    /// casts of its handler. If an `async` handler has passed on a refusal, it is `None`, because tumen can't see all that such a
+    /// handler does.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -355,7 +365,10 @@ impl Error {
                 None
             }
             Self::Typed(typed) if typed.maybe_changed => None,
-            Self::Handler(handler) if handler.error.maybe_changed() => None,
+            Self::Handler(handler) if handler.error.maybe_changed() || handler.error.maybe_unseen() => None,
+            Self::BacklogFull(text) | Self::NodeFull(text) | Self::NotRunning(text) if doubt::is_in(text) => {
+                None
+            }
             Self::StreamCut(_) | Self::StreamClosed => None,
             Self::NoAnswer | Self::NotRecovered(NotRecovered::Failed(_)) => None,
             Self::NotRecovered(NotRecovered::Slow) | Self::ChildWaits(_) => Some(true),
@@ -367,6 +380,11 @@ impl Error {
 
     /// Returns whether the same request may succeed a little later, without the risk that it is carried out twice.
     pub const fn is_safe_to_retry(&self) -> bool {
+        self.is_passing() && self.changed().is_some()
+    }
+
+    /// True if the cause passes by itself, and tumen has seen no change.
+    pub(crate) const fn is_passing(&self) -> bool {
         match self {
             // Starting a name that is already started returns the existing child.
             Self::Name(NameFailure::StartTimeout | NameFailure::Refused(Refused::NoMember(_)))

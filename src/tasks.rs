@@ -10,7 +10,7 @@ use ractor::ActorProcessingErr;
 use tumen_actors::supervision::Failure;
 use tumen_actors::tasks::SpawnError;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, sources};
 
 pub use myself::{Answers, AsChild, AsEntity, AsWorker, Handles, Myself};
 
@@ -18,13 +18,16 @@ pub use myself::{Answers, AsChild, AsEntity, AsWorker, Handles, Myself};
 pub(crate) fn outcome(result: Result<()>) -> Result<(), Failure> {
     match result {
         Ok(()) | Err(Error::StreamClosed) => Ok(()),
-        Err(why) => Err(Failure { text: why.to_string(), is_refusal: why.is_safe_to_retry() }),
+        Err(why) => {
+            sources::log(&why, "task");
+            Err(Failure { text: why.to_string(), is_refusal: why.is_passing() })
+        }
     }
 }
 
 /// Converts the error of a linked ractor actor.
 pub(crate) fn failure_of_actor(why: &ActorProcessingErr) -> Failure {
-    Failure { text: why.to_string(), is_refusal: why.downcast_ref().is_some_and(Error::is_safe_to_retry) }
+    Failure { text: why.to_string(), is_refusal: why.downcast_ref().is_some_and(Error::is_passing) }
 }
 
 /// Returns the error for a ractor actor that was not started. A refusal in its `pre_start` stays safe to retry.

@@ -3,20 +3,45 @@
 //! A call counts from its beginning, because the handler may drop it. It stops counting if it fails without a change.
 
 use std::cell::Cell;
+use std::pin::pin;
 
 use tumen_core::partitions::failure::Source;
 use tumen_core::partitions::request::CallError;
 
 thread_local! {
     /// `None` outside a handler.
-    static COUNT: Cell<Option<u32>> = const { Cell::new(None) };
+    static TALLY: Cell<Option<Tally>> = const { Cell::new(None) };
     static FAILED_CALL: Cell<Option<Box<Source>>> = const { Cell::new(None) };
+}
+
+/// What a handler may have done outside its actor. Each variant includes the ones before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Outside {
+    /// It has only computed and read.
+    #[default]
+    Nothing,
+    /// Things that tumen can't see, such as a write to a database. With a rejection it declares that it has done none.
+    Unseen,
+    /// A handler that it has called may have done such things. Its own rejection says nothing about those.
+    UnseenByOthers,
+    /// Changes that a second run doesn't make again, such as a call with an idempotency key.
+    Repeatable,
+    /// Any other change.
+    Unrepeatable,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Tally {
+    repeatable: u32,
+    unrepeatable: u32,
+    /// One of the first three variants.
+    unseen: Outside,
 }
 
 /// The record of one handler, between its polls.
 #[derive(Default)]
 pub(crate) struct HandlerChanges {
-    count: u32,
+    tally: Tally,
     /// The API's errors have no room for an actor, so its name waits here.
     failed_call: Option<Box<Source>>,
 }
@@ -24,38 +49,65 @@ pub(crate) struct HandlerChanges {
 /// Takes the record back from the thread, also after a panic.
 pub(super) struct Entered<'a> {
     changes: &'a mut HandlerChanges,
-    former_count: Option<u32>,
+    former: Option<Tally>,
 }
 
-/// Returns whether the running handler may have changed something outside its actor. `None`: no handler runs.
+/// Returns what the running handler may have done. `None`: no handler runs.
+#[inline]
+pub fn outside() -> Option<Outside> {
+    TALLY.get().map(Tally::outside)
+}
+
+/// Returns whether tumen has seen a possible change by the running handler. `None`: no handler runs.
 #[inline]
 pub fn has_any() -> Option<bool> {
-    COUNT.get().map(|count| count > 0)
+    TALLY.get().map(|tally| tally.count() > 0)
 }
 
 /// Returns the number of the running handler's possible changes.
 pub(crate) fn count() -> u32 {
-    COUNT.get().unwrap_or(0)
+    TALLY.get().map_or(0, Tally::count)
 }
 
 /// The running handler, if any, begins something that may make a change.
 #[inline]
 pub fn add() {
-    if let Some(count) = COUNT.get() {
-        COUNT.set(Some(count.saturating_add(1)));
-    }
+    add_call(false);
 }
 
-/// Something that was [added](add) has changed nothing.
-pub fn withdraw() {
-    COUNT.set(COUNT.get().map(|count| count.saturating_sub(1)));
+/// The same for a call. `is_repeatable`: a repetition of it changes nothing further.
+#[inline]
+pub fn add_call(is_repeatable: bool) {
+    update(|tally| {
+        let count = tally.count_of(is_repeatable);
+        *count = count.saturating_add(1);
+    });
 }
 
-/// A call of the running handler, if any, has failed.
-pub fn note_failed_call(code: &str, actor: impl FnOnce() -> Option<String>) {
-    if has_any().is_some() {
-        FAILED_CALL.set(Some(Box::new(Source { code: code.to_owned(), actor: actor() })));
+/// A call that was [added](add_call) has changed nothing that tumen can see.
+pub fn withdraw_call(is_repeatable: bool) {
+    update(|tally| {
+        let count = tally.count_of(is_repeatable);
+        *count = count.saturating_sub(1);
+    });
+}
+
+/// The running handler, if any, is `async`, so it can use other systems and other tasks.
+#[inline]
+pub fn note_async() {
+    update(|tally| tally.unseen = tally.unseen.max(Outside::Unseen));
+}
+
+/// A call of the running handler, if any, has failed. `is_unseen`: the handler of that call may have acted unseen.
+pub fn note_failed_call(code: &str, is_unseen: bool, actor: impl FnOnce() -> Option<String>) {
+    if has_any().is_none() {
+        return;
     }
+
+    // The macros tell which methods are `async`. A hand-written handler shows it by its call.
+    let unseen = if is_unseen { Outside::UnseenByOthers } else { Outside::Unseen };
+    update(|tally| tally.unseen = tally.unseen.max(unseen));
+    FAILED_CALL.set(Some(Box::new(Source { code: code.to_owned(), actor: actor() })));
 }
 
 /// Returns the last call of the running handler that has failed.
@@ -71,7 +123,55 @@ pub fn of_query<T>(query: impl FnOnce() -> Result<T, CallError>) -> Result<T, Ca
     let answer = query();
     drop(entered);
 
-    if changes.has_any() { answer.map_err(CallError::after_change) } else { answer }
+    answer.map_err(|error| changes.outside().add_to(error))
+}
+
+/// Runs one of the application's own HTTP routes, which counts as a handler.
+pub async fn of_route<F: Future>(route: F) -> F::Output {
+    super::scope(None, &mut HandlerChanges::default(), pin!(route)).await
+}
+
+#[inline]
+fn update(change: impl FnOnce(&mut Tally)) {
+    if let Some(mut tally) = TALLY.get() {
+        change(&mut tally);
+        TALLY.set(Some(tally));
+    }
+}
+
+impl Outside {
+    /// Makes the error of a handler include this.
+    #[cold]
+    pub(crate) fn add_to(self, error: CallError) -> CallError {
+        let is_rejection = matches!(&error, CallError::Rejected(failure) if failure.refusal().is_none());
+        match self {
+            Self::Nothing => error,
+            Self::UnseenByOthers if is_rejection => error.after_change(),
+            Self::Unseen | Self::UnseenByOthers => error.after_unseen(),
+            Self::Repeatable | Self::Unrepeatable => error.after_change(),
+        }
+    }
+}
+
+impl Tally {
+    const fn count(self) -> u32 {
+        self.repeatable.saturating_add(self.unrepeatable)
+    }
+
+    const fn count_of(&mut self, is_repeatable: bool) -> &mut u32 {
+        if is_repeatable { &mut self.repeatable } else { &mut self.unrepeatable }
+    }
+
+    #[inline]
+    const fn outside(self) -> Outside {
+        if self.unrepeatable > 0 {
+            Outside::Unrepeatable
+        } else if self.repeatable > 0 {
+            Outside::Repeatable
+        } else {
+            self.unseen
+        }
+    }
 }
 
 impl HandlerChanges {
@@ -80,19 +180,19 @@ impl HandlerChanges {
         if self.failed_call.is_some() {
             FAILED_CALL.set(self.failed_call.take());
         }
-        Entered { former_count: COUNT.replace(Some(self.count)), changes: self }
+        Entered { former: TALLY.replace(Some(self.tally)), changes: self }
     }
 
     #[inline]
-    pub(crate) const fn has_any(&self) -> bool {
-        self.count > 0
+    pub(crate) const fn outside(&self) -> Outside {
+        self.tally.outside()
     }
 }
 
 impl Drop for Entered<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.changes.count = COUNT.replace(self.former_count).unwrap_or_default();
+        self.changes.tally = TALLY.replace(self.former).unwrap_or_default();
         self.changes.failed_call = FAILED_CALL.take();
     }
 }

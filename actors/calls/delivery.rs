@@ -36,6 +36,7 @@ use super::mailbox::MailboxPlace;
 use super::request_counters::PartitionCounters;
 use crate::backlog::Place;
 use crate::caller::CallId;
+use crate::caller::changes::Outside;
 use crate::codec;
 use crate::crowds::Permit;
 use crate::queue_budget::{Charge, Entry, PAGE, QueueBudget, QueueLoad, SHORT_QUEUE, queued_size};
@@ -150,10 +151,10 @@ pub struct Delivery {
     pub(crate) batch_place: Option<Box<BatchPlace>>,
     /// The casts that follow this one in its run.
     run: Option<Box<CastRun>>,
-    /// True if the runtime refused the message. An idempotency key stays unused then.
+    /// True if the runtime refused the message. An idempotency key stays unused then, unless [`Self::outside`] forbids a second run.
     pub(crate) is_refused: bool,
-    /// True if its handler may have [changed something elsewhere](crate::caller::changes).
-    pub(crate) has_changed_others: bool,
+    /// What its handler may have done elsewhere.
+    pub(crate) outside: Outside,
     /// True if it comes from another node that reads failures as tagged fields.
     pub(crate) reads_fields: bool,
     /// Its place in the mailbox of a child or a hosted actor, until its handler begins.
@@ -222,7 +223,7 @@ impl Delivery {
             batch_place: None,
             run: None,
             is_refused: false,
-            has_changed_others: false,
+            outside: Outside::Nothing,
             reads_fields: false,
             place: None,
             charge: None,
@@ -476,8 +477,8 @@ impl Delivery {
     /// Makes the error of a call include what its handler has changed elsewhere.
     #[cold]
     pub(crate) fn add_changes_to(&self, error: &mut CallError) {
-        if self.has_changed_others && !self.is_cast {
-            *error = error.clone().after_change();
+        if self.outside != Outside::Nothing && !self.is_cast {
+            *error = self.outside.add_to(error.clone());
         }
     }
 

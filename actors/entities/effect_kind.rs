@@ -76,6 +76,8 @@ pub struct AttemptInfo {
     pub stop_signal: StopSignal,
     /// The pause that it has named, in case it fails.
     pub next_pause: Mutex<Option<Duration>>,
+    /// The sources of its error. Operators see them, and its entity doesn't.
+    pub details: Mutex<Option<String>>,
 }
 
 /// Why an attempt has no result. It travels between nodes.

@@ -28,7 +28,7 @@ use super::object::Object;
 use super::oversight::{Ending, Failure, Oversight};
 use super::post::{Produced, drop_cancelled_results};
 use crate::call_chain;
-use crate::caller::changes::HandlerChanges;
+use crate::caller::changes::{HandlerChanges, Outside};
 use crate::caller::{self, Caller};
 use crate::calls::call_durations::Outcome;
 use crate::calls::worker::panic_text;
@@ -68,8 +68,7 @@ pub(super) struct HandlerResult {
     /// The object, unless it must be loaded again.
     pub(super) entity: Option<Object>,
     pub(super) ending: Ending,
-    /// True if it may have [changed something elsewhere](crate::caller::changes).
-    pub(super) has_changed_others: bool,
+    pub(super) outside: Outside,
 }
 
 /// The changes of one handler.
@@ -111,9 +110,9 @@ impl HandlerRun {
                 update: None,
                 entity: None,
                 ending,
-                has_changed_others: false,
+                outside: Outside::Nothing,
             });
-        result.has_changed_others = changes.has_any();
+        result.outside = changes.outside();
 
         trace::end(&span, Step::Handle, Outcome::of(result.reply.as_ref().err()));
         (tag, result)
@@ -161,7 +160,7 @@ impl HandlerRun {
                     update: None,
                     entity,
                     ending,
-                    has_changed_others: false,
+                    outside: Outside::Nothing,
                 })
             }
             ended => Ok(ended??),
@@ -230,7 +229,7 @@ async fn handle(
                 update: None,
                 entity: None,
                 ending,
-                has_changed_others: false,
+                outside: Outside::Nothing,
             });
         }
         (Err(why), Ok(_)) => return Err(why),
@@ -245,7 +244,7 @@ async fn handle(
     }
 
     let stays = !is_last && (reply.is_ok() || !needs_success) && !entity.scope().is_deleted;
-    Ok(HandlerResult { reply, update, entity: stays.then_some(entity), ending, has_changed_others: false })
+    Ok(HandlerResult { reply, update, entity: stays.then_some(entity), ending, outside: Outside::Nothing })
 }
 
 /// Runs a handler on another object and drops the result, as a primary does that fails before its entry is replicated.

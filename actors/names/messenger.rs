@@ -452,16 +452,16 @@ impl Messenger {
         body: Bytes,
         deadline: Deadline,
     ) -> Reply {
-        changes::add();
+        changes::add_call(false);
         let counted = self.count_hosted(Some(&holder.node.node), deadline);
         let reply = self.try_call(holder, None, message, body, deadline, None).await;
         counted.end(reply.as_ref().is_err_and(|why| is_fault(why) && !self.has_ended(holder, why)));
 
         if let Err(error) = &reply {
             if !error.maybe_changed() {
-                changes::withdraw();
+                changes::withdraw_call(false);
             }
-            changes::note_failed_call(error.code(), || Some(holder.to_string()));
+            changes::note_failed_call(error.code(), error.maybe_unseen(), || Some(holder.to_string()));
         }
         reply
     }

@@ -1,12 +1,15 @@
 //! A [`Failure`] as one text. Releases up to 0.1.9 send it so, all releases store it so, and [`PublicCallError`] contains it.
 //!
 //! A refusal has a fixed text, or ends in a mark. Any other text gains a leading space if it looks like one of those.
+//!
+//! The functions that read such a text are no methods, so that the test of the layers sees each file that uses them.
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use super::doubt;
 use crate::cluster::capacity::{KEYS_FULL, NODE_FULL};
-use crate::partitions::failure::{Cause, Failure, Form};
+use crate::partitions::failure::{Cause, Failure, Form, in_doubt, without_advice};
 use crate::partitions::identity::Fingerprint;
 use crate::partitions::refusal::{
     BACKLOG_FULL, BEFORE_ID, CUT_LOST, NEEDS_CUT, NEEDS_IDENTITY, NO_SUCH_ENTITY, NO_SUCH_LETTER, NO_WORKER,
@@ -46,58 +49,66 @@ const FORMER_REFUSALS: [&str; 5] = [
     " bytes, and an entity has at most ",
 ];
 
+/// Returns a failure's cause and text as one text.
+pub fn spell(failure: &Failure) -> String {
+    let text = &failure.text;
+    match failure.cause {
+        _ if failure.form == Form::Verbatim => text.clone(),
+        Cause::Plain if needs_escape(text) => format!(" {text}"),
+        Cause::Typed => format!("{TYPED}{text}"),
+        Cause::Refused(Refusal::Invalid) => marked(text, FINAL_MARK),
+        Cause::Refused(Refusal::Other | Refusal::Unavailable) => marked(text, MARK),
+        // It ends in a user's text.
+        Cause::Refused(_) if text.ends_with(MARK) => format!("{text} "),
+        _ => text.clone(),
+    }
+}
+
+/// Reads what [`spell`] has written for a rejection.
+pub fn read(stored: &str) -> Box<Failure> {
+    let (cause, text) = split(stored);
+    keeping(Failure::new(cause, text), stored)
+}
+
+/// In a worker's failure only the mark means a refusal.
+fn read_failed(stored: &str) -> Box<Failure> {
+    match split(stored).0 {
+        Cause::Refused(_) if stored.ends_with(MARK) => read(stored),
+        Cause::Refused(_) | Cause::Typed => keeping(Failure::new(Cause::Plain, stored), stored),
+        Cause::Plain | Cause::ReplyErased => read(stored),
+    }
+}
+
+fn keeping(mut failure: Box<Failure>, stored: &str) -> Box<Failure> {
+    if spell(&failure) != stored {
+        failure.form = Form::Verbatim;
+    }
+    failure
+}
+
+/// Returns a stored text without its mark or its escape.
+pub(crate) fn readable(stored: &str) -> &str {
+    if stored.starts_with(TYPED) { stored } else { split(stored).1 }
+}
+
+/// Returns the message of [`PublicCallError::Rejected`].
+pub(crate) fn describe_rejection(stored: &str, is_in_doubt: bool) -> String {
+    match split(stored) {
+        (Cause::Refused(_), text) if is_in_doubt => in_doubt(without_advice(text)),
+        _ => format!("rejected: {}", readable(stored)),
+    }
+}
+
 impl Failure {
-    /// Returns its cause and text as one text.
-    pub fn to_stored(&self) -> String {
-        let text = &self.text;
-        match self.cause {
-            _ if self.form == Form::Verbatim => text.clone(),
-            Cause::Plain if needs_escape(text) => format!(" {text}"),
-            Cause::Typed => format!("{TYPED}{text}"),
-            Cause::Refused(Refusal::Invalid) => marked(text, FINAL_MARK),
-            Cause::Refused(Refusal::Other | Refusal::Unavailable) => marked(text, MARK),
-            // It ends in a user's text.
-            Cause::Refused(_) if text.ends_with(MARK) => format!("{text} "),
-            _ => text.clone(),
-        }
-    }
-
-    /// Reads what [`Self::to_stored`] has written for a rejection.
-    pub fn from_stored(stored: &str) -> Box<Self> {
-        let (cause, text) = split(stored);
-        Self::new(cause, text).keeping(stored)
-    }
-
-    /// Returns a stored text without its mark or its escape.
-    pub(crate) fn readable(stored: &str) -> &str {
-        if stored.starts_with(TYPED) { stored } else { split(stored).1 }
-    }
-
-    /// In a worker's failure only the mark means a refusal.
-    fn from_failed(stored: &str) -> Box<Self> {
-        match split(stored).0 {
-            Cause::Refused(_) if stored.ends_with(MARK) => Self::from_stored(stored),
-            Cause::Refused(_) | Cause::Typed => Self::new(Cause::Plain, stored).keeping(stored),
-            Cause::Plain | Cause::ReplyErased => Self::from_stored(stored),
-        }
-    }
-
-    fn keeping(mut self: Box<Self>, stored: &str) -> Box<Self> {
-        if self.to_stored() != stored {
-            self.form = Form::Verbatim;
-        }
-        self
-    }
-
     pub(crate) fn deserialize_failed<'de, D: Deserializer<'de>>(from: D) -> Result<Box<Self>, D::Error> {
-        deserialize(from, Self::from_failed)
+        deserialize(from, read_failed)
     }
 }
 
 impl Serialize for Failure {
     fn serialize<S: Serializer>(&self, into: S) -> Result<S::Ok, S::Error> {
         if self.form != Form::Tagged {
-            return into.serialize_str(&self.to_stored());
+            return into.serialize_str(&spell(self));
         }
         let mut bytes = BytesMut::from(&[TAGGED][..]);
         self.put_fields(&mut bytes);
@@ -107,13 +118,13 @@ impl Serialize for Failure {
 
 impl<'de> Deserialize<'de> for Failure {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        deserialize(from, Self::from_stored).map(|failure| *failure)
+        deserialize(from, read).map(|failure| *failure)
     }
 }
 
 fn deserialize<'de, D: Deserializer<'de>>(
     from: D,
-    read: fn(&str) -> Box<Failure>,
+    read_text: fn(&str) -> Box<Failure>,
 ) -> Result<Box<Failure>, D::Error> {
     match &Bytes::deserialize(from)?[..] {
         // The frame may have the replies to other calls, so it stays readable.
@@ -125,7 +136,7 @@ fn deserialize<'de, D: Deserializer<'de>>(
             failure.maybe_changed = true;
             failure
         })),
-        text => std::str::from_utf8(text).map(read).map_err(de::Error::custom),
+        text => std::str::from_utf8(text).map(read_text).map_err(de::Error::custom),
     }
 }
 
@@ -149,7 +160,7 @@ impl CallError {
             Self::Rejected(failure)
                 if failure.maybe_changed && failure.refusal() != Some(Refusal::Unavailable) =>
             {
-                PublicCallError::WorkerFailed(format!("{AFTER_CHANGE}{}", failure.to_stored()))
+                PublicCallError::WorkerFailed(format!("{AFTER_CHANGE}{}", spell(failure)))
             }
             other => other.clone().into(),
         }
@@ -169,8 +180,10 @@ impl From<CallError> for PublicCallError {
             CallError::Rejected(failure) if failure.has_failed_halfway() => {
                 Self::WorkerFailed(marked(failure.reason(), MARK))
             }
-            CallError::Rejected(failure) => Self::Rejected(failure.to_stored()),
-            CallError::WorkerFailed(failure) => Self::WorkerFailed(failure.to_stored()),
+            CallError::Rejected(failure) => {
+                Self::Rejected(doubt::with(spell(&failure), failure.is_in_doubt()))
+            }
+            CallError::WorkerFailed(failure) => Self::WorkerFailed(spell(&failure)),
         }
     }
 }
@@ -185,29 +198,34 @@ impl From<PublicCallError> for CallError {
             PublicCallError::Overloaded => Self::Overloaded,
             PublicCallError::NoPartition(why) => Self::NoPartition(why),
             PublicCallError::Timeout { maybe_applied } => Self::Timeout { maybe_applied },
-            PublicCallError::Rejected(text) => Self::Rejected(Failure::from_stored(&text)),
+            PublicCallError::Rejected(text) => {
+                let error = Self::Rejected(read(&text));
+                match Refusal::of(&error) {
+                    _ if !doubt::is_in(&text) => error,
+                    Some(refusal) if !refusal.is_about_request() => error.after_unseen(),
+                    _ => error.after_change(),
+                }
+            }
             PublicCallError::WorkerFailed(text) => match text.strip_prefix(AFTER_CHANGE) {
-                Some(rejection) => Self::Rejected(Failure::from_stored(rejection)).after_change(),
-                None => Self::WorkerFailed(Failure::from_failed(&text)),
+                Some(rejection) => Self::Rejected(read(rejection)).after_change(),
+                None => Self::WorkerFailed(read_failed(&text)),
             },
         }
     }
 }
 
-impl Refusal {
-    /// Returns whether the message of an HTTP error ends in [`Self::NeedsCut`] or [`Self::CutLost`].
-    pub fn asks_for_cut(message: &str) -> bool {
-        message.ends_with(CUT_LOST) || message.ends_with(NEEDS_CUT)
-    }
+/// Returns whether the message of an HTTP error ends in [`Refusal::NeedsCut`] or [`Refusal::CutLost`].
+pub fn asks_for_cut(message: &str) -> bool {
+    message.ends_with(CUT_LOST) || message.ends_with(NEEDS_CUT)
+}
 
-    /// Returns whether a stored reply is a refusal by a release before 0.1.2.
-    pub(crate) fn is_former(error: &CallError) -> bool {
-        let CallError::Rejected(failure) = error else { return false };
-        let text = failure.to_stored();
-        !text.starts_with(' ')
-            && failure.cause != Cause::Typed
-            && FORMER_REFUSALS.iter().any(|part| text.contains(part))
-    }
+/// Returns whether a stored reply is a refusal by a release before 0.1.2.
+pub(crate) fn is_former_refusal(error: &CallError) -> bool {
+    let CallError::Rejected(failure) = error else { return false };
+    let text = spell(failure);
+    !text.starts_with(' ')
+        && failure.cause != Cause::Typed
+        && FORMER_REFUSALS.iter().any(|part| text.contains(part))
 }
 
 /// Quotes a text whose beginning or end would change the meaning of the mark.

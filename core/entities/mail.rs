@@ -59,7 +59,7 @@ const fn is_within_share(own: usize, used: usize, limit: usize) -> bool {
 }
 
 /// Identity of a letter in its tray: epoch and sequence of the log entry that put it there, and its place in that entry. So
-/// numbers rise through all failovers, and need no counter.
+/// numbers rise through all failovers, and need no counter. An effect keeps its first number in every tray.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Number(pub u128);
 

@@ -16,6 +16,7 @@ const TEXT: Field = Field::optional(3);
 const MAYBE_CHANGED: Field = Field::optional(4);
 const SOURCE_CODE: Field = Field::optional(5);
 const SOURCE_ACTOR: Field = Field::optional(6);
+const MAYBE_UNSEEN: Field = Field::optional(7);
 
 /// The details of a rejection or of a worker's failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,8 +27,12 @@ pub struct Failure {
     pub text: String,
     /// True if the request may have changed something although it was rejected, such as another actor.
     pub maybe_changed: bool,
+    /// True if a refusal has ended a handler that may have done things which tumen can't see. The refusal keeps its code.
+    pub maybe_unseen: bool,
     /// Set if the handler has passed on an error of tumen.
     pub source: Option<Source>,
+    /// The sources of the application's own error. They are for operators, and are neither sent nor stored with it.
+    pub details: Option<String>,
     pub(crate) form: Form,
     unknown: Unknown,
 }
@@ -73,7 +78,9 @@ impl Failure {
             cause,
             text,
             maybe_changed: false,
+            maybe_unseen: false,
             source: None,
+            details: None,
             form: Form::Spelled,
             unknown: Unknown::NONE,
         })
@@ -91,12 +98,14 @@ impl Failure {
             && matches!(self.refusal(), Some(BacklogFull | NodeFull | NotRunning | Unavailable))
     }
 
+    /// True unless it is known that the request has changed nothing.
+    pub const fn is_in_doubt(&self) -> bool {
+        self.maybe_changed || self.maybe_unseen
+    }
+
     /// The text for a quotation. It omits a refusal's advice, which holds only for the refused step.
     pub fn reason(&self) -> &str {
-        match self.text.rsplit_once("; nothing ") {
-            Some((reason, _)) if self.refusal().is_some() => reason,
-            _ => &self.text,
-        }
+        if self.refusal().is_some() { without_advice(&self.text) } else { &self.text }
     }
 
     pub(crate) fn put_fields(&self, into: &mut BytesMut) {
@@ -113,6 +122,9 @@ impl Failure {
         if self.maybe_changed {
             MAYBE_CHANGED.put(&[], into);
         }
+        if self.maybe_unseen {
+            MAYBE_UNSEEN.put(&[], into);
+        }
         if let Some(Source { code, actor }) = &self.source {
             SOURCE_CODE.put(code.as_bytes(), into);
             if let Some(actor) = actor {
@@ -123,8 +135,9 @@ impl Failure {
     }
 
     pub(crate) fn read_fields(mut bytes: &[u8]) -> Result<Box<Self>, FieldError> {
-        let ([cause, subject, text, maybe_changed, code, actor], unknown) =
-            fields::read(&mut bytes, [CAUSE, SUBJECT, TEXT, MAYBE_CHANGED, SOURCE_CODE, SOURCE_ACTOR])?;
+        let known = [CAUSE, SUBJECT, TEXT, MAYBE_CHANGED, SOURCE_CODE, SOURCE_ACTOR, MAYBE_UNSEEN];
+        let ([cause, subject, text, maybe_changed, code, actor, maybe_unseen], unknown) =
+            fields::read(&mut bytes, known)?;
         let number = |value: Option<&[u8]>| fields::number(value.unwrap_or_default());
         let string = |value: Option<&[u8]>| value.map(|it| fields::text(it).map(str::to_owned)).transpose();
 
@@ -134,11 +147,28 @@ impl Failure {
             cause: cause.unwrap_or(Cause::Refused(Refusal::Other)),
             text: string(text)?.unwrap_or_default(),
             maybe_changed: maybe_changed.is_some(),
+            maybe_unseen: maybe_unseen.is_some(),
             source: string(code)?.map(|code| Source { code, actor }),
+            details: None,
             form: Form::Spelled,
             unknown,
         }))
     }
+}
+
+/// Returns a text of the runtime without its end, which says that nothing changed and what to do.
+pub fn without_advice(refusal: &str) -> &str {
+    refusal.rsplit_once("; nothing ").map_or(refusal, |(reason, _)| reason)
+}
+
+/// Returns the text of a refusal that has ended a handler which may have changed something.
+pub fn in_doubt(reason: &str) -> String {
+    format!("the handler may have changed something before it failed: {reason}")
+}
+
+/// Returns an error's text for operators, with its [details](Failure::details).
+pub fn with_details(text: &str, details: Option<&str>) -> String {
+    details.map_or_else(|| text.to_owned(), |details| format!("{text}: {details}"))
 }
 
 /// All causes by their numbers. A new one goes to the end, and a node that lacks it reads [`Refusal::Other`].

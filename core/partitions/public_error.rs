@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::failure::Failure;
 use super::session::keys::KeyConflict;
+use crate::compat::{doubt, failure};
 use crate::ids::Version;
 
 /// Reason why a call has no reply. Each error states the next step, and whether anything may have changed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 // With a tag of one byte, each result that may hold this error is copied in unaligned pieces, which stalls the processor.
 #[repr(u64)]
 pub enum CallError {
@@ -45,10 +45,10 @@ pub enum CallError {
         maybe_applied: bool,
     },
     /// The worker rejected the call. The text is meant for the caller.
-    #[error("rejected: {}", Failure::readable(.0))]
+    #[error("{}", failure::describe_rejection(.0, doubt::is_in(.0)))]
     Rejected(String),
     /// The worker panicked or could not be started.
-    #[error("the worker failed, and the call may have been carried out: {}", Failure::readable(.0))]
+    #[error("the worker failed, and the call may have been carried out: {}", failure::readable(.0))]
     WorkerFailed(String),
 }
 
@@ -62,12 +62,16 @@ impl CallError {
         matches!(self, Self::Stale { .. } | Self::NotReady | Self::Fenced { changed: false })
     }
 
-    /// True if the call may have changed something.
+    /// True if the call may have changed something. For a rejection, that is known only to the error that the call has returned
+    /// and to its clones, not to one that you build from its text or deserialize.
     pub const fn maybe_changed(&self) -> bool {
-        matches!(
-            self,
-            Self::Fenced { changed: true } | Self::Timeout { maybe_applied: true } | Self::WorkerFailed(_)
-        )
+        match self {
+            Self::Rejected(text) => doubt::is_in(text),
+            Self::Fenced { changed: true }
+            | Self::Timeout { maybe_applied: true }
+            | Self::WorkerFailed(_) => true,
+            _ => false,
+        }
     }
 
     /// Name of the error for programs, as in the HTTP API.

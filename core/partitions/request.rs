@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::ids::MessageId;
 use crate::ids::{Epoch, Generation, GroupId, PartitionId, Version};
-use crate::partitions::failure::Failure;
+use crate::partitions::failure::{self, Failure};
 use crate::partitions::fence::Fence;
 use crate::partitions::identity::RequestIdentity;
 pub use crate::partitions::public_error::CallError as PublicCallError;
@@ -110,11 +110,16 @@ pub enum CallError {
     WorkerFailed(#[serde(deserialize_with = "Failure::deserialize_failed")] Box<Failure>),
 }
 
+/// This text is for operators. Callers get that of the [`PublicCallError`].
 impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Rejected(failure) if failure.maybe_changed && failure.refusal().is_some() => {
-                write!(f, "the handler may have changed something before it failed: {}", failure.reason())
+            Self::Rejected(failure) if failure.is_in_doubt() && failure.refusal().is_some() => {
+                f.write_str(&failure::in_doubt(failure.reason()))
+            }
+            Self::WorkerFailed(failure) if failure.details.is_some() => {
+                let text = PublicCallError::from(self.clone()).to_string();
+                f.write_str(&failure::with_details(&text, failure.details.as_deref()))
             }
             Self::Rejected(failure) if failure.refusal() == Some(Refusal::Unavailable) => failure.fmt(f),
             other => PublicCallError::from(other.clone()).fmt(f),
@@ -130,7 +135,7 @@ impl CallError {
         matches!(self, Self::Stale { .. } | Self::NotReady | Self::Fenced { changed: false })
     }
 
-    /// True if the call may have changed something.
+    /// True if the call may have changed something that tumen can see.
     pub const fn maybe_changed(&self) -> bool {
         match self {
             Self::Rejected(failure) => failure.maybe_changed,
@@ -139,6 +144,11 @@ impl CallError {
             | Self::WorkerFailed(_) => true,
             _ => false,
         }
+    }
+
+    /// True if a refusal has ended a handler that may have done things which tumen can't see.
+    pub const fn maybe_unseen(&self) -> bool {
+        matches!(self, Self::Rejected(failure) if failure.maybe_unseen)
     }
 
     /// The details of a rejection or of a worker's failure.
@@ -165,6 +175,19 @@ impl CallError {
                 Refusal::Unavailable.error(self.to_string()).after_change()
             }
         }
+    }
+
+    /// Returns this error for a request whose handler may have done things that tumen can't see. With a rejection of its own,
+    /// a handler declares that it has done none.
+    #[cold]
+    #[must_use]
+    pub fn after_unseen(mut self) -> Self {
+        if let Self::Rejected(failure) = &mut self
+            && failure.refusal().is_some_and(|refusal| !refusal.is_about_request())
+        {
+            failure.maybe_unseen = true;
+        }
+        self
     }
 
     /// Name of the error for programs, as in the HTTP API.

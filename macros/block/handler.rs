@@ -62,6 +62,9 @@ impl Method {
         let ty = &target.ty;
         let message = self.message_type(target);
         let body = self.handler_body(target);
+        // An entity's query can wait only for its collections.
+        let may_act_unseen = signature.asyncness.is_some() && !self.is_query;
+        let note = may_act_unseen.then(|| quote!(::tumen::__private::note_async();));
 
         let implement = |handler: &str, head: TokenStream| {
             let handler = format_ident!("{handler}");
@@ -71,6 +74,7 @@ impl Method {
                 impl ::tumen::#handler<#message> for #ty {
                     #[allow(unused_variables)]
                     #head -> ::tumen::Result<<#message as ::tumen::Message>::Reply> {
+                        #note
                         #body
                     }
                 }

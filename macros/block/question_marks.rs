@@ -92,9 +92,11 @@ impl VisitMut for QuestionMarks<'_> {
                 ::core::result::Result::Ok(__value) => __value,
                 ::core::result::Result::Err(__error) => {
                     #[allow(unused_imports)]
-                    use ::tumen::__private::{ConvertDirectly as _, ConvertThroughError as _, ConvertToText as _};
+                    use ::tumen::__private::{
+                        ConvertBoxed as _, ConvertDirectly as _, ConvertThroughError as _, ConvertToText as _, ConvertWithSources as _,
+                    };
                     let __conversion = ::tumen::__private::conversion::<_, #output>(&__error);
-                    return ::core::result::Result::Err((&&&__conversion).convert(__error));
+                    return ::core::result::Result::Err((&&&&&__conversion).convert(__error));
                 }
             })
         });

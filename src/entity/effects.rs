@@ -22,11 +22,11 @@ use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tumen_actors::entities::{AttemptInfo, EffectError, EffectKind, EffectType};
+use tumen_core::compat::failure;
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::entities::mail::effect::{self, EffectPolicy, History};
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::mail::{Letter, MESSAGE_LEN_MAX};
-use tumen_core::partitions::failure::Failure;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, MessageId};
 
@@ -150,9 +150,7 @@ impl<P: Effect> Finished<P> {
         }
         let result = match self.result {
             Outcome::Ok(value) => Ok(value),
-            Outcome::Rejected(why) => {
-                Err(Error::from(CallError::Rejected(Failure::from_stored(&why))).into())
-            }
+            Outcome::Rejected(why) => Err(Error::from(CallError::Rejected(failure::read(&why))).into()),
             Outcome::Failed(why) => Err(Error::failed(why).into()),
         };
         Ok(Arguments { id, parameters, result })
@@ -202,7 +200,7 @@ impl<P: Effect> EffectType for TypedEffect<P> {
             let key = letter.receiver().1.to_owned();
             let incarnation = awaited_by.or(emits_for);
             let cx = EffectContext { id, key, incarnation, node: self.node.wait().await, info };
-            let value = parameters.run(&cx).await.map_err(|error| classify(error.into_error()))?;
+            let value = parameters.run(&cx).await.map_err(|error| classify(error.into_error(), &cx.info))?;
             finish::<P>(letter.body, Outcome::Ok(value))
         })
     }
@@ -214,7 +212,7 @@ impl<P: Effect> EffectType for TypedEffect<P> {
             EffectError::Rejected(why) => Outcome::Rejected(shortened(why)),
             // A typed error can't express doubt, so only its text is left.
             EffectError::RejectedInDoubt(why) => Outcome::Failed(shortened(
-                &EffectError::RejectedInDoubt(TypedError::readable(why)).to_string(),
+                &EffectError::RejectedInDoubt(TypedError::readable(&failure::read(why))).to_string(),
             )),
             other => Outcome::Failed(shortened(&other.to_string())),
         };
@@ -248,12 +246,15 @@ fn finish<P: Effect>(started: &[u8], result: Outcome<P::Value>) -> Result<Option
     Err(EffectError::Fatal(format!("the effect {} has run, but its result cannot be stored: {why}", P::NAME)))
 }
 
-fn classify(error: Error) -> EffectError {
+fn classify(error: Error, info: &AttemptInfo) -> EffectError {
     let is_rejection = error.is_rejection();
     match error.into_call_error() {
-        CallError::Rejected(why) if is_rejection => EffectError::Rejected(why.to_stored()),
+        CallError::Rejected(why) if is_rejection => EffectError::Rejected(failure::spell(&why)),
         CallError::Rejected(why) if why.refusal() == Some(Refusal::Invalid) => EffectError::Fatal(why.text),
-        CallError::Rejected(why) | CallError::WorkerFailed(why) => EffectError::Failed(why.text),
+        CallError::Rejected(why) | CallError::WorkerFailed(why) => {
+            *info.details.lock() = why.details;
+            EffectError::Failed(why.text)
+        }
         other => EffectError::Failed(other.to_string()),
     }
 }

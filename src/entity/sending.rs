@@ -149,16 +149,16 @@ impl Returned {
 
     /// Returns the error that a caller would have received. A [`typed_error`](crate::typed_error) converts from it.
     pub fn error(&self) -> Error {
-        CallError::Rejected(Failure::from_stored(self.rejection())).into()
+        CallError::Rejected(self.rejection()).into()
     }
 
     /// Returns the text of that error.
     pub fn reason(&self) -> String {
-        TypedError::readable(self.rejection())
+        TypedError::readable(&self.rejection())
     }
 
-    fn rejection(&self) -> &str {
-        Letter::decode(&self.0).map_or("", |letter| letter.rejection)
+    fn rejection(&self) -> Box<Failure> {
+        Letter::decode(&self.0).map_or_else(|| "".into(), |letter| letter.read_rejection())
     }
 
     fn receiver(&self) -> (&str, &str) {

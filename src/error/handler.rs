@@ -10,11 +10,12 @@ use serde::Serialize;
 use tumen_actors::caller::changes;
 use tumen_actors::node::ConfigFailure;
 use tumen_core::cluster::configuration::Invalid;
+use tumen_core::compat::{self, doubt};
 use tumen_core::partitions::failure::{Cause, Failure, Source};
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, PublicCallError};
 
-use super::{Error, TypedError};
+use super::{Error, TypedError, sources};
 
 /// The codes of errors that pass by themselves. The caller of a handler that returns one receives the same code.
 const UNAVAILABLE: [&str; 21] = [
@@ -81,7 +82,7 @@ impl HandlerError {
         self.cause.as_ref()
     }
 
-    /// True if nothing changed, and the same request may succeed later.
+    /// True if tumen has seen no change, and the same request may succeed later.
     pub(crate) const fn is_unavailable(&self) -> bool {
         let CallError::Rejected(failure) = &self.error else { return false };
         !failure.maybe_changed && matches!(failure.refusal(), Some(Refusal::Unavailable))
@@ -113,13 +114,25 @@ impl Error {
     /// ```
     pub fn rejection(&self) -> Option<String> {
         match self {
-            Self::Call(PublicCallError::Rejected(text)) => Some(TypedError::readable(text)),
+            Self::Call(PublicCallError::Rejected(text)) => {
+                let failure = compat::failure::read(text);
+                Some(if doubt::is_in(text) && failure.refusal().is_some() {
+                    failure.reason().to_owned()
+                } else {
+                    TypedError::readable(&failure)
+                })
+            }
             Self::Typed(typed) => Some(typed.to_string()),
             Self::Handler(handler) if handler.code == "rejected" => {
                 Some(handler.error.failure()?.reason().to_owned())
             }
             _ => None,
         }
+    }
+
+    /// True if the request ran before, and a deletion has erased its reply.
+    pub(crate) fn is_reply_erased(&self) -> bool {
+        matches!(self, Self::Call(PublicCallError::WorkerFailed(text)) if compat::failure::read(text).cause == Cause::ReplyErased)
     }
 
     /// Creates the refusal of a message before the application's code has run. The caller receives it as it is.
@@ -146,6 +159,7 @@ impl Error {
     /// handler, it would send the outer message again, although the handler has carried out a part of it.
     #[cold]
     pub(crate) fn into_call_error(self) -> CallError {
+        let details = sources::take(&self);
         let mut error = match self {
             Self::Typed(typed) => return CallError::Rejected(typed.to_failure()),
             Self::Handler(handler) => handler.error,
@@ -160,11 +174,12 @@ impl Error {
 
         // These causes describe the handler's own call, and not its caller's.
         if let CallError::Rejected(failure) | CallError::WorkerFailed(failure) = &mut error {
+            failure.details = details;
             match failure.cause {
                 Cause::Refused(refusal) if refusal.is_about_request() => {
                     failure.cause = Cause::Refused(Refusal::Other);
                 }
-                Cause::Typed => *failure = failure.to_stored().into(),
+                Cause::Typed => *failure = compat::failure::spell(failure).into(),
                 _ => {}
             }
         }
@@ -186,9 +201,15 @@ impl Error {
             .filter(|call| call.code == code || is_refusal && call.code == "rejected");
         let actor = call.and_then(|call| call.actor);
 
-        let is_unchanged = self.changed() == Some(false);
+        let is_unchanged = is_refusal || self.changed() == Some(false);
         let cause = if is_unchanged { Cause::Refused(self.as_refusal()) } else { Cause::Plain };
-        let mut failure = Failure::new(cause, self.to_string());
+        let mut failure = match self {
+            Self::BacklogFull(text) | Self::NodeFull(text) | Self::NotRunning(text) => {
+                Failure::new(cause, text)
+            }
+            other => Failure::new(cause, other.to_string()),
+        };
+        failure.maybe_unseen = is_unchanged && self.changed().is_none();
         if actor.is_some() || !matches!(cause, Cause::Refused(Refusal::Invalid | Refusal::Other)) {
             failure.source = Some(Source { code: code.to_owned(), actor });
         }
@@ -212,7 +233,7 @@ impl Error {
             _ => return Refusal::Other,
         };
         // These three can be stored only with the runtime's own texts.
-        if Failure::from_stored(text).refusal() == Some(refusal) { refusal } else { Refusal::Unavailable }
+        if compat::failure::read(text).refusal() == Some(refusal) { refusal } else { Refusal::Unavailable }
     }
 }
 
@@ -223,13 +244,19 @@ impl From<CallError> for Error {
         if let Some(typed) = TypedError::of(failure) {
             return Self::Typed(Box::new(typed));
         }
+
+        sources::forget();
+        let text = || {
+            let text = if failure.maybe_unseen { failure.reason() } else { &failure.text };
+            doubt::with(text.to_owned(), failure.maybe_unseen)
+        };
         match failure.refusal() {
-            _ if failure.maybe_changed => {}
-            Some(Refusal::NoSuchEntity) => return Self::NoSuchEntity,
-            Some(Refusal::KeysFull) => return Self::KeysFull,
-            Some(Refusal::BacklogFull) => return Self::BacklogFull(failure.text.clone()),
-            Some(Refusal::NodeFull) => return Self::NodeFull(failure.text.clone()),
-            Some(Refusal::NotRunning) => return Self::NotRunning(failure.text.clone()),
+            _ if failure.has_failed_halfway() => {}
+            Some(Refusal::NoSuchEntity) if !failure.maybe_changed => return Self::NoSuchEntity,
+            Some(Refusal::KeysFull) if !failure.maybe_changed => return Self::KeysFull,
+            Some(Refusal::BacklogFull) => return Self::BacklogFull(text()),
+            Some(Refusal::NodeFull) => return Self::NodeFull(text()),
+            Some(Refusal::NotRunning) => return Self::NotRunning(text()),
             _ if failure.source.is_none() => return Self::Call(error.into()),
             _ => {}
         }

@@ -62,10 +62,9 @@ impl TypedError {
         Some(Self { maybe_changed: failure.maybe_changed, ..serde_json::from_str(&failure.text).ok()? })
     }
 
-    /// Returns the text of a stored rejection for people, whether it is typed or not.
-    pub(crate) fn readable(stored: &str) -> String {
-        let failure = Failure::from_stored(stored);
-        Self::of(&failure).map_or(failure.text, |typed| typed.message)
+    /// Returns the text of a rejection for people, whether it is typed or not.
+    pub(crate) fn readable(failure: &Failure) -> String {
+        Self::of(failure).map_or_else(|| failure.text.clone(), |typed| typed.message)
     }
 
     pub(super) fn to_failure(&self) -> Box<Failure> {

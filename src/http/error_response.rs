@@ -6,12 +6,13 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde::Serialize;
 use serde_json::value::RawValue;
+use tumen_actors::caller::changes::{self, Outside};
 use tumen_actors::names::NameFailure;
 use tumen_actors::node::{ConfigFailure, NotRecovered};
 use tumen_core::cluster::configuration::{Invalid, Refused as NotWritten};
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::names::directory::Refused;
-use tumen_core::partitions::failure::{Cause, Failure};
+use tumen_core::partitions::failure;
 use tumen_core::partitions::public_error::CallError;
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::supervision::ActorName;
@@ -62,6 +63,24 @@ impl ErrorResponse {
     pub(super) fn after_possible_change(mut self) -> Self {
         self.body.error.changed = None;
         self
+    }
+
+    /// Creates the response to an error that one of the application's routes has returned. As with an `async` handler, only
+    /// a rejection can say that nothing changed.
+    pub(super) fn of_route(error: Error) -> Self {
+        let is_rejection = error.is_rejection();
+        let mut response = Self::from(error);
+        let shape = &mut response.body.error;
+        if shape.changed != Some(false) || (is_rejection && changes::outside() <= Some(Outside::Unseen)) {
+            return response;
+        }
+
+        shape.changed = None;
+        let reason = failure::without_advice(&shape.message);
+        if !is_rejection && reason != shape.message {
+            shape.message = failure::in_doubt(reason);
+        }
+        response
     }
 
     /// Creates the response to a request of several writes, of which others may have succeeded.
@@ -140,7 +159,8 @@ impl IntoResponse for ErrorResponse {
         let code = Extension(ErrorCode(self.body.error.code.clone()));
         let mut response = (self.status, code, Json(Body { error: self.fields() })).into_response();
         let headers = response.headers_mut();
-        if self.status == StatusCode::SERVICE_UNAVAILABLE {
+        // Clients and proxies take this header as an invitation to repeat the request.
+        if self.status == StatusCode::SERVICE_UNAVAILABLE && self.body.error.changed.is_some() {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
         if self.status == StatusCode::TOO_MANY_REQUESTS {
@@ -171,9 +191,7 @@ fn status_of(error: &Error) -> StatusCode {
             CallError::Timeout { .. } => StatusCode::GATEWAY_TIMEOUT,
             CallError::Rejected(_) => StatusCode::UNPROCESSABLE_ENTITY,
             // Clients repeat a 500, until the key expires and the call runs again.
-            CallError::WorkerFailed(why) if Failure::from_stored(why).cause == Cause::ReplyErased => {
-                StatusCode::GONE
-            }
+            CallError::WorkerFailed(_) if error.is_reply_erased() => StatusCode::GONE,
             CallError::WorkerFailed(_) => StatusCode::INTERNAL_SERVER_ERROR,
         },
         Error::Handler(_) => match error.code() {

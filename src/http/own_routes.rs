@@ -19,6 +19,7 @@ use futures_util::StreamExt;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use tokio_util::sync::CancellationToken;
+use tumen_actors::caller::changes;
 
 use super::console::files::{self, console_file};
 use super::error_response::ErrorResponse;
@@ -110,7 +111,7 @@ async fn serve(State(shared): State<Shared>, mut request: Request, next: Next) -
     }
     request.extensions_mut().insert(shared.node);
     request.extensions_mut().insert(shared.guard);
-    let mut response = next.run(request).await;
+    let mut response = changes::of_route(next.run(request)).await;
     if !is_event_stream(response.headers().get(CONTENT_TYPE)) {
         return response;
     }
@@ -141,9 +142,11 @@ impl<S: Sync> FromRequestParts<S> for Node {
     }
 }
 
-/// A handler can return this error. It gets the status and the JSON that it has on tumen's own routes.
+/// A handler can return this error. It gets the status and the JSON that it has on tumen's own routes. But the route
+/// may have done anything before, so `changed` is `null` in place of `false`. Only a rejection keeps `false`, if the route has made no
+/// call or cast that may have changed something.
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        ErrorResponse::from(self).into_response()
+        ErrorResponse::of_route(self).into_response()
     }
 }

@@ -1,14 +1,16 @@
 //! The errors of methods, and their conversions: by `?` in a method, to the runtime, and back at the caller.
 
+use std::error::Error as StdError;
 use std::fmt::Display;
 use std::marker::PhantomData;
+use std::ops::Deref;
 use std::task::Poll;
 
 use futures_util::TryFutureExt;
 use serde::de::DeserializeOwned;
 
 use super::message::Returns;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, sources};
 use crate::json::{ErrorSchema, schema_of};
 
 /// The error of a method: [`Error`], or an enum with [`typed_error`](crate::typed_error).
@@ -88,7 +90,7 @@ impl<T, E> QuestionMark<Poll<Option<T>>, E> for Poll<Option<Result<T, E>>> {
     }
 }
 
-/// The conversion of an error by `?`. `(&&&conversion).convert(error)` finds the first of the three traits below that applies,
+/// The conversion of an error by `?`. `(&&&&&conversion).convert(error)` finds the first of the five traits below that applies,
 /// because each is implemented for one reference less.
 pub struct Conversion<F, T>(PhantomData<fn(F) -> T>);
 
@@ -103,7 +105,7 @@ pub trait ConvertDirectly<F, T> {
     fn convert(&self, error: F) -> T;
 }
 
-impl<F, T: From<F>> ConvertDirectly<F, T> for &&Conversion<F, T> {
+impl<F, T: From<F>> ConvertDirectly<F, T> for &&&&Conversion<F, T> {
     fn convert(&self, error: F) -> T {
         error.into()
     }
@@ -115,15 +117,39 @@ pub trait ConvertThroughError<F, T> {
     fn convert(&self, error: F) -> T;
 }
 
-impl<F: Into<Error>, T: From<Error>> ConvertThroughError<F, T> for &Conversion<F, T> {
+impl<F: Into<Error>, T: From<Error>> ConvertThroughError<F, T> for &&&Conversion<F, T> {
     fn convert(&self, error: F) -> T {
         error.into().into()
     }
 }
 
 /// See [`Conversion`].
+pub trait ConvertWithSources<F, T> {
+    /// Converts another error, such as that of a database. It may pass, so it is a failure and no rejection.
+    fn convert(&self, error: F) -> T;
+}
+
+impl<F: StdError, T: From<Error>> ConvertWithSources<F, T> for &&Conversion<F, T> {
+    fn convert(&self, error: F) -> T {
+        sources::failed(&format!("{error:#}"), &error).into()
+    }
+}
+
+/// See [`Conversion`].
+pub trait ConvertBoxed<F, T> {
+    /// The same for a `Box<dyn Error>`.
+    fn convert(&self, error: F) -> T;
+}
+
+impl<F: Deref<Target: StdError> + Display, T: From<Error>> ConvertBoxed<F, T> for &Conversion<F, T> {
+    fn convert(&self, error: F) -> T {
+        sources::failed(&format!("{error:#}"), &*error).into()
+    }
+}
+
+/// See [`Conversion`].
 pub trait ConvertToText<F, T> {
-    /// Converts any other error, such as that of a database. It may pass, so it is a failure and no rejection.
+    /// The same for any other value with a text.
     fn convert(&self, error: F) -> T;
 }
 

@@ -28,7 +28,7 @@ use super::arguments;
 use super::child::{Child, Receive};
 use super::context::{ChildContext, RunHandler, handler_of};
 use super::schedules::run_offered;
-use crate::error::{ChildError, Error};
+use crate::error::{ChildError, Error, sources};
 use crate::json::{JsonRoute, Receiver};
 use crate::message::Message;
 use crate::message::table::{
@@ -145,9 +145,10 @@ async fn start_child<C: Child>(
         let shard = cx.node_handle().shard_client().place_in(&set, index);
         cx.shard = Some(shard.map_err(FactoryError::Failed)?);
     }
-    let child = C::start(args, &mut cx).await.map_err(|why| match why {
+    let child = C::start(args, &mut cx).await.inspect_err(|why| sources::log(why, "start of a child"));
+    let child = child.map_err(|why| match why {
         Error::Ignore => FactoryError::Ignored,
-        why if why.is_safe_to_retry() => FactoryError::Refused(why.to_string()),
+        why if why.is_passing() => FactoryError::Refused(why.to_string()),
         why => FactoryError::Failed(why.to_string()),
     })?;
     match cx.take_requested_end() {

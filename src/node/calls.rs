@@ -140,7 +140,7 @@ impl WorkerClient {
             };
 
             if encoded.message_type.only_reads && reply.is_ok() {
-                changes::withdraw();
+                changes::withdraw_call(encoded.options(options).is_repeatable());
             }
             self.partitions.check_cause(&reply, || self.partitions.partition_of(key.as_ref()))?;
             ReplyBody::new(reply, encoded.encoding, encoded.message_type.name)

@@ -319,8 +319,8 @@ fn undelivered(partition: u32, Listed { number, letter }: &Listed) -> Option<Und
         from: text(letter.from),
         name: letter.name.to_owned(),
         since_unix_ms: letter.since.0,
-        error: TypedError::readable(letter.cause),
-        returned: text(&TypedError::readable(letter.rejection)),
+        error: TypedError::readable(&letter.read_cause()),
+        returned: text(&TypedError::readable(&letter.read_rejection())),
         message: untyped::to_json(condition::strip(letter.body))
             .ok()
             .filter(|json| depth(json) <= DEPTH_MAX)

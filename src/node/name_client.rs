@@ -211,7 +211,7 @@ impl NameClient {
         let reply =
             encoded.send_with(&self.sender, call, |result| result.as_ref().ok()?.as_ref().err()).await?;
         if only_reads && reply.is_ok() {
-            changes::withdraw();
+            changes::withdraw_call(options.is_repeatable());
         }
         ReplyBody::new(reply, encoding, name)
     }
@@ -237,14 +237,14 @@ impl NameClient {
                 None => None,
             };
             let (id, body) = self.with_call_chain(shard.as_ref().unwrap_or(to.name), id, body)?;
-            changes::add();
+            changes::add_call(options.is_repeatable());
             let result = match self.names().call_to(to, id, body, options).await {
                 Ok(Ok(body)) => Ok(Ok(body)),
                 Ok(Err(failure)) => self.explain(to, failure),
                 Err(NameFailure::Call(failure)) => self.explain(to, failure.into()),
                 Err(failure) => Err(call_error(failure)),
             };
-            note_result(shard.as_ref().unwrap_or(to.name), &result);
+            note_result(shard.as_ref().unwrap_or(to.name), &result, options.is_repeatable());
             self.partitions.runtime().router().durations().record_ended(outcome(&result), deadline);
             result
         };
@@ -412,16 +412,18 @@ impl NameClient {
 
 /// Notes a failed call for the handler that has made it.
 #[inline]
-fn note_result(name: &Name, result: &Result<Reply>) {
+fn note_result(name: &Name, result: &Result<Reply>, is_repeatable: bool) {
     let (code, is_unchanged) = match result {
         Ok(Ok(_)) => return,
         Ok(Err(error)) => (error.code(), !error.maybe_changed()),
         Err(error) => (error.code(), error.changed() == Some(false)),
     };
     if is_unchanged {
-        changes::withdraw();
+        changes::withdraw_call(is_repeatable);
     }
-    changes::note_failed_call(code, || Some(child_label(name).to_string()));
+
+    let is_unseen = matches!(result, Ok(Err(error)) if error.maybe_unseen());
+    changes::note_failed_call(code, is_unseen, || Some(child_label(name).to_string()));
 }
 
 fn outcome(result: &Result<Reply>) -> Outcome {

@@ -237,7 +237,7 @@ impl PartitionClient {
         if let Some(outage) = knowledge::caused_by_arbiter(&self.runtime, failure.code()) {
             return Err(outage);
         }
-        if failure.maybe_changed() { Ok(()) } else { self.check_served(partition) }
+        if failure.maybe_changed() || failure.maybe_unseen() { Ok(()) } else { self.check_served(partition) }
     }
 }
 

@@ -31,7 +31,7 @@ use super::handle::{Handle, Worker};
 use super::merge::{Merge, MergeFunction, merge_changes};
 use super::replicated::Query;
 use super::unknown::UnknownData;
-use crate::error::{Error, Result, WorkerError};
+use crate::error::{Error, Result, WorkerError, sources};
 use crate::json::{JsonRoute, Receiver};
 use crate::message::backup::{ENCODING, ReadParts, WriteParts, read_id, write_id};
 use crate::message::table::{
@@ -168,7 +168,7 @@ where
         let node = node.clone();
         let started = start(info.clone());
         Box::pin(async move {
-            let worker = started.await.map_err(Failure::of)?;
+            let worker = started.await.map_err(failure_of_start)?;
             let cx = Context::new(info, node.wait().await);
             Ok(Box::new(TypedWorker { worker, cx, table }) as Box<dyn RunningWorker>)
         })
@@ -267,7 +267,7 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
 
     fn promote(&mut self) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async {
-            self.worker.on_start(&mut self.cx).await.map_err(Failure::of)?;
+            self.worker.on_start(&mut self.cx).await.map_err(failure_of_start)?;
             self.cx.spawner.commit();
             Ok(())
         })
@@ -374,4 +374,11 @@ fn answer_query<W: Query<M>, M: Message>(
     let message = decode_message::<M>(&body, encoding)?;
     let reply = changes::of_query(|| worker.query(message).map_err(Error::into_call_error))?;
     reply_to(M::name(), encode(&reply, encoding))
+}
+
+/// Converts the error of a worker's start.
+#[expect(clippy::needless_pass_by_value, reason = "it is made for `map_err`")]
+pub(super) fn failure_of_start(why: Error) -> Failure {
+    sources::log(&why, "start of a worker");
+    Failure::of(&why)
 }

@@ -23,7 +23,7 @@ use tumen_core::table::Part;
 
 use super::context::Context;
 use super::handlers::{
-    AnswerQuery, PreparedKind, TypedWorker, WorkerHandlers, WorkerKindResult, prepare_kind,
+    AnswerQuery, PreparedKind, TypedWorker, WorkerHandlers, WorkerKindResult, failure_of_start, prepare_kind,
 };
 use super::kv::values::Values;
 use super::merge::MergeFunction;
@@ -272,7 +272,7 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
             worker.on_start(cx).await?;
             worker.on_promote(cx).await.inspect(|()| cx.spawner.commit())
         };
-        started.map(|result| result.map_err(Failure::of)).boxed()
+        started.map(|result| result.map_err(failure_of_start)).boxed()
     }
 
     fn next_timer(&self) -> Option<Instant> {

@@ -4,19 +4,20 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::error::Error as _;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use proptest::prelude::{Strategy, prop};
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 use tumen::StreamTo;
+use tumen::axum::{self, Router};
 use tumen::error::ErrorCause;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 
 use crate::SECOND;
-use crate::http_client::http;
+use crate::http_client::{HttpClient, http};
 
 const PATHS: [&str; 4] = ["entities/teller", "workers/plain", "workers/logged", "children/clerk"];
 
@@ -64,6 +65,9 @@ enum Declined {
 enum Step {
     Read,
     Debit,
+    DebitOnce,
+    /// A debit that tumen doesn't see.
+    DebitInTask,
     Cast,
     Publish,
     CallChild,
@@ -72,6 +76,8 @@ enum Step {
     /// A call that is rejected, which the handler ignores.
     Try,
     CallBusy,
+    /// Another handler passes on a refusal, which this one ignores.
+    TryBusy,
     Relay(Vec<Self>),
     Reject(String),
     Decline(String),
@@ -91,13 +97,19 @@ fn take(node: Node, steps: Vec<Step>) -> BoxFuture<'static, Result<()>> {
                     node.worker::<Counting>("k").count().await?;
                 }
                 Step::Debit => ann.debit().await?,
+                Step::DebitOnce => ann.once_for("debit")?.debit().await?,
+                Step::DebitInTask => {
+                    let ann = ann.clone();
+                    tokio::spawn(async move { ann.debit().await }).await.unwrap()?;
+                }
                 Step::Cast => node.worker::<Plain>("k").cast().run(Vec::new())?,
                 Step::Publish => node.topic::<u32>("news")?.publish(&1).await.map(drop)?,
                 Step::CallChild => node.child::<Clerk>("other").run(Vec::new()).await?,
                 Step::StartChild => node.start_child::<Clerk>("new", ()).await.map(drop)?,
                 Step::DropCall => drop(timeout(SECOND / 10, node.entity::<Account>("slow").work()).await),
                 Step::Try => drop(relay.run(vec![reject()]).await),
-                Step::CallBusy => node.entity::<Account>("busy").within(SECOND).work().await?,
+                Step::CallBusy => node.entity::<Account>("busy").within(SECOND / 10).work().await?,
+                Step::TryBusy => drop(relay.run(vec![Step::CallBusy]).await),
                 Step::Relay(steps) => relay.run(steps).await?,
                 Step::Reject(text) => return Err(Error::rejected(text)),
                 Step::Decline(text) => return Err(Declined::Because(text).into()),
@@ -131,8 +143,9 @@ impl Account {
         take(NODE_OF_QUERY.take().unwrap(), steps).await
     }
 
+    #[limit("single")]
     async fn work(&mut self) {
-        sleep(SECOND).await;
+        sleep(25 * SECOND).await;
     }
 
     #[http]
@@ -151,6 +164,16 @@ impl Teller {
     #[http]
     async fn run(&mut self, cx: &mut EntityContext<Self>, steps: Vec<Step>) -> Result<()> {
         take(cx.node_handle().clone(), steps).await
+    }
+
+    /// Sends nearly a quarter of one entity's share of the delayed messages.
+    fn flood(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        let steps = vec![Step::Reject("x".repeat(1_000_000))];
+        (0..4).try_for_each(|_| cx.send_to_after::<Self>("other", 3600 * SECOND).run(steps.clone()))
+    }
+
+    async fn flood_later(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        self.flood(cx)
     }
 }
 
@@ -211,17 +234,29 @@ impl Clerk {
     }
 }
 
+#[derive(Deserialize)]
+struct Steps {
+    steps: Vec<Step>,
+}
+
+async fn run_in_route(node: Node, body: String) -> Result<()> {
+    let Steps { steps } = serde_json::from_str(&body).unwrap();
+    take(node, steps).await
+}
+
 async fn start() -> TestCluster {
     let cluster = TestCluster::new(2)
         .seed(1)
         .start(|node| {
             node.partitions(2)
+                .limit("single", tumen::limits::Limit::concurrent(1))
                 .register::<Account>()
                 .register::<Teller>()
                 .register::<Plain>()
                 .register::<Counting>()
                 .register::<Logged>()
                 .register::<Clerk>()
+                .routes(Router::new().route("/api/k/run", axum::routing::post(run_in_route)))
         })
         .await;
     for name in ["k", "other"] {
@@ -230,11 +265,13 @@ async fn start() -> TestCluster {
     cluster
 }
 
-/// Gives the account `busy` more work than fits into a call's deadline.
+/// Takes the only permit, so that the calls of the account `busy` are refused.
 async fn overload(cluster: &TestCluster) {
-    let busy = cluster.node(0).entity::<Account>("busy").within(20 * SECOND);
-    tokio::spawn(async move { join_all((0..30).map(|_| busy.work())).await });
-    sleep(17 * SECOND + SECOND / 10).await;
+    let mut keys = (0..).map(|n| format!("holder-{n}"));
+    let on_same_node = keys.find(|key| cluster.primary_of(key) == cluster.primary_of("busy")).unwrap();
+    let holder = cluster.node(0).entity::<Account>(on_same_node);
+    tokio::spawn(async move { holder.work().await });
+    sleep(SECOND).await;
 }
 
 async fn post(cluster: &TestCluster, node: usize, path: &str, steps: &[Step]) -> (u16, Value) {
@@ -324,7 +361,6 @@ async fn a_failure_that_is_passed_on_keeps_its_code_and_its_actor() {
         let (status, error) = error_of(&cluster, &[Step::Read, step]).await;
         assert_eq!(status, 503, "{error}");
         assert_eq!(error["code"], "overloaded");
-        assert_eq!(error["changed"], false);
         assert_eq!(error["cause"]["actor"], "account/busy");
     }
 
@@ -333,7 +369,7 @@ async fn a_failure_that_is_passed_on_keeps_its_code_and_its_actor() {
         let clerk = node.child::<Clerk>("k");
         clerk.cast().run(Vec::new()).unwrap();
         let error = clerk.run(vec![Step::CallBusy]).await.unwrap_err();
-        assert!(error.is_safe_to_retry(), "{error}");
+        assert_eq!(error.code(), "overloaded");
 
         let error = Declined::from(error);
         let cause = error.source().unwrap().downcast_ref::<ErrorCause>().unwrap();
@@ -342,7 +378,7 @@ async fn a_failure_that_is_passed_on_keeps_its_code_and_its_actor() {
 }
 
 #[tokio::test]
-async fn a_refusal_after_a_change_invites_no_retry() -> Result<()> {
+async fn a_refusal_after_a_change_invites_no_retry() {
     let cluster = start().await;
     overload(&cluster).await;
     let steps = [Step::Debit, Step::CallBusy];
@@ -357,12 +393,107 @@ async fn a_refusal_after_a_change_invites_no_retry() -> Result<()> {
         assert_eq!(error["cause"]["code"], "overloaded");
         assert!(!error.to_string().contains("nothing changed"), "{error}");
     }
+}
 
-    // The idempotency key stays unused.
+#[tokio::test]
+async fn a_refusal_after_unseen_work_keeps_its_code_and_invites_no_retry() {
+    let cluster = start().await;
+    overload(&cluster).await;
+    let steps = [Step::DebitInTask, Step::CallBusy];
+    let body = json!({ "steps": steps }).to_string();
+    for path in PATHS.into_iter().chain(["api"]) {
+        for node in 0..2 {
+            let (status, error) = post(&cluster, node, path, &steps).await;
+            assert_eq!(
+                (status, &error["code"], &error["changed"]),
+                (503, &json!("overloaded"), &Value::Null)
+            );
+            assert!(!error.to_string().contains("nothing changed"), "{path}: {error}");
+            assert!(!error.to_string().contains("retry"), "{path}: {error}");
+        }
+        let response = HttpClient::of(&cluster).open(&format!("POST /{path}/k/run"), &[], body.clone()).await;
+        assert_eq!(response.headers().get("retry-after"), None, "{path}");
+    }
+
     let teller = cluster.node(0).entity::<Teller>("k");
-    let teller = teller.once_for("key")?;
     assert!(!teller.run(steps.to_vec()).await.unwrap_err().is_safe_to_retry());
-    teller.run(Vec::new()).await
+    assert_eq!(teller.run(vec![Step::TryBusy, reject()]).await.unwrap_err().changed(), None);
+
+    let before_any_handler = cluster.node(0).entity::<Account>("busy").within(SECOND).work().await;
+    assert!(before_any_handler.unwrap_err().is_safe_to_retry());
+}
+
+#[tokio::test]
+async fn a_full_backlog_keeps_its_variant_and_is_certain_only_without_async() {
+    let cluster = start().await;
+    for _ in 0..4 {
+        cluster.node(0).entity::<Teller>("k").flood().await.unwrap();
+    }
+
+    for node in [cluster.node(0), cluster.node(1)] {
+        let teller = node.entity::<Teller>("k");
+        for (error, changed) in [(teller.flood().await, Some(false)), (teller.flood_later().await, None)] {
+            let error = error.unwrap_err();
+            assert!(matches!(error, Error::BacklogFull(_)), "{error:?}");
+            assert_eq!(error.changed(), changed);
+            assert_eq!(error.is_safe_to_retry(), changed.is_some());
+            assert_eq!(error.to_string().contains("nothing changed"), changed.is_some(), "{error}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_rejection_of_a_route_covers_its_calls() {
+    let cluster = start().await;
+    assert_eq!(post(&cluster, 0, "api", &[Step::Read, reject()]).await.1["changed"], false);
+    let expected = json!({ "code": "rejected", "message": "rejected: no", "changed": null });
+    assert_eq!(post(&cluster, 0, "api", &[Step::Debit, reject()]).await, (422, expected));
+}
+
+#[tokio::test]
+async fn an_idempotency_key_runs_a_refused_handler_again_only_if_that_repeats_nothing() -> Result<()> {
+    let cluster = start().await;
+    overload(&cluster).await;
+    let ann = cluster.node(0).entity::<Account>("ann");
+    for path in ["entities/teller", "workers/logged"] {
+        for (step, runs) in [(Step::Debit, 1), (Step::DebitOnce, 4), (Step::Read, 4)] {
+            let before = ann.debits().await?;
+            let key = format!("{step:?}");
+            let body = json!({ "steps": [step, Step::CallBusy] }).to_string();
+            RUNS.set(0);
+            for node in [0, 1, 0, 1] {
+                let request = format!("POST /{path}/k/run");
+                let (_, answer) = http(&cluster, node, &request, &[("idempotency-key", &key)], &body).await;
+                assert!(answer.contains(r#""changed":null"#), "{answer}");
+            }
+            assert_eq!(RUNS.get(), runs, "{path} {key}");
+            assert!(ann.debits().await? <= before + 1, "{path} {key}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_rejection_after_a_cast_has_its_released_variant() -> Result<()> {
+    let cluster = start().await;
+    let steps = || vec![Step::Cast, reject()];
+    for node in [cluster.node(0), cluster.node(1)] {
+        let teller = node.entity::<Teller>("k");
+        for result in [
+            teller.run(steps()).await,
+            teller.run(vec![Step::Relay(steps())]).await,
+            teller.once_for("key")?.run(steps()).await,
+            node.worker::<Plain>("k").run(steps()).await,
+            node.worker::<Logged>("k").run(steps()).await,
+            node.child::<Clerk>("k").run(steps()).await,
+        ] {
+            let error = result.unwrap_err();
+            assert!(matches!(&error, Error::Call(CallError::Rejected(text)) if text == "no"), "{error:?}");
+            assert_eq!(error.changed(), None);
+            assert_eq!(error.code(), "rejected");
+        }
+    }
+    Ok(())
 }
 
 #[tokio::test]

@@ -20,6 +20,7 @@ mod collections;
 mod crowds;
 mod cycles;
 mod deadlines;
+mod effect_copies;
 mod effects;
 mod entities;
 mod entity_supervision;

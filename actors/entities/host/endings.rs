@@ -25,9 +25,9 @@ impl EntityHost {
         result: HandlerResult,
         allows_timers: bool,
     ) {
-        let HandlerResult { mut reply, update, entity, mut ending, has_changed_others } = result;
-        if has_changed_others && let Some(Cause::Call(delivery)) = &mut self.active[place].running {
-            delivery.has_changed_others = true;
+        let HandlerResult { mut reply, update, entity, mut ending, outside } = result;
+        if let Some(Cause::Call(delivery)) = &mut self.active[place].running {
+            delivery.outside = outside;
         }
         if ending == Ending::Abandoned {
             return self.handle_abandoned(place, reply);

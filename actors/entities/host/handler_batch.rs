@@ -181,6 +181,7 @@ impl HandlerBatch {
                             id,
                             letter.number,
                             why.to_string(),
+                            false,
                             |_| None,
                         );
                     }

@@ -316,7 +316,7 @@ impl Mail {
                 self.inboxes.remove(receiver, *number);
             }
         }
-        if let Some((number, letter)) = &moves.rewritten {
+        if let Some((Tray::Inbox, number, letter)) = &moves.rewritten {
             self.shared.effects().rewrite(*number, letter);
         }
         for (nth, (tray, letter)) in moves.added.into_iter().enumerate() {

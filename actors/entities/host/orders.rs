@@ -114,9 +114,10 @@ fn plan(
     if let Some(letter) = dead.as_ref().and_then(|row| Letter::decode(row.value())) {
         let mut moves = Moves { removed: [(Tray::Dead, number)].into(), ..Moves::default() };
         match order {
-            Order::Retry => moves
-                .added
-                .push((Tray::Inbox, Letter { cause: "", since: partition.unix(), ..letter }.encode())),
+            Order::Retry => {
+                let retried = Letter { cause: "", since: partition.unix(), ..letter };
+                moves.put(Tray::Inbox, number, retried.encode());
+            }
             Order::Discard => {}
             Order::Skip => return Ok(None),
         }

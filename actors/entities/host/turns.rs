@@ -125,7 +125,9 @@ impl EntityHost {
                 let id = &self.active[place].id;
                 if let Some(letter) = self.mail.next_of(id) {
                     let now = self.partition.now.mail;
-                    self.mail.inboxes.handle_failed(now, id, letter.number, error.to_string(), |_| None);
+                    self.mail
+                        .inboxes
+                        .handle_failed(now, id, letter.number, error.to_string(), false, |_| None);
                 }
                 self.remove(place);
             }

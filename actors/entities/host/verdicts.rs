@@ -10,8 +10,9 @@
 
 use std::time::Duration;
 
+use tumen_core::compat::failure::spell;
 use tumen_core::entities::mail::{DEAD_LEN_MAX, Letter, Moves, Number, Tray};
-use tumen_core::partitions::failure::{Cause, Failure};
+use tumen_core::partitions::failure::{Cause, Failure, with_details};
 use tumen_core::partitions::refusal::{NO_SUCH_ENTITY, Refusal};
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::Supervision;
@@ -34,22 +35,21 @@ pub(super) enum Verdict {
         why: String,
         retry_for: Duration,
     },
+    /// A node is full. An operator can make room, so the letter never expires.
+    LacksRoom(String),
 }
 
 impl Verdict {
     pub(super) fn of(error: &CallError, ending: Ending, retry_for: Duration) -> Self {
-        let why = match error {
-            CallError::Rejected(why) | CallError::WorkerFailed(why) => why.to_stored(),
-            other => other.to_string(),
-        };
+        let failure = error.failure();
+        let why =
+            failure.map_or_else(|| error.to_string(), |it| with_details(&spell(it), it.details.as_deref()));
         match ending {
-            // An operator can make room, so the letter never expires.
-            _ if Refusal::of(error) == Some(Refusal::NodeFull) => {
-                Self::Failed { why, retry_for: Duration::MAX }
-            }
+            _ if Refusal::of(error) == Some(Refusal::NodeFull) => Self::LacksRoom(why),
             Ending::Refused if Refusal::of(error) == Some(Refusal::NoSuchEntity) => Self::NoReceiver,
             Ending::Refused if Refusal::of(error) == Some(Refusal::Invalid) => {
-                Self::Rejected(Failure::new(Cause::Plain, Failure::from_stored(&why).text).to_stored())
+                let text = failure.map_or("", |failure| &failure.text);
+                Self::Rejected(spell(&Failure::new(Cause::Plain, text)))
             }
             Ending::Refused | Ending::Abandoned => {
                 Self::Failed { why, retry_for: retry_for.max(RETRY_REFUSED_FOR) }
@@ -70,6 +70,7 @@ pub(super) fn judge(
 ) -> Option<Moves> {
     let letter = Letter::decode(&failed.bytes)?;
     let dropped = || Moves { removed: [(Tray::Inbox, failed.number)].into(), ..Moves::default() };
+    let lacks_room = matches!(verdict, Verdict::LacksRoom(_));
     let (why, retry_for) = match verdict {
         // Its return would create the very entity that it must not create.
         Verdict::NoReceiver if letter.from == letter.to => return Some(dropped()),
@@ -79,9 +80,7 @@ pub(super) fn judge(
             );
         }
         // The sender expected that the receiver may be missing, so no operator is needed.
-        Verdict::Rejected(_)
-            if Failure::from_stored(letter.rejection).refusal() == Some(Refusal::NoSuchEntity) =>
-        {
+        Verdict::Rejected(_) if letter.read_rejection().refusal() == Some(Refusal::NoSuchEntity) => {
             return Some(dropped());
         }
         Verdict::Rejected(why) => {
@@ -93,13 +92,20 @@ pub(super) fn judge(
             (format!("{why}; it would be a dead letter, but this partition has too many"), Duration::MAX)
         }
         Verdict::Failed { why, retry_for } => (why, retry_for),
+        Verdict::LacksRoom(why) => (why, Duration::MAX),
     };
 
     mail.mark_changed();
     let pause =
         |failures| Some(own_pauses(partition, letter.receiver().0)?.pause(failures, clock::random_u64()));
-    let failure =
-        mail.inboxes.handle_failed(partition.now.mail, letter.to, failed.number, why.clone(), pause)?;
+    let failure = mail.inboxes.handle_failed(
+        partition.now.mail,
+        letter.to,
+        failed.number,
+        why.clone(),
+        lacks_room,
+        pause,
+    )?;
     if partition.now.mail.since(failure.since) >= retry_for {
         return burying(partition, failed.number, &letter, &why);
     }
@@ -142,7 +148,8 @@ pub(super) fn burying(
             error = cause,
             "sent message is a dead letter, see `tumen messages dead`"
         );
-        let added = vec![(Tray::Dead, Letter { cause, since: partition.unix(), ..*letter }.encode())];
-        Moves { removed: [(Tray::Inbox, number)].into(), added, ..Moves::default() }
+        let mut moves = Moves { removed: [(Tray::Inbox, number)].into(), ..Moves::default() };
+        moves.put(Tray::Dead, number, Letter { cause, since: partition.unix(), ..*letter }.encode());
+        moves
     })
 }

@@ -70,6 +70,11 @@ impl Call<'_> {
         }
     }
 
+    /// Requests to a directory, such as the start of a child, name their result.
+    fn is_repeatable(&self) -> bool {
+        self.options.is_repeatable() || self.group() == GroupId::Names
+    }
+
     pub(super) fn record_position(&self, outcome: &AttemptOutcome) {
         if let Some((position, newest)) = self.position.zip(outcome.position()) {
             *position.lock() = newest;
@@ -127,9 +132,9 @@ impl Future for RunningCall<'_> {
 
         if let Err(error) = &reply {
             if this.is_change && !error.maybe_changed() {
-                changes::withdraw();
+                changes::withdraw_call(this.call.is_repeatable());
             }
-            changes::note_failed_call(error.code(), || this.router.actor_of(this.call));
+            changes::note_failed_call(error.code(), error.maybe_unseen(), || this.router.actor_of(this.call));
         }
         Poll::Ready(reply)
     }
@@ -201,7 +206,7 @@ impl Router {
         let call = &*call;
         let is_change = changes::has_any().is_some() && self.may_change(call);
         if is_change {
-            changes::add();
+            changes::add_call(call.is_repeatable());
         }
 
         let deadline = Deadline::after(call.options.within);

@@ -27,6 +27,14 @@ impl Default for CallOptions {
     }
 }
 
+impl CallOptions {
+    /// Returns whether a second call with these options changes nothing further.
+    #[doc(hidden)]
+    pub const fn is_repeatable(&self) -> bool {
+        self.idempotent || self.idempotency_key.is_some()
+    }
+}
+
 /// A name that the sender chooses for one message. The worker applies messages with the same key once and returns the
 /// first reply to each of them. It remembers a key for at least an hour. A different message with the same key is
 /// refused. A key belongs to one entity, or to one kind of worker and one key of a call: others may use it too.

@@ -28,6 +28,7 @@ use super::entry_buffer::EntryBuffer;
 use super::logged_rows::{LoggedRows, deletions_in};
 use super::pending_batch::PendingBatch;
 use super::{InMode, ReplicaActions};
+use crate::caller::changes::Outside;
 use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::state_machine::StateMachine;
 use crate::replication::leadership::kinds::ReplicatedKinds;
@@ -288,8 +289,10 @@ impl PrimaryState {
         self.now = now;
 
         let identity = delivery.identity;
+        // After a refusal a repetition runs the handler again, unless that would make a change twice.
+        let may_run_again = !changed && !has_logged_steps && delivery.outside != Outside::Unrepeatable;
         let is_logged = match (&identity, &self.sessions) {
-            _ if delivery.is_refused && !changed && !has_logged_steps => false,
+            _ if delivery.is_refused && may_run_again => false,
             // A repetition would otherwise run again on the next primary, after the later casts of its batch.
             _ if delivery.batch_place.is_some() && reply.is_ok() => true,
             (Some(identity), Some(sessions)) => self.open_requests.is_logged(sessions, identity, changed),

@@ -27,20 +27,21 @@ const EDGES: [(&str, &str); 4] = [
     (
         "core",
         "cluster/coordinator.rs cluster/coordinator/members.rs cluster/format.rs cluster/kinds.rs \
-         cluster/lease/setting.rs cluster/member.rs entities/mail/effect.rs names.rs names/kept.rs names/shards.rs \
-         names/shards/orders.rs",
+         cluster/lease/setting.rs cluster/member.rs entities/mail/effect.rs entities/mail/letter.rs names.rs \
+         names/kept.rs names/shards.rs names/shards/orders.rs partitions/public_error.rs partitions/session/keys.rs",
     ),
     ("storage", "journal.rs journal/records.rs store/boot_marks.rs"),
     (
         "actors",
-        "calls/delivery.rs entities/host/indexes.rs names/messenger.rs partitions/router/attempt.rs \
+        "calls/delivery.rs entities/host/indexes.rs entities/host/verdicts.rs names/messenger.rs partitions/router/attempt.rs \
          partitions/router/casts/batch.rs replication/leadership/kinds.rs replication/store/loading.rs \
          replication/store/offline/logs.rs replication/store/setting_aside.rs replication/store/trimming.rs \
          replication/store/writer.rs",
     ),
     (
         "src",
-        "names.rs names/schedules/times.rs node/cluster_client.rs node/declarations.rs node/index_client.rs \
+        "entity/effects.rs error.rs error/handler.rs \
+         names.rs names/schedules/times.rs node/cluster_client.rs node/declarations.rs node/index_client.rs \
          node/inquiries.rs node/message_names.rs node/message_names/keyed_calls.rs node/name_client.rs \
          node/topic_traces.rs worker/kv.rs",
     ),

@@ -11,8 +11,6 @@ use bytes::Bytes;
 use super::effect::RESULT_SUFFIX;
 use super::{Fill, Letter, Number};
 use crate::backoff::Backoff;
-use crate::partitions::failure;
-use crate::partitions::refusal::Refusal;
 use crate::{Moment, UnixMillis};
 
 /// Pause after a failure.
@@ -70,6 +68,8 @@ pub struct Failure {
     pub count: u32,
     /// Reason of the last.
     pub why: String,
+    /// True if that reason is a full node.
+    lacks_room: bool,
 }
 
 impl Inboxes {
@@ -146,6 +146,7 @@ impl Inboxes {
         id: &str,
         number: Number,
         why: String,
+        lacks_room: bool,
         own_pause: impl FnOnce(u32) -> Option<Duration>,
     ) -> Option<&Failure> {
         // The letters of other senders continue.
@@ -153,17 +154,17 @@ impl Inboxes {
         let inbox = self.by_id.get_mut(id)?;
         let letter = inbox.take(number)?;
         let sender = Sender::of(&letter);
-        let failure = Failure { since: now, count: 0, why: String::new() };
+        let failure = Failure { since: now, count: 0, why: String::new(), lacks_room };
         let first = Failing { letter, failure, paused_until: None, behind: Vec::new() };
         let Failing { failure, paused_until, .. } = inbox.failing.entry(sender.clone()).or_insert(first);
 
         // Time in which the message waited for room doesn't count against it.
-        let lacks_room = |why: &str| failure::Failure::from_stored(why).refusal() == Some(Refusal::NodeFull);
-        if lacks_room(&failure.why) && !lacks_room(&why) {
+        if failure.lacks_room && !lacks_room {
             failure.since = now;
         }
         failure.count = failure.count.saturating_add(1);
         failure.why = why;
+        failure.lacks_room = lacks_room;
 
         let until = now + own_pause(failure.count).unwrap_or_else(|| PAUSE.after(failure.count));
         if let Some(former) = paused_until.replace(until) {

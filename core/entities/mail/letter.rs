@@ -9,7 +9,9 @@
 use bytes::{Buf, Bytes};
 
 use crate::UnixMillis;
+use crate::compat::failure;
 use crate::entities::split_id;
+use crate::partitions::failure::Failure;
 use crate::partitions::request::MessageId;
 use crate::trace_context::TraceContext;
 
@@ -93,6 +95,16 @@ impl<'a> Letter<'a> {
     /// True if the letter is on its way back to its sender.
     pub const fn is_returned(&self) -> bool {
         !self.rejection.is_empty()
+    }
+
+    /// Reads [`Self::rejection`].
+    pub fn read_rejection(&self) -> Box<Failure> {
+        failure::read(self.rejection)
+    }
+
+    /// Reads the [`Self::cause`] of a dead or failing letter.
+    pub fn read_cause(&self) -> Box<Failure> {
+        failure::read(self.cause)
     }
 
     /// The letter that brings this one back. `None`: it has no sender, or has returned once.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf, Bytes};
 use smallvec::SmallVec;
 
-use super::{Gap, Number, Tally};
+use super::{Gap, Letter, Number, Tally};
 use crate::UnixMillis;
 use crate::sorting::CollectOrdered;
 use crate::table::collections::ItemChanges;
@@ -202,13 +202,22 @@ pub struct Moves {
     pub removed: SmallVec<[(Tray, Number); 1]>,
     /// Letters that enter a tray, fewer than 65,536. They get their numbers in this order.
     pub added: Vec<(Tray, Bytes)>,
-    /// An effect that keeps its place in the inbox, with further progress.
-    pub rewritten: Option<(Number, Bytes)>,
+    /// An effect that keeps its number, which is also its sequence: it has further progress, dies, or is retried.
+    pub rewritten: Option<(Tray, Number, Bytes)>,
     /// The marks that change.
     pub marks: Marks,
 }
 
 impl Moves {
+    /// Puts the letter that had this number into the inbox or among the dead letters. Only an effect keeps the number.
+    pub fn put(&mut self, tray: Tray, number: Number, letter: Bytes) {
+        if Letter::is_effect(&letter) {
+            self.rewritten = Some((tray, number, letter));
+        } else {
+            self.added.push((tray, letter));
+        }
+    }
+
     /// Upper bound of the length of the added letters in a table, in bytes.
     pub fn growth(&self) -> usize {
         self.added.iter().map(|(_, letter)| letter.len() + ROW_OVERHEAD).sum()
@@ -227,12 +236,10 @@ impl Moves {
                     change.put(&tray.key(first.plus(nth)), letter);
                 }
             }
-            if collection == Tray::INBOX
-                && let Some((number, letter)) = &self.rewritten
+            if let Some((tray, number, letter)) = &self.rewritten
+                && tray.collection() == collection
             {
-                change
-                    .get_or_insert_with(|| ItemChanges::new(collection))
-                    .put(&Tray::Inbox.key(*number), letter);
+                change.get_or_insert_with(|| ItemChanges::new(collection)).put(&tray.key(*number), letter);
             }
             change
         };

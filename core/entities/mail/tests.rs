@@ -86,14 +86,14 @@ fn pauses_grow_and_end_with_their_letter() {
     (1..=2).for_each(|number| inboxes.push(Number(number), &letter("b/2", b"").encode()));
     for _ in 0..12 {
         assert_eq!(inboxes.take_ready().as_deref(), Some("b/2"));
-        inboxes.handle_failed(now, "b/2", Number(1), "no".into(), |_| None);
+        inboxes.handle_failed(now, "b/2", Number(1), "no".into(), false, |_| None);
         assert!(inboxes.next_of("b/2").is_none());
         pauses.push(inboxes.next_at().unwrap().since(now));
         now = inboxes.next_at().unwrap();
         inboxes.handle_time(now);
     }
     assert_eq!([pauses[0], pauses[1], pauses[11]], [100, 200, 60_000].map(Duration::from_millis));
-    inboxes.handle_failed(now, "b/2", Number(1), "no".into(), |_| None);
+    inboxes.handle_failed(now, "b/2", Number(1), "no".into(), false, |_| None);
     inboxes.remove("b/2", Number(1));
     assert_eq!((inboxes.next_of("b/2").unwrap().0, inboxes.next_at()), (Number(2), None));
     assert_eq!(inboxes.failing().count(), 0);
@@ -132,7 +132,7 @@ proptest! {
                     inboxes.handle_time(now);
                 }
                 (4 | 5, Some(next)) => {
-                    inboxes.handle_failed(now, "b/2", next, "no".into(), |_| None).unwrap();
+                    inboxes.handle_failed(now, "b/2", next, "no".into(), false, |_| None).unwrap();
                 }
                 (_, Some(next)) => {
                     sent.iter_mut().find(|own| own.first() == Some(&next)).expect("it is its sender's first").remove(0);

@@ -16,6 +16,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
 use super::{KEY_REUSED, KeyRecord, RecordedResult, Sessions};
+use crate::compat::failure::is_former_refusal;
 use crate::partitions::content::Digest;
 use crate::partitions::entry::{Changes, Entry};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition, RequestIdentity};
@@ -176,7 +177,7 @@ impl Sessions {
         let note = self.keys.get(&note_key(key, record.first_seen)).and_then(KeyRecord::reply);
         Some(match note.and_then(|note| KeyNote::decode(&mut note.ok()?)) {
             Some(note) => FirstUse::Noted(record.fingerprint, note),
-            None if record.reply().is_some_and(|reply| reply.as_ref().is_err_and(Refusal::is_former)) => {
+            None if record.reply().is_some_and(|reply| reply.as_ref().is_err_and(is_former_refusal)) => {
                 FirstUse::Refused
             }
             None => FirstUse::WithoutNote(record.fingerprint),

@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
+use tumen_core::compat::failure;
 use tumen_core::partitions::failure::{Cause, Failure, Source};
 use tumen_core::partitions::identity::Fingerprint;
 use tumen_core::partitions::refusal::Refusal;
@@ -76,9 +77,9 @@ fn sent(error: &CallError, reads_fields: bool) -> CallError {
 #[test]
 fn released_texts_keep_their_meaning() {
     for &(text, refusal) in RELEASED {
-        assert_eq!(Failure::from_stored(text).refusal(), Some(refusal), "{text}");
+        assert_eq!(failure::read(text).refusal(), Some(refusal), "{text}");
         assert_eq!(
-            Refusal::asks_for_cut(&format!("rejected: {text}")),
+            failure::asks_for_cut(&format!("rejected: {text}")),
             matches!(refusal, Refusal::NeedsCut | Refusal::CutLost)
         );
     }
@@ -110,11 +111,22 @@ proptest! {
     }
 
     #[test]
-    fn tagged_fields_carry_everything(text in texts(), maybe_changed: bool, source: Option<(String, Option<String>)>) {
+    fn a_released_rejection_keeps_its_text_and_its_doubt(text in texts(), is_in_doubt: bool) {
+        let certain = CallError::Rejected(text.as_str().into());
+        let error = if is_in_doubt { certain.clone().after_change() } else { certain.clone() };
+        let released = PublicCallError::from(error.clone());
+        prop_assert_eq!(&released, &PublicCallError::from(certain));
+        prop_assert_eq!(released.clone().maybe_changed(), is_in_doubt);
+        prop_assert_eq!(CallError::from(released), error);
+    }
+
+    #[test]
+    fn tagged_fields_carry_everything(text in texts(), maybe_changed: bool, maybe_unseen: bool, source: Option<(String, Option<String>)>) {
         let refusals = RELEASED.iter().map(|(_, refusal)| *refusal).chain([Refusal::Unavailable]);
         for cause in refusals.map(Cause::Refused).chain([Cause::Plain, Cause::Typed, Cause::ReplyErased]) {
             let mut failure = Failure::new(cause, &text);
             failure.maybe_changed = maybe_changed;
+            failure.maybe_unseen = maybe_unseen;
             failure.source = source.clone().map(|(code, actor)| Source { code, actor });
             let error = CallError::Rejected(failure);
             prop_assert_eq!(sent(&error, true), error);

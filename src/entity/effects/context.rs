@@ -97,7 +97,7 @@ impl EffectContext {
     /// Returns a number that is the same in every attempt, and higher for each later effect of this key, also after a
     /// deletion. With it the other system can ignore a request that arrives late.
     ///
-    /// It may go back with a restore or an accepted loss of data. A retried dead letter gets a new one.
+    /// It may go back with a restore or an accepted loss of data. An effect that an operator retries keeps it.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

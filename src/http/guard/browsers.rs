@@ -147,7 +147,7 @@ pub(super) async fn serve(
         ),
         Err(why) => {
             let code = why.code().to_owned();
-            let response = why.into_response();
+            let response = ErrorResponse::from(why).into_response();
             if response.status().is_client_error() {
                 return response;
             }

@@ -78,7 +78,7 @@ impl AdmittedByHook {
 fn undecided(why: Error) -> Response {
     let message =
         format!("the application could not decide on an entity of this page ({}); retry", why.code());
-    let response = why.into_response();
+    let response = ErrorResponse::from(why).into_response();
     if response.status().is_client_error() {
         return response;
     }

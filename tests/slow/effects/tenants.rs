@@ -217,7 +217,7 @@ async fn an_invalid_value_ends_its_message_at_once() -> Result<()> {
 
     let dead = cluster.node(0).admin().dead_letters("", 9).await?.remove(0);
     let refusal = index.once_for("k")?.note("long key".into()).await.unwrap_err();
-    assert_eq!(refusal.to_string(), format!("rejected: {}", dead.error));
+    assert_eq!(refusal.rejection().as_ref(), Some(&dead.error));
     assert!(dead.error.starts_with("the key of a map") && !dead.error.contains('('), "{dead:?}");
     index.once_for("k")?.note("the key is unused".into()).await
 }

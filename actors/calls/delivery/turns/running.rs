@@ -79,7 +79,7 @@ impl Turn<'_> {
         if delivery.is_refused {
             self.record_refusal(Limit::Node);
         }
-        delivery.has_changed_others = changes.has_any();
+        delivery.outside = changes.outside();
         handled
     }
 

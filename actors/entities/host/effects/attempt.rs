@@ -47,6 +47,9 @@ pub(super) enum End {
     Returned {
         result: Result<Option<Bytes>, EffectError>,
         next_pause: Option<Duration>,
+        /// See [`AttemptInfo::details`].
+        #[serde(skip)]
+        details: Option<String>,
     },
 }
 
@@ -86,6 +89,7 @@ impl Attempt {
             cancelled: self.cancelled.clone(),
             stop_signal: watched.stop_signal(),
             next_pause: Mutex::new(None),
+            details: Mutex::new(None),
         });
 
         let letter = self.effect.letter();
@@ -102,7 +106,8 @@ impl Attempt {
         trace::end(&span, Step::Handle, outcome);
 
         let next_pause = *info.next_pause.lock();
-        result.map_or(End::Dropped, |result| End::Returned { result, next_pause })
+        let details = info.details.lock().take();
+        result.map_or(End::Dropped, |result| End::Returned { result, next_pause, details })
     }
 
     async fn run_watched(

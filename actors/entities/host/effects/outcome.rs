@@ -8,6 +8,7 @@ use tumen_core::UnixMillis;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::mail::effect::{Effect, EffectPolicy, PREFIX, Progress, RESULT_SUFFIX};
 use tumen_core::entities::mail::{Letter, Moves, Number, Tray};
+use tumen_core::partitions::failure::with_details;
 use tumen_core::partitions::request::MessageId;
 
 use super::attempt::End;
@@ -56,7 +57,7 @@ impl Step {
 
 fn rewriting(effect: &Effect, progress: &Progress) -> Moves {
     let letter = Letter { cause: &progress.encode(), ..effect.letter() }.encode();
-    Moves { rewritten: Some((effect.number, letter)), ..Moves::default() }
+    Moves { rewritten: Some((Tray::Inbox, effect.number, letter)), ..Moves::default() }
 }
 
 /// Counts an attempt before it runs. Its pause applies if no outcome is ever logged.
@@ -91,13 +92,13 @@ pub(super) fn of_attempt(
     end: End,
 ) -> Option<Step> {
     let effect = mail.shared.effects().get(before.number)?.clone();
-    let (result, next_pause) = match end {
+    let (result, next_pause, details) = match end {
         End::FalseStart => return Some(of_false_start(partition, before)),
         End::Dropped => return Some(of_interruption(&effect)),
         End::Returned { result: Err(EffectError::Refused(why)), .. } => {
             return Some(of_refusal(partition, mail, before, why));
         }
-        End::Returned { result, next_pause } => (result, next_pause),
+        End::Returned { result, next_pause, details } => (result, next_pause, details),
     };
 
     mail.shared.effects().handle_attempt(effect.number, matches!(result, Err(EffectError::Failed(_))));
@@ -105,13 +106,13 @@ pub(super) fn of_attempt(
         (Ok(answer), _) => answering(partition, &effect, answer.as_ref()),
         (Err(_), None) => of_interruption(&effect),
         (Err(EffectError::Failed(error)), Some(kind)) => {
-            of_failure(partition, mail, kind, &effect, error, next_pause)
+            of_failure(partition, mail, kind, &effect, &error, details.as_deref(), next_pause)
         }
         // A rejection describes only this attempt (O18).
         (Err(EffectError::Rejected(why)), Some(kind)) if before.progress.may_have_run() => {
-            giving_up(partition, mail, kind, &effect, &EffectError::RejectedInDoubt(why))
+            giving_up(partition, mail, kind, &effect, &EffectError::RejectedInDoubt(why), None)
         }
-        (Err(error), Some(kind)) => giving_up(partition, mail, kind, &effect, &error),
+        (Err(error), Some(kind)) => giving_up(partition, mail, kind, &effect, &error, None),
     })
 }
 
@@ -120,17 +121,19 @@ fn of_failure(
     mail: &Mail,
     kind: &EffectKind,
     effect: &Effect,
-    error: String,
+    text: &str,
+    details: Option<&str>,
     named_pause: Option<Duration>,
 ) -> Step {
     let now = partition.unix();
     let since = effect.progress.failing_since.unwrap_or(now);
     let attempts = effect.progress.attempts;
     let Letter { from: entity, name, .. } = effect.letter();
+    let error = with_details(text, details);
     let Some(pause) = kind.policy.pause(attempts, between(since, now), named_pause, random_u64()) else {
         tracing::warn!(?entity, effect = name, attempts, error, "effect failed, no further attempt follows");
-        let why = format!("the effect {name} was given up after attempt {attempts}: {error}");
-        return giving_up(partition, mail, kind, effect, &EffectError::Fatal(why));
+        let why = format!("the effect {name} was given up after attempt {attempts}: {text}");
+        return giving_up(partition, mail, kind, effect, &EffectError::Fatal(why), details);
     };
 
     tracing::warn!(?entity, effect = name, attempts, error, "effect failed, it runs again later");
@@ -146,7 +149,7 @@ fn of_failure(
 pub(super) fn of_exhaustion(partition: &Partition, mail: &Mail, kind: &EffectKind, effect: &Effect) -> Step {
     let attempts = effect.progress.attempts;
     let why = format!("the effect {} was given up after attempt {attempts}, which may have acted", kind.name);
-    giving_up(partition, mail, kind, effect, &EffectError::Fatal(why))
+    giving_up(partition, mail, kind, effect, &EffectError::Fatal(why), None)
 }
 
 pub(super) fn of_cancellation(
@@ -165,7 +168,7 @@ pub(super) fn of_cancellation(
     } else {
         EffectError::Rejected(format!("the effect {} was cancelled before its first attempt", kind.name))
     };
-    giving_up(partition, mail, kind, effect, &error)
+    giving_up(partition, mail, kind, effect, &error, None)
 }
 
 pub(super) fn of_unknown_kind(partition: &Partition, mail: &Mail, effect: &Effect) -> Step {
@@ -196,6 +199,7 @@ fn giving_up(
     kind: &EffectKind,
     effect: &Effect,
     error: &EffectError,
+    details: Option<&str>,
 ) -> Step {
     let answer = match catch_panic(|| kind.code.give_up(effect.letter(), error)) {
         Ok(Ok(answer)) => answer,
@@ -206,7 +210,7 @@ fn giving_up(
     if !effect.is_cancelled() {
         kind.failures.fetch_add(1, Ordering::Relaxed);
         if answer.is_none() {
-            return burying(partition, effect, error.to_string());
+            return burying(partition, effect, with_details(&error.to_string(), details));
         }
     }
     answering(partition, effect, answer.as_ref())

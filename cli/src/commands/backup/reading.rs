@@ -8,8 +8,8 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use tumen::http::shapes::{BackupCut, EndOfRecords, ErrorBody, Gaps, MissingData};
 use tumen_core::PartitionId;
+use tumen_core::compat::failure::asks_for_cut;
 use tumen_core::entities::WORKER_KIND;
-use tumen_core::partitions::refusal::Refusal;
 
 use super::CONCURRENCY;
 use crate::commands::archive::{CHUNK_LEN, NewFile, next_line};
@@ -38,7 +38,7 @@ impl Reader<'_> {
         for failures in 0..CUT_TRIES - 1 {
             match self.write_cut(file) {
                 Err(why) if is_unavailable(&why) => self.missing.find_unserved(&why)?,
-                Err(CliError::Rejected(why)) if Refusal::asks_for_cut(&why.message) => {}
+                Err(CliError::Rejected(why)) if asks_for_cut(&why.message) => {}
                 ended => return ended,
             }
             file.clear()?;

@@ -104,7 +104,7 @@ impl Effect {
 }
 
 impl Ledger {
-    /// Adds an effect or a cancellation. Numbers must rise. `is_inherited`: another worker has logged it.
+    /// Adds an effect, or a cancellation of the effects that it already has. `is_inherited`: another worker has logged it.
     pub fn push(&mut self, number: Number, bytes: &Bytes, is_inherited: bool) {
         let Some(letter) = Letter::decode(bytes) else { return };
         if let Some(cancellation) = Cancellation::of(&letter) {
@@ -201,11 +201,10 @@ impl Ledger {
         claimed
     }
 
-    /// Takes over an effect's letter that was logged with further progress.
+    /// Takes over an effect's letter that was logged with further progress, or that an operator has retried.
     pub fn rewrite(&mut self, number: Number, bytes: &Bytes) {
-        if let Some(effect) = self.effects.get_mut(&number)
-            && let Some(letter) = Letter::decode(bytes)
-        {
+        let Some(effect) = self.effects.get_mut(&number) else { return self.push(number, bytes, false) };
+        if let Some(letter) = Letter::decode(bytes) {
             effect.progress = Progress::decode(letter.cause);
             effect.bytes = bytes.clone();
         }

@@ -187,7 +187,8 @@ impl Share {
 
         if policy.ordered {
             let (oldest, ticket) = self.all.first_key_value()?;
-            return ticket.map(|_| *oldest);
+            // A retried effect can be older than the one that runs.
+            return (ticket.is_some() && self.running.is_empty()).then_some(*oldest);
         }
         self.ready.values().next().copied()
     }

@@ -1,0 +1,85 @@
+//! The [sources](std::error::Error::source) of an application's error that `?` has passed on. They are for operators: a
+//! database's reason may quote a row or a statement, so no caller receives them.
+//!
+//! The error's released variant has only a text. Its sources wait on the thread until the runtime takes that error.
+
+use std::cell::Cell;
+use std::error::Error as StdError;
+
+use tumen_core::partitions::public_error::CallError;
+
+use super::Error;
+
+/// Number of sources that are read. A faulty chain may have no end.
+const COUNT_MAX: usize = 8;
+/// Length at which their text is cut, in bytes.
+const LEN_MAX: usize = 1024;
+
+thread_local! {
+    static NEWEST: Cell<Option<Box<Noted>>> = const { Cell::new(None) };
+}
+
+struct Noted {
+    /// Of the error's text. Different errors of one library often have the same text.
+    address: usize,
+    text: String,
+    sources: String,
+}
+
+/// Creates an [`Error::failed`] with this text, and notes the sources of `error`.
+pub(crate) fn failed(text: &str, error: &(impl StdError + ?Sized)) -> Error {
+    let failed = Error::failed(text);
+    let sources = describe(text, error.source());
+    if let Some(text) = text_of(&failed)
+        && !sources.is_empty()
+    {
+        NEWEST.set(Some(Box::new(Noted { address: text.as_ptr().addr(), text: text.to_owned(), sources })));
+    }
+    failed
+}
+
+/// Another failure is being created. It may get the address of one that the application has dropped.
+pub(super) fn forget() {
+    NEWEST.take();
+}
+
+/// Returns the sources of this error, if it is the thread's newest failure.
+pub(super) fn take(error: &Error) -> Option<String> {
+    let text = text_of(error)?;
+    let noted = NEWEST.take()?;
+    (noted.address == text.as_ptr().addr() && noted.text == text).then_some(noted.sources)
+}
+
+/// Logs the sources of a failed start or task. Its own text reaches callers, so it can't include them.
+pub(crate) fn log(error: &Error, what: &str) {
+    if let Some(sources) = take(error) {
+        tracing::warn!(%error, sources, "{what} failed");
+    }
+}
+
+fn text_of(error: &Error) -> Option<&str> {
+    match error {
+        Error::Call(CallError::WorkerFailed(text)) => Some(text),
+        _ => None,
+    }
+}
+
+/// Joins the sources. It omits those that an earlier text repeats, as many libraries' texts do.
+fn describe(text: &str, first: Option<&(dyn StdError + 'static)>) -> String {
+    let mut sources = String::new();
+    for source in std::iter::successors(first, |&source| source.source()).take(COUNT_MAX) {
+        let next = source.to_string();
+        if text.contains(&next) || sources.contains(&next) {
+            continue;
+        }
+
+        if !sources.is_empty() {
+            sources.push_str(": ");
+        }
+        sources.push_str(&next);
+    }
+
+    sources.truncate(sources.floor_char_boundary(LEN_MAX));
+    // Lists have one line for each error.
+    sources.replace(char::is_control, " ")
+}
