@@ -89,6 +89,7 @@ pub mod reserved_keys;
 pub mod restore;
 pub mod seed_refusals;
 pub mod settings;
+pub mod shedding;
 pub mod sides;
 pub(crate) mod silence;
 pub mod slow_disks;

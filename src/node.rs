@@ -34,6 +34,7 @@ pub(crate) mod index_client;
 mod inquiries;
 pub(crate) mod knowledge;
 pub(crate) mod letters;
+mod limit_settings;
 mod load;
 pub(crate) mod load_survey;
 pub(crate) mod message_names;

@@ -5,11 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use slab::Slab;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
+use tumen_core::cluster::shedding::Shedding;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::message_names::short_name;
 use tumen_core::partitions::request::MessageId;
@@ -75,6 +77,7 @@ pub(super) struct OverseerRecords {
     crashes: Crashes,
     crowds: Arc<Crowds>,
     threads: Arc<Threads>,
+    shedding: ArcSwap<Shedding>,
     own_starts: OwnStarts,
     callers: Callers,
     usage: Usage,
@@ -103,6 +106,7 @@ impl Overseer {
             crashes: Crashes::default(),
             crowds: Arc::new(Crowds::new(Arc::clone(&threads))),
             threads,
+            shedding: ArcSwap::default(),
             own_starts: OwnStarts::default(),
             callers: Callers::default(),
             usage: Usage::default(),
@@ -235,6 +239,16 @@ impl Overseer {
     pub fn record_overload(&self, actor: &ActorName) {
         let why = "its mailbox is full, or calls expire in it or are refused as too late";
         self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, why);
+    }
+
+    /// Applies the operator's switch for load shedding.
+    pub fn set_shedding(&self, shedding: Shedding) {
+        self.0.shedding.store(Arc::new(shedding));
+    }
+
+    /// Returns whether a call to this kind may be refused because it would be late.
+    pub(crate) fn sheds(&self, kind: &str) -> bool {
+        self.0.shedding.load().is_on_for(kind)
     }
 
     /// The application's threads.

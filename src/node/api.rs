@@ -26,6 +26,7 @@ mod supervision;
 pub(super) mod worker_registry;
 
 mod balance;
+mod limits;
 
 // Repairs.
 mod losses;

@@ -54,7 +54,7 @@ use super::supervision::tree::Trees;
 use super::top::Tops;
 use super::topic::ExchangeGate;
 use super::views::Views;
-use super::{certificates, rollout, singletons};
+use super::{certificates, limit_settings, rollout, singletons};
 use crate::config::Config;
 use crate::json::{JsonInterface, ReadArgs};
 use crate::timers::log::ScheduleLog;
@@ -217,6 +217,7 @@ fn start_tasks(
     }
     let settings = cluster_settings::watch_settings(node.cluster_settings().clone(), node.subscribe());
     task::spawn(stopping.clone().run_until_cancelled_owned(settings));
+    task::spawn(stopping.clone().run_until_cancelled_owned(limit_settings::follow(node.runtime().clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(certificates::watch(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(node.inquiries().trees.clone().follow_failures()));
     if node.config().rebalance_by_load {

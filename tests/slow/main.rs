@@ -64,6 +64,7 @@ mod rollouts;
 mod schedule_logs;
 mod sending;
 mod shards;
+mod shedding;
 mod singletons;
 mod slow_handlers;
 mod slow_links;

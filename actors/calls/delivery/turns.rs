@@ -119,6 +119,10 @@ impl<'a> Turn<'a> {
     #[inline(never)]
     fn admit_checked(self, delivery: &mut Delivery) -> Result<(), CallError> {
         self.check_caller(delivery)?;
+        if !self.watched.overseer().sheds(self.kind()) {
+            delivery.turn = None;
+            return Ok(());
+        }
         self.leave_queue(delivery)?;
         self.join_crowd(delivery)
     }
@@ -186,7 +190,7 @@ impl<'a> Turn<'a> {
     /// Records the duration of a handler for the admission of later calls.
     #[inline(never)]
     pub(crate) fn measure_slow(self, delivery: &mut Delivery, failure: Option<&CallError>, took: Duration) {
-        if delivery.caller().is_none() {
+        if delivery.caller().is_none() || !self.watched.overseer().sheds(self.kind()) {
             return;
         }
 
