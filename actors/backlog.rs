@@ -3,12 +3,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::Moment;
-use tumen_core::admission::{Admission, Admitted, Work};
+use tumen_core::admission::{Admission, Call};
+use tumen_core::call_chain::CallChain;
 use tumen_core::partitions::request::{CallError, MessageId};
 
 /// A handler of this length may keep its thread for so long that the replies before it should leave first.
@@ -18,7 +20,7 @@ pub(crate) const LONG_FROM: Duration = Duration::from_millis(2);
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     is_measured: AtomicBool,
-    /// `None` until the first slow handler.
+    /// `None` until it is first needed.
     state: Mutex<Option<Box<State>>>,
 }
 
@@ -26,21 +28,23 @@ pub(crate) struct Backlog {
 struct State {
     origin: Instant,
     admission: Admission,
+    /// Set while the actor waits for a permit.
+    waker: Option<Waker>,
 }
 
 /// One call in a measured backlog. Dropping it takes the call out.
 #[derive(Debug)]
 pub(crate) struct Place {
     backlog: Arc<Backlog>,
-    method: MessageId,
+    call: Call,
     stage: Stage,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Uncounted,
-    Waiting(Admitted),
-    Running { since: Instant },
+    Waiting,
+    Running { since: Moment },
 }
 
 impl Backlog {
@@ -49,32 +53,46 @@ impl Backlog {
         self.is_measured.load(Ordering::Relaxed)
     }
 
-    /// Admits a call that arrives.
+    /// Admits a call that arrives. `sheds` returns whether it may be refused.
     #[cold]
     pub(crate) fn enter(
         self: &Arc<Self>,
         method: MessageId,
         deadline: Instant,
-        work: Work,
+        callers: &CallChain,
+        sheds: &dyn Fn() -> bool,
     ) -> Result<Box<Place>, CallError> {
+        let mut waker = None;
         let admitted = self.update(|state, now| {
-            let deadline = state.moment_of(deadline);
-            state.admission.handle_arrived(now, method, deadline, work)
+            let call = state.call(method, now, deadline, callers);
+            waker = state.waker.take_if(|_| call.depth > 0);
+            state.admission.handle_arrived(call, sheds).then_some(call)
         });
-        let stage = Stage::Waiting(admitted.ok_or(CallError::Overloaded)?);
-        Ok(Box::new(Place { backlog: Arc::clone(self), method, stage }))
+        waker.into_iter().for_each(Waker::wake);
+
+        let call = admitted.ok_or(CallError::Overloaded)?;
+        Ok(Box::new(Place { backlog: Arc::clone(self), call, stage: Stage::Waiting }))
     }
 
     /// Returns the place of a call that arrived before the backlog was measured.
     #[cold]
-    pub(crate) fn uncounted(self: &Arc<Self>, method: MessageId) -> Box<Place> {
-        Box::new(Place { backlog: Arc::clone(self), method, stage: Stage::Uncounted })
+    pub(crate) fn uncounted(
+        self: &Arc<Self>,
+        method: MessageId,
+        arrived_at: Option<Instant>,
+        deadline: Instant,
+        callers: &CallChain,
+    ) -> Box<Place> {
+        let call = self.update(|state, now| {
+            state.call(method, arrived_at.map_or(now, |at| state.moment_of(at)), deadline, callers)
+        });
+        Box::new(Place { backlog: Arc::clone(self), call, stage: Stage::Uncounted })
     }
 
     /// Records the duration of a handler.
     #[cold]
     pub(crate) fn record(&self, method: MessageId, took: Duration) {
-        self.update(|state, now| state.admission.handle_measured(now, method, took));
+        self.update(|state, _| state.admission.handle_measured(method, took));
     }
 
     /// A slow cast has ended after `took`, and those that wait need `work` in all.
@@ -82,11 +100,20 @@ impl Backlog {
         self.update(|state, now| state.admission.handle_waiting_casts(now, took, work));
     }
 
+    /// Returns the greatest number of permits' holders that wait for one of its calls. A further such call wakes `waker`.
+    pub(crate) fn deepest_holder(&self, waker: &Waker) -> u8 {
+        self.update(|state, _| {
+            state.waker = Some(waker.clone());
+            state.admission.deepest_holder()
+        })
+    }
+
     fn update<T>(&self, step: impl FnOnce(&mut State, Moment) -> T) -> T {
         let mut state = self.state.lock();
         let now = Instant::now();
-        let state =
-            state.get_or_insert_with(|| Box::new(State { origin: now, admission: Admission::default() }));
+        let state = state.get_or_insert_with(|| {
+            Box::new(State { origin: now, admission: Admission::default(), waker: None })
+        });
 
         let now = state.moment_of(now);
         let result = step(state, now);
@@ -96,33 +123,46 @@ impl Backlog {
 }
 
 impl State {
+    fn call(&self, method: MessageId, arrived_at: Moment, deadline: Instant, callers: &CallChain) -> Call {
+        let deadline = self.moment_of(deadline);
+        Call { method, arrived_at, deadline, work: callers.work(), depth: callers.holders() }
+    }
+
+    /// The origin lies in the middle of the moments, because calls may have arrived before it.
     fn moment_of(&self, instant: Instant) -> Moment {
-        Moment::ZERO + instant.saturating_duration_since(self.origin)
+        let origin = Moment::from_nanos(u64::MAX / 2);
+        origin + instant.saturating_duration_since(self.origin)
+            - self.origin.saturating_duration_since(instant)
     }
 }
 
 impl Place {
     /// The call is next. Returns the expected duration of its handler.
-    pub(crate) fn begin(&mut self, deadline: Instant, work: Work) -> Result<Duration, CallError> {
-        let admitted = match std::mem::replace(&mut self.stage, Stage::Uncounted) {
-            Stage::Waiting(admitted) => Some(admitted),
-            Stage::Uncounted | Stage::Running { .. } => None,
-        };
-        let cost = self.backlog.update(|state, now| {
-            let deadline = state.moment_of(deadline);
-            let runs = state.admission.handle_turn(now, self.method, deadline, work, admitted);
-            if runs { Ok(state.admission.cost(self.method)) } else { Err(CallError::Overloaded) }
-        })?;
-
-        self.stage = Stage::Running { since: Instant::now() };
-        Ok(cost)
+    pub(crate) fn begin(&mut self, sheds: &dyn Fn() -> bool) -> Result<Duration, CallError> {
+        let stage = std::mem::replace(&mut self.stage, Stage::Uncounted);
+        self.backlog.update(|state, now| {
+            if matches!(stage, Stage::Waiting) {
+                state.admission.handle_left(now, self.call);
+            }
+            if !state.admission.handle_turn(now, self.call, sheds) {
+                return Err(CallError::Overloaded);
+            }
+            self.stage = Stage::Running { since: now };
+            Ok(state.admission.cost(self.call.method))
+        })
     }
 
-    /// Its handler has returned.
-    pub(crate) fn record(&self) {
-        if let Stage::Running { since } = self.stage {
-            self.backlog.record(self.method, since.elapsed());
-        }
+    /// Its handler has returned, or a later queue has refused the call.
+    pub(crate) fn end(&mut self, is_refused: bool) {
+        let Stage::Running { since } = self.stage else { return };
+        self.stage = Stage::Uncounted;
+        self.backlog.update(|state, now| {
+            state.admission.handle_ended(now, self.call, since, is_refused);
+            // Refusals would count as capacity.
+            if !is_refused {
+                state.admission.handle_measured(self.call.method, now.since(since));
+            }
+        });
     }
 }
 
@@ -130,10 +170,10 @@ impl Drop for Place {
     fn drop(&mut self) {
         match self.stage {
             Stage::Uncounted => {}
-            Stage::Waiting(admitted) => {
-                self.backlog.update(|state, now| state.admission.handle_left(now, self.method, admitted));
+            Stage::Waiting => self.backlog.update(|state, now| state.admission.handle_left(now, self.call)),
+            Stage::Running { since } => {
+                self.backlog.update(|state, now| state.admission.handle_ended(now, self.call, since, false));
             }
-            Stage::Running { .. } => self.backlog.update(|state, now| state.admission.handle_ended(now)),
         }
     }
 }

@@ -15,6 +15,7 @@ use tumen_core::partitions::request::Reply;
 use tumen_core::trace_context::TraceContext;
 
 pub use self::causes::{cause, cause_of_timer, caused_by, for_timer, within};
+use crate::limits;
 use crate::trace::{self, Outcome, Step};
 
 tokio::task_local! {
@@ -30,7 +31,13 @@ tokio::task_local! {
 #[inline]
 pub fn current() -> CallChain {
     let chain = HANDLER.try_with(|(actor, callers)| match actor {
-        Some(actor) => callers.then(actor),
+        Some(actor) => {
+            let mut chain = callers.then(actor);
+            if let Some(holders) = limits::holders() {
+                chain.set_holders(holders);
+            }
+            chain
+        }
         None => callers.clone(),
     });
     chain.unwrap_or_default()

@@ -2,7 +2,7 @@
 //! slow actor leaves room for others.
 //!
 //! ```text
-//!  │ any message 6/8                        │ small messages 1/8 │ short queues 1/8 │
+//!  │ any message 6/8                        │ small messages 1/8 │ short queues 1/8 │ beyond it: empty queues
 //! ```
 //!
 //! Each queue counts its own bytes, and the node counts only their whole pages. So most small messages touch no shared counter.
@@ -101,6 +101,10 @@ impl QueueBudget {
     fn has_room(&self, entry: Entry, queued: usize, size: usize) -> bool {
         if entry == Entry::Move || (entry == Entry::Receive && queued == 0) {
             return true;
+        }
+        // Thousands of slow receivers can fill the budget with their first messages alone, and an idle one must stay reachable.
+        if queued < PAGE && size < SHORT_QUEUE {
+            return self.used() < 2 * self.limit();
         }
         if queued < SHORT_QUEUE {
             return self.used() < self.limit();

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tumen_core::Moment;
 use tumen_core::admission::Slices;
-use tumen_core::partitions::request::MessageId;
+use tumen_core::partitions::request::{CallError, MessageId};
 
 use crate::{task, upkeep};
 
@@ -51,17 +51,10 @@ pub(crate) struct Threads {
 
 #[derive(Debug, Default)]
 struct Waiting {
-    slices: Slices<Step>,
+    /// Dropping a channel ends the wait of its step.
+    slices: Slices<oneshot::Sender<()>>,
     /// Number of tasks that give out slices: one for each thread, and as many again for those that are stuck.
     dispatchers: usize,
-}
-
-/// A step that waits. Dropping it ends the wait.
-#[derive(Debug)]
-struct Step {
-    turn: oneshot::Sender<()>,
-    /// From this time its call is refused.
-    late_at: Option<Instant>,
 }
 
 /// The first steps of a method's handlers, or their later ones. So a handler that has begun doesn't wait behind new calls.
@@ -96,28 +89,35 @@ impl Threads {
         self.are_full() && self.costs[line.0].load(Ordering::Relaxed) >= LONG_FROM
     }
 
-    /// Returns a channel that closes when the step may run, or after `late_at`. `None`: it may run now.
+    /// Returns a channel that closes when the step may run, or is overdue. `None`: it may run now. `within` is the time that
+    /// its call has left, if it may be refused.
     pub(crate) fn enter(
         self: &Arc<Self>,
         line: Line,
-        late_at: Option<Instant>,
-    ) -> Option<oneshot::Receiver<()>> {
+        within: Option<Duration>,
+    ) -> Result<Option<oneshot::Receiver<()>>, CallError> {
         if !self.is_long(line) {
-            return None;
+            return Ok(None);
         }
         let mut waiting = self.waiting.lock();
-        if waiting.slices.take_spare(self.cost(line.0)) {
-            return None;
+        if waiting.slices.take_spare(line.0, self.cost(line.0)) {
+            return Ok(None);
+        }
+
+        let runtime = Handle::current();
+        let threads = runtime.metrics().num_workers();
+        if within.is_some_and(|time| waiting.slices.refuses(line.0, time, threads as u32, |it| self.cost(it)))
+        {
+            return Err(CallError::Overloaded);
         }
 
         let (turn, wait) = oneshot::channel();
-        waiting.slices.push(self.now(), line.0, Step { turn, late_at });
-        let runtime = Handle::current();
-        if waiting.dispatchers < runtime.metrics().num_workers() {
+        waiting.slices.push(self.now(), line.0, within, turn);
+        if waiting.dispatchers < threads {
             waiting.dispatchers += 1;
             task::spawn_on(&runtime, Arc::clone(self).dispatch());
         }
-        Some(wait)
+        Ok(Some(wait))
     }
 
     /// A step has taken this long. Quick methods write nothing, so that they share no memory between the threads.
@@ -128,16 +128,6 @@ impl Threads {
             self.costs[line.0].store(cost - cost / 8 + micros / 8, Ordering::Relaxed);
             self.used.fetch_add(micros.into(), Ordering::Relaxed);
         }
-    }
-
-    /// Time for which the handlers of this method now wait for a thread.
-    pub(crate) fn wait(&self, method: MessageId) -> Duration {
-        if !self.are_full() {
-            return Duration::ZERO;
-        }
-        let waiting = self.waiting.lock();
-        let wait = |has_begun| waiting.slices.wait(self.now(), Line::of(method, has_begun).0);
-        wait(false) + wait(true)
     }
 
     /// Decides when the threads of the `application` are full. It runs for ever, outside of them.
@@ -193,10 +183,7 @@ impl Threads {
             }
 
             let mut waiting = self.waiting.lock();
-            let now = Instant::now();
-            waiting
-                .slices
-                .remove_void(|step| step.turn.is_closed() || step.late_at.is_some_and(|at| at <= now));
+            waiting.slices.remove_void(self.now(), oneshot::Sender::is_closed);
             let (steps, length) = waiting.slices.next_slice(ends_at.elapsed(), |line| self.cost(line));
             if steps.is_empty() || waiting.dispatchers > 2 * threads {
                 waiting.dispatchers -= 1;

@@ -51,6 +51,8 @@ pub type KeyBytes = SmallVec<[u8; 40]>;
 pub struct Usage {
     sampler: Sampler,
     records: Mutex<Records>,
+    /// The bits of the highest utilisation among the declared limits.
+    limits_busy: AtomicU64,
     /// The bits of [`Self::threads_busy`].
     threads_busy: AtomicU64,
 }
@@ -66,7 +68,7 @@ struct Records {
 pub enum Limit {
     /// Its actor is too busy. Further nodes wouldn't help.
     Actor,
-    /// The node's threads are full, or something that its actors share.
+    /// The node's threads are full, or a concurrency limit is.
     Node,
 }
 
@@ -138,6 +140,11 @@ impl Usage {
         self.threads_busy.store(threads_busy.to_bits(), Ordering::Relaxed);
     }
 
+    /// Records the highest utilisation among the declared limits.
+    pub(crate) fn set_limits_busy(&self, utilisation: f64) {
+        self.limits_busy.store(utilisation.to_bits(), Ordering::Relaxed);
+    }
+
     /// The rates of this node's entities, sorted by name.
     pub fn entities(&self) -> Vec<(ActorName, Rates)> {
         self.rates(View::Entities, &[]).into_iter().map(|row| (row.actor, row.figures)).collect()
@@ -169,10 +176,11 @@ impl Usage {
                 fullness = fullness.max(1.0 / (1.0 - refused));
             }
         }
-        fullness.min(FULLNESS_MAX)
+        // A declared limit that is fully used makes the node as full as busy threads do.
+        fullness.max(f64::from_bits(self.limits_busy.load(Ordering::Relaxed))).min(FULLNESS_MAX)
     }
 
-    /// Returns whether the node has lately refused any method because its threads or a pool are full.
+    /// Returns whether the node has lately refused any method because its threads or a concurrency limit are full.
     pub(crate) fn is_full(&self) -> bool {
         self.records.lock().recent.count(View::Methods, &is_refused_by_node) > 0
     }

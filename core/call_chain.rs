@@ -24,6 +24,7 @@ const TRACE: Field = Field::optional(2);
 const TRACE_STATE: Field = Field::optional(3);
 const IDENTITY: Field = Field::optional(4);
 const BEGUN: Field = Field::optional(5);
+const HOLDERS: Field = Field::optional(6);
 
 /// Readable name of an actor that runs one handler at a time. The label of an entity is its id.
 pub type ActorLabel = Arc<str>;
@@ -48,6 +49,7 @@ struct Contents {
     trace: Option<TraceContext>,
     identity: Option<Arc<str>>,
     work: Work,
+    holders: u8,
     /// The fields of a newer version, which nested calls inherit too.
     unknown: Unknown,
 }
@@ -99,6 +101,19 @@ impl CallChain {
         }
     }
 
+    /// Number of waiting handlers that hold the permit of a concurrency limit.
+    #[inline]
+    pub fn holders(&self) -> u8 {
+        self.0.as_ref().map_or(0, |chain| chain.holders)
+    }
+
+    /// Sets [`Self::holders`].
+    pub fn set_holders(&mut self, holders: u8) {
+        if let Some(contents) = &mut self.0 {
+            Arc::make_mut(contents).holders = holders;
+        }
+    }
+
     /// True if no handler waits, and the call has neither trace nor identity.
     pub const fn is_empty(&self) -> bool {
         self.0.is_none()
@@ -114,6 +129,7 @@ impl CallChain {
             trace: self.trace().cloned(),
             identity: self.identity().cloned(),
             work: self.work(),
+            holders: self.holders(),
             unknown: self.0.as_ref().map_or(Unknown::NONE, |chain| chain.unknown.clone()),
         })))
     }
@@ -131,7 +147,7 @@ impl CallChain {
 
     /// Appends the chain as a list of fields.
     pub(crate) fn encode(&self, into: &mut BytesMut) {
-        let Some(Contents { actors, trace, identity, work, unknown }) = self.0.as_deref() else {
+        let Some(Contents { actors, trace, identity, work, holders, unknown }) = self.0.as_deref() else {
             return Unknown::NONE.end_list(into);
         };
 
@@ -150,13 +166,16 @@ impl CallChain {
         if *work == Work::Begun {
             BEGUN.put(&[], into);
         }
+        if *holders > 0 {
+            HOLDERS.put_number((*holders).into(), into);
+        }
         unknown.end_list(into);
     }
 
     /// Reads what [`Self::encode`] wrote.
     pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, FieldError> {
-        let ([labels, trace, state, identity, begun], unknown) =
-            fields::read(&mut bytes, [ACTORS, TRACE, TRACE_STATE, IDENTITY, BEGUN])?;
+        let ([labels, trace, state, identity, begun, holders], unknown) =
+            fields::read(&mut bytes, [ACTORS, TRACE, TRACE_STATE, IDENTITY, BEGUN, HOLDERS])?;
 
         let mut labels = labels.unwrap_or_default();
         let mut actors = Vec::new();
@@ -169,7 +188,8 @@ impl CallChain {
         let trace = trace.map(|trace| trace.with_state(state));
         let identity = identity.map(fields::text).transpose()?.map(Arc::from);
         let work = if begun.is_some() { Work::Begun } else { Work::New };
-        Ok(Self(Some(Arc::new(Contents { actors, trace, identity, work, unknown }))))
+        let holders = holders.map(fields::number).transpose()?.unwrap_or(0).try_into().unwrap_or(u8::MAX);
+        Ok(Self(Some(Arc::new(Contents { actors, trace, identity, work, holders, unknown }))))
     }
 }
 

@@ -16,6 +16,7 @@ pub(crate) mod former_name;
 pub(crate) mod function;
 mod handler;
 pub(crate) mod hook;
+mod limits;
 pub(crate) mod method;
 pub(crate) mod question_marks;
 mod stream;
@@ -29,7 +30,7 @@ use self::actor::Actor;
 use self::calls::Way;
 use self::function::Options;
 use self::method::Method;
-use crate::tokens::Mistakes;
+use crate::tokens::{Mistakes, take};
 
 /// The actor that the block is for.
 pub(crate) struct Target {
@@ -40,6 +41,8 @@ pub(crate) struct Target {
     pub(crate) name: Ident,
     /// True if the block has the constant `ENDS_WITH_CALLER`.
     has_ends_with_caller: bool,
+    /// The name in the block's `#[limit]`.
+    limit: Option<String>,
 }
 
 /// The constants, hooks and messages of a block.
@@ -103,7 +106,7 @@ fn parse_block(actor: Actor, kind: String, input: TokenStream) -> Result<(Target
             format!("#[tumen::{actor}] belongs on a block of methods, such as `impl Account {{ .. }}`"),
         )
     };
-    let syn::Item::Impl(block) = syn::parse2(input)? else { return Err(misplaced()) };
+    let syn::Item::Impl(mut block) = syn::parse2(input)? else { return Err(misplaced()) };
     if !block.generics.params.is_empty() {
         return Err(Error::new_spanned(
             block.generics,
@@ -113,6 +116,7 @@ fn parse_block(actor: Actor, kind: String, input: TokenStream) -> Result<(Target
     if block.trait_.is_some() {
         return Err(misplaced());
     }
+    let limit = limits::parse(&take(&mut block.attrs, "limit"))?;
     let name = function::last_segment(&block.self_ty).ok_or_else(misplaced)?;
     let has_ends_with_caller = deadlines::has_constant(&block);
     Ok((
@@ -122,6 +126,7 @@ fn parse_block(actor: Actor, kind: String, input: TokenStream) -> Result<(Target
             ty: block.self_ty.to_token_stream(),
             name: name.ident.clone(),
             has_ends_with_caller,
+            limit,
         },
         block,
     ))

@@ -32,6 +32,7 @@ use crate::config::{Config, Layer, Source, Value};
 use crate::entity::{self, Entity, EntityHandlers};
 use crate::error::{Error, Result};
 use crate::http::{Access, HttpOptions, Role};
+use crate::limits::Limit;
 use crate::methods::Register;
 use crate::names::echo::Echo;
 use crate::names::{Child, ChildHandlers, ChildSpec, child_kind};
@@ -388,6 +389,23 @@ impl<C> Builder<C> {
     /// ```
     pub fn register<E: Register>(self) -> Self {
         E::register_with(self)
+    }
+
+    /// Declares a [concurrency limit](crate::limits), which methods and effects name with `#[limit("name")]`. Each node has
+    /// its own permits. A later limit with the same name replaces an earlier one, so a test can replace the application's.
+    ///
+    /// [`Builder::start`] reports an invalid name, a limit without permits, and a method whose limit is not declared.
+    ///
+    /// ```
+    /// use tumen::limits::Limit;
+    /// let builder = tumen::Node::builder("shop", "node-1").limit("db", Limit::concurrent(20).per_tenant(5));
+    /// ```
+    #[doc(alias("semaphore", "bulkhead"))]
+    pub fn limit(mut self, name: impl Into<String>, limit: Limit) -> Self {
+        let name = name.into();
+        self.application.limits.retain(|(former, _)| *former != name);
+        self.application.limits.push((name, limit));
+        self
     }
 
     /// Gives the node a resource, such as a pool or a client. Its entities, workers and children receive it from

@@ -41,6 +41,7 @@ mod indexes;
 mod json_body;
 mod kv;
 mod letters;
+mod limits;
 mod losses;
 mod measuring;
 mod messages;

@@ -89,6 +89,7 @@ pub mod https;
 mod index_values;
 mod json;
 pub mod kv;
+pub mod limits;
 pub mod logs;
 mod message;
 pub mod methods;

@@ -74,6 +74,10 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     /// left. Default: `false`.
     const ENDS_WITH_CALLER: bool = false;
 
+    /// Name of the [concurrency limit](crate::limits) of which its handler needs a permit. Default: `None`. If that limit derives
+    /// its tenants from keys, the message of a worker also needs [`Self::WITH_KEY`].
+    const CONCURRENCY_LIMIT: Option<&'static str> = None;
+
     /// `true` if the message is always encoded without field names, regardless of the members' versions.
     #[doc(hidden)]
     const IS_BUILT_IN: bool = false;

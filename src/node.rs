@@ -59,6 +59,7 @@ mod subscription;
 pub(crate) mod supervision;
 pub(crate) mod token_role;
 mod top;
+mod top_limits;
 mod topic;
 pub(crate) mod topic_traces;
 mod views;

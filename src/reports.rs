@@ -6,6 +6,7 @@ pub(crate) mod error;
 pub(crate) mod events;
 pub(crate) mod gaps;
 pub(crate) mod health;
+pub(crate) mod limits;
 pub(crate) mod losses;
 pub(crate) mod purge;
 pub(crate) mod set_aside;

@@ -41,6 +41,8 @@ struct Timer {
     due: Instant,
     schedule: Schedule,
     handler: AnyHandler,
+    /// See [`Message::CONCURRENCY_LIMIT`].
+    limit: Option<&'static str>,
     /// The message with field names. As bytes it needs neither `Clone` nor `Sync`.
     body: Bytes,
     /// The trace of the handler that set it. A timer that repeats has none.
@@ -77,16 +79,16 @@ impl Timers {
     }
 
     /// Sets a timer, and replaces one with the same name.
-    pub(crate) fn set(
+    pub(crate) fn set<M: Message>(
         &mut self,
         name: &str,
         schedule: Schedule,
-        message: impl Message,
+        message: M,
         handler: AnyHandler,
     ) -> Result<()> {
         let body = encode_named(&message);
         drop(message);
-        self.set_encoded(name, schedule, body, handler)
+        self.set_encoded(name, schedule, body, handler, M::CONCURRENCY_LIMIT)
     }
 
     fn set_encoded(
@@ -95,6 +97,7 @@ impl Timers {
         mut schedule: Schedule,
         body: Result<Bytes, EncodeError>,
         handler: AnyHandler,
+        limit: Option<&'static str>,
     ) -> Result<()> {
         let refused = |why: &str| Error::refused(format!("the timer {name:?} was not set: {why}"));
         if matches!(schedule, Schedule::Every(Duration::ZERO)) {
@@ -122,6 +125,7 @@ impl Timers {
             due: Deadline::after(delay).instant(),
             schedule,
             handler,
+            limit,
             body,
         });
         Ok(())
@@ -134,6 +138,11 @@ impl Timers {
 
     pub(crate) fn next_due(&self) -> Option<Instant> {
         self.all().first().map(|timer| timer.due)
+    }
+
+    /// The concurrency limit that the method of the first timer names.
+    pub(crate) fn limit_of_next(&self) -> Option<&'static str> {
+        self.all().first()?.limit
     }
 
     /// Fires the first timer: returns its handler, message and cause, and sets it again if it repeats.
@@ -206,6 +215,10 @@ impl Timers {
 impl EntityTimers for TimerList {
     fn next_due(&self) -> Option<Instant> {
         self.0.first().map(|timer| timer.due)
+    }
+
+    fn limit_of_next(&self) -> Option<&'static str> {
+        self.0.first()?.limit
     }
 
     fn after_firing(self: Arc<Self>) -> Option<Arc<dyn EntityTimers>> {

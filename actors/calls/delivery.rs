@@ -38,7 +38,7 @@ use crate::backlog::Place;
 use crate::caller::CallId;
 use crate::caller::changes::Outside;
 use crate::codec;
-use crate::crowds::Permit;
+use crate::limits::Watch;
 use crate::queue_budget::{Charge, Entry, PAGE, QueueBudget, QueueLoad, SHORT_QUEUE, queued_size};
 use crate::tasks::TaskMessage;
 use crate::transport::Responder;
@@ -163,8 +163,8 @@ pub struct Delivery {
     pub(crate) charge: Option<Box<Charge>>,
     /// Set while it counts in the backlog of an actor with slow handlers.
     pub(crate) turn: Option<Box<Place>>,
-    /// Set while its handler counts among those of a slow method on this node.
-    permit: Option<Box<Permit>>,
+    /// Set while its handler runs, if the calls of its method have lately timed out on this node.
+    watch: Option<Box<Watch>>,
     /// By this id its caller reports that it has gone.
     pub(crate) call_id: Option<CallId>,
     /// The choice of its method, from its turn on.
@@ -228,7 +228,7 @@ impl Delivery {
             place: None,
             charge: None,
             turn: None,
-            permit: None,
+            watch: None,
             call_id: None,
             ends_with_caller: false,
             is_cast: false,
@@ -467,7 +467,7 @@ impl Delivery {
         self.place = None;
         self.charge = None;
         self.turn = None;
-        self.permit = None;
+        self.watch = None;
         if let Some(counters) = self.counters.take() {
             counters.record_ended(outcome.ending());
         }

@@ -84,6 +84,11 @@ impl Mailbox {
         self.owner.lock().clone()
     }
 
+    /// Returns whether the actor may refuse a call because it would be late.
+    pub(crate) fn sheds(&self, overseer: &Overseer) -> bool {
+        self.owner.lock().as_ref().is_some_and(|owner| overseer.sheds(&owner.kind))
+    }
+
     /// Returns true if this call becomes the sample. Otherwise it checks whether the sample has expired.
     fn sample(&self, deadline: Instant, overseer: &Overseer) -> bool {
         let mut sampled = self.sampled_deadline.lock();

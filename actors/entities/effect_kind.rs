@@ -8,10 +8,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
+use tumen_core::admission::Size;
 use tumen_core::entities::mail::Letter;
 use tumen_core::entities::mail::effect::{AttemptId, EffectPolicy, Rank};
 
+use crate::limits::ConcurrencyLimit;
 use crate::supervision::StopSignal;
 
 /// A kind of effect that a node runs.
@@ -26,16 +27,17 @@ pub struct EffectKind {
     pub policy: EffectPolicy,
     pub(super) code: Box<dyn EffectType>,
     /// One for each attempt that may run. The node's partitions get them in turn.
-    pub(super) permits: Arc<Semaphore>,
+    pub(super) permits: Arc<ConcurrencyLimit>,
     /// An attempt first needs one of its [`Rank`].
-    pub(super) rank_permits: [Arc<Semaphore>; 3],
+    pub(super) rank_permits: [Arc<ConcurrencyLimit>; 3],
 }
 
 impl EffectKind {
     /// Creates a kind of which nothing runs.
     pub fn new(name: &'static str, policy: EffectPolicy, code: Box<dyn EffectType>) -> Self {
-        let permits = Arc::new(Semaphore::new(policy.concurrency.into()));
-        let rank_permits = Rank::ALL.map(|rank| Arc::new(Semaphore::new(rank.places(&policy))));
+        let limit_of = |concurrent| ConcurrencyLimit::new(Size { concurrent, per_tenant: None });
+        let permits = limit_of(policy.concurrency.into());
+        let rank_permits = Rank::ALL.map(|rank| limit_of(rank.places(&policy) as u32));
         Self {
             name,
             attempts: AtomicU64::new(0),
@@ -49,7 +51,7 @@ impl EffectKind {
 
     /// Number of attempts that run on this node.
     pub fn running(&self) -> usize {
-        usize::from(self.policy.concurrency) - self.permits.available_permits()
+        self.permits.report().running as usize
     }
 }
 

@@ -153,7 +153,10 @@ impl HandlerRun {
             oversight.run(activity, content, handler).await
         };
         match ended {
-            Err(Failure { error: error @ CallError::Overloaded, ending }) => {
+            Err(Failure {
+                error: error @ (CallError::Overloaded | CallError::Fenced { changed: false }),
+                ending,
+            }) => {
                 let entity = unused.take_if(|entity| !entity.scope().spawner.has_staged());
                 Ok(HandlerResult {
                     reply: Err(error),

@@ -147,6 +147,9 @@ pub trait EntityType: Send + Sync + 'static {
     /// Returns whether a handler is registered for this type of message.
     fn handles(&self, message: MessageId) -> bool;
 
+    /// Returns the concurrency limit of the method that this reminder calls, if it is a schedule.
+    fn limit_of_reminder(&self, name: &str) -> Option<&'static str>;
+
     /// Returns the reason if a stored state can't be read.
     fn check(&self, stored: &EntityRecord) -> Result<(), ReadStateError>;
 

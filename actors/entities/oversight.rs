@@ -24,7 +24,7 @@ pub(super) struct Oversight {
     pub(super) id: Arc<str>,
     /// The arrival of its call.
     pub(super) arrived_at: Option<Instant>,
-    /// Set for a call that may have to wait on a full node.
+    /// Set if the handler needs a permit, or may be refused on full threads.
     pub(super) gate: Option<Box<Gate>>,
     /// `None` unless the node looks for code that ends its process.
     pub(super) noting: Option<Noting>,
@@ -80,7 +80,7 @@ impl Oversight {
             .run(activity, noted)
             .of_entity(&self.id, &self.kind.supervision)
             .arrived_at(self.arrived_at)
-            .behind(self.gate.as_deref().map(Gate::duplicate))
+            .behind(self.gate.as_ref().map(|gate| gate.duplicate(activity != Activity::Start)))
             .within(self.limit_of(activity).within);
 
         let ended = match futures_util::poll!(&mut run) {
@@ -138,6 +138,9 @@ impl Oversight {
         let why = match why {
             Interrupted::Replaced | Interrupted::Killed => {
                 return Failure { error: CallError::Fenced { changed: true }, ending: Ending::Abandoned };
+            }
+            Interrupted::Refused if self.watched.stop_signal().is_stopping() => {
+                return Failure { error: CallError::Fenced { changed: false }, ending: Ending::Abandoned };
             }
             Interrupted::Refused => return why.call_error().into(),
             Interrupted::LeaseLost => return Failure { error: why.call_error(), ending: Ending::Abandoned },

@@ -91,6 +91,11 @@ pub trait ChildHost: Send + 'static {
         None
     }
 
+    /// The concurrency limit that the method of the first timer names.
+    fn limit_of_next_timer(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Runs the handler of the first timer.
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
         Box::pin(async { Ok(Bytes::new()) })

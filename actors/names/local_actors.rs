@@ -122,7 +122,8 @@ impl MailboxPermit {
             return delivery.reply_in_place(Err(refusal));
         }
         if let Some(backlog) = self.place.mailbox.backlog()
-            && let Err(refusal) = delivery.enter(backlog, delivery.message)
+            && let Err(refusal) =
+                delivery.enter(backlog, delivery.message, || self.place.mailbox.sheds(overseer))
         {
             self.place.mailbox.record_overload(overseer);
             self.place.mailbox.count_refusal(delivery.message, overseer);

@@ -47,6 +47,7 @@ impl ActorTroubles {
             upkeep::pause(Watchdog::CHECK_EVERY).await;
             pause_watch.check();
             self.overseer.usage().end_round(self.threads.as_mut().map_or(0.0, ThreadMeter::read));
+            self.overseer.usage().set_limits_busy(self.overseer.limits().end_round());
             let own = watchdog.check();
 
             let now = self.clock.now();

@@ -168,7 +168,9 @@ impl PartitionWorker {
             return Ok(());
         }
         let worker = &mut state.worker;
-        let handled = self.watched.run(Activity::Timer, pin!(async { worker.handle_timer().await })).await;
+        let gate = self.watched.gate_of_timer(worker.limit_of_next_timer());
+        let handled =
+            self.watched.run(Activity::Timer, pin!(async { worker.handle_timer().await })).behind(gate).await;
         match handled {
             Ok(Ok(_)) => {}
             Ok(Err(why)) => tracing::warn!(worker = &*state.label, error = %why, "timer of a worker failed"),

@@ -144,6 +144,11 @@ impl Router {
         router
     }
 
+    /// Returns whether this node has a kind of worker with this name.
+    pub fn has_worker_kind(&self, name: &str) -> bool {
+        self.shared.kinds.users.iter().any(|kind| kind.name.as_str() == name)
+    }
+
     /// The current routing table.
     pub fn routing_table(&self) -> arc_swap::Guard<Arc<RoutingTable>> {
         self.shared.routing_table.load()

@@ -117,7 +117,7 @@ impl Mailbox {
             delivery.count_refusal(&self.watched);
             return delivery.reply_in_place(Err(CallError::Overloaded));
         }
-        if self.watched.backlog().is_measured() && !self.admits(&mut delivery) {
+        if delivery.must_enter(self.watched.backlog()) && !self.admits(&mut delivery) {
             delivery.count_refusal(&self.watched);
             return delivery.reply_in_place(Err(CallError::Overloaded));
         }
@@ -134,7 +134,8 @@ impl Mailbox {
         if !refused.is_empty() {
             self.watched.record_overload();
         }
-        if self.watched.backlog().is_measured() {
+        let backlog = self.watched.backlog();
+        if batch.iter().any(|delivery| delivery.must_enter(backlog)) {
             refused.extend(batch.extract_if(.., |delivery| !self.admits(delivery)));
         }
         if !batch.is_empty() {
@@ -167,20 +168,22 @@ impl Mailbox {
     #[cold]
     fn admits(&self, delivery: &mut Delivery) -> bool {
         let backlog = self.watched.backlog();
+        let overseer = self.watched.overseer();
         if self.kind.as_str() != WORKER_KIND {
             return delivery
-                .enter(backlog, delivery.message)
+                .enter(backlog, delivery.message, || overseer.sheds(self.kind.as_str()))
                 .inspect_err(|_| self.watched.record_overload())
                 .is_ok();
         }
-        if delivery.message != CALL {
+        // The worker of entities waits for no permit, so a holder's call counts only in the queue of its entity.
+        if delivery.message != CALL || !backlog.is_measured() {
             return true;
         }
 
         let body = delivery.body.clone();
-        let Some(Envelope { id, message, .. }) = Envelope::decode(&body) else { return true };
-        let entered = delivery.enter(backlog, message);
-        entered.inspect_err(|_| self.watched.overseer().record_overload(&ActorName::entity(id))).is_ok()
+        let Some(Envelope { id, kind, message, .. }) = Envelope::decode(&body) else { return true };
+        let entered = delivery.enter(backlog, message, || overseer.sheds(kind));
+        entered.inspect_err(|_| overseer.record_overload(&ActorName::entity(id))).is_ok()
     }
 }
 

@@ -30,7 +30,7 @@ use super::watched::{Instance, Watched};
 use crate::caller::Callers;
 use crate::clock::Clock;
 use crate::crashes::Crashes;
-use crate::crowds::Crowds;
+use crate::limits::Limits;
 use crate::queue_budget::QueueBudget;
 use crate::threads::Threads;
 use crate::usage::{Limit, Rates, Receiver, Row, Usage, View};
@@ -75,7 +75,7 @@ pub(super) struct OverseerRecords {
     is_alone: AtomicBool,
     queue_budget: Arc<QueueBudget>,
     crashes: Crashes,
-    crowds: Arc<Crowds>,
+    limits: Limits,
     threads: Arc<Threads>,
     shedding: ArcSwap<Shedding>,
     own_starts: OwnStarts,
@@ -96,7 +96,6 @@ pub(super) struct OverseerRecords {
 impl Overseer {
     /// Creates the overseer of the node whose lease guard maintains `lease_end`.
     pub(crate) fn new(clock: Clock, lease_end: Arc<AtomicU64>) -> Self {
-        let threads = Arc::new(Threads::new());
         Self(Arc::new(OverseerRecords {
             lease_clock: clock,
             lease_end,
@@ -104,8 +103,8 @@ impl Overseer {
             is_alone: AtomicBool::new(false),
             queue_budget: Arc::default(),
             crashes: Crashes::default(),
-            crowds: Arc::new(Crowds::new(Arc::clone(&threads))),
-            threads,
+            limits: Limits::default(),
+            threads: Arc::new(Threads::new()),
             shedding: ArcSwap::default(),
             own_starts: OwnStarts::default(),
             callers: Callers::default(),
@@ -257,10 +256,10 @@ impl Overseer {
         &self.0.threads
     }
 
-    /// The running handlers of the node's slow methods.
+    /// The node's concurrency limits.
     #[inline]
-    pub(crate) fn crowds(&self) -> &Arc<Crowds> {
-        &self.0.crowds
+    pub fn limits(&self) -> &Limits {
+        &self.0.limits
     }
 
     /// Returns whether the application has registered this method, and not tumen itself.

@@ -5,7 +5,8 @@
 //!      └ waits ─▶ at each wake: lease? ─▶ replaced, restarted or paused too long? ─▶ poll ─▶ over its limit?
 //! ```
 //!
-//! On a full node, each poll of a handler first passes its gate. That wait counts against none of its limits.
+//! A handler that needs a permit, and each poll of a handler on full threads, first passes its gate. That wait counts against
+//! none of its time limits.
 //!
 //! The stop hook runs without a lease and after a replacement, because it frees what the instance holds on this node.
 
@@ -27,7 +28,7 @@ use super::failure::{Failure, Panic};
 use super::ledger::Count;
 use super::overseer::{Fault, Injector};
 use super::watched::{Order, Waiter, Watched};
-use crate::gate::Gate;
+use crate::gate::{Gate, Held};
 use crate::threads::Line;
 use crate::usage::{COUNTED_FROM, Receiver, Sample};
 
@@ -49,7 +50,7 @@ pub enum Interrupted {
     /// A linked task or actor has ended with this [refusal](Failure::is_refusal).
     #[error("{0}")]
     PassedOn(String),
-    /// It was not run, because its node is full.
+    /// It was not run, because its node's threads or its concurrency limit are full.
     #[error("its node is overloaded")]
     Refused,
     /// Another instance may run.
@@ -111,8 +112,10 @@ struct Guard<'a> {
     arrived_at: Option<Instant>,
     /// Set if it is measured. Few runs are, so the box keeps all futures smaller.
     sample: Option<Box<Sample>>,
-    /// Set until its next poll may run on a full node.
+    /// Set until its next poll may run.
     gate: Option<Box<Gate>>,
+    /// Set if its method names a concurrency limit.
+    held: Option<Box<Held>>,
     /// Set if that poll is timed.
     line: Option<Line>,
     content: u64,
@@ -144,6 +147,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             arrived_at: None,
             sample: None,
             gate: None,
+            held: None,
             line: None,
             content: 0,
             waiter: None,
@@ -190,7 +194,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         self
     }
 
-    /// Sets the gate of its call, which may end it with [`Interrupted::Refused`] before its first poll.
+    /// Sets the gate of its message, which may end it with [`Interrupted::Refused`] before its first poll.
     #[inline]
     pub(crate) fn behind(mut self, gate: Option<Box<Gate>>) -> Self {
         self.guard.gate = gate;
@@ -244,6 +248,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         }
 
         let timed = guard.line.take().map(|line| (line, Instant::now()));
+        let _holding = guard.held.as_ref().map(|held| held.permit.hold());
         let future = self.future.as_mut().expect("a run is not polled after its end");
         let attributed = || match guard.work() {
             Some(work) => guard.watched.overseer().crashes().attribute(&work, || future.poll_unpin(cx)),
@@ -306,13 +311,11 @@ impl Guard<'_> {
         Ok(may_poll)
     }
 
-    /// Returns whether the next poll may run on a full node.
+    /// Returns whether the next poll may run.
     #[cold]
     fn pass_gate(&mut self, cx: &mut Context<'_>) -> Result<bool, Interrupted> {
-        // The runtime's own actors never wait, and neither does a stop: it would kill a cast that hasn't begun.
-        if self.entity.is_none()
-            && (self.watched.actor().is_built_in() || self.watched.stop_signal().is_stopping())
-        {
+        // The runtime's own actors never wait.
+        if self.entity.is_none() && self.watched.actor().is_built_in() {
             self.gate = None;
             return Ok(true);
         }
@@ -323,13 +326,13 @@ impl Guard<'_> {
             Activity::Start | Activity::HandOver | Activity::Stop | Activity::Other => return Ok(true),
         };
 
-        let overseer = self.watched.overseer();
         let line = Line::of(method, self.has_begun);
-        match self.gate.get_or_insert_default().poll(cx, overseer.threads(), overseer.callers(), line) {
+        match self.poll_gate(cx, line) {
             Poll::Pending => Ok(false),
             Poll::Ready(false) => {
                 // It must not count as a handler too.
                 self.sample = None;
+                self.held = None;
                 if let Some(key) = self.waiter.take() {
                     self.watched.instance().remove_waiter(key);
                 }
@@ -347,6 +350,30 @@ impl Guard<'_> {
                 Ok(true)
             }
         }
+    }
+
+    /// Waits for the permit, and then for a thread. `false`: the handler never begins.
+    fn poll_gate(&mut self, cx: &mut Context<'_>, line: Line) -> Poll<bool> {
+        let overseer = self.watched.overseer();
+        let signal = self.watched.stop_signal();
+        let gate = self.gate.get_or_insert_default();
+
+        match gate.poll_permit(cx) {
+            Poll::Ready(true) => self.held = self.held.take().or_else(|| gate.take_permit()),
+            Poll::Ready(false) => return Poll::Ready(false),
+            Poll::Pending => {
+                // The next primary runs the message of an entity. The cast or timer of another actor would be lost.
+                ready!(gate.poll_stop(cx, || signal.stopping()));
+                return Poll::Ready(self.entity.is_none() && !gate.has_caller());
+            }
+        }
+
+        // For the same reason, a worker or a child that stops waits for no thread.
+        let waits_for_thread = self.entity.is_some() || !signal.is_stopping();
+        if waits_for_thread && !ready!(gate.poll_thread(cx, overseer.threads(), line)) {
+            return Poll::Ready(false);
+        }
+        Poll::Ready(!gate.is_unwanted(overseer.callers()))
     }
 
     #[cold]
@@ -495,6 +522,9 @@ impl Guard<'_> {
         }
         if self.sample.is_some() {
             self.end_sample();
+        }
+        if let Some(held) = self.held.take() {
+            held.record();
         }
     }
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use slab::Slab;
 use tokio::time::Instant;
 use tumen_core::crashes::Work;
-use tumen_core::supervision::{Activity, ActorName, Supervision};
+use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
 
 use super::ledger::Count;
 use super::overseer::Overseer;
@@ -18,6 +18,7 @@ use super::part::{Link, Part};
 use super::run::Run;
 use super::stop_signal::StopSignal;
 use crate::backlog::Backlog;
+use crate::gate::{Claim, Gate};
 
 type OnRestart = Box<dyn Fn(&ActorName) + Send + Sync>;
 
@@ -282,6 +283,17 @@ impl Watched {
     #[inline]
     pub(crate) fn backlog(&self) -> &Arc<Backlog> {
         &self.0.backlog
+    }
+
+    /// The key from which a limit can derive its tenant. Only a child has one, because a worker serves many keys.
+    pub(crate) fn key(&self) -> Option<&str> {
+        (self.actor().role != Role::Worker).then_some(self.actor().name.as_str())
+    }
+
+    /// Returns the gate of a timer whose method names this limit.
+    pub(crate) fn gate_of_timer(&self, limit: Option<&str>) -> Option<Box<Gate>> {
+        let limit = self.overseer().limits().named(limit?)?;
+        Some(Gate::of_claim(Claim::without_caller(limit, self.key(), self.backlog())))
     }
 
     /// Policy of its kind.

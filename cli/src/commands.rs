@@ -32,6 +32,7 @@ mod founding;
 mod health;
 mod indexes;
 mod interrupt;
+mod limits;
 mod load_balance;
 mod message_check;
 mod messages;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{MARGIN_MAX, SLOW_FROM};
+use super::{CASTS_REPORTED_WITHIN, SLOW_FROM};
 use crate::ids::MessageId;
 
 /// Number of slow casts in a row from which a method has a cost.
@@ -49,7 +49,7 @@ impl CastPace {
 
         // A sum visits each waiting cast, so several short handlers share one.
         self.unreported += took;
-        if self.unreported < MARGIN_MAX / 2 || !self.has_costs() {
+        if self.unreported < CASTS_REPORTED_WITHIN / 2 || !self.has_costs() {
             return false;
         }
         self.unreported = Duration::ZERO;

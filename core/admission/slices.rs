@@ -1,9 +1,13 @@
 //! Shares full threads between the methods that compute, in slices of a few milliseconds. Between two slices a thread serves
 //! its sockets and timers, so the node passes its probes and reads each call when it arrives.
+//!
+//! This is start-time fair queueing: the method that has used the least time is next, and one that is within a slice of it
+//! doesn't wait at all.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::overdue_after;
 use crate::time::Moment;
 
 /// Shortest slice.
@@ -14,41 +18,69 @@ const SLICE_MAX: Duration = Duration::from_millis(50);
 /// The steps of handlers that wait for a thread. A step runs from one `.await` to the next, and `T` identifies it.
 #[derive(Debug)]
 pub struct Slices<T> {
-    /// One for each method that has a waiting step.
+    /// One for each method that has a waiting step, or has used more time than the others.
     lines: Vec<Line<T>>,
-    /// The time that the line of the last step has used. A new line begins there.
+    /// The time that the line of the last step had used before it. No line saves up time below this.
     used: Duration,
-    /// The part of the last slice that no waiting step has needed.
-    spare: Duration,
 }
 
 #[derive(Debug)]
 struct Line<T> {
     method: usize,
     used: Duration,
-    steps: VecDeque<(T, Moment)>,
+    steps: VecDeque<Step<T>>,
+    /// The longest wait of an overdue call since the line was last empty.
+    overdue: Duration,
+}
+
+#[derive(Debug)]
+struct Step<T> {
+    item: T,
+    since: Moment,
+    /// The time that its call had left. `None`: it is never refused.
+    within: Option<Duration>,
 }
 
 impl<T> Default for Slices<T> {
     fn default() -> Self {
-        Self { lines: Vec::new(), used: Duration::ZERO, spare: Duration::ZERO }
+        Self { lines: Vec::new(), used: Duration::ZERO }
     }
 }
 
 impl<T> Slices<T> {
-    /// Returns whether a step with this cost may run without waiting.
-    pub fn take_spare(&mut self, cost: Duration) -> bool {
-        let has_spare = !self.spare.is_zero();
-        self.spare = self.spare.saturating_sub(cost);
+    /// Returns whether a step with this cost may run without waiting, because its method has not used its share.
+    pub fn take_spare(&mut self, method: usize, cost: Duration) -> bool {
+        let share = self.used + SLICE_MIN;
+        let line = self.line(method);
+        let has_spare = line.steps.is_empty() && line.used < share;
+        if has_spare {
+            line.used += cost;
+        }
         has_spare
     }
 
-    /// A step begins to wait.
-    pub fn push(&mut self, now: Moment, method: usize, step: T) {
-        match self.lines.iter_mut().find(|line| line.method == method) {
-            Some(line) => line.steps.push_back((step, now)),
-            None => self.lines.push(Line { method, used: self.used, steps: [(step, now)].into() }),
+    /// Returns whether a call with this time is refused. Once a call of its method was overdue, and until the line is empty,
+    /// it may wait only for half of its time: its later steps and its reply need the threads too.
+    pub fn refuses(
+        &self,
+        method: usize,
+        within: Duration,
+        threads: u32,
+        cost: impl Fn(usize) -> Duration,
+    ) -> bool {
+        let Some(own) = self.lines.iter().find(|line| line.method == method) else { return false };
+        if own.overdue <= within / 2 {
+            return false;
         }
+
+        let work_of = |line: &Line<T>| cost(line.method) * line.steps.len() as u32;
+        let ahead: Duration = self.lines.iter().map(|line| work_of(line).min(work_of(own))).sum();
+        ahead / threads > within / 2
+    }
+
+    /// A step begins to wait. That of a call which has `within` left is removed once it is overdue.
+    pub fn push(&mut self, now: Moment, method: usize, within: Option<Duration>, item: T) {
+        self.line(method).steps.push_back(Step { item, since: now, within });
     }
 
     /// Returns the steps of a thread's next slice, and its length. Its other tasks have taken `others` since the last one.
@@ -58,37 +90,57 @@ impl<T> Slices<T> {
         let mut steps = Vec::new();
         let mut filled = Duration::ZERO;
         while filled < length
-            && let Some(line) = self.lines.iter_mut().min_by_key(|line| line.used)
+            && let Some(line) =
+                self.lines.iter_mut().filter(|line| !line.steps.is_empty()).min_by_key(|line| line.used)
         {
             let cost = cost(line.method);
+            self.used = self.used.max(line.used);
             line.used += cost;
-            self.used = line.used;
             filled += cost;
-            steps.extend(line.steps.pop_front().map(|(step, _)| step));
-            self.lines.retain(|line| !line.steps.is_empty());
+            steps.extend(line.steps.pop_front().map(|step| step.item));
         }
 
-        self.spare = length.saturating_sub(filled);
+        self.lines.retain(|line| !line.steps.is_empty() || line.used > self.used);
         (steps, filled.max(length))
     }
 
-    /// Removes the first steps of each line that won't run. If they used their line's share, a long line would never reach a
-    /// step that is in time.
-    pub fn remove_void(&mut self, is_void: impl Fn(&T) -> bool) {
+    /// Removes the first steps of each line that are overdue, or have left. If they used their line's share, a long line
+    /// would never reach a step that is in time.
+    pub fn remove_void(&mut self, now: Moment, has_left: impl Fn(&T) -> bool) {
         for line in &mut self.lines {
-            while line.steps.pop_front_if(|(step, _)| is_void(step)).is_some() {}
+            while let Some(step) = line.steps.front() {
+                let waited = now.since(step.since);
+                if step.within.is_some_and(|within| waited > overdue_after(within)) {
+                    line.overdue = line.overdue.max(waited);
+                } else if !has_left(&step.item) {
+                    break;
+                }
+                line.steps.pop_front();
+            }
         }
-        self.lines.retain(|line| !line.steps.is_empty());
     }
 
     /// Returns whether no step waits.
-    pub const fn is_empty(&self) -> bool {
-        self.lines.is_empty()
+    pub fn is_empty(&self) -> bool {
+        self.lines.iter().all(|line| line.steps.is_empty())
     }
 
-    /// Time for which the oldest step of this method has waited.
-    pub fn wait(&self, now: Moment, method: usize) -> Duration {
-        let line = self.lines.iter().find(|line| line.method == method);
-        line.and_then(|line| line.steps.front()).map_or(Duration::ZERO, |(_, since)| now.since(*since))
+    fn line(&mut self, method: usize) -> &mut Line<T> {
+        let at = self.lines.iter().position(|line| line.method == method).unwrap_or(self.lines.len());
+        if at == self.lines.len() {
+            self.lines.push(Line {
+                method,
+                used: self.used,
+                steps: VecDeque::new(),
+                overdue: Duration::ZERO,
+            });
+        }
+
+        let line = &mut self.lines[at];
+        if line.steps.is_empty() {
+            line.used = line.used.max(self.used);
+            line.overdue = Duration::ZERO;
+        }
+        line
     }
 }

@@ -23,6 +23,10 @@ impl Method {
         let declaration = self.declaration();
         let handlers = self.handlers(target);
         let only_reads = self.only_reads();
+        let limit = self.limit_value(target);
+        // A limit may derive its tenant from the key.
+        let is_worker = matches!(target.actor, Actor::Worker | Actor::ReplicatedWorker);
+        let needs_key = *needs_key || (is_worker && self.limit(target).is_some());
         let span = function::output_span(signature);
         let ticket = self.stream_item.as_ref().map(|_| quote!(::tumen::__private::StreamTicket));
         let reply =
@@ -38,6 +42,7 @@ impl Method {
                 const IDEMPOTENT: bool = #is_idempotent;
                 const WITH_KEY: bool = #needs_key;
                 const ONLY_READS: bool = #only_reads;
+                const CONCURRENCY_LIMIT: ::core::option::Option<&'static str> = #limit;
                 #deadlines
             }
 

@@ -12,7 +12,7 @@ use syn::{
 use super::actor::Actor;
 use super::former_name::{self, Form};
 use super::function::{self, Options, ParameterOptions};
-use super::{Target, advice, check_name, deadlines, handler, question_marks, stream};
+use super::{Target, advice, check_name, deadlines, handler, limits, question_marks, stream};
 use crate::tokens::{at, at_most_one, copy, doc_text};
 
 pub(crate) struct Method {
@@ -28,6 +28,8 @@ pub(crate) struct Method {
     pub(super) is_idempotent: bool,
     /// The constants that say how long its calls last.
     pub(super) deadlines: TokenStream,
+    /// The name in its `#[limit]`.
+    pub(super) own_limit: Option<String>,
     /// True if the key of a call has to reach the handler.
     pub(super) needs_key: bool,
     /// The `T` of a parameter `ReplyTo<T>`.
@@ -93,6 +95,7 @@ impl Method {
             is_query: false,
             is_idempotent: is_idempotent(target.actor, options)?,
             deadlines: deadlines::constants(target, options)?,
+            own_limit: limits::parse(&options.limit)?,
             needs_key: handler::needs_key(target.actor, method),
             later_reply: handler::later_reply(target, signature)?,
             stream_item: stream::item_type(target, signature)?,

@@ -14,7 +14,7 @@ use crate::block::method::{Method, Parameter};
 use crate::block::{Target, question_marks};
 use crate::tokens::{Mistakes, at, at_most_one, take};
 
-/// The options besides `then`. They are the fields of `EffectPolicy`.
+/// The options besides `then`. They are fields of `EffectPolicy`.
 const LIMITS: [&str; 8] = [
     "within",
     "attempts",
@@ -129,6 +129,7 @@ impl Effect {
         let returns = function::returns(target, signature);
         let result_name = format!("{wire_name}.result");
         let is_awaited = self.then.is_some();
+        let limit = self.method.limit_value(target);
         let limits = crate::tokens::replace_self(self.limits.clone(), ty);
         let mut members = parameters.iter().map(|Parameter { member, .. }| quote!(self.#member));
         let arguments = function::parameters(signature).filter_map(|parameter| {
@@ -155,6 +156,7 @@ impl Effect {
 
                 fn policy() -> ::tumen::__private::EffectPolicy {
                     let mut policy = ::tumen::__private::EffectPolicy::DEFAULT;
+                    policy.limit = #limit;
                     #limits
                     policy
                 }

@@ -148,6 +148,8 @@ async fn start_node(
     let overseer = runtime.lease_guard().overseer();
     overseer.name_messages(application.message_names.iter().flatten().copied());
     overseer.callers().set_ending_methods(&application.ending_methods);
+    let limits = application.limits.into_iter().map(|(name, limit)| limit.declare(name)).collect();
+    overseer.limits().declare(limits, &application.limited);
     runtime.log_last_crash();
     callback_guard.report_to(overseer);
 

@@ -179,6 +179,7 @@ pub(super) fn register(
             return Err(RegistrationError::EffectPolicy(name));
         }
         application.message_names.push(vec![name]);
+        application.limited.push((name, kind.policy.limit));
         kinds.push(Arc::new(kind));
     }
     Ok(kinds)

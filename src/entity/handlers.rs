@@ -34,7 +34,7 @@ use super::state::{self, Surplus, state_as_json};
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
 use crate::json::{JsonEvents, JsonRoute, Receiver, WriteState};
-use crate::message::table::{MessageTable, SameName, SortedMessages, ending_methods, find_message, names_of};
+use crate::message::table::{MessageTable, SameName, SortedMessages, find_message, names_of};
 use crate::message::{AnyHandler, Message, encode_named, reply_to};
 use crate::methods::describe_route;
 use crate::node::{Application, NodeCell};
@@ -245,7 +245,12 @@ impl Messages {
         };
         let handlers = handlers.sorted().map_err(same_name)?;
         let queries = queries.sorted().map_err(same_name)?;
-        application.ending_methods.extend(ending_methods(&handlers));
+        if let Some(query) = queries.iter().find(|query| query.limit.is_some()) {
+            let name = query.name;
+            let why = "a query waits for no permit; take `&mut self`, or remove the limit";
+            application.problems.push(format!("{name} of the entity {kind} names a limit, but {why}"));
+        }
+        application.add_methods(&handlers);
         application.message_names.extend([names_of(&handlers), names_of(&queries)]);
         Ok(Self { handlers, queries })
     }
@@ -312,6 +317,11 @@ impl<E: Entity> EntityType for TypedKind<E> {
 
     fn handles(&self, message: MessageId) -> bool {
         find_message(&self.messages.handlers, message).is_some()
+    }
+
+    fn limit_of_reminder(&self, name: &str) -> Option<&'static str> {
+        let (message, _) = schedules::message_of(name)?;
+        find_message(&self.messages.handlers, message)?.limit
     }
 
     fn check(&self, stored: &EntityRecord) -> Result<(), ReadStateError> {

@@ -20,9 +20,9 @@ use super::handlers::{delete, get, post, put};
 use super::responses::{self, count, tagged_by_content, tagged_by_view};
 use super::{
     actors, backup, caveats, children, cluster_config, console, draining, entities, entity_events, events,
-    exchange, founding, health, indexes, kv, letters, losses, measuring, messages, meta, metrics, openapi,
-    process, purge, recovery, registry, restore, seeds, set_aside, settings, shapes, shards, state, storage,
-    stored_entities, transfers, upgrade,
+    exchange, founding, health, indexes, kv, letters, limits, losses, measuring, messages, meta, metrics,
+    openapi, process, purge, recovery, registry, restore, seeds, set_aside, settings, shapes, shards, state,
+    storage, stored_entities, transfers, upgrade,
 };
 use crate::json::Receiver;
 use crate::message::check_key;
@@ -81,6 +81,9 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/child-states/dropped", delete(children::dismiss_dropped))
         .route("/cluster/storage", get(storage::list))
         .route("/cluster/top", get(actors::top))
+        .route("/cluster/limits", get(limits::list))
+        .route("/cluster/limits/{name}", put(limits::resize).merge(delete(limits::reset)))
+        .route("/cluster/shedding", put(limits::set_shedding))
         .route("/cluster/tree", get(actors::tree))
         .route("/cluster/views", get(health::views))
         .route("/cluster/settings", get(settings::list))

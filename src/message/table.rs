@@ -20,6 +20,7 @@ pub(crate) struct MessageTable {
 }
 
 /// A message type under one of its ids.
+#[derive(Clone, Copy)]
 pub(crate) struct MessageEntry {
     pub(crate) id: MessageId,
     /// Encoding of the message and of its reply.
@@ -32,6 +33,8 @@ pub(crate) struct MessageEntry {
     pub(crate) query: Option<AnyHandler>,
     /// See [`Message::ENDS_WITH_CALLER`].
     pub(crate) ends_with_caller: bool,
+    /// See [`Message::CONCURRENCY_LIMIT`].
+    pub(crate) limit: Option<&'static str>,
 }
 
 /// Entries in the order of their ids.
@@ -51,32 +54,26 @@ impl MessageTable {
 
     /// Adds messages of type `M` under each of their ids. No effect if they are registered already.
     pub(crate) fn add<M: Message>(&mut self, handler: AnyHandler, query: Option<AnyHandler>) {
-        self.add_type(M::name(), TypeId::of::<M>(), type_name::<M>(), handler, query, M::ENDS_WITH_CALLER);
+        self.add_type(MessageEntry {
+            // Each of its ids replaces these two.
+            id: MessageId(0),
+            encoding: Encoding::Named,
+            name: M::name(),
+            message: TypeId::of::<M>(),
+            type_name: type_name::<M>(),
+            handler,
+            query,
+            ends_with_caller: M::ENDS_WITH_CALLER,
+            limit: M::CONCURRENCY_LIMIT,
+        });
     }
 
-    fn add_type(
-        &mut self,
-        name: &'static str,
-        message: TypeId,
-        type_name: &'static str,
-        handler: AnyHandler,
-        query: Option<AnyHandler>,
-        ends_with_caller: bool,
-    ) {
-        if self.contains(message) {
+    fn add_type(&mut self, entry: MessageEntry) {
+        if self.contains(entry.message) {
             return;
         }
-        for (id, encoding) in MessageId::all_of(name) {
-            self.entries.push(MessageEntry {
-                id,
-                encoding,
-                name,
-                message,
-                type_name,
-                handler,
-                query,
-                ends_with_caller,
-            });
+        for (id, encoding) in MessageId::all_of(entry.name) {
+            self.entries.push(MessageEntry { id, encoding, ..entry });
         }
     }
 
@@ -113,11 +110,6 @@ impl fmt::Debug for MessageTable {
 /// Returns the names of the messages, each several times.
 pub(crate) fn names_of(entries: &[MessageEntry]) -> Vec<&'static str> {
     entries.iter().map(|entry| entry.name).collect()
-}
-
-/// Returns the ids of the messages that end with their callers.
-pub(crate) fn ending_methods(entries: &[MessageEntry]) -> Vec<MessageId> {
-    entries.iter().filter(|entry| entry.ends_with_caller).map(|entry| entry.id).collect()
 }
 
 /// Finds the entry of a received message, whose sender may have its type in another module.

@@ -28,6 +28,8 @@ pub trait Method<P>: 'static {
     const CALL_DEADLINE: Option<Duration> = None;
     /// See [`Message::ENDS_WITH_CALLER`].
     const ENDS_WITH_CALLER: bool = false;
+    /// See [`Message::CONCURRENCY_LIMIT`].
+    const CONCURRENCY_LIMIT: Option<&'static str> = None;
 }
 
 /// A reference to an actor, for the `within` that the macros add to its typed calls.
@@ -57,6 +59,7 @@ impl<E: Method<P>, P: Serialize + DeserializeOwned + Send + 'static> Message for
     const ONLY_READS: bool = E::ONLY_READS;
     const CALL_DEADLINE: Option<Duration> = E::CALL_DEADLINE;
     const ENDS_WITH_CALLER: bool = E::ENDS_WITH_CALLER;
+    const CONCURRENCY_LIMIT: Option<&'static str> = E::CONCURRENCY_LIMIT;
 
     fn name() -> &'static str {
         E::NAME

@@ -31,9 +31,7 @@ use super::schedules::run_offered;
 use crate::error::{ChildError, Error, sources};
 use crate::json::{JsonRoute, Receiver};
 use crate::message::Message;
-use crate::message::table::{
-    MessageTable, SameName, SortedMessages, ending_methods, find_message, names_of, rejected,
-};
+use crate::message::table::{MessageTable, SameName, SortedMessages, find_message, names_of, rejected};
 use crate::methods::describe_route;
 use crate::node::child_kind::ChildKind;
 use crate::node::{Application, NodeCell};
@@ -128,7 +126,7 @@ fn register_messages(
         first,
         second,
     })?;
-    application.ending_methods.extend(ending_methods(&table));
+    application.add_methods(&table);
     application.message_names.push(names_of(&table));
     Ok(table)
 }
@@ -206,6 +204,13 @@ impl<C: Child> ChildHost for TypedChild<C> {
     fn next_timer(&self) -> Option<Instant> {
         let timer = self.cx.timers.next_due();
         self.cx.schedules.due_before(timer).or(timer)
+    }
+
+    fn limit_of_next_timer(&self) -> Option<&'static str> {
+        if self.cx.schedules.due_before(self.cx.timers.next_due()).is_some() {
+            return self.cx.schedules.limit_of_offered();
+        }
+        self.cx.timers.limit_of_next()
     }
 
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {

@@ -51,6 +51,8 @@ struct Active {
 
 struct ScheduledMessage {
     handler: AnyHandler,
+    /// See [`Message::CONCURRENCY_LIMIT`].
+    limit: Option<&'static str>,
     body: Bytes,
 }
 
@@ -121,7 +123,9 @@ impl<C> ChildContext<C> {
         let body = encode_named(&message).map_err(|why| format!("its message {why}"));
         drop(message);
         body.and_then(|body| {
-            self.add_schedule(name, times.into(), ScheduledMessage { handler: handler_of::<C, M>(), body })
+            let message =
+                ScheduledMessage { handler: handler_of::<C, M>(), limit: M::CONCURRENCY_LIMIT, body };
+            self.add_schedule(name, times.into(), message)
         })
         .map_err(|why| Error::refused(format!("the schedule {name:?} was not set: {why}")))
     }
@@ -226,6 +230,12 @@ impl Schedules {
     #[inline]
     pub(super) fn due_before(&self, timer: Option<Instant>) -> Option<Instant> {
         self.active.as_ref()?.board.offered_at().filter(|at| timer.is_none_or(|timer| *at <= timer))
+    }
+
+    /// The concurrency limit that the method of the waiting run names.
+    pub(super) fn limit_of_offered(&self) -> Option<&'static str> {
+        let active = self.active.as_ref()?;
+        active.messages.get(&active.board.offered_schedule()?)?.limit
     }
 
     /// Begins no further run. The future waits until the end of the last one is stored, so that a move doesn't repeat it.

@@ -14,6 +14,8 @@ use super::handle::{Inner, Node};
 use super::resources::Providers;
 use crate::error::{Error, Result};
 use crate::json::JsonInterface;
+use crate::limits::Limit;
+use crate::message::table::MessageEntry;
 
 pub(crate) struct Application {
     /// Created on first use, because a builder can be a constant.
@@ -24,6 +26,10 @@ pub(crate) struct Application {
     pub(crate) message_names: Vec<Vec<&'static str>>,
     /// The messages that end with their callers.
     pub(crate) ending_methods: Vec<MessageId>,
+    /// The declared limits with their names.
+    pub(crate) limits: Vec<(String, Limit)>,
+    /// The name of each handled message and of each effect, with that of its limit.
+    pub(crate) limited: Vec<(&'static str, Option<&'static str>)>,
     /// True if the node sends messages as it does beside members without movable ids, for a test.
     pub(crate) always_sends_paths: bool,
     pub(crate) hidden_feature: Option<Feature>,
@@ -51,6 +57,8 @@ impl Application {
             json,
             message_names: Vec::new(),
             ending_methods: Vec::new(),
+            limits: Vec::new(),
+            limited: Vec::new(),
             always_sends_paths: false,
             hidden_feature: None,
             providers: Providers::new(),
@@ -70,11 +78,38 @@ impl Application {
         self.node.get_or_insert_default().clone()
     }
 
+    /// Notes what the methods of one kind have chosen.
+    pub(crate) fn add_methods(&mut self, entries: &[MessageEntry]) {
+        for entry in entries {
+            self.ending_methods.extend(entry.ends_with_caller.then_some(entry.id));
+            if entry.id == MessageId::of(entry.name) {
+                self.limited.push((entry.name, entry.limit));
+            }
+        }
+    }
+
     pub(crate) fn check(&self) -> Result<()> {
         if !self.problems.is_empty() {
             return Err(Error::Registration(self.problems.join("; ")));
         }
+        self.check_limits().map_err(Error::Registration)?;
         self.json.check()
+    }
+
+    fn check_limits(&self) -> Result<(), String> {
+        for (name, limit) in &self.limits {
+            limit.check(name)?;
+        }
+        for &(method, limit) in &self.limited {
+            if let Some(limit) = limit
+                && !self.limits.iter().any(|(name, _)| name == limit)
+            {
+                return Err(format!(
+                    "{method} names the limit {limit:?}, which is not declared; add `.limit({limit:?}, Limit::concurrent(..))` to the builder"
+                ));
+            }
+        }
+        Ok(())
     }
 }
 

@@ -1,17 +1,74 @@
-//! Applies an operator's settings for overload to this node.
+//! An operator's settings for overload: the sizes of limits, and the switch for shedding. Reserved keys of the cluster's
+//! configuration store them, and each node applies them to itself.
 
+use serde::{Deserialize, Serialize};
+use tumen_actors::limits::DeclaredLimit;
 use tumen_actors::node::Runtime;
+use tumen_core::admission::Size;
+use tumen_core::cluster::configuration::{Configuration, Invalid, Json, Key};
 use tumen_core::cluster::shedding::Shedding;
+
+use crate::reports::limits::{LimitSetting, LimitSettings};
+
+/// The name of a limit follows it.
+const KEY_PREFIX: &str = "tumen:limit/";
+
+/// The size that an operator has set.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Resized {
+    pub(super) concurrent: u32,
+    /// `None` keeps the declared number.
+    pub(super) per_tenant: Option<u32>,
+}
 
 /// Runs for as long as the node.
 pub(super) async fn follow(runtime: Runtime) {
     let mut versions = runtime.configuration().subscribe_version();
     loop {
-        let shedding = Shedding::of(runtime.configuration().view().configuration());
-        runtime.lease_guard().overseer().set_shedding(shedding);
-
+        apply(&runtime);
         if versions.changed().await.is_err() {
             return;
         }
     }
+}
+
+/// Returns the settings as far as this node knows them.
+pub(super) fn read(runtime: &Runtime) -> LimitSettings {
+    let view = runtime.configuration().view();
+    let shedding = Shedding::of(view.configuration());
+    let describe = |limit: &DeclaredLimit| {
+        let Size { concurrent, per_tenant } = size_of(limit, view.configuration());
+        let is_resized = resized(limit, view.configuration()).is_some();
+        LimitSetting { name: limit.name.clone(), concurrent, per_tenant, is_resized }
+    };
+
+    LimitSettings {
+        limits: runtime.lease_guard().overseer().limits().declared().iter().map(|it| describe(it)).collect(),
+        shedding: !shedding.is_off,
+        shedding_off_for: shedding.off_for.into_iter().collect(),
+    }
+}
+
+/// Returns the write that sets the size of a limit. `None` restores the declared one.
+pub(super) fn entry(name: &str, size: Option<Resized>) -> Result<(Key, Json), Invalid> {
+    Ok((Key::new(&format!("{KEY_PREFIX}{name}"))?, Json::new(&serde_json::json!(size).to_string())?))
+}
+
+fn apply(runtime: &Runtime) {
+    let view = runtime.configuration().view();
+    let overseer = runtime.lease_guard().overseer();
+    overseer.set_shedding(Shedding::of(view.configuration()));
+    for limit in overseer.limits().declared() {
+        limit.permits.resize(size_of(limit, view.configuration()));
+    }
+}
+
+fn size_of(limit: &DeclaredLimit, configuration: &Configuration) -> Size {
+    let Some(resized) = resized(limit, configuration) else { return limit.size };
+    Size { concurrent: resized.concurrent, per_tenant: resized.per_tenant.or(limit.size.per_tenant) }
+}
+
+fn resized(limit: &DeclaredLimit, configuration: &Configuration) -> Option<Resized> {
+    let entry = configuration.get(&format!("{KEY_PREFIX}{}", limit.name))?;
+    serde_json::from_str(entry.value.as_str()).ok()
 }

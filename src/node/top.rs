@@ -15,6 +15,8 @@ use tumen_core::{NodeName, SortedMap};
 
 use super::cluster_client::ClusterClient;
 use super::question::Question;
+use super::top_limits;
+use crate::reports::limits::TopLimit;
 use crate::reports::top::{ClusterTop, TopEntry, TopNode, TopOrder, TopQuery};
 
 /// Maximum wait for a node. The slow ones are of most interest here.
@@ -38,6 +40,8 @@ pub(super) struct Report {
     methods: Vec<TopEntry>,
     /// The actors for which the most casts of this node wait, with their numbers.
     casts: Vec<(ActorName, usize)>,
+    #[serde(default)]
+    limits: Vec<TopLimit>,
 }
 
 /// Identifies an entry within its list.
@@ -67,6 +71,7 @@ impl Tops {
                     if selects(query, Some(&node)) {
                         top.nodes.push(report.node);
                         top.methods.extend(report.methods);
+                        top.limits.extend(report.limits);
                     }
                     top.actors.extend(report.actors);
                     top.keys.extend(report.keys);
@@ -99,6 +104,8 @@ impl Tops {
             sort(list, query.sort);
             list.truncate(limit_of(query));
         }
+        top_limits::sort(&mut top.limits, query.sort);
+        top.limits.truncate(limit_of(query));
         top
     }
 
@@ -121,6 +128,7 @@ impl Tops {
             keys: busiest(self.entries(View::Keys), query),
             methods: busiest(methods, query),
             casts: self.waiting_casts(),
+            limits: if query.kind.is_none() { top_limits::own(self.cluster.runtime()) } else { Vec::new() },
         }
     }
 

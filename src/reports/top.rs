@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 use tumen_core::NodeName;
 use tumen_core::supervision::Role;
 
+use super::limits::TopLimit;
+
 /// Selects and sorts the lists of a [`ClusterTop`]. Its fields are the parameters of `GET /cluster/top`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -47,6 +49,9 @@ pub struct ClusterTop {
     pub keys: Vec<TopEntry>,
     /// The methods of each kind, over all nodes.
     pub methods: Vec<TopEntry>,
+    /// The concurrency limits of each node. It is empty if the query names a kind.
+    #[serde(default)]
+    pub limits: Vec<TopLimit>,
 }
 
 /// How full one node is. The figures are `None` if it has not answered.

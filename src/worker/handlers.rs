@@ -34,9 +34,7 @@ use super::unknown::UnknownData;
 use crate::error::{Error, Result, WorkerError, sources};
 use crate::json::{JsonRoute, Receiver};
 use crate::message::backup::{ENCODING, ReadParts, WriteParts, read_id, write_id};
-use crate::message::table::{
-    MessageEntry, MessageTable, SameName, SortedMessages, ending_methods, find_message, rejected,
-};
+use crate::message::table::{MessageEntry, MessageTable, SameName, SortedMessages, find_message, rejected};
 use crate::message::{AnyHandler, Message, decode_message, encode, reply_to};
 use crate::methods::describe_route;
 use crate::node::Application;
@@ -223,7 +221,7 @@ impl PreparedKind {
         let table = table.sorted().map_err(|SameName { name: message, first, second }| {
             WorkerError::Message { kind: name, name: message, first, second }
         })?;
-        application.ending_methods.extend(ending_methods(&table));
+        application.add_methods(&table);
         let messages = table.iter().map(|entry| (entry.id, entry.name)).collect();
         let queries = table.iter().filter(|entry| entry.query.is_some()).map(|entry| entry.id).collect();
         Ok(Self { kind, messages, queries, table })
@@ -285,6 +283,10 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
         self.cx.timers.next_due()
     }
 
+    fn limit_of_next_timer(&self) -> Option<&'static str> {
+        self.cx.timers.limit_of_next()
+    }
+
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
         let Some((handler, body, cause)) = self.cx.timers.fire() else {
             return Box::pin(ready(Ok(Bytes::new())));
@@ -311,6 +313,7 @@ fn backup_handlers<W: Backup>() -> [MessageEntry; 3] {
         message: TypeId::of::<ReadParts>(),
         type_name: "tumen::Backup",
         ends_with_caller: false,
+        limit: None,
         handler: const { AnyHandler::new(&(run_read_parts::<W> as RunHandler<W>)) },
         query: Some(const { AnyHandler::new(&(read_parts::<W> as AnswerQuery<W>)) }),
     };

@@ -279,6 +279,10 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         self.running.next_timer()
     }
 
+    fn limit_of_next_timer(&self) -> Option<&'static str> {
+        self.running.limit_of_next_timer()
+    }
+
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
         self.running.handle_timer()
     }

@@ -1,10 +1,11 @@
-//! Overload that is spread over many actors of each kind.
+//! Overload that is spread over many actors of each kind, with a declared limit and without one.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
+use tumen::limits::Limit;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 
@@ -26,7 +27,7 @@ thread_local! {
 enum Job {
     /// The pool serves 50 calls a second.
     UsePool,
-    /// Calls the entity with this number twice, which uses the pool each time.
+    /// Calls the entity with this number twice, which uses the declared pool each time.
     UsePoolTwice(u32),
     Pause(Duration),
     /// Debits the entity with this number, and credits the first actor of this sort.
@@ -42,8 +43,8 @@ impl Job {
                 sleep_until(end).await;
             }
             Self::UsePoolTwice(number) => {
-                Sort::OtherEntity.call(node, number, Self::UsePool).await?;
-                Sort::OtherEntity.call(node, number, Self::UsePool).await?;
+                Sort::OtherEntity.call_limited(node, number, Self::UsePool).await?;
+                Sort::OtherEntity.call_limited(node, number, Self::UsePool).await?;
             }
             Self::Pause(time) => sleep(time).await,
             Self::Transfer(from, to) => {
@@ -66,6 +67,12 @@ macro_rules! actor {
 
             #[deadline(Duration::from_secs(1))]
             async fn work(&mut self, cx: &mut $context<Self>, job: Job) -> Result<()> {
+                job.run(cx.node_handle()).await
+            }
+
+            #[deadline(Duration::from_secs(1))]
+            #[limit("pool")]
+            async fn limited(&mut self, cx: &mut $context<Self>, job: Job) -> Result<()> {
                 job.run(cx.node_handle()).await
             }
         }
@@ -123,11 +130,24 @@ impl Sort {
             Self::Shard => node.shard::<AChild>("set", key).work(job).await,
         }
     }
+
+    async fn call_limited(self, node: &Node, number: u32, job: Job) -> Result<()> {
+        let key = number.to_string();
+        let key = key.as_str();
+        match self {
+            Self::Entity => node.entity::<AnEntity>(key).limited(job).await,
+            Self::OtherEntity => node.entity::<Other>(key).limited(job).await,
+            Self::Worker => node.worker::<Plain>(key).limited(job).await,
+            Self::ReplicatedWorker => node.worker::<Logged>(key).limited(job).await,
+            Self::Shard => node.shard::<AChild>("set", key).limited(job).await,
+        }
+    }
 }
 
 async fn start() -> TestCluster {
     let setup = |node: tumen::Builder| {
         let node = node.partitions(ACTORS).register::<AnEntity>().register::<Other>().register::<AChild>();
+        let node = node.limit("pool", Limit::concurrent(1));
         node.register::<Plain>().register::<Logged>().shards::<AChild>("set", ACTORS, ())
     };
     let cluster = TestCluster::new(2).seed(1).start(setup).await;
@@ -162,19 +182,64 @@ async fn offer(rate: u32, seconds: std::ops::Range<u32>, call: impl AsyncFn(u32)
 }
 
 #[tokio::test]
-async fn actors_that_share_a_full_pool_keep_its_rate() {
+async fn actors_that_share_a_declared_pool_keep_its_rate_from_the_start() {
     let cluster = start().await;
     let node = cluster.node(0);
     for sort in SORTS {
-        let pooled = async |number| sort.call(&node, number, Job::UsePool).await;
+        let pooled = async |number| sort.call_limited(&node, number, Job::UsePool).await;
         let other = async |number| Sort::OtherEntity.call(&node, number, Job::Pause(20 * MILLI)).await;
 
-        let (peak, beside) = tokio::join!(offer(100, 6..10, pooled), offer(5, 0..10, other));
-        assert!(peak.answered >= 170, "{sort:?}: {peak:?}");
-        assert!(peak.refused >= 170, "{sort:?}: {peak:?}");
-        assert_eq!(beside.answered, 50, "{sort:?}");
+        let (peak, beside) = tokio::join!(offer(100, 0..4, pooled), offer(5, 0..4, other));
+        assert!(peak.answered >= 200, "{sort:?}: {peak:?}");
+        assert!(peak.refused >= 140, "{sort:?}: {peak:?}");
+        assert_eq!(beside.answered, 20, "{sort:?}");
         assert_eq!(offer(25, 0..2, pooled).await.answered, 50, "{sort:?}");
     }
+}
+
+#[tokio::test]
+async fn the_last_resort_lets_an_undeclared_pool_recover() {
+    let cluster = start().await;
+    let node = cluster.node(0);
+    let pooled = async |number| Sort::Entity.call(&node, number, Job::UsePool).await;
+
+    let peak = offer(100, 30..40, pooled).await;
+    assert!(peak.answered >= 350, "{peak:?}");
+    let limits = node.admin().top(Default::default()).await.unwrap().limits;
+    let imposed = limits.iter().find(|limit| limit.last_resort_for.is_some()).unwrap();
+    assert_eq!(imposed.name, "entity.work");
+    assert!(imposed.refused_per_second > 0.0, "{imposed:?}");
+
+    sleep(62 * SECOND).await;
+    let limits = node.admin().top(Default::default()).await.unwrap().limits;
+    assert!(limits.iter().all(|limit| limit.last_resort_for.is_none()), "{limits:?}");
+}
+
+#[tokio::test]
+async fn an_import_through_its_own_pool_costs_the_other_callers_of_its_method_nothing() {
+    let cluster = start().await;
+    let node = cluster.node(0);
+    let import = async |number| Sort::Entity.call(&node, 1000 + number, Job::UsePool).await;
+    let other = async |number| Sort::Entity.call(&node, number, Job::Pause(20 * MILLI)).await;
+
+    let (import, others) = tokio::join!(offer(250, 0..5, import), offer(4, 0..30, other));
+    assert!(import.failed > 1000, "{import:?}");
+    assert_eq!(others.answered, 120);
+}
+
+#[tokio::test]
+async fn long_polls_that_begin_together_get_no_later_one_refused() {
+    let cluster = start().await;
+    let node = cluster.node(0);
+    let poll = async |number: u32| {
+        let waits = Job::Pause(25 * MILLI * (number * 7 % 1000));
+        node.entity::<AnEntity>(number.to_string()).within(30 * SECOND).work(waits).await
+    };
+
+    let (first, later) =
+        tokio::join!(join_all((0..1000).map(&poll)), offer(10, 0..30, async |it| poll(1000 + it).await));
+    assert!(first.iter().all(Result::is_ok));
+    assert_eq!(later.answered, 300);
 }
 
 #[tokio::test]
@@ -189,16 +254,16 @@ async fn a_nearly_full_pool_answers_again_after_a_hang() {
     };
 
     // By itself, the pool would need 25 s until a reply is in time.
-    assert_eq!(offer(48, 9..12, call).await.answered, 144);
+    assert_eq!(offer(48, 18..21, call).await.answered, 144);
 }
 
 #[tokio::test]
-async fn handlers_with_two_calls_keep_the_rate_of_a_full_pool() {
+async fn handlers_with_two_calls_keep_the_rate_of_a_declared_pool() {
     let cluster = start().await;
     let node = cluster.node(0);
     let call = async |number| Sort::Entity.call(&node, number, Job::UsePoolTwice(number)).await;
 
-    let peak = offer(150, 12..16, call).await;
+    let peak = offer(150, 2..6, call).await;
     assert!(peak.answered >= 80, "{peak:?}");
 }
 
@@ -229,13 +294,13 @@ async fn an_overloaded_actor_refuses_new_work_before_begun_work() {
 }
 
 #[tokio::test]
-async fn too_many_transfers_are_refused_before_their_debit() {
+async fn a_limit_refuses_too_many_transfers_before_their_debit() {
     let cluster = start().await;
     let node = cluster.node(0);
     for sort in SORTS {
         let transfer =
-            async |number| sort.call(&node, number, Job::Transfer(number, Sort::OtherEntity)).await;
-        let transfers = offer(125, 5..8, transfer).await;
+            async |number| sort.call_limited(&node, number, Job::Transfer(number, Sort::OtherEntity)).await;
+        let transfers = offer(125, 2..5, transfer).await;
         assert!(transfers.answered >= 64, "{sort:?}: {transfers:?}");
         assert!(transfers.failed <= 7, "{sort:?}: {transfers:?}");
         sleep(2 * SECOND).await;

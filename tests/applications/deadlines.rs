@@ -109,20 +109,45 @@ async fn slow_calls_of_the_past_get_no_call_refused() {
 }
 
 #[tokio::test]
-async fn a_quick_method_is_served_beside_an_overloaded_one_with_more_time() {
+async fn a_hasty_lookup_gets_no_patient_job_refused() {
     for_each_actor!(|actor| {
-        let patient = actor.within(4 * SECOND);
-        let hasty = actor.within(SECOND);
-        let work = |_| patient.pause(50).boxed_local();
-        let quick = |_| hasty.seconds_left().map(|left| left.map(drop)).boxed_local();
+        let patient = actor.within(60 * SECOND);
+        let work = |_| patient.pause(100).boxed_local();
+        let lookup = async {
+            sleep(8 * SECOND).await;
+            actor.seconds_left().await.unwrap_err().code()
+        };
 
-        // Refusals begin 800 ms after a quick call, but the queue shrinks only when the next slow call is refused.
-        // A quick call in the 5 ms between would be refused too, so the gap must not divide 800 ms.
-        let quick_gap = 110 * MILLI;
-        let (_, (answered, _)) = tokio::join!(offer(400, 5 * MILLI, &work), offer(20, quick_gap, &quick));
-        assert_eq!(answered.len(), 20);
-        sleep(2 * SECOND).await;
+        let ((answered, _), code) = tokio::join!(offer(300, 50 * MILLI, &work), lookup);
+        assert_eq!(answered.len(), 300);
+        assert_eq!(code, "timeout");
     });
+}
+
+#[tokio::test]
+async fn the_switch_turns_shedding_off_for_a_kind_or_for_all() {
+    let cluster = start(2).await;
+    let node = cluster.node(0);
+    let refusals = async || {
+        sleep(2 * SECOND).await;
+        let entity = node.entity::<AnEntity>("k").within(SECOND);
+        let child = node.child::<AChild>("k").within(SECOND);
+        let entity = join_all((0..20).map(|number| entity.work(number)));
+        let child = join_all((0..20).map(|number| child.work(number)));
+        let is_refused = |result: &Result<()>| result.as_ref().is_err_and(|why| why.code() == "overloaded");
+        <[_; 2]>::from(tokio::join!(entity, child)).map(|results| results.iter().any(is_refused))
+    };
+    assert_eq!(refusals().await, [true, true]);
+
+    let other = cluster.node(1);
+    other.admin().set_shedding(Some("entity"), false).await.unwrap();
+    assert_eq!(refusals().await, [false, true]);
+    other.admin().set_shedding(None, false).await.unwrap();
+    assert_eq!(refusals().await, [false, false]);
+
+    other.admin().set_shedding(Some("entity"), true).await.unwrap();
+    other.admin().set_shedding(None, true).await.unwrap();
+    assert_eq!(refusals().await, [true, true]);
 }
 
 #[tokio::test]
@@ -142,7 +167,7 @@ async fn calls_behind_too_many_slow_casts_are_refused_once_one_has_expired() {
         sleep(1250 * MILLI).await;
         assert_eq!(actor.within(SECOND / 2).work(98).await.unwrap_err().code(), "timeout");
 
-        let (_, refusals) = offer(1, MILLI, &|_| async { actor.within(SECOND).work(99).await }.boxed_local()).await;
+        let (_, refusals) = offer(1, MILLI, &|_| async { actor.within(SECOND / 2).work(99).await }.boxed_local()).await;
         assert_eq!(refusals.len(), 1);
         assert!(refusals[0] <= 10 * MILLI, "{refusals:?}");
 

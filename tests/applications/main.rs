@@ -39,6 +39,7 @@ mod indexes;
 mod kept_state;
 mod later_replies;
 mod lease_interfaces;
+mod limits;
 mod locations;
 mod lone_pod;
 mod long_effects;

@@ -262,6 +262,32 @@ async fn two_nodes_that_are_full_of_casts_for_each_other_continue() {
 }
 
 #[tokio::test]
+async fn many_slow_receivers_leave_room_for_an_idle_one() {
+    let cluster = start().await;
+    let node = cluster.node(0);
+    let mut slow = Vec::new();
+    for _ in 0..700 {
+        slow.push(host(&cluster.node(1)).await);
+    }
+
+    let mut refused = 0;
+    for press in &slow {
+        let cast = |number| press.remote().cast(&node, Load(Some(number), "x".repeat(16_000)));
+        refused += (0..4).filter(|number| cast(*number).is_err()).count();
+    }
+    assert!(refused > 0);
+    assert!(queued(&cluster, 0).await >= BUDGET);
+
+    let idle = host(&cluster.node(2)).await;
+    let light = || Load(None, "x".repeat(6000));
+    idle.remote().cast(&node, light()).unwrap();
+    node.cast_name("sink", light()).unwrap();
+    node.cast("key", light()).unwrap();
+    node.entity::<Bin>("quick").put(light()).await.unwrap();
+    release(&cluster).await;
+}
+
+#[tokio::test]
 async fn the_loss_of_a_receiver_frees_its_room() {
     let cluster = start().await;
     let press = host(&cluster.node(1)).await;

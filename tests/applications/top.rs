@@ -6,6 +6,7 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tumen::Builder;
+use tumen::limits::Limit;
 use tumen::prelude::*;
 use tumen::supervision::{ClusterTop, TopEntry, Trouble};
 use tumen::testing::TestCluster;
@@ -28,6 +29,7 @@ impl Cart {
         sleep(Duration::from_millis(ms)).await;
     }
 
+    #[limit("pool")]
     async fn use_pool(&mut self) {
         let _connection = POOL.acquire().await;
         sleep(TICK).await;
@@ -59,6 +61,7 @@ impl Job {
 }
 
 fn shop(node: Builder) -> Builder {
+    let node = node.limit("pool", Limit::concurrent(1));
     node.partitions(4).register::<Cart>().register::<Cache>().register::<Job>().shards::<Job>("orders", 2, ())
 }
 
@@ -249,8 +252,14 @@ async fn every_overloaded_actor_is_listed_counted_and_named_in_its_refusals() {
 }
 
 #[tokio::test]
-async fn a_node_is_full_while_it_refuses_for_a_pool() {
+async fn a_node_is_as_full_as_its_declared_pool() {
     let cluster = start(1).await;
+    for _ in 0..60 {
+        cluster.node(0).entity::<Cart>("ann").use_pool().await.unwrap();
+        sleep(TICK).await;
+    }
+    assert_near(metric(&cluster, 0, "tumen_node_fullness_ratio").await, 0.5);
+
     for nth in 0..900 {
         let cart = cluster.node(0).entity::<Cart>(nth.to_string());
         tokio::spawn(async move { cart.use_pool().await });

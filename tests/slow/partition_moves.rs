@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tumen::limits::Limit;
 use tumen::prelude::*;
 use tumen::streams::ReplyStream;
 use tumen::testing::{Hook, Injection, TestCluster};
@@ -14,6 +15,8 @@ use tumen::{RebalancePolicy, ReplyTo, StreamTo};
 
 use crate::http_client::http;
 use crate::{SECOND, assert_fails};
+
+const ONE_CONNECTION: Limit = Limit::concurrent(1);
 
 thread_local! {
     static IS_DATABASE_AWAY: Cell<bool> = const { Cell::new(false) };
@@ -52,6 +55,7 @@ struct Cart;
 #[tumen::entity("cart")]
 impl Cart {
     /// The pool of each node serves 25 calls a second.
+    #[limit("pool")]
     async fn use_pool(&mut self, cx: &mut EntityContext<Self>) {
         let end = POOLS_FREE_AT.with_borrow_mut(|pools| {
             let free_at = pools.entry(cx.node_handle().name().to_string()).or_insert_with(Instant::now);
@@ -212,7 +216,10 @@ async fn a_busy_partition_lets_another_go_first() {
 
 /// Opens a stream in each partition, and lets a node join. Returns the number of streams that were cut.
 async fn join_beside_streams(seconds: u32) -> usize {
-    let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(4).register::<Cart>()).await;
+    let cluster = TestCluster::new(3)
+        .seed(1)
+        .start(|node| node.partitions(4).register::<Cart>().limit("pool", ONE_CONNECTION))
+        .await;
     let (cluster, keys) = with_keys(cluster);
     let node = cluster.node(0);
     let read = async |key: &String| {
@@ -239,7 +246,9 @@ async fn a_partition_waits_only_five_minutes_for_its_streams() {
 
 /// Starts a cluster with workers and entities.
 async fn start_with_carts(partitions: u32) -> (TestCluster, Vec<String>) {
-    let setup = move |node: tumen::Builder| node.partitions(partitions).register::<Desk>().register::<Cart>();
+    let setup = move |node: tumen::Builder| {
+        node.partitions(partitions).register::<Desk>().register::<Cart>().limit("pool", ONE_CONNECTION)
+    };
     with_keys(TestCluster::new(3).seed(1).start(setup).await)
 }
 
@@ -283,7 +292,9 @@ async fn the_trial_of_a_broken_node_cuts_no_stream() {
 async fn the_check_of_a_release_waits_for_its_first_partition() {
     let (cluster, keys) = start_with_carts(4).await;
     let _streams = open_streams(&cluster, &keys, 12).await;
-    cluster.deploy(|node| node.partitions(4).register::<Desk>().register::<Cart>());
+    cluster.deploy(|node| {
+        node.partitions(4).register::<Desk>().register::<Cart>().limit("pool", ONE_CONNECTION)
+    });
     let added = cluster.add_node().await;
 
     let probe = async |seconds: u32| {
@@ -342,7 +353,10 @@ async fn a_drain_ends_the_pins_of_its_node() {
 
 #[tokio::test]
 async fn partitions_leave_a_full_pool_quickly_and_kill_no_handler() {
-    let cluster = TestCluster::new(3).seed(1).start(|node| node.partitions(6).register::<Cart>()).await;
+    let cluster = TestCluster::new(3)
+        .seed(1)
+        .start(|node| node.partitions(6).register::<Cart>().limit("pool", ONE_CONNECTION))
+        .await;
     let (cluster, keys) = with_keys(cluster);
     let load = async {
         for nth in 0_u32.. {

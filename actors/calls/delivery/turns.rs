@@ -1,8 +1,8 @@
 //! The turn of one message at an entity, a worker, a child or a shard.
 //!
 //! ```text
-//!  enter ─▶ mailbox ─▶ admit ─▶ run ─▶ measure ─▶ reply
-//!    └─ refused          └─ refused
+//!  enter ─▶ mailbox ─▶ admit ─▶ gate ─▶ run ─▶ measure ─▶ reply
+//!    └─ refused          └─ refused └─ refused
 //! ```
 //!
 //! The steps are separate, because each sort of actor does its own work between them: it checks its fence, or writes its log.
@@ -13,8 +13,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tumen_core::admission::{COUNTED_FROM, SLOW_FROM};
+use tokio::time::Instant;
+use tumen_core::admission::{LastResort, SLOW_FROM};
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
+use tumen_core::entities::split_id;
 use tumen_core::partitions::request::{CallError, MessageId};
 
 pub(crate) use self::running::{Handlers, Permission};
@@ -22,9 +24,9 @@ use super::Delivery;
 use crate::backlog::{Backlog, LONG_FROM};
 use crate::caller::Caller;
 use crate::calls::inbox::release_receiver;
-use crate::crowds::CrowdKey;
-use crate::gate::Gate;
-use crate::supervision::{Overseer, Watched};
+use crate::gate::{Claim, Gate};
+use crate::limits::{LimitedMethod, Watch};
+use crate::supervision::Watched;
 use crate::usage::Limit;
 
 /// The actor and the method that handle one message.
@@ -41,7 +43,7 @@ pub(crate) struct Turn<'a> {
 pub(crate) struct TurnEntity<'a> {
     pub(crate) id: &'a str,
     pub(crate) kind: &'a str,
-    /// Empty until one of its calls was slow. `None`: the call is still in the mailbox of the partition's worker.
+    /// Empty until it is first needed. `None`: the call is still in the mailbox of the partition's worker.
     pub(crate) backlog: Option<&'a OnceLock<Arc<Backlog>>>,
 }
 
@@ -52,16 +54,6 @@ impl Delivery {
         let caller =
             Caller { deadline: self.deadline, ends_handler: self.ends_with_caller, id: self.call_id };
         (!self.is_cast && !self.is_from_task).then_some(caller)
-    }
-
-    /// Returns the gate of a call whose handler may have to wait on a full node.
-    #[inline]
-    pub(crate) fn gate(&self, overseer: &Overseer) -> Option<Box<Gate>> {
-        let hold = self.permit.as_ref().and_then(|permit| permit.hold.as_ref());
-        if hold.is_none() && !overseer.threads().are_full() {
-            return None;
-        }
-        Some(Gate::of_call(self.caller()?, hold.cloned()))
     }
 
     /// Counts a call that a worker or one of its entities has refused before its turn. A sender repeats a cast by itself.
@@ -79,11 +71,23 @@ impl Delivery {
         usage.count_refusal(worker.actor(), None, self.message, Limit::Actor);
     }
 
-    /// The message arrives. An error refuses it.
+    /// Returns whether the message has to [enter](Self::enter) this backlog. The call of a permit's holder always does, because
+    /// the actor may be waiting for that permit.
     #[inline]
-    pub(crate) fn enter(&mut self, backlog: &Arc<Backlog>, method: MessageId) -> Result<(), CallError> {
-        if backlog.is_measured() && self.caller().is_some() {
-            self.turn = Some(backlog.enter(method, self.deadline, self.callers.work())?);
+    pub(crate) fn must_enter(&self, backlog: &Backlog) -> bool {
+        backlog.is_measured() || self.callers.holders() > 0
+    }
+
+    /// The message arrives. An error refuses it, which only happens if `sheds` returns true.
+    #[inline]
+    pub(crate) fn enter(
+        &mut self,
+        backlog: &Arc<Backlog>,
+        method: MessageId,
+        sheds: impl Fn() -> bool,
+    ) -> Result<(), CallError> {
+        if self.must_enter(backlog) && self.caller().is_some() {
+            self.turn = Some(backlog.enter(method, self.deadline, &self.callers, &sheds)?);
         }
         Ok(())
     }
@@ -109,7 +113,7 @@ impl<'a> Turn<'a> {
         if delivery.turn.is_none()
             && self.measured_backlog().is_none()
             && !overseer.callers().has_ending_methods()
-            && !overseer.crowds().may_count(self.method)
+            && !overseer.limits().last_resorts().may_watch(self.method)
         {
             return Ok(());
         }
@@ -119,12 +123,8 @@ impl<'a> Turn<'a> {
     #[inline(never)]
     fn admit_checked(self, delivery: &mut Delivery) -> Result<(), CallError> {
         self.check_caller(delivery)?;
-        if !self.watched.overseer().sheds(self.kind()) {
-            delivery.turn = None;
-            return Ok(());
-        }
         self.leave_queue(delivery)?;
-        self.join_crowd(delivery)
+        self.check_last_resort(delivery)
     }
 
     /// Returns an error if the method ends with its caller, and that has gone.
@@ -142,11 +142,13 @@ impl<'a> Turn<'a> {
     /// Ends the wait in one queue. Returns an error if the handler would end too late.
     pub(crate) fn leave_queue(self, delivery: &mut Delivery) -> Result<(), CallError> {
         if delivery.turn.is_none() && delivery.caller().is_some() {
-            delivery.turn = self.measured_backlog().map(|backlog| backlog.uncounted(self.method));
+            delivery.turn = self.measured_backlog().map(|backlog| {
+                backlog.uncounted(self.method, delivery.arrived_at, delivery.deadline, &delivery.callers)
+            });
         }
         let Some(place) = &mut delivery.turn else { return Ok(()) };
 
-        let cost = place.begin(delivery.deadline, delivery.callers.work());
+        let cost = place.begin(&|| self.sheds());
         if cost.inspect_err(|refusal| self.note_refusal(refusal))? >= LONG_FROM {
             // The task that passes on the last reply would wait for a handler that computes.
             release_receiver(&Handle::current());
@@ -154,14 +156,41 @@ impl<'a> Turn<'a> {
         Ok(())
     }
 
-    /// Returns an error if the node holds as many calls of this method as can end in time.
-    pub(crate) fn join_crowd(self, delivery: &mut Delivery) -> Result<(), CallError> {
-        let crowds = self.watched.overseer().crowds();
-        if crowds.may_count(self.method) && delivery.caller().is_some() {
-            let permit = crowds.enter(self.kind(), self.method, delivery.deadline, &delivery.callers);
-            delivery.permit = permit.inspect_err(|_| self.record_refusal(Limit::Node))?;
+    /// Returns an error if the method's calls keep timing out, and the node runs as many of them as it allows.
+    fn check_last_resort(self, delivery: &mut Delivery) -> Result<(), CallError> {
+        let last_resorts = self.watched.overseer().limits().last_resorts();
+        if last_resorts.may_watch(self.method) && delivery.caller().is_some() && self.sheds() {
+            let watch = last_resorts.enter(self.kind(), self.method, &delivery.callers);
+            delivery.watch = Some(Box::new(watch.inspect_err(|_| self.record_refusal(Limit::Node))?));
         }
         Ok(())
+    }
+
+    /// Returns the gate of a handler that needs a permit, or that may be refused on full threads.
+    #[inline]
+    pub(crate) fn gate(self, delivery: &Delivery) -> Option<Box<Gate>> {
+        let overseer = self.watched.overseer();
+        let method = overseer.limits().of_method(self.method);
+        if method.is_none() && !overseer.threads().are_full() {
+            return None;
+        }
+        self.create_gate(delivery, method)
+    }
+
+    /// The same for a cast or a sent message without a delivery. A worker's cast may have a key.
+    #[inline]
+    pub(crate) fn gate_without_caller(self, key: Option<&[u8]>) -> Option<Box<Gate>> {
+        let method = self.watched.overseer().limits().of_method(self.method)?;
+        Some(Gate::of_claim(Claim::without_caller(&method.limit, self.key(key), self.backlog())))
+    }
+
+    #[inline(never)]
+    fn create_gate(self, delivery: &Delivery, method: Option<&Arc<LimitedMethod>>) -> Option<Box<Gate>> {
+        let key = delivery.key.as_ref().map(|key| &key[..]);
+        let Some(caller) = delivery.caller() else { return self.gate_without_caller(key) };
+        let claim =
+            method.map(|method| Claim::of_call(method, self.key(key), &delivery.callers, self.backlog()));
+        Some(Gate::of_call(caller, self.sheds(), claim))
     }
 
     /// The message is not handled. Records that if the reason is the actor's load.
@@ -179,44 +208,66 @@ impl<'a> Turn<'a> {
         self.watched.overseer().record_refusal(self.watched.actor(), entity, self.method, limit);
     }
 
+    /// Its gate has refused the call.
+    #[cold]
+    pub(crate) fn handle_refused_at_gate(self, delivery: &mut Delivery) {
+        self.record_refusal(Limit::Node);
+        if let Some(mut place) = delivery.turn.take() {
+            place.end(true);
+        }
+    }
+
     /// The handler has ended, after about this time. Handlers that never wait may share one reading of the clock, and report zero.
     #[inline]
-    pub(crate) fn measure(self, delivery: &mut Delivery, failure: Option<&CallError>, took: Duration) {
-        if delivery.turn.is_some() || delivery.permit.is_some() || took >= SLOW_FROM {
-            self.measure_slow(delivery, failure, took);
+    pub(crate) fn measure(self, delivery: &mut Delivery, took: Duration) {
+        if delivery.turn.is_some() || delivery.watch.is_some() || took >= SLOW_FROM {
+            self.measure_slow(delivery, took);
         }
     }
 
     /// Records the duration of a handler for the admission of later calls.
     #[inline(never)]
-    pub(crate) fn measure_slow(self, delivery: &mut Delivery, failure: Option<&CallError>, took: Duration) {
-        if delivery.caller().is_none() || !self.watched.overseer().sheds(self.kind()) {
+    pub(crate) fn measure_slow(self, delivery: &mut Delivery, took: Duration) {
+        let watch = delivery.watch.take();
+        let place = delivery.turn.take();
+        if delivery.caller().is_none() || delivery.is_refused {
             return;
         }
 
-        self.leave_crowd(delivery, failure, took);
-        if let Some(place) = delivery.turn.take() {
-            place.record();
+        self.record_outcome(watch.as_deref(), took, delivery.deadline);
+        if let Some(mut place) = place {
+            place.end(false);
         } else if took >= SLOW_FROM && (self.entity.is_some() || !self.watched.actor().is_built_in()) {
             self.backlog().record(self.method, took);
         }
     }
 
-    /// Records the duration of a handler for the node's limit of its method.
-    pub(crate) fn leave_crowd(self, delivery: &mut Delivery, failure: Option<&CallError>, took: Duration) {
-        let permit = delivery.permit.take();
-        // Refusals at the gate would count as capacity. A handler that passes one on has another error.
-        if delivery.is_refused && matches!(failure, None | Some(CallError::Overloaded)) {
-            return;
-        }
-
+    /// Tells the last resort whether a handler has ended in time. It leaves alone what is declared, and tumen's own methods.
+    fn record_outcome(self, watch: Option<&Watch>, took: Duration, deadline: Instant) {
         let overseer = self.watched.overseer();
-        if let Some(mut permit) = permit {
-            permit.is_cut_short = failure.is_some_and(is_from_overload);
-            permit.record();
-        } else if took >= COUNTED_FROM && overseer.is_application_method(self.method) {
-            let key = CrowdKey::new(self.kind(), self.method, &delivery.callers);
-            overseer.crowds().record(key, took, delivery.deadline);
+        let limits = overseer.limits();
+        let late_by = deadline.elapsed();
+        if (limits.last_resorts().may_watch(self.method) || LastResort::is_far_too_late(took, late_by))
+            && limits.of_method(self.method).is_none()
+            && overseer.is_application_method(self.method)
+            && self.sheds()
+        {
+            limits.last_resorts().record(self.kind(), self.method, watch, took, late_by);
+        }
+    }
+
+    fn sheds(self) -> bool {
+        self.watched.overseer().sheds(self.kind())
+    }
+
+    /// Returns the key of an entity, the name of a child, or else the key of a worker's message.
+    fn key<'k>(self, of_message: Option<&'k [u8]>) -> Option<&'k str>
+    where
+        'a: 'k,
+    {
+        match self.entity {
+            Some(entity) => split_id(entity.id).map(|(_, key)| key),
+            None => self.watched.key().or_else(|| str::from_utf8(of_message?).ok()),
         }
     }
 
@@ -237,10 +288,4 @@ impl<'a> Turn<'a> {
         let own = self.entity.and_then(|entity| entity.backlog);
         own.map_or(Some(self.watched.backlog()), OnceLock::get).filter(|backlog| backlog.is_measured())
     }
-}
-
-/// Returns whether a handler has failed because one of its own calls was refused.
-fn is_from_overload(error: &CallError) -> bool {
-    let CallError::Rejected(failure) = error else { return false };
-    failure.source.as_ref().is_some_and(|source| source.code == CallError::Overloaded.code())
 }

@@ -65,7 +65,7 @@ pub(super) struct Activation {
     pub(super) running: Option<Cause>,
     /// Waiting calls, in order.
     pub(super) queue: VecDeque<QueuedCall>,
-    /// Empty until one of its calls was slow.
+    /// Empty until one of its calls was slow, or a permit was involved.
     pub(super) backlog: OnceLock<Arc<Backlog>>,
     /// The method of its last call.
     pub(super) method: MessageId,

@@ -12,13 +12,13 @@ use std::task::Poll;
 use bytes::Buf;
 use futures_util::FutureExt;
 use tumen_core::call_chain::CallChain;
-use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::{Fill, Letter};
 use tumen_core::entities::requests::Envelope;
+use tumen_core::entities::{EntityRecord, split_id};
 use tumen_core::partitions::request::CallError;
 
 use super::EntityHost;
-use super::activations::{ActivationPlace, Cause};
+use super::activations::{Activation, ActivationPlace, Cause};
 use super::handler_batch::{Admitted, Ended, Running};
 use super::lanes::Lane;
 use crate::calls::delivery::Delivery;
@@ -29,6 +29,7 @@ use crate::entities::kind::{EntityScope, Trigger};
 use crate::entities::oversight::Oversight;
 use crate::entities::post::Post;
 use crate::entities::store::malformed;
+use crate::gate::{Claim, Gate};
 
 impl EntityHost {
     /// Adds a call for a free entity to the batch, or answers it.
@@ -96,12 +97,12 @@ impl EntityHost {
         let stored = activation.stored.clone();
         let id = Arc::clone(&activation.id);
 
+        // This comes before the object is taken, because that has the timers.
+        let gate = self.gate(place, &cause, &trigger);
         let mut instance = self.take_instance(place, &cause);
         let callers = self.record_cause(place, &cause, &mut instance);
         let arrived_at = if let Cause::Call(delivery) = &cause { delivery.arrived_at } else { None };
         let caller = if let Cause::Call(delivery) = &cause { delivery.caller() } else { None };
-        let overseer = self.partition.watched.overseer();
-        let gate = if let Cause::Call(delivery) = &cause { delivery.gate(overseer) } else { None };
 
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_letter = matches!(cause, Cause::Letter(_));
@@ -128,6 +129,36 @@ impl EntityHost {
             Poll::Ready((_, result)) => self.handle_ended(place, result, is_message),
             Poll::Pending => self.batch.push_running(&mut self.lanes, lane, handler),
         }
+    }
+
+    /// Returns the gate of a handler that needs a permit, or that may be refused on full threads.
+    #[inline]
+    fn gate(&self, place: ActivationPlace, cause: &Cause, trigger: &Trigger) -> Option<Box<Gate>> {
+        let activation = &self.active[place];
+        let Trigger::Message(method, _) = trigger else { return self.gate_of_timer(activation, trigger) };
+
+        let entity = activation.for_turn();
+        let turn = Turn::new(&self.partition.watched, *method).of_entity(&entity);
+        if let Cause::Call(delivery) = cause { turn.gate(delivery) } else { turn.gate_without_caller(None) }
+    }
+
+    /// The same for a timer or a schedule. Hooks need no permit.
+    fn gate_of_timer(&self, activation: &Activation, trigger: &Trigger) -> Option<Box<Gate>> {
+        let limits = self.partition.watched.overseer().limits();
+        let name = match trigger {
+            _ if limits.declared().is_empty() => None,
+            Trigger::Timer => {
+                let timers =
+                    activation.entity.as_ref().map_or_else(|| activation.timers.timers(), |it| it.timers());
+                timers?.limit_of_next()
+            }
+            Trigger::Reminder(name) => activation.kind.code.limit_of_reminder(name),
+            _ => None,
+        };
+
+        let limit = limits.named(name?)?;
+        let key = split_id(&activation.id).map(|(_, key)| key);
+        Some(Gate::of_claim(Claim::without_caller(limit, key, activation.backlog.get_or_init(Arc::default))))
     }
 
     /// Takes the object of an entity, or collects what is needed to load it.

@@ -138,7 +138,10 @@ impl Effects {
             let Some(effect) = mail.shared.effects().next_turn(kind, rank, &queue.policy()).cloned() else {
                 return queue.stop_asking_for(rank);
             };
-            let Poll::Ready(turn) = queue.poll_turn(rank, &mut alarm.context()) else { return };
+            let limits = partition.watched.overseer().limits();
+            let Poll::Ready(turn) = queue.poll_turn(rank, &effect.letter(), limits, &alarm.context()) else {
+                return;
+            };
             // Such an attempt would prolong the node's stop, or be cut off by it.
             let is_too_late =
                 queue.policy().finishes_in_place && partition.records.kinds().hosting.in_place.is_stopping();

@@ -14,8 +14,8 @@ use super::verdicts::Verdict;
 use super::{EntityHost, verdicts};
 use crate::calls::delivery::turns::Turn;
 use crate::entities::handler::{HandlerResult, Update};
+use crate::entities::object::Object;
 use crate::entities::oversight::Ending;
-use crate::usage::Limit;
 
 impl EntityHost {
     /// Prepares the log entry of a handler. The steps fill in one [`Ended`] in place, because it is large.
@@ -30,7 +30,7 @@ impl EntityHost {
             delivery.outside = outside;
         }
         if ending == Ending::Abandoned {
-            return self.handle_abandoned(place, reply);
+            return self.handle_abandoned(place, reply, entity);
         }
 
         let mut ended = Ended {
@@ -147,9 +147,9 @@ impl EntityHost {
             let turn = Turn::new(&self.partition.watched, activation.method).of_entity(&entity);
             delivery.is_refused = matches!(ending, Ending::Refused | Ending::Blocked);
             if ending == Ending::Refused && matches!(reply, Err(CallError::Overloaded)) {
-                turn.record_refusal(Limit::Node);
+                turn.handle_refused_at_gate(&mut delivery);
             }
-            turn.measure(&mut delivery, reply.as_ref().err(), took);
+            turn.measure(&mut delivery, took);
 
             if self.partition.now.instant > delivery.deadline {
                 self.partition.watched.overseer().record_late_reply(&ActorName::entity(&activation.id));
@@ -169,7 +169,8 @@ impl EntityHost {
     }
 
     /// Frees an entity without logging anything, so that the next primary runs its call, letter or reminder again.
-    fn handle_abandoned(&mut self, place: ActivationPlace, reply: Reply) {
+    /// It has its object only if the handler has not begun.
+    fn handle_abandoned(&mut self, place: ActivationPlace, reply: Reply, entity: Option<Object>) {
         // A reminder is still due, and would be abandoned again at once.
         self.schedule.pause(self.partition.now.instant);
         self.active[place].timers.abandon();
@@ -186,7 +187,7 @@ impl EntityHost {
             changes: Changes::default(),
             record: None,
             moves: None,
-            entity: None,
+            entity,
             has_failed: true,
             refusal: None,
             allows_timers: false,

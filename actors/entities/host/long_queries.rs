@@ -1,6 +1,7 @@
 //! Queries on a node whose threads are full. They run without a handler, so those that compute pass their gate here.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::StreamExt;
@@ -24,14 +25,13 @@ pub(super) type LongQueries = FuturesUnordered<BoxFuture<'static, Waited>>;
 /// A query whose wait has ended.
 pub(super) struct Waited {
     delivery: Delivery,
-    since: Instant,
     may_run: bool,
 }
 
 impl EntityHost {
     /// Answers a quick query at once, and lets a long one wait.
     #[cold]
-    pub(super) fn handle_timed_query(&mut self, mut delivery: Delivery) {
+    pub(super) fn handle_timed_query(&mut self, delivery: Delivery) {
         let body = delivery.body.clone();
         let Some(Envelope { id, kind, message, .. }) = Envelope::decode(&body) else {
             return delivery.reply(Err(malformed()));
@@ -44,16 +44,16 @@ impl EntityHost {
 
         let entity = TurnEntity { id, kind, backlog: None };
         let turn = Turn::new(&self.partition.watched, message).of_entity(&entity);
-        if self.long_queries.len() >= WAITING_MAX || turn.join_crowd(&mut delivery).is_err() {
+        if self.long_queries.len() >= WAITING_MAX {
+            turn.record_refusal(Limit::Node);
             return delivery.reply(Err(CallError::Overloaded));
         }
 
-        let overseer = overseer.clone();
-        let mut gate = delivery.gate(&overseer).unwrap_or_default();
-        let since = Instant::now();
+        let threads = Arc::clone(overseer.threads());
+        let mut gate = turn.gate(&delivery).unwrap_or_default();
         self.long_queries.push(Box::pin(async move {
-            let may_run = poll_fn(|cx| gate.poll(cx, overseer.threads(), overseer.callers(), line)).await;
-            Waited { delivery, since, may_run }
+            let may_run = poll_fn(|cx| gate.poll_thread(cx, &threads, line)).await;
+            Waited { delivery, may_run }
         }));
     }
 
@@ -67,7 +67,7 @@ impl EntityHost {
         }
     }
 
-    fn finish_query(&self, Waited { mut delivery, since, may_run }: Waited) {
+    fn finish_query(&self, Waited { delivery, may_run }: Waited) {
         let body = delivery.body.clone();
         let Some(Envelope { id, kind, message, .. }) = Envelope::decode(&body) else { return };
         let entity = TurnEntity { id, kind, backlog: None };
@@ -81,7 +81,6 @@ impl EntityHost {
             turn.note_refusal(&refusal);
             return delivery.reply(Err(refusal));
         }
-        turn.leave_crowd(&mut delivery, None, since.elapsed());
         self.run_query(delivery, message);
     }
 

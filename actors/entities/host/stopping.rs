@@ -58,7 +58,7 @@ impl EntityHost {
     }
 
     /// Returns whether a stopping partition refuses this call. The handlers of a method for which the node is full overlap
-    /// without a gap, so the stop would have to kill them. Held calls would flood the next primary.
+    /// without a gap, so the stop would have to kill them.
     #[inline]
     pub(super) fn would_prolong_stop(&self, kind: &str, method: MessageId, delivery: &Delivery) -> bool {
         self.phase == Phase::Finishing

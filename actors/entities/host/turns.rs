@@ -41,8 +41,12 @@ impl EntityHost {
         };
 
         let activation = &mut self.active[place];
+        if delivery.callers.holders() > 0 {
+            activation.backlog.get_or_init(Arc::default);
+        }
+        let sheds = || self.partition.watched.overseer().sheds(activation.kind.name);
         if let Some(backlog) = activation.backlog.get()
-            && let Err(refusal) = delivery.enter(backlog, method)
+            && let Err(refusal) = delivery.enter(backlog, method, sheds)
         {
             Turn::new(&self.partition.watched, method)
                 .of_entity(&activation.for_turn())

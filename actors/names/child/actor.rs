@@ -378,7 +378,8 @@ impl ChildActor {
         {
             return Ok(());
         }
-        let reply = match watched.run(Activity::Timer, state.host.handle_timer()).await {
+        let gate = watched.gate_of_timer(state.host.limit_of_next_timer());
+        let reply = match watched.run(Activity::Timer, state.host.handle_timer()).behind(gate).await {
             Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
             handled => handled?,
         };

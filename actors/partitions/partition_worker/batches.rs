@@ -99,7 +99,7 @@ impl PartitionWorker {
             let took = context.now.since(begun_at);
             if took >= SLOW_FROM && !self.watched.backlog().is_measured() {
                 let mean = took / group.len() as u32;
-                Turn::new(&self.watched, group[0].message).measure_slow(&mut group[0], None, mean);
+                Turn::new(&self.watched, group[0].message).measure_slow(&mut group[0], mean);
             }
         }
         context.failure.take().map_or(Ok(()), Err)
@@ -154,7 +154,7 @@ impl PartitionWorker {
 
             let is_measured = delivery.turn.is_some();
             let failure = error_of(&handled);
-            turn.measure(delivery, failure, context.now.since(begun_at));
+            turn.measure(delivery, context.now.since(begun_at));
 
             if let Some(kept) = failure.and_then(|failure| turn.handle_failure(worker, failure)) {
                 delivery.count_with(context.counters.detach_request());
@@ -188,11 +188,12 @@ impl PartitionWorker {
             context.counters.record_started();
             let message = run.message;
             let turn = Turn::new(&self.watched, message);
+            let gate = turn.gate_without_caller(run.key.as_ref().map(|key| &key[..]));
             let has_key = run.key.is_some();
             if has_key {
                 worker.set_key(run.key.take().map(|key| *key));
             }
-            let handled = turn.run_cast(worker, run.take_body(), || ()).await;
+            let handled = turn.run_cast(worker, run.take_body(), gate, || ()).await;
             if has_key {
                 worker.set_key(None);
             }
@@ -332,7 +333,7 @@ impl PartitionWorker {
             let handled = turn.run(worker, &mut delivery, || log.flush()).await;
             let begun_at = std::mem::replace(&mut context.now, self.lease_guard.now());
             let took = context.now.since(begun_at);
-            turn.measure(&mut delivery, error_of(&handled), took);
+            turn.measure(&mut delivery, took);
 
             let has_succeeded = finish_replicated(context, &mut **worker, request, delivery, handled);
             if has_succeeded && let Some(place) = batch_place {

@@ -188,11 +188,17 @@ impl Casts {
         self.bytes.fetch_sub(freed, Ordering::Relaxed);
     }
 
-    /// Waits for the casts that are in the line now. An error refuses the call that has this time.
-    async fn wait_for(&self, id: LineId, within: Duration) -> Result<(), CallError> {
+    /// Waits for the casts that are in the line now. An error refuses the call that has this method and this time.
+    async fn wait_for(
+        &self,
+        id: LineId,
+        method: MessageId,
+        within: Duration,
+        sheds: impl Fn() -> bool,
+    ) -> Result<(), CallError> {
         let (mut ended, accepted) = match self.lines.lock().get_mut(&id) {
             None => return Ok(()),
-            Some(line) if line.outlasts(within) => return Err(CallError::Overloaded),
+            Some(line) if line.outlasts(method, within) && sheds() => return Err(CallError::Overloaded),
             Some(line) => line.subscribe(),
         };
 
@@ -200,7 +206,7 @@ impl Casts {
             return Ok(());
         }
         if let Some(line) = self.lines.lock().get_mut(&id) {
-            line.handle_call_expired();
+            line.handle_call_expired(method);
         }
         Err(CallError::Timeout { maybe_applied: false })
     }
@@ -262,8 +268,10 @@ impl Router {
                 let deadline = Deadline::after(call.options.within);
                 let counted = self.count_unsent(&call, deadline);
                 let line = self.line_of(partition, call.message);
-                if let Err(refusal) = self.shared.casts.wait_for(line, call.options.within).await {
-                    let overseer = self.shared.lease_guard.overseer();
+                let overseer = self.shared.lease_guard.overseer();
+                let sheds = || overseer.sheds(&self.receiver_of(line).kind);
+                let waited = self.shared.casts.wait_for(line, call.message, call.options.within, sheds);
+                if let Err(refusal) = waited.await {
                     overseer.record_refusal(&self.receiver_of(line), None, call.message, Limit::Actor);
                     counted.end(true);
                     return Err(refusal);

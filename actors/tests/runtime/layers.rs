@@ -15,11 +15,11 @@ use std::path::{Path, PathBuf};
 const CORE_ORDER: &str = "self_checks sorting sorted_map text wire fields encoding time ids random backoff admission partitioner trace_context \
                           storage assignment table cluster partitions entities supervision crashes names load call_chain call_header exchange";
 
-const ACTORS_ORDER: &str = "striped queue_budget actor_port upkeep log_limit subscription restore_pause node_supervisor capacity crashes trace backlog threads crowds caller gate call_chain \
+const ACTORS_ORDER: &str = "striped queue_budget actor_port upkeep log_limit subscription restore_pause node_supervisor capacity crashes trace backlog threads limits caller gate call_chain \
                             usage supervision transport cluster alarm tasks streams calls replication partitions entities names exchange node";
 
 const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \
-                         methods timers logs reports shards node admin cluster partitions supervision tasks replies streams worker kv state \
+                         methods timers logs reports limits shards node admin cluster partitions supervision tasks replies streams worker kv state \
                          entity index names contexts topics http builder testing old_names prelude __private";
 
 /// For each crate: the files that may import a `compat`, also that of another crate. They send, receive, store or load values.

@@ -5,6 +5,7 @@ pub(super) mod arbiter;
 mod calls;
 mod comparison;
 mod damage;
+mod limits;
 mod load;
 mod messages;
 mod quorums;
@@ -107,6 +108,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     found.extend(actors::findings(&survey));
     found.extend(calls::findings(&survey));
     found.splice(..0, load::findings(&survey, &found));
+    found.splice(..0, limits::findings(client, &found));
     if let Some((what, advice)) = super::child_balance::imbalance(client)? {
         found.push(Finding::new("children_uneven", what, advice));
     }

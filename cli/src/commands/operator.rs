@@ -17,8 +17,8 @@ use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
 use super::upgrade::{data_format, format_text};
 use super::{
     actors, backup, check, child_balance, cluster, configuration, doctor, draining, effects, entity,
-    exchange, founding, health, indexes, load_balance, messages, names, partition, process, purge, restore,
-    set_aside, settings, shards, state, storage, top, transfers, tree, watch,
+    exchange, founding, health, indexes, limits, load_balance, messages, names, partition, process, purge,
+    restore, set_aside, settings, shards, state, storage, top, transfers, tree, watch,
 };
 
 /// The operator commands.
@@ -189,11 +189,15 @@ pub(super) enum OperatorCommand {
     ///
     /// Actors are grouped by kind, and those with problems come first.
     Tree(tree::TreeArgs),
-    /// Show how full each node is, and the busiest actors, keys and methods of the last 5 to 10 s.
+    /// Show how full each node is, and the busiest actors, keys, methods and limits of the last 5 to 10 s.
     ///
     /// BUSY is the share of the time in handlers, including what they await. WAIT is the mean time from the arrival of a
     /// call to its handler. At high rates the figures are estimated from samples. `watch tumen top` follows them.
     Top(top::TopArgs),
+    /// List or resize the concurrency limits that the application declares, or turn load shedding on or off.
+    ///
+    /// `tumen top` shows their load.
+    Limits(limits::LimitsArgs),
     /// List or remove the data that nodes have set aside, such as damaged files and replicas that were given up.
     #[command(subcommand)]
     SetAside(set_aside::SetAsideCommand),
@@ -290,6 +294,7 @@ impl OperatorCommand {
             Self::Publish(args) => exchange::publish(&client, args),
             Self::Groups(args) => exchange::groups(&client, args),
             Self::Top(args) => args.run(&client),
+            Self::Limits(args) => args.run(&client),
             Self::Tree(args) => args.run(&client),
             Self::Actors(args) => args.run(&client),
             Self::Shards(args) => args.run(&client),
@@ -352,6 +357,7 @@ impl OperatorCommand {
             Self::Publish(args) => &args.common,
             Self::Groups(args) => &args.common,
             Self::Top(args) => &args.common,
+            Self::Limits(args) => args.common(),
             Self::Tree(args) => &args.common,
             Self::Actors(args) => args.common(),
             Self::Shards(args) => args.common(),

@@ -1,6 +1,7 @@
-//! `tumen top`: how full the nodes are, and the busiest actors, keys and methods.
+//! `tumen top`: how full the nodes are, and the busiest actors, keys, methods and concurrency limits.
 
 use clap::Args;
+use tumen::limits::TopLimit;
 use tumen::supervision::{ClusterTop, TopEntry, TopNode};
 
 use super::client::{CliError, Client, CommonArgs, encoded};
@@ -44,6 +45,16 @@ impl TopArgs {
             }
         }
 
+        if !top.limits.is_empty() {
+            let headings =
+                ["LIMIT", "NODE", "RUNNING", "WAITING", "RATE/S", "UTILISATION", "WAIT", "REFUSED/S"];
+            parts.push(table(headings, top.limits.iter().map(limit_row)));
+        }
+        if top.limits.iter().any(|limit| !limit.tenants.is_empty()) {
+            let headings = ["TENANT", "LIMIT", "NODE", "RUNNING", "WAITING"];
+            parts.push(table(headings, top.limits.iter().flat_map(tenant_rows)));
+        }
+
         if top.methods.is_empty() {
             let of_kind =
                 self.kind.as_ref().map(|kind| format!(" for the kind {kind:?}")).unwrap_or_default();
@@ -79,8 +90,34 @@ fn entry_row(entry: &TopEntry) -> [String; 8] {
     ]
 }
 
-/// A client chooses the keys, and must not be able to control the terminal.
-fn printable(text: &str) -> String {
+fn limit_row(limit: &TopLimit) -> [String; 8] {
+    let note = if limit.last_resort_for.is_some() { " (last resort)" } else { "" };
+    [
+        printable(&format!("{}{note}", limit.name)),
+        limit.node.to_string(),
+        format!("{}/{}", limit.running, limit.concurrent),
+        limit.waiting.to_string(),
+        rounded(limit.per_second),
+        percent(limit.utilisation),
+        or_dash(limit.wait_ms.map(|ms| format!("{}ms", rounded(ms)))),
+        rounded(limit.refused_per_second),
+    ]
+}
+
+fn tenant_rows(limit: &TopLimit) -> impl Iterator<Item = [String; 5]> {
+    limit.tenants.iter().map(|tenant| {
+        [
+            printable(&tenant.name),
+            printable(&limit.name),
+            limit.node.to_string(),
+            tenant.running.to_string(),
+            tenant.waiting.to_string(),
+        ]
+    })
+}
+
+/// A client chooses the keys and its identity, and must not be able to control the terminal.
+pub(super) fn printable(text: &str) -> String {
     text.chars().map(|it| if it.is_control() { it.escape_default().to_string() } else { it.into() }).collect()
 }
 

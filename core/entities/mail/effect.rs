@@ -68,6 +68,8 @@ pub struct EffectPolicy {
     pub longest_pause: Duration,
     /// Number of attempts that one node runs at the same time.
     pub concurrency: u16,
+    /// Name of the declared limit of which each attempt needs a permit too.
+    pub limit: Option<&'static str>,
     /// True if an effect begins only when the earlier ones of its kind and entity have ended.
     pub ordered: bool,
     /// True if an attempt continues on its node when its partition moves.
@@ -83,6 +85,7 @@ impl EffectPolicy {
         first_pause: Duration::from_millis(100),
         longest_pause: Duration::from_secs(60),
         concurrency: 64,
+        limit: None,
         ordered: false,
         finishes_in_place: false,
     };

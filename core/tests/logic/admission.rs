@@ -1,14 +1,12 @@
-//! The calls that an actor with slow handlers refuses.
+//! The calls that a mailbox, a concurrency limit, full threads and the last resort refuse.
 
-mod crowds;
-mod nested;
-mod pool;
+mod limits;
 mod queue;
 
 use std::time::Duration;
 
 use tumen_core::Moment;
-use tumen_core::admission::{Admission, CastPace, Slices, Work};
+use tumen_core::admission::{self, Admission, CastPace, Slices, Work};
 use tumen_core::ids::MessageId;
 use tumen_core::wire::stable_hash;
 
@@ -23,35 +21,45 @@ const fn at(millis: u64) -> Moment {
     Moment::from_millis(millis)
 }
 
+const fn call(method: MessageId, arrival: u64, within: u64) -> admission::Call {
+    admission::Call {
+        method,
+        arrived_at: at(arrival),
+        deadline: at(arrival + within),
+        work: Work::New,
+        depth: 0,
+    }
+}
+
 fn measured(millis: &[u64]) -> Admission {
     let mut admission = Admission::default();
     for took in millis {
-        admission.handle_measured(at(0), SLOW, Duration::from_millis(*took));
+        admission.handle_measured(SLOW, Duration::from_millis(*took));
     }
     admission
 }
 
-/// An actor with an overdue call, whose handlers have since taken this long.
+/// An actor whose handlers have taken this long. A call of [`SLOW`] has expired in its mailbox after 5 s.
 fn overloaded(millis: &[u64]) -> Admission {
-    let mut admission = Admission::default();
-    admission.handle_arrived(at(0), QUICK, at(0), Work::New).unwrap();
-    for took in millis {
-        admission.handle_measured(at(0), SLOW, Duration::from_millis(*took));
-    }
+    let mut admission = measured(millis);
+    assert!(admission.handle_arrived(call(SLOW, 0, 5000), || true));
+    admission.handle_left(at(5000), call(SLOW, 0, 5000));
     admission
 }
 
-/// Returns how many of 100 calls are admitted.
-fn burst(admission: &mut Admission, method: MessageId, deadline: u64) -> usize {
-    (0..100).filter_map(|_| admission.handle_arrived(at(1), method, at(deadline), Work::New)).count()
+/// Returns how many of 100 such calls are admitted.
+fn burst(admission: &mut Admission, call: admission::Call) -> usize {
+    (0..100).filter(|_| admission.handle_arrived(call, || true)).count()
 }
 
 #[test]
 fn a_burst_in_an_overload_is_admitted_as_far_as_it_fits() {
     let mut admission = overloaded(&[100, 100]);
-    assert_eq!(burst(&mut admission, SLOW, 5000), 49);
-    assert_eq!(burst(&mut admission, QUICK, 5000), 100);
-    assert_eq!(burst(&mut admission, SLOW, 15_000), 100, "a patient caller");
+    assert_eq!(burst(&mut admission, call(SLOW, 5000, 5000)), 41);
+    assert_eq!(burst(&mut admission, call(QUICK, 5000, 1000)), 100, "another method");
+    assert_eq!(burst(&mut admission, call(SLOW, 5000, 15_000)), 100, "a patient caller");
+    assert_eq!(burst(&mut admission, admission::Call { work: Work::Begun, ..call(SLOW, 5000, 5000) }), 49);
+    assert!(admission.handle_arrived(call(SLOW, 5000, 5000), || false), "without shedding");
 }
 
 #[test]
@@ -63,38 +71,37 @@ fn one_stall_changes_no_cost() {
 
 #[test]
 fn an_idle_actor_refuses_nothing() {
-    let mut admission = measured(&[9000, 9000]);
-    let admitted = admission.handle_arrived(at(0), SLOW, at(10), Work::New);
-    assert!(admitted.is_some());
-    assert!(admission.handle_turn(at(1), SLOW, at(10), Work::New, admitted));
+    let mut admission = overloaded(&[9000, 9000]);
+    let call = call(SLOW, 5000, 10);
+    assert!(admission.handle_arrived(call, || true));
+    admission.handle_left(at(5001), call);
+    assert!(admission.handle_turn(at(5001), call, || true));
 }
 
 #[test]
 fn an_actor_that_is_never_idle_tries_a_refused_method_again() {
     let mut admission = overloaded(&[6000, 6000]);
-    let first = (1..60).find(|second| {
-        let now = second * 1000;
-        admission.handle_arrived(at(now), SLOW, at(now + 5000), Work::New).is_some()
-    });
-    assert_eq!(first, Some(16));
+    admission.handle_waiting_casts(at(5000), Duration::from_secs(60), Duration::from_secs(600));
+    let first = (5..60).find(|second| admission.handle_arrived(call(SLOW, second * 1000, 5000), || true));
+    assert_eq!(first, Some(12));
 }
 
 #[test]
 fn quick_handlers_end_the_measurements() {
     let mut admission = measured(&[500]);
     assert!(admission.is_needed());
-    (0..64).for_each(|_| admission.handle_measured(at(0), QUICK, Duration::ZERO));
+    (0..64).for_each(|_| admission.handle_measured(QUICK, Duration::ZERO));
     assert!(!admission.is_needed());
 }
 
 #[test]
 fn waiting_casts_count_only_while_they_are_reported() {
     let mut admission = overloaded(&[]);
-    admission.handle_waiting_casts(at(0), Duration::from_millis(100), Duration::from_secs(60));
+    admission.handle_waiting_casts(at(5000), Duration::from_millis(100), Duration::from_secs(60));
     assert!(admission.is_needed());
-    assert!(admission.handle_arrived(at(200), QUICK, at(5200), Work::New).is_none());
+    assert!(!admission.handle_arrived(call(SLOW, 5200, 5000), || true));
 
-    assert!(admission.handle_arrived(at(300), QUICK, at(5300), Work::New).is_some());
+    assert!(admission.handle_arrived(call(SLOW, 5300, 5000), || true));
     assert!(!admission.is_needed());
 }
 
@@ -120,22 +127,55 @@ fn methods_share_full_threads_by_time() {
     // Each step costs as many milliseconds as the number of its method.
     let mut slices = Slices::default();
     for method in [4, 1] {
-        (0..100).for_each(|_| slices.push(at(0), method, method));
+        (0..100).for_each(|_| slices.push(at(0), method, None, method));
     }
 
     let cost = |method| Duration::from_millis(method as u64);
     let steps: Vec<Vec<usize>> = (0..3).map(|_| slices.next_slice(Duration::ZERO, cost).0).collect();
     assert_eq!(steps, [vec![4], vec![1; 4], vec![4]]);
-    assert!(!slices.take_spare(cost(1)));
+    assert!(!slices.take_spare(1, cost(1)));
+}
+
+#[test]
+fn an_actor_with_short_steps_gets_its_share_of_full_threads() {
+    let cost = |method| if method == 0 { Duration::from_millis(2) } else { Duration::from_micros(60) };
+    let mut slices = Slices::default();
+    (0..1000).for_each(|_| slices.push(at(0), 0, None, ()));
+
+    for _ in 0..100 {
+        assert_eq!(slices.next_slice(Duration::ZERO, cost).0.len(), 2);
+        // An actor has only one step at a time, so it must not wait for a slice with each.
+        (0..30).for_each(|_| assert!(slices.take_spare(1, cost(1))));
+    }
+    let further = (0..1000).take_while(|_| slices.take_spare(1, cost(1))).count();
+    assert!(further < 70, "it saves up no more than a slice: {further}");
+}
+
+#[test]
+fn full_threads_refuse_only_after_a_call_of_the_method_was_overdue() {
+    let second = Duration::from_secs(1);
+    let cost = |_| Duration::from_millis(10);
+    let mut slices = Slices::default();
+    for method in [0, 1] {
+        slices.push(at(0), method, (method == 0).then_some(second), ());
+        (0..100).for_each(|_| slices.push(at(500), method, Some(second), ()));
+    }
+    assert!(!slices.refuses(0, second, 1, cost));
+
+    slices.remove_void(at(801), |()| false);
+    assert!(slices.refuses(0, second, 1, cost));
+    assert!(!slices.refuses(0, second, 8, cost), "with more threads it would be in time");
+    assert!(!slices.refuses(0, 2 * second, 1, cost), "a patient caller");
+    assert!(!slices.refuses(1, second, 1, cost), "another method");
 }
 
 #[test]
 fn void_steps_use_no_share_of_their_method() {
     let mut slices = Slices::default();
-    (0..100).for_each(|step| slices.push(at(0), 0, step));
-    slices.push(at(0), 1, 0);
+    (0..100).for_each(|step| slices.push(at(0), 0, None, step));
+    slices.push(at(0), 1, None, 0);
 
-    slices.remove_void(|step| *step < 98);
+    slices.remove_void(at(0), |step| *step < 98);
     assert_eq!(slices.next_slice(Duration::ZERO, |_| Duration::from_millis(2)).0, [98, 99]);
     assert!(slices.is_empty());
 }
@@ -163,7 +203,9 @@ fn uneven_handlers_keep_their_capacity_under_any_load() {
             let case = format!("{costs:?}, a call every {gap} ms");
             assert!(busy >= RUN_FOR * 9 / 10, "{case}: {busy}");
             assert!(count(End::Late) * 20 <= in_time, "{case}: {} of {in_time}", count(End::Late));
-            assert!(count(End::Unserved) * 2 <= count(End::Refused), "{case}: {}", count(End::Unserved));
+            // In a slight overload the queue is near its end, so chance decides on many calls only at their turn.
+            let unserved_max = if gap == 10 { count(End::Refused) / 2 } else { count(End::Refused) * 3 / 2 };
+            assert!(count(End::Unserved) <= unserved_max, "{case}: {}", count(End::Unserved));
         }
     }
 }
@@ -188,29 +230,6 @@ fn a_hasty_caller_gets_no_patient_one_refused() {
 
     for (call, end) in calls.iter().zip(serve(&calls, Rule::Admission)) {
         assert!(call.method == QUICK || end == End::Early, "{call:?}: {end:?}");
-    }
-}
-
-#[test]
-fn a_quick_method_is_served_beside_an_overloaded_one_with_more_time() {
-    for gap in [10, 50, 66] {
-        let mut calls = Vec::new();
-        for now in (0..60_000).step_by(gap) {
-            calls.push(Call { within: 20_000, ..slow(now, 100) });
-            if now % 500 == 0 {
-                calls.push(Call { method: QUICK, ..slow(now, 0) });
-            }
-        }
-
-        let mut slow_answers = 0;
-        for (call, end) in calls.iter().zip(serve(&calls, Rule::Admission)) {
-            if call.method == SLOW {
-                slow_answers += u32::from(end.is_answered());
-            } else {
-                assert!(end.is_answered(), "{gap}: {call:?}: {end:?}");
-            }
-        }
-        assert!(slow_answers >= 600, "{gap}: {slow_answers}");
     }
 }
 

@@ -1,5 +1,6 @@
 //! Metrics of the application's actors on this node, by role and kind.
 
+use tumen_actors::limits::LimitReport;
 use tumen_actors::queue_budget::QueueBudget;
 use tumen_actors::supervision::{Count, KindCount, KindMailboxes, Overseer};
 use tumen_actors::usage::{Row, Tally};
@@ -14,6 +15,7 @@ pub(super) fn put(page: &mut Page, node: &Node) {
     put_counts(page, &overseer.counts());
     put_mailboxes(page, &overseer.mailboxes());
     put_usage(page, overseer);
+    put_limits(page, overseer);
     put_waiting_casts(page, node);
     put_queue_budget(page, overseer.queue_budget());
     put_failing_calls(page, node);
@@ -90,6 +92,36 @@ fn put_usage(page: &mut Page, overseer: &Overseer) {
     put("tumen_actor_refused_total", "Messages that were refused, or expired before their turn.", |it| {
         it.refused as f64
     });
+}
+
+fn put_limits(page: &mut Page, overseer: &Overseer) {
+    let limits: Vec<_> =
+        overseer.limits().declared().iter().map(|it| (&it.name, it.permits.report())).collect();
+    let mut put = |name, kind, help, read: fn(&LimitReport) -> f64| {
+        page.family(name, kind, help);
+        limits.iter().for_each(|(limit, report)| page.sample(&[("limit", limit)], read(report)));
+    };
+    put("tumen_limit_permits", Kind::Gauge, "Size of a declared limit.", |it| it.size.concurrent.into());
+    put("tumen_limit_running", Kind::Gauge, "Permits that are held.", |it| it.running.into());
+    put("tumen_limit_waiting", Kind::Gauge, "Handlers and effects that wait for a permit.", |it| {
+        it.waiting.into()
+    });
+    put(
+        "tumen_limit_utilisation_ratio",
+        Kind::Gauge,
+        "Share of the permits held in the last 5 to 10 s.",
+        LimitReport::utilisation,
+    );
+    put("tumen_limit_granted_total", Kind::Counter, "Granted permits.", |it| it.totals.granted as f64);
+    put("tumen_limit_wait_seconds_total", Kind::Counter, "Wait for those permits.", |it| {
+        it.totals.waited.as_secs_f64()
+    });
+    put("tumen_limit_refused_total", Kind::Counter, "Calls that got no permit in time.", |it| {
+        it.totals.refused as f64
+    });
+
+    let help = "Methods that this node limits because their calls keep timing out.";
+    page.gauge("tumen_last_resort_methods", help, overseer.limits().imposed().len() as u64);
 }
 
 fn put_waiting_casts(page: &mut Page, node: &Node) {

@@ -130,6 +130,10 @@ impl Board {
         self.state.lock().offer.take()
     }
 
+    pub(super) fn offered_schedule(&self) -> Option<String> {
+        self.state.lock().offer.as_ref().map(|offer| offer.run.schedule().to_owned())
+    }
+
     pub(super) fn offered_at(&self) -> Option<Instant> {
         self.state.lock().offer.as_ref().map(|offer| offer.at)
     }

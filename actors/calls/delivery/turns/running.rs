@@ -17,6 +17,7 @@ use crate::caller::changes::HandlerChanges;
 use crate::calls::cast_run::failure_of;
 use crate::calls::delivery::Delivery;
 use crate::calls::kept_reply::KeptReply;
+use crate::gate::Gate;
 use crate::supervision::Interrupted;
 use crate::usage::Limit;
 use crate::{call_chain, caller};
@@ -53,7 +54,7 @@ impl Turn<'_> {
         let deadline = delivery.deadline;
         // A cast also waits on the node of its sender.
         let arrived_at = caller.and(delivery.arrived_at);
-        let gate = delivery.gate(self.watched.overseer());
+        let gate = self.gate(delivery);
         let body = delivery.take_body();
         let content = self.content_of(&body);
 
@@ -77,7 +78,7 @@ impl Turn<'_> {
 
         delivery.is_refused = matches!(handled, Err(Interrupted::Refused));
         if delivery.is_refused {
-            self.record_refusal(Limit::Node);
+            self.handle_refused_at_gate(delivery);
         }
         delivery.outside = changes.outside();
         handled
@@ -88,12 +89,14 @@ impl Turn<'_> {
         self,
         handlers: &mut impl Handlers,
         body: Bytes,
+        gate: Option<Box<Gate>>,
         before_wait: impl FnMut(),
     ) -> Result<Option<Box<CallError>>, Interrupted> {
         let content = self.content_of(&body);
         let failure = {
             let handler = pin!(async { failure_of(handlers.begin_cast(self.method, body).await) });
-            let mut run = self.watched.run(Activity::Message(self.method), handler).content(content);
+            let mut run =
+                self.watched.run(Activity::Message(self.method), handler).content(content).behind(gate);
             announcing_wait(&mut run, before_wait).await?
         };
 

@@ -22,6 +22,7 @@ use crate::entities::host::partition::Partition;
 use crate::entities::host::suspects::work_of;
 use crate::entities::oversight::Oversight;
 use crate::entities::{AttemptInfo, EffectError};
+use crate::limits::Permit;
 use crate::supervision::{Interrupted, StopSignal, Watched};
 use crate::trace::{self, Outcome, Step};
 
@@ -116,7 +117,7 @@ impl Attempt {
         watched: Watched,
         info: Arc<AttemptInfo>,
     ) -> Option<Result<Option<Bytes>, EffectError>> {
-        let Turn { entity, kind, .. } = &self.turn;
+        let Turn { entity, kind, permits } = &self.turn;
         let crashes = watched.overseer().crashes();
         let noting = crashes.is_alert().then_some(Noting::Always);
         let work = work_of(&letter);
@@ -129,9 +130,12 @@ impl Attempt {
         kind.attempts.fetch_add(1, Ordering::Relaxed);
         let mut code = kind.code.run(letter, info);
         let activity = work.activity;
-        let noted = poll_fn(move |cx| match noting {
-            None => code.poll_unpin(cx),
-            Some(noting) => crashes.note(&work, noting, || code.poll_unpin(cx)),
+        let noted = poll_fn(move |cx| {
+            let _holding = permits.declared.as_ref().map(Permit::hold);
+            match noting {
+                None => code.poll_unpin(cx),
+                Some(noting) => crashes.note(&work, noting, || code.poll_unpin(cx)),
+            }
         });
 
         let oversight = Oversight {

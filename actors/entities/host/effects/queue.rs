@@ -3,27 +3,35 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use tokio::sync::OwnedSemaphorePermit;
+use tumen_core::admission::{Request, Tenant, Work};
 use tumen_core::entities::mail::Letter;
 use tumen_core::entities::mail::effect::{EffectPolicy, Rank};
 use tumen_core::entities::split_id;
 
 use crate::entities::{EffectKind, EntityKind, EntityKinds};
+use crate::limits::{Limits, Permit};
 
 pub(super) struct Queue {
     /// `None`: this program has no such effect.
     code: Option<(Arc<EntityKind>, Arc<EffectKind>)>,
     /// Only one effect of each rank asks, so a partition with many doesn't starve the others.
-    asking: [Option<BoxFuture<'static, Turn>>; 3],
+    asking: [Permits; 3],
+}
+
+/// The permits of one attempt, in the order in which it asks for them.
+#[derive(Default)]
+pub(super) struct Permits {
+    of_rank: Option<Permit>,
+    of_kind: Option<Permit>,
+    /// Set if its kind names a declared limit.
+    pub(super) declared: Option<Permit>,
 }
 
 /// The right to run an attempt.
 pub(super) struct Turn {
     pub(super) entity: Arc<EntityKind>,
     pub(super) kind: Arc<EffectKind>,
-    _permits: [OwnedSemaphorePermit; 2],
+    pub(super) permits: Permits,
 }
 
 impl Queue {
@@ -40,22 +48,40 @@ impl Queue {
         Self::new(kinds, split_id(effect.from).unwrap_or_default().0, effect.name)
     }
 
-    /// Waits for the permits of one attempt. `None`: this program has no such effect.
-    pub(super) fn poll_turn(&mut self, rank: Rank, cx: &mut Context<'_>) -> Poll<Option<Turn>> {
+    /// Waits for the permits of this effect's next attempt. `None`: this program has no such effect.
+    pub(super) fn poll_turn(
+        &mut self,
+        rank: Rank,
+        effect: &Letter<'_>,
+        limits: &Limits,
+        cx: &Context<'_>,
+    ) -> Poll<Option<Turn>> {
         let Some((entity, kind)) = &self.code else { return Poll::Ready(None) };
-        let ask = || acquire(Arc::clone(entity), Arc::clone(kind), rank).boxed();
-        let turn = ready!(self.asking[rank as usize].get_or_insert_with(ask).poll_unpin(cx));
-        self.stop_asking_for(rank);
-        Poll::Ready(Some(turn))
+        let permits = &mut self.asking[rank as usize];
+        let any = || Request { tenant: Tenant::Background, depth: 0, work: Work::New };
+        ready!(
+            permits.of_rank.get_or_insert_with(|| kind.rank_permits[rank as usize].request(any())).poll(cx)
+        );
+        ready!(permits.of_kind.get_or_insert_with(|| kind.permits.request(any())).poll(cx));
+
+        if let Some(limit) = kind.policy.limit.and_then(|name| limits.named(name)) {
+            let request = limit.request_without_caller(split_id(effect.from).map(|(_, key)| key));
+            // Another effect may have become the next one during the wait.
+            drop(permits.declared.take_if(|permit| *permit.tenant() != request.tenant));
+            ready!(permits.declared.get_or_insert_with(|| limit.permits.request(request)).poll(cx));
+        }
+
+        let permits = std::mem::take(permits);
+        Poll::Ready(Some(Turn { entity: Arc::clone(entity), kind: Arc::clone(kind), permits }))
     }
 
-    /// A semaphore assigns a permit to a waiting request even if nobody polls that any more.
+    /// A limit grants a permit to a waiting request even if nobody polls that any more.
     pub(super) fn stop_asking(&mut self) {
         self.asking = Default::default();
     }
 
     pub(super) fn stop_asking_for(&mut self, rank: Rank) {
-        self.asking[rank as usize] = None;
+        self.asking[rank as usize] = Permits::default();
     }
 
     pub(super) fn kind(&self) -> Option<&EffectKind> {
@@ -65,10 +91,4 @@ impl Queue {
     pub(super) fn policy(&self) -> EffectPolicy {
         self.kind().map_or(EffectPolicy::DEFAULT, |kind| kind.policy)
     }
-}
-
-async fn acquire(entity: Arc<EntityKind>, kind: Arc<EffectKind>, rank: Rank) -> Turn {
-    let of_rank = Arc::clone(&kind.rank_permits[rank as usize]).acquire_owned().await;
-    let of_kind = Arc::clone(&kind.permits).acquire_owned().await;
-    Turn { entity, kind, _permits: [of_rank, of_kind].map(|it| it.expect("the semaphores are never closed")) }
 }

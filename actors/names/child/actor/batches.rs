@@ -139,7 +139,8 @@ impl ChildActor {
 
             let (message, body) = casts.begin_next();
             let turn = Turn::new(&self.control.watched, message);
-            let failure = match turn.run_cast(&mut state.host, body, || casts.free_places()).await {
+            let gate = turn.gate_without_caller(None);
+            let failure = match turn.run_cast(&mut state.host, body, gate, || casts.free_places()).await {
                 Ok(failure) => failure,
                 Err(why @ Interrupted::Failed(_)) => Some(Box::new(why.call_error())),
                 Err(why) => {
@@ -207,7 +208,7 @@ impl ChildActor {
             Ok(reply) => reply,
             Err(why @ (Interrupted::Failed(_) | Interrupted::Refused)) => Err(why.call_error()),
             Err(why) => {
-                turn.measure(delivery, None, self.lease_guard.now().since(begun_at));
+                turn.measure(delivery, self.lease_guard.now().since(begun_at));
                 delivery.reply_in_place(Err(why.call_error()));
                 return Err(why);
             }
@@ -215,7 +216,7 @@ impl ChildActor {
 
         let failure = reply.as_ref().err();
         if let Some(kept) = failure.and_then(|failure| turn.handle_failure(&mut state.host, failure)) {
-            turn.measure(delivery, None, self.lease_guard.now().since(begun_at));
+            turn.measure(delivery, self.lease_guard.now().since(begun_at));
             kept.attach(delivery.detach(), watched, &self.lease_guard);
             self.stop_if_requested(&mut *state.host).await;
             return Ok(());
@@ -224,7 +225,7 @@ impl ChildActor {
 
         // The value is taken first, and the lease is checked afterwards.
         self.read_lease(lease);
-        turn.measure(delivery, failure, lease.read_at.since(begun_at));
+        turn.measure(delivery, lease.read_at.since(begun_at));
         delivery.reply_in_place(lease.permission().apply(reply));
         Ok(())
     }

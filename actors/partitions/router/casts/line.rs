@@ -4,8 +4,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tumen_core::SortedMap;
 use tumen_core::admission::{CastPace, SLOW_FROM};
 use tumen_core::call_chain::CallChain;
+use tumen_core::partitions::request::MessageId;
 
 use super::Cast;
 use crate::partitions::worker_table::MAILBOX_LEN_MAX;
@@ -26,8 +28,9 @@ pub(super) struct Line {
     ended: Option<watch::Sender<u64>>,
     pace: CastPace,
     last_end: Option<LastEnd>,
-    /// The value of `accepted` when a call last expired behind the line. It is behind until those casts have ended.
-    behind_until: u64,
+    /// For each method, the value of `accepted` when one of its calls last expired behind the line. It is behind until those
+    /// casts have ended.
+    behind_until: SortedMap<MessageId, u64>,
 }
 
 /// The last time that casts ended while others waited.
@@ -112,14 +115,14 @@ impl Line {
         self.casts.len() >= MAILBOX_LEN_MAX || self.bytes >= LINE_BYTES_MAX
     }
 
-    pub(super) const fn handle_call_expired(&mut self) {
-        self.behind_until = self.accepted;
+    pub(super) fn handle_call_expired(&mut self, method: MessageId) {
+        self.behind_until.insert(method, self.accepted);
     }
 
-    /// Returns whether a call has expired behind its casts, and the slow ones alone need more than this time.
-    pub(super) fn outlasts(&self, time: Duration) -> bool {
+    /// Returns whether a call of this method has expired behind its casts, and the slow ones alone need more than this time.
+    pub(super) fn outlasts(&self, method: MessageId, time: Duration) -> bool {
         let ended = self.accepted - self.casts.len() as u64;
-        if ended >= self.behind_until || !self.pace.has_costs() {
+        if self.behind_until.get(&method).is_none_or(|until| ended >= *until) || !self.pace.has_costs() {
             return false;
         }
 

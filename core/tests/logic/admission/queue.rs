@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use tumen_core::admission::{Admission, Admitted, Work};
+use tumen_core::admission::{self, Admission};
 use tumen_core::ids::MessageId;
 
-use super::at;
+use super::{at, call};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Call {
@@ -39,9 +39,16 @@ struct Actor<'a> {
     rule: Rule,
     ends: Vec<End>,
     admission: Admission,
-    queue: VecDeque<(usize, Option<Admitted>)>,
+    /// The number of each call, and whether its arrival was reported.
+    queue: VecDeque<(usize, bool)>,
     /// The number of the running call, and its end.
     running: Option<(usize, u64)>,
+}
+
+impl Call {
+    const fn reported(self) -> admission::Call {
+        call(self.method, self.at, self.within)
+    }
 }
 
 impl End {
@@ -66,33 +73,28 @@ pub(super) fn serve(calls: &[Call], rule: Rule) -> Vec<End> {
 
 impl Actor<'_> {
     fn receive(&mut self, number: usize) {
-        let call = self.calls[number];
-        if !self.admission.is_needed() {
-            return self.queue.push_back((number, None));
+        let is_reported = self.admission.is_needed();
+        if is_reported && !self.admission.handle_arrived(self.calls[number].reported(), || true) {
+            self.ends[number] = End::Refused;
+            return;
         }
-        match self.admission.handle_arrived(at(call.at), call.method, at(call.at + call.within), Work::New) {
-            None => self.ends[number] = End::Refused,
-            admitted => self.queue.push_back((number, admitted)),
-        }
+        self.queue.push_back((number, is_reported));
     }
 
     fn begin_next(&mut self, now: u64) {
         while self.running.is_none()
-            && let Some((number, admitted)) = self.queue.pop_front()
+            && let Some((number, is_reported)) = self.queue.pop_front()
         {
             let call = self.calls[number];
-            let deadline = call.at + call.within;
-            if now >= deadline {
-                if let Some(admitted) = admitted {
-                    self.admission.handle_left(at(now), call.method, admitted);
-                }
+            if is_reported {
+                self.admission.handle_left(at(now), call.reported());
+            }
+            if now >= call.at + call.within {
                 continue;
             }
 
-            let is_reported = admitted.is_some() || self.admission.is_needed();
-            if !is_reported
-                || self.admission.handle_turn(at(now), call.method, at(deadline), Work::New, admitted)
-            {
+            let is_checked = is_reported || self.admission.is_needed();
+            if !is_checked || self.admission.handle_turn(at(now), call.reported(), || true) {
                 self.running = Some((number, now + call.takes));
             }
         }
@@ -102,8 +104,8 @@ impl Actor<'_> {
         while let Some((number, now)) = self.running.take_if(|(_, end)| *end <= limit) {
             let call = self.calls[number];
             if self.rule == Rule::Admission {
-                self.admission.handle_measured(at(now), call.method, Duration::from_millis(call.takes));
-                self.admission.handle_ended(at(now));
+                self.admission.handle_ended(at(now), call.reported(), at(now - call.takes), false);
+                self.admission.handle_measured(call.method, Duration::from_millis(call.takes));
             }
 
             self.ends[number] = match now - call.at {

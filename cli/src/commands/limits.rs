@@ -1,0 +1,112 @@
+//! `tumen limits`: lists and resizes the declared concurrency limits, and turns load shedding on or off.
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use tumen::limits::{LimitSetting, LimitSettings};
+
+use super::client::{CliError, Client, CommonArgs, encoded};
+use super::output::{show, table};
+
+const PATH: &str = "/cluster/limits";
+
+/// Options of `tumen limits`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(super) struct LimitsArgs {
+    #[command(subcommand)]
+    command: Option<LimitsCommand>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum LimitsCommand {
+    /// Change the number of permits of a limit on each node. The size holds through restarts and deploys, until `reset`.
+    Resize {
+        /// Name of the limit.
+        name: String,
+        /// Number of handlers and effects that may run at the same time on each node.
+        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+        permits: u32,
+        /// Number of those permits that one tenant may hold. Default: the declared number.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        per_tenant: Option<u32>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Give a limit the size that the program declares.
+    Reset {
+        /// Name of the limit.
+        name: String,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Turn load shedding on or off. Without it a call waits until its deadline, and only a full queue refuses it.
+    Shedding {
+        /// Whether calls that would be late are refused.
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
+        /// Only for this kind of actor. A kind sheds only if the cluster's switch is on too.
+        #[arg(long)]
+        kind: Option<String>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+}
+
+impl LimitsArgs {
+    pub(super) const fn common(&self) -> &CommonArgs {
+        match &self.command {
+            None => &self.common,
+            Some(
+                LimitsCommand::Resize { common, .. }
+                | LimitsCommand::Reset { common, .. }
+                | LimitsCommand::Shedding { common, .. },
+            ) => common,
+        }
+    }
+
+    pub(super) fn run(&self, client: &Client) -> Result<(), CliError> {
+        let settings = match &self.command {
+            None => client.get(PATH)?,
+            Some(LimitsCommand::Resize { name, permits, per_tenant, .. }) => {
+                let size = json!({ "concurrent": permits, "per_tenant": per_tenant });
+                client.put(&format!("{PATH}/{}", encoded(name)), &size)?
+            }
+            Some(LimitsCommand::Reset { name, .. }) => {
+                client.delete(&format!("{PATH}/{}", encoded(name)))?;
+                client.get(PATH).map_err(CliError::after_partial_change)?
+            }
+            Some(LimitsCommand::Shedding { state, kind, .. }) => {
+                client.put("/cluster/shedding", &json!({ "enabled": state == "on", "kind": kind }))?
+            }
+        };
+        show(&settings, self.common().json, text)
+    }
+}
+
+fn text(settings: &LimitSettings) -> String {
+    let limits = if settings.limits.is_empty() {
+        "the application declares no limit".to_owned()
+    } else {
+        table(["LIMIT", "PERMITS", "PER TENANT", "SET BY"], settings.limits.iter().map(row))
+    };
+
+    let shedding = if !settings.shedding {
+        "off".to_owned()
+    } else if settings.shedding_off_for.is_empty() {
+        "on".to_owned()
+    } else {
+        format!("on, except for {}", settings.shedding_off_for.join(", "))
+    };
+    format!("{limits}\n\nshedding is {shedding}")
+}
+
+fn row(limit: &LimitSetting) -> [String; 4] {
+    [
+        limit.name.clone(),
+        limit.concurrent.to_string(),
+        limit.per_tenant.map_or_else(|| "all".to_owned(), |permits| permits.to_string()),
+        if limit.is_resized { "operator" } else { "program" }.to_owned(),
+    ]
+}

@@ -1,0 +1,47 @@
+//! How long the last handlers have taken, and so how long a call can afford to wait.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::spare;
+
+/// Number of handlers that are remembered.
+pub(super) const SAMPLES: usize = 64;
+
+/// The durations of the last handlers.
+#[derive(Debug, Default)]
+pub struct Durations {
+    /// The newest last.
+    micros: VecDeque<u32>,
+}
+
+impl Durations {
+    /// A handler has taken this long.
+    pub fn add(&mut self, took: Duration) {
+        if self.micros.len() == SAMPLES {
+            self.micros.pop_front();
+        }
+        self.micros.push_back(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
+    }
+
+    /// Their mean without the longest, which may be a stall. Zero until two have ended.
+    pub fn usual(&self) -> Duration {
+        let sum = Duration::from_micros(self.micros.iter().copied().map(u64::from).sum());
+        (sum - self.longest()) / (self.micros.len().max(2) - 1) as u32
+    }
+
+    /// Returns the wait after which a call with this time would be answered too late. It is at least a fifth of that time,
+    /// so that a method that has turned quick is measured again.
+    pub fn longest_wait(&self, within: Duration) -> Duration {
+        // A quarter is added for the way of the reply.
+        let usual = self.usual() * 5 / 4;
+        let longest = self.longest() * 5 / 4;
+
+        let needed = usual.max(longest.min(spare(within)));
+        within.saturating_sub(needed).max(spare(within))
+    }
+
+    fn longest(&self) -> Duration {
+        Duration::from_micros(self.micros.iter().copied().max().unwrap_or(0).into())
+    }
+}
