@@ -14,6 +14,9 @@ IN_TIME = "answers in time, % of capacity"
 FAILURES = "median refusal or timeout, ms"
 RECOVERY = "time to recover, ms"
 PROBES = "failed probes"
+AT_ONCE = "the same from the first second on"
+QUIET_FAILURES = "failed calls of the quiet tenants"
+QUIET_ANSWERS = "their slowest answer, ms"
 
 # The default of Kubernetes.
 PROBE_SECONDS = 1.0
@@ -32,7 +35,11 @@ class Case:
     first_port: int
 
 
-POOL = Case("pool", "2,000 entities share a pool; calls have 5 s", nodes=1, deadline=5, first_port=21000)
+POOLS = [
+    Case("declared", "2,000 entities share a declared pool; calls have 5 s", nodes=1, deadline=5, first_port=21000),
+    Case("tenants", "The same, as one tenant beside 100 quiet ones", nodes=1, deadline=5, first_port=22000),
+    Case("pool", "The pool is not declared", nodes=1, deadline=5, first_port=23000),
+]
 THREADS = Case("threads", "The threads of three nodes are full; calls have 1 s", nodes=3, deadline=1, first_port=26000)
 
 
@@ -41,14 +48,16 @@ def tables(program: Path, loads: list[float], rounds: int, deadlines: int) -> st
     light = [load for load in loads if load <= LIGHT_LOAD]
     groups = [light, *([load] for load in loads if load > LIGHT_LOAD)]
 
-    print("a shared pool", file=sys.stderr)
-    pool = measure_together(program, POOL, deadlines, loads * rounds)
+    pools = []
+    for case in POOLS:
+        print(f"a shared pool: {case.shared}", file=sys.stderr)
+        pools.append(as_markdown(case, loads, measure_together(program, case, deadlines, loads * rounds)))
     threads = []
     for number in range(1, rounds + 1):
         print(f"full threads, round {number} of {rounds}", file=sys.stderr)
         for group in groups:
             threads += measure_together(program, THREADS, deadlines, group)
-    return as_markdown(POOL, loads, pool) + "\n\n" + as_markdown(THREADS, loads, threads)
+    return "\n\n".join([*pools, as_markdown(THREADS, loads, threads)])
 
 
 def measure_together(program: Path, case: Case, deadlines: int, loads: list[float]) -> list[tuple[float, Figures]]:
@@ -72,6 +81,8 @@ def evaluate(outputs: list[str], seconds: int, deadline: int) -> Figures:
     """Counts the calls of the peak's second half. A node has recovered once no later call fails."""
     capacity = sum(float(output.split(maxsplit=1)[0]) for output in outputs)
     answers = 0
+    answers_in_peak = 0
+    quiet = []
     failures = []
     failed_probes = 0
     recovery = 0.0
@@ -80,26 +91,40 @@ def evaluate(outputs: list[str], seconds: int, deadline: int) -> Figures:
         is_counted = seconds / 2 <= float(start) < seconds
         if receiver == "probe":
             failed_probes += outcome != "answered" or float(took) > PROBE_SECONDS
-        elif outcome == "answered" and float(took) <= deadline:
+            continue
+
+        is_answered = outcome == "answered" and float(took) <= deadline
+        if receiver == "quiet":
+            quiet.append((float(took), is_answered))
+        if is_answered:
             answers += is_counted
+            answers_in_peak += 0 <= float(start) + float(took) < seconds
         else:
             recovery = max(recovery, float(start) - seconds)
             if is_counted:
                 failures.append(float(took))
 
     figures = {IN_TIME: 100 * answers / (capacity * seconds / 2), RECOVERY: 1000 * recovery, PROBES: failed_probes}
+    figures[AT_ONCE] = 100 * answers_in_peak / (capacity * seconds)
+    if quiet:
+        figures[QUIET_FAILURES] = sum(not is_answered for _, is_answered in quiet)
+        figures[QUIET_ANSWERS] = 1000 * max(took for took, _ in quiet)
     return figures | ({FAILURES: 1000 * statistics.median(failures)} if failures else {})
 
 
 def as_markdown(case: Case, loads: list[float], results: list[tuple[float, Figures]]) -> str:
     rows = [[case.title, *(f"load {load:g}" for load in loads)], ["---"] * (1 + len(loads))]
-    for title in (IN_TIME, FAILURES, RECOVERY, PROBES):
+    titles = [IN_TIME, AT_ONCE, FAILURES, RECOVERY, PROBES]
+    if case.shared == "tenants":
+        titles += [QUIET_FAILURES, QUIET_ANSWERS]
+    for title in titles:
         cells = []
         for load in loads:
             values = [figures[title] for at, figures in results if at == load and title in figures]
             if values:
-                # A median would hide a single failed probe.
-                cells.append(f"{sum(values) if title == PROBES else statistics.median(values):,.0f}")
+                # A median would hide a single failure.
+                is_count = title in (PROBES, QUIET_FAILURES)
+                cells.append(f"{sum(values) if is_count else statistics.median(values):,.0f}")
             else:
                 cells.append("")
         rows.append([title, *cells])

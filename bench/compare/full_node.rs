@@ -1,4 +1,5 @@
 //! One node of `python3 bench/compare overload` whose actors share something that is full: a pool, or the node's only thread.
+//! The pool is undeclared or declared. With `tenants`, 100 quiet tenants also use a fifth of the declared one.
 //!
 //! Calls arrive at half of the capacity for one deadline, then at the given load, and then at half again for three deadlines.
 //! The output is that of `overload.rs`, with starts counted from the peak's. Probes of `/ready` are among its calls.
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
+use tumen::limits::Limit;
 use tumen::{CallError, Error, Node};
 
 use super::Result;
@@ -24,16 +26,25 @@ const POOL_WORK: Duration = Duration::from_millis(100);
 const THREAD_WORK: Duration = Duration::from_millis(2);
 /// Number of sleeps that measure the capacity of a thread.
 const TRIALS: usize = 51;
+const QUIET_TENANTS: usize = 100;
+/// The calls of all quiet tenants together, as a share of the capacity.
+const QUIET_LOAD: f64 = 0.2;
 
 static POOL: Semaphore = Semaphore::const_new(CONNECTIONS);
 
-/// The arguments are `pool|threads LOAD SECONDS DEADLINE PORT SEED`.
+/// The arguments are `pool|declared|tenants|threads LOAD SECONDS DEADLINE PORT SEED`.
 pub(crate) async fn run(arguments: &[&str]) -> Result {
-    let [shared @ ("pool" | "threads"), load, seconds, deadline, port, seed] = *arguments else {
-        return Err("the arguments are `full pool|threads LOAD SECONDS DEADLINE PORT SEED`".into());
+    let usage = "the arguments are `full pool|declared|tenants|threads LOAD SECONDS DEADLINE PORT SEED`";
+    let [case, load, seconds, deadline, port, seed] = *arguments else { return Err(usage.into()) };
+    let case = match case {
+        "pool" => Case::UndeclaredPool,
+        "declared" => Case::DeclaredPool,
+        "tenants" => Case::Tenants,
+        "threads" => Case::Threads,
+        _ => return Err(usage.into()),
     };
-    let has_pool = shared == "pool";
-    let peak = Peak { has_pool, load: load.parse()?, seconds: seconds.parse()?, deadline: deadline.parse()? };
+    let has_pool = case != Case::Threads;
+    let peak = Peak { case, load: load.parse()?, seconds: seconds.parse()?, deadline: deadline.parse()? };
     let deadline = Duration::from_secs_f64(peak.deadline);
 
     let builder = Node::builder("bench", format!("node-{port}"))
@@ -41,7 +52,8 @@ pub(crate) async fn run(arguments: &[&str]) -> Result {
         .join((port != seed).then(|| format!("127.0.0.1:{seed}")))
         .http("127.0.0.1:0")
         .min_nodes(if has_pool { 1 } else { 3 })
-        .call_deadline(deadline);
+        .call_deadline(deadline)
+        .limit("pool", Limit::concurrent(CONNECTIONS as u32).tenant_from_key(tenant_of));
     let builder = builder.register::<InEntity>().register::<InWorker>().register::<InShard>();
     let node = builder.shards::<InShard>("set", 96, ()).start().await?;
     node.ready().await?;
@@ -53,20 +65,37 @@ pub(crate) async fn run(arguments: &[&str]) -> Result {
 
     let address = node.http_address().ok_or("the node serves no HTTP")?;
     let probes = tokio::task::spawn_blocking(move || probe(address, peak));
+    let quiet = (case == Case::Tenants).then(|| tokio::spawn(arrive_quietly(node.clone(), peak, capacity)));
     let calls = tokio::spawn(arrive(node.clone(), peak, capacity, port.parse()?)).await?;
     println!("{capacity}\n{calls}\n{}", probes.await?);
+    if let Some(quiet) = quiet {
+        println!("{}", quiet.await?);
+    }
 
     // The other nodes may still have calls to this one.
     sleep(Duration::from_millis(500)).await;
     Ok(())
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Case {
+    UndeclaredPool,
+    DeclaredPool,
+    Tenants,
+    Threads,
+}
+
 #[derive(Clone, Copy)]
 struct Peak {
-    has_pool: bool,
+    case: Case,
     load: f64,
     seconds: f64,
     deadline: f64,
+}
+
+/// The keys of the busy tenant have no prefix.
+fn tenant_of(key: &str) -> &str {
+    key.split_once(':').map_or("busy", |(tenant, _)| tenant)
 }
 
 fn thread_capacity() -> f64 {
@@ -108,16 +137,40 @@ async fn arrive(node: Node, peak: Peak, capacity: f64, port: usize) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
+/// Lets the quiet tenants call in turn during the peak. Returns a line for each call.
+async fn arrive_quietly(node: Node, peak: Peak, capacity: f64) -> String {
+    let begun = Instant::now() + Duration::from_secs_f64(peak.deadline);
+    let mut calls = JoinSet::new();
+    let mut start = 0.0;
+    while start < peak.seconds {
+        let planned = begun + Duration::from_secs_f64(start);
+        sleep_until(planned).await;
+
+        let entity = node.entity::<InEntity>(format!("{}:own", calls.len() % QUIET_TENANTS));
+        calls.spawn(async move {
+            let outcome = outcome_of(&entity.use_declared_pool().await);
+            format!("quiet {start} {} {outcome}", planned.elapsed().as_secs_f64())
+        });
+        start += 1.0 / capacity / QUIET_LOAD;
+    }
+    calls.join_all().await.join("\n")
+}
+
 /// Returns the outcome.
 async fn call(node: &Node, peak: Peak, number: usize) -> &'static str {
     let key = (number % KEYS).to_string();
     let key = key.as_str();
-    let reply = match number % 3 {
-        _ if peak.has_pool => node.entity::<InEntity>(key).use_pool().await,
-        0 => node.entity::<InEntity>(key).work().await,
-        1 => node.worker::<InWorker>(key).work().await,
-        _ => node.shard::<InShard>("set", key).work().await,
+    let reply = match (peak.case, number % 3) {
+        (Case::UndeclaredPool, _) => node.entity::<InEntity>(key).use_pool().await,
+        (Case::DeclaredPool | Case::Tenants, _) => node.entity::<InEntity>(key).use_declared_pool().await,
+        (Case::Threads, 0) => node.entity::<InEntity>(key).work().await,
+        (Case::Threads, 1) => node.worker::<InWorker>(key).work().await,
+        (Case::Threads, _) => node.shard::<InShard>("set", key).work().await,
     };
+    outcome_of(&reply)
+}
+
+const fn outcome_of(reply: &tumen::Result<()>) -> &'static str {
     match reply {
         Ok(()) => "answered",
         Err(Error::Call(CallError::Overloaded)) => "refused",
@@ -166,6 +219,11 @@ impl InEntity {
         let _connection = POOL.acquire().await;
         sleep(POOL_WORK).await;
         self.calls += 1;
+    }
+
+    #[limit("pool")]
+    async fn use_declared_pool(&mut self) {
+        self.use_pool().await;
     }
 
     fn work(&mut self) {
