@@ -194,7 +194,7 @@ impl Exchange {
                     exchange.update_presence(&known);
                     exchange.shared.room_available.notify_waiters();
                 }
-                Event::Refused { .. } | Event::DialFailed { .. } => {}
+                Event::ControlStalled { .. } | Event::Refused { .. } | Event::DialFailed { .. } => {}
             }
         };
         members.sessions().subscribe("exchange", Arc::new(listener));

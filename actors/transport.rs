@@ -46,6 +46,7 @@ pub mod settings;
 mod socket;
 pub mod tls;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -138,6 +139,12 @@ pub trait Backend: Send + Sync + 'static {
     fn abandon_requests(&self, _peer: &NodeBoot, _services: &[Service]) {}
     /// See [`Transport::cut_off`].
     fn cut_off(&self, _is_cut_off: bool) {}
+    /// See [`Transport::set_lease`].
+    fn set_lease(&self, lease: Duration);
+    /// See [`Transport::dead_connections`]. Default: none.
+    fn dead_connections(&self) -> BTreeMap<NodeName, u32> {
+        BTreeMap::new()
+    }
     /// See [`Transport::unreached`].
     fn unreached(&self) -> Vec<UnreachableAddress>;
     /// See [`Transport::probe`].
@@ -399,6 +406,17 @@ impl Transport {
     /// simulated network has faults of its own.
     pub fn cut_off(&self, is_cut_off: bool) {
         self.backend.cut_off(is_cut_off);
+    }
+
+    /// Adapts each [limit of silence](tumen_core::cluster::transport::silence_limit) to the cluster's lease.
+    pub fn set_lease(&self, lease: Duration) {
+        self.on_relay(|relay| relay.set_lease(lease));
+        self.backend.set_lease(lease);
+    }
+
+    /// Returns how many connections to each node were [recently](tumen_core::cluster::transport::replacements) found dead.
+    pub fn dead_connections(&self) -> BTreeMap<NodeName, u32> {
+        self.backend.dead_connections()
     }
 
     /// Returns the addresses whose last dial, to find other nodes, reached none. Each has the reason; they are sorted.

@@ -337,6 +337,10 @@ impl Backend for SimulatedBackend {
         self.network.change(|state| state.abandon_requests(self.index, peer, services));
     }
 
+    fn set_lease(&self, lease: Duration) {
+        self.network.state.lock().nodes[self.index].lease = lease;
+    }
+
     fn unreached(&self) -> Vec<UnreachableAddress> {
         let state = self.network.state.lock();
         state.nodes[self.index].dial_schedule.unreached(state.moment())

@@ -112,6 +112,8 @@ pub enum AssignmentCoordinatorMsg {
     PeerDown(NodeBoot),
     /// The session with a peer ended, because nothing arrived.
     PeerSilent(NodeBoot),
+    /// A peer answers, but its control lane delivers nothing.
+    PeerStalled(NodeBoot),
     /// A node's own address was dialled.
     Probed {
         /// The node.
@@ -213,6 +215,7 @@ impl fmt::Debug for AssignmentCoordinatorMsg {
             Self::PeerUp(_) => "PeerUp",
             Self::PeerDown(_) => "PeerDown",
             Self::PeerSilent(_) => "PeerSilent",
+            Self::PeerStalled(_) => "PeerStalled",
             Self::Probed { .. } => "Probed",
             Self::Leadership { .. } => "Leadership",
             Self::QuorumAck { .. } => "QuorumAck",
@@ -730,6 +733,10 @@ impl Actor for AssignmentCoordinator {
             AssignmentCoordinatorMsg::PeerSilent(id) => {
                 state.peers.remove(&id);
                 coordinator.handle_peer_silent(now, &id)
+            }
+            AssignmentCoordinatorMsg::PeerStalled(id) => {
+                coordinator.handle_peer_stalled(now, &id);
+                Vec::new()
             }
             AssignmentCoordinatorMsg::Probed { node, probe } => {
                 coordinator.handle_probed(now, &node, probe == Probe::Refused)

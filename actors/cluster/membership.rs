@@ -389,7 +389,7 @@ impl Membership {
                 state.logic.handle_session_down(now, &peer)
             }
             // The node and the transport log these.
-            Event::Refused { .. } | Event::DialFailed { .. } => Vec::new(),
+            Event::ControlStalled { .. } | Event::Refused { .. } | Event::DialFailed { .. } => Vec::new(),
         }
     }
 

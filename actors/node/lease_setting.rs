@@ -18,6 +18,7 @@ pub(super) fn handle_snapshot(parts: &NodeParts, previous: Option<&Snapshot>, sn
     let before = known.setting();
     known.handle_snapshot(snapshot);
     let setting = known.setting();
+    parts.transport.set_lease(setting.length);
     if setting.of_older_nodes() != before.of_older_nodes() {
         for peer in parts.members.sessions().up() {
             disconnect_if_unfit(parts, &peer);

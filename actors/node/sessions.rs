@@ -192,6 +192,9 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
             probe_leader_crash(parts, peer.clone());
             parts.view.events.publish(Event::NodeDown { node: peer, reason: reason.to_string() });
         }
+        Session::ControlStalled { peer } => {
+            parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::PeerStalled(peer));
+        }
         Session::Refused { address, refusal, by_us } => {
             // The transport logs the first refusal, but not its repetitions.
             tracing::debug!(%address, %refusal, by_us, "session refused");

@@ -70,6 +70,13 @@ impl Connections {
         samples
     }
 
+    /// Returns whether bytes are missing on a connection that carries the control lane.
+    pub(super) fn is_control_stalled(&self, report: &Report) -> bool {
+        let carries_control =
+            |sample: &Sample| matches!(self.lane(sample.connection), Some(Lane::Control | Lane::Bypass));
+        self.samples(report).iter().any(|sample| sample.is_waiting() && carries_control(sample))
+    }
+
     pub(super) fn lane(&self, number: u64) -> Option<Lane> {
         self.open.iter().find(|entry| entry.number == number).map(|entry| entry.lane)
     }

@@ -205,7 +205,7 @@ impl GatewayState {
                 link.has_heartbeat.store(true, Ordering::Relaxed);
                 progress::handle_report(network, link, &report);
             }
-            Ok(SystemMessage::Dead { connection }) => progress::end_connection(link, connection),
+            Ok(SystemMessage::Dead { connection }) => progress::handle_verdict(network, link, connection),
             Ok(SystemMessage::Goodbye) => link.close(DownReason::Closed),
             Ok(SystemMessage::Ready) => {
                 link.close(DownReason::Broken("it reported ready too early".to_owned()));

@@ -129,7 +129,7 @@ impl Link {
             session,
             outbox: OutgoingBatches::new(agreement.connection.id, settings.control_window),
             connections: Mutex::new(Connections::new(agreement.socket.clone())),
-            progress: Mutex::new(Progress::new(settings.heartbeat_every, settings.silent_after)),
+            progress: Mutex::new(Progress::new(settings.heartbeat_every)),
             has_reports: agreement.greeting.info.has(Feature::TaggedFields),
             has_heartbeat: AtomicBool::new(true),
             agreement,

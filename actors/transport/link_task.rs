@@ -62,9 +62,7 @@ async fn run(network: Arc<Network>, link: Arc<Link>, predecessor: Option<Arc<Lin
 
 /// Opens both lanes, and returns when the session is up.
 async fn open(network: &Arc<Network>, link: &Arc<Link>, data_pass: Option<oneshot::Receiver<Pass>>) {
-    let begun = network.now();
     link.ractor.gateway_found.cancelled().await;
-    link.progress.lock().handle_opened(network.now().since(begun));
 
     let runtime = &network.control().threads.runtime;
     task::spawn_on(runtime, control_lane::send(Arc::clone(link)));
@@ -119,15 +117,16 @@ fn spawn_heartbeats(network: &Arc<Network>, link: &Arc<Link>) {
 async fn send_heartbeats(network: Arc<Network>, link: Arc<Link>, is_running: Arc<AtomicBool>) {
     link.up.cancelled().await;
     let every = network.settings.heartbeat_every;
-    let mut silence = SilenceDetector::new(network.settings.silent_after, every);
+    let mut silence = SilenceDetector::new(network.silent_after(), every);
     let mut stall = SilenceDetector::new(STALLED_AFTER, every);
-    let mut lanes = progress::LaneSilence::new(&network.settings, &link);
+    let mut lanes = progress::LaneSilence::new(every);
     let mut ticks = upkeep::Ticks::every(every);
     let mut bytes_read = link.bytes_read();
 
     loop {
         ticks.tick().await;
         link.send_heartbeat();
+        silence.set_limit(network.silent_after(), every);
 
         let now = link.bytes_read();
         if now != bytes_read {

@@ -16,8 +16,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::greeting::PeerRefusal;
-use tumen_core::cluster::transport::Connection;
 use tumen_core::cluster::transport::dial_schedule::DialSchedule;
+use tumen_core::cluster::transport::replacements::Replacements;
+use tumen_core::cluster::transport::{Connection, silence_limit};
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::{Moment, SortedMap};
 
@@ -92,6 +93,8 @@ fn open_with(
             greet,
             cookies,
             settings,
+            lease: Mutex::default(),
+            replacements: Mutex::default(),
             origin: Instant::now(),
             handlers: RwLock::default(),
             links: Mutex::default(),
@@ -123,6 +126,9 @@ pub(super) struct Network {
     pub(super) greet: GreetingFactory,
     pub(super) cookies: Cookies,
     pub(super) settings: Settings,
+    /// The cluster's lease. Zero until it is known.
+    lease: Mutex<Duration>,
+    pub(super) replacements: Mutex<Replacements>,
     origin: Instant,
     handlers: RwLock<Handlers>,
     links: Mutex<Links>,
@@ -203,6 +209,11 @@ impl Network {
         Moment::ZERO + self.origin.elapsed()
     }
 
+    /// Returns the silence after which a session ends.
+    pub(super) fn silent_after(&self) -> Duration {
+        silence_limit(self.settings.silent_after, *self.lease.lock())
+    }
+
     pub(super) fn instant(&self, moment: Moment) -> Instant {
         self.origin + moment.since(Moment::ZERO)
     }
@@ -275,13 +286,15 @@ impl Network {
     }
 
     /// Checks that `peer` may use its name here. If another boot of it has a session, that session is observed for a while.
-    /// If data arrives on it, it keeps the name, and `peer` is refused. Otherwise it ends after the silence limit.
+    /// If data arrives on it, it keeps the name, and `peer` is refused. Otherwise it ends.
     pub(super) async fn check_name(&self, peer: &NodeBoot) -> Result<(), PeerRefusal> {
         loop {
             let Holder::Another(link) = self.holder(peer) else { return Ok(()) };
             tokio::select! {
                 () = link.closing.cancelled() => {}
                 () = wait_for_data(&link) => return Err(PeerRefusal::NameTaken(peer.node.clone())),
+                // The limit under a long lease would outlast the handshake.
+                () = tokio::time::sleep(self.settings.silent_after) => link.close(DownReason::Silence),
             }
             // The session releases its name before it is gone.
             link.gone.cancelled().await;

@@ -13,17 +13,18 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tumen_core::cluster::transport::SilenceDetector;
+use tumen_core::cluster::transport::progress::stall_limit;
 
 use super::connections::Report;
 use super::handshake::Lane;
 use super::link::{Link, SystemMessage};
 use super::network::Network;
-use super::{Deadline, DownReason, IncomingRequest, LaneError, ReplyHandler, Serve, Service, Settings};
+use super::{Deadline, DownReason, Event, IncomingRequest, LaneError, ReplyHandler, Serve, Service};
 use crate::{codec, task};
 
 /// Silence of the data lane after which it gets a request. That also keeps it in the tables of firewalls.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
-/// Silence of a lane that ends the session without a report as evidence. A blocked node has closed its sessions by then.
+/// Shortest silence of a lane that ends the session without a report as evidence. A blocked node has closed its sessions by then.
 const UNPROVEN_AFTER: Duration = Duration::from_secs(16);
 
 /// Requests a report when a lane is silent, and limits the silence that no report explains.
@@ -35,20 +36,19 @@ pub(super) struct LaneSilence {
 }
 
 impl LaneSilence {
-    pub(super) fn new(settings: &Settings, link: &Link) -> Self {
-        let unproven_after = UNPROVEN_AFTER.max(settings.silent_after);
-        // A peer without reports must reconnect within its grace too.
-        let control_limit = if link.has_reports { unproven_after } else { settings.silent_after };
+    pub(super) fn new(heartbeat_every: Duration) -> Self {
         Self {
-            control: SilenceDetector::new(control_limit, settings.heartbeat_every),
-            data: SilenceDetector::new(unproven_after, settings.heartbeat_every),
-            idle: SilenceDetector::new(IDLE_AFTER, settings.heartbeat_every),
+            control: SilenceDetector::new(UNPROVEN_AFTER, heartbeat_every),
+            data: SilenceDetector::new(UNPROVEN_AFTER, heartbeat_every),
+            idle: SilenceDetector::new(IDLE_AFTER, heartbeat_every),
             data_read: 0,
         }
     }
 
     /// Returns true if a lane has been silent for too long.
     pub(super) fn handle_heartbeat(&mut self, network: &Arc<Network>, link: &Arc<Link>) -> bool {
+        self.set_limits(network, link);
+
         let has_heartbeat = link.has_heartbeat.swap(false, Ordering::Relaxed);
         if has_heartbeat {
             self.control.handle_received();
@@ -66,12 +66,22 @@ impl LaneSilence {
         }
         self.control.handle_heartbeat() || (!link.has_reports && self.data.handle_heartbeat())
     }
+
+    /// The limits follow the lease, which can change during a session.
+    fn set_limits(&mut self, network: &Network, link: &Link) {
+        let silent_after = network.silent_after();
+        let unproven_after = UNPROVEN_AFTER.max(IDLE_AFTER + stall_limit(silent_after));
+        // A peer without reports must reconnect within its grace.
+        let control_limit = if link.has_reports { unproven_after } else { silent_after };
+        self.control.set_limit(control_limit, network.settings.heartbeat_every);
+        self.data.set_limit(unproven_after, network.settings.heartbeat_every);
+    }
 }
 
 /// Requests a report over the data lane. `dead` is a connection that the peer has to end too.
 fn request_report(network: &Arc<Network>, link: &Arc<Link>, dead: Option<u64>) {
     let Some(lane) = link.lane.get() else { return };
-    let deadline = Deadline::after(network.settings.silent_after);
+    let deadline = Deadline::after(network.silent_after());
     let body = codec::pack(&(link.agreement.connection.id, dead));
     let mut encode = |buffer: &mut BytesMut| buffer.extend_from_slice(&body);
 
@@ -83,6 +93,10 @@ fn request_report(network: &Arc<Network>, link: &Arc<Link>, dead: Option<u64>) {
             && let Ok(reply) = reply
             && let Ok(report) = codec::decode(&reply, reply.len())
         {
+            let is_control_stalled = link.connections.lock().is_control_stalled(&report);
+            if is_control_stalled {
+                network.notify(Event::ControlStalled { peer: link.session.peer.clone() });
+            }
             handle_report(&network, &link, &report);
         }
     }));
@@ -101,7 +115,7 @@ pub(super) fn server(network: &Arc<Network>) -> Arc<dyn Serve> {
             };
             let Some(link) = network.link(session) else { continue };
             if let Some(number) = dead {
-                end_connection(&link, number);
+                handle_verdict(&network, &link, number);
             }
             let report = link.connections.lock().report();
             reply.send(&codec::pack(&report));
@@ -114,7 +128,7 @@ pub(super) fn handle_report(network: &Arc<Network>, link: &Arc<Link>, report: &R
     // Both lanes deliver reports. The lock keeps their samples in order.
     let mut progress = link.progress.lock();
     let samples = link.connections.lock().samples(report);
-    let dead = progress.handle_report(network.now(), &samples);
+    let dead = progress.handle_report(network.now(), &samples, network.silent_after());
     drop(progress);
 
     for number in dead {
@@ -123,10 +137,7 @@ pub(super) fn handle_report(network: &Arc<Network>, link: &Arc<Link>, report: &R
 }
 
 fn handle_dead(network: &Arc<Network>, link: &Arc<Link>, number: u64) {
-    let Some(lane) = link.connections.lock().lane(number) else { return };
-    if lane != Lane::Bulk && !link.set_reason(DownReason::Replaced) {
-        return;
-    }
+    let Some(lane) = mark_dead(network, link, number) else { return };
     tracing::warn!(
         peer = %link.session.peer, ?lane,
         "connection delivers nothing while others do, replacing it; check firewalls and proxies if this repeats"
@@ -135,7 +146,7 @@ fn handle_dead(network: &Arc<Network>, link: &Arc<Link>, number: u64) {
     link.send(&SystemMessage::Dead { connection: number });
     request_report(network, link, Some(number));
     if lane == Lane::Bulk {
-        return end_connection(link, number);
+        return;
     }
 
     // The peer closes first. If it saw the session close without the reason, it would give this node no grace.
@@ -143,16 +154,31 @@ fn handle_dead(network: &Arc<Network>, link: &Arc<Link>, number: u64) {
     let link = Arc::clone(link);
     task::spawn_on(&network.control().threads.runtime, async move {
         tokio::time::sleep(wait).await;
-        end_connection(&link, number);
+        link.close(DownReason::Replaced);
     });
 }
 
-/// Ends a dead connection. The lanes promise order without gaps, so each takes its session with it.
-pub(super) fn end_connection(link: &Link, number: u64) {
-    let mut connections = link.connections.lock();
-    match connections.lane(number) {
-        Some(Lane::Bulk) => connections.shut(number),
-        Some(Lane::Control | Lane::Data | Lane::Bypass) => link.close(DownReason::Replaced),
-        None => {}
+/// The peer has found a connection dead. The lanes promise order without gaps, so each takes its session with it.
+pub(super) fn handle_verdict(network: &Network, link: &Link, number: u64) {
+    mark_dead(network, link, number);
+    let lane = link.connections.lock().lane(number);
+    if lane.is_some_and(|lane| lane != Lane::Bulk) {
+        link.close(DownReason::Replaced);
     }
+}
+
+/// Ends a transfer, or records why the session will end. Returns the connection's lane, unless that has happened already.
+fn mark_dead(network: &Network, link: &Link, number: u64) -> Option<Lane> {
+    // Both lanes deliver a verdict. The lock lets it count once.
+    let mut connections = link.connections.lock();
+    let lane = connections.lane(number)?;
+    if lane == Lane::Bulk {
+        connections.shut(number);
+    } else if !link.set_reason(DownReason::Replaced) {
+        return None;
+    }
+    drop(connections);
+
+    network.replacements.lock().handle_dead(network.now(), link.session.peer.node.clone());
+    Some(lane)
 }

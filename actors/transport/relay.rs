@@ -9,6 +9,7 @@ mod forwarding;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -104,7 +105,7 @@ impl Relay {
                 Event::SessionDown { peer, reason, .. } => {
                     logic.handle_direct_down(now, &peer.node, *reason == DownReason::Silence)
                 }
-                Event::Refused { .. } | Event::DialFailed { .. } => Vec::new(),
+                Event::ControlStalled { .. } | Event::Refused { .. } | Event::DialFailed { .. } => Vec::new(),
             });
             subscriber(event);
         })
@@ -118,6 +119,10 @@ impl Relay {
 
     pub(super) fn forget(&self, node: &NodeName) {
         self.state.lock().logic.handle_forgotten(node);
+    }
+
+    pub(super) fn set_lease(&self, lease: Duration) {
+        self.state.lock().logic.handle_lease(lease);
     }
 
     pub(super) fn disconnect(&self, peer: &NodeBoot) {

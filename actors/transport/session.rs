@@ -35,6 +35,12 @@ pub enum Event {
         /// Why it ended.
         reason: DownReason,
     },
+    /// The peer answers on the data lane, while bytes of its control lane are missing. This repeats at each heartbeat, until they
+    /// arrive or the session is replaced.
+    ControlStalled {
+        /// Name and boot id of the peer.
+        peer: NodeBoot,
+    },
     /// Two nodes exchanged greetings, and do not become peers.
     Refused {
         /// The address that was dialled, or the caller's address.
@@ -62,7 +68,7 @@ pub enum Event {
 pub enum DownReason {
     /// The peer closed its connection: its process stopped or crashed, or it ended this session for a reason of its own.
     Closed,
-    /// No data arrived for [`Settings::silent_after`](super::Settings::silent_after). This is a suspicion, not a proof that the peer is gone.
+    /// No data arrived for at least [`Settings::silent_after`](super::Settings::silent_after). This is a suspicion, not a proof that the peer is gone.
     Silence,
     /// A newer session with the same peer has replaced this one, or is about to because one connection is dead.
     Replaced,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::transport::Backoff;
+use tumen_core::cluster::transport::{Backoff, SILENT_AFTER};
 
 use super::channels::{CHUNK_LEN_MAX, CONTROL_LEN_MAX, DATA_LEN_MAX};
 use super::tls::Tls;
@@ -13,7 +13,8 @@ pub struct Settings {
     /// Longest interval between two messages to a peer. Default 250 ms.
     pub heartbeat_every: Duration,
     /// Silence after which a session is ended. Default 1.5 s. At least three times `heartbeat_every`, or one
-    /// slow heartbeat ends a session. The end of a session is a suspicion, never a proof.
+    /// slow heartbeat ends a session. A [long lease](super::Transport::set_lease) raises it. The end of a session is a suspicion,
+    /// never a proof.
     pub silent_after: Duration,
     /// Time in which a new connection must identify itself. Default 3 s. Longer than `silent_after`: a new node waits that
     /// long if a session that may be dead still has its name.
@@ -46,7 +47,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             heartbeat_every: Duration::from_millis(250),
-            silent_after: Duration::from_millis(1500),
+            silent_after: SILENT_AFTER,
             handshake_within: Duration::from_secs(3),
             unidentified_max: 128,
             dial_within: Duration::from_secs(1),

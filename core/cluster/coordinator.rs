@@ -321,6 +321,11 @@ impl Coordinator {
         self.decide(now)
     }
 
+    /// A boot of a node answers on its data lane, but its control lane delivers nothing. It lives, and can't request a lease.
+    pub fn handle_peer_stalled(&mut self, now: Now, id: &NodeBoot) {
+        self.known_nodes.handle_stalled(now.moment, id);
+    }
+
     /// A node's own address was dialled. `refused` is true if the connection was refused.
     pub fn handle_probed(&mut self, now: Now, id: &NodeBoot, refused: bool) -> Vec<Effect> {
         let seen = self.known_nodes.get_boot(id);

@@ -1,7 +1,7 @@
 //! Decision logic of connections: when to dial again, how many bytes may be in flight, when a silent peer counts as
 //! gone, and which of two connections stays. [`pending_requests`] expires requests, [`dial_schedule`] chooses the
 //! addresses to dial, [`reachability`] reports addresses that lead to no node, and [`relays`] bridges cut links.
-//! [`progress`] finds one dead connection among working ones.
+//! [`progress`] finds one dead connection among working ones, and [`replacements`] counts those of each link.
 
 pub mod delays;
 pub mod dial_schedule;
@@ -9,6 +9,7 @@ pub mod pending_requests;
 pub mod progress;
 pub mod reachability;
 pub mod relays;
+pub mod replacements;
 
 use std::time::Duration;
 
@@ -16,6 +17,15 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::backoff::Backoff;
 use crate::ids::NodeName;
+
+/// Silence after which a session ends, unless the lease is long.
+pub const SILENT_AFTER: Duration = Duration::from_millis(1500);
+
+/// Returns the silence after which a session ends under this lease. The other half of a long lease is left for a new session
+/// or a relay to renew it.
+pub fn silence_limit(shortest: Duration, lease: Duration) -> Duration {
+    shortest.max(lease / 2)
+}
 
 /// Limits the number of bytes in flight to a peer that confirms what it has received.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,8 +107,15 @@ pub struct SilenceDetector {
 impl SilenceDetector {
     /// The silence is too long after `limit`, counted in heartbeats at intervals of `every`.
     pub fn new(limit: Duration, every: Duration) -> Self {
+        let mut detector = Self { received: false, silent_beats: 0, limit: 0 };
+        detector.set_limit(limit, every);
+        detector
+    }
+
+    /// Changes the limit. The present silence keeps counting.
+    pub fn set_limit(&mut self, limit: Duration, every: Duration) {
         let beats = limit.as_nanos().div_ceil(every.as_nanos().max(1));
-        Self { received: false, silent_beats: 0, limit: u32::try_from(beats).unwrap_or(u32::MAX).max(2) }
+        self.limit = u32::try_from(beats).unwrap_or(u32::MAX).max(2);
     }
 
     /// A message was received.

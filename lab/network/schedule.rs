@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::RngExt;
 use tokio::time::Instant;
+use tumen_core::cluster::transport::silence_limit;
 use tumen_core::ids::{NodeBoot, NodeName};
 
 use super::state::{Call, Destination, Lane, PendingRequest, ScheduledEvent, Slot, Stage, State};
@@ -311,7 +312,7 @@ impl State {
                 it.silent_since = None;
             } else if it.silent_since.is_none() && it.stage != Stage::Closed {
                 it.silent_since = Some(now);
-                let after = self.nodes[node].settings.silent_after;
+                let after = silence_limit(self.nodes[node].settings.silent_after, self.nodes[node].lease);
                 self.schedule_after(after, ScheduledEvent::Silence { link, end, since: now });
             }
             for (destination, action) in held_back {

@@ -148,6 +148,8 @@ pub(super) struct Node {
     pub(super) greet: GreetingFactory,
     pub(super) cookie: Cookie,
     pub(super) settings: Settings,
+    /// The cluster's lease. Zero until it is known.
+    pub(super) lease: Duration,
     /// True if its process runs or is frozen.
     pub(super) alive: bool,
     pub(super) started: bool,
@@ -185,6 +187,7 @@ impl Node {
             greet,
             cookie,
             settings,
+            lease: Duration::ZERO,
             alive: true,
             started: false,
             frozen: false,

@@ -10,6 +10,7 @@ use super::readiness::Readiness;
 use crate::reports::views::{NodeView, RecentCalls};
 
 use tumen_actors::task;
+use tumen_core::sorting::CollectOrdered;
 
 /// Maximum wait for another node's view.
 const VIEW_WITHIN: Duration = Duration::from_secs(1);
@@ -54,6 +55,7 @@ impl Views {
         let rival = snapshot.as_ref().and_then(|it| two_clusters(self.cluster.runtime(), &it.name));
         let reasons = health.reasons.iter().map(|it| reason_shape(snapshot.as_deref(), it));
         let usage = self.cluster.runtime().lease_guard().overseer().usage();
+        let dead_connections = self.cluster.runtime().transport().dead_connections().into_iter();
         NodeView {
             name: self.cluster.own_name().to_string(),
             boot: format!("{:x}", self.cluster.runtime().id().boot.0),
@@ -68,6 +70,7 @@ impl Views {
             lacks_crash_record: self.is_findable && !self.cluster.runtime().records_crashes(),
             calls: self.recent_calls(),
             threads_busy_percent: (100.0 * usage.threads_busy()) as u8,
+            dead_connections: dead_connections.map(|(peer, count)| (peer.to_string(), count)).collect_map(),
         }
     }
 

@@ -1,5 +1,7 @@
 //! JSON types of `/cluster/views`.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::health::HealthReason;
@@ -45,6 +47,9 @@ pub struct NodeView {
     /// Share of its threads or of its CPU limit that was in use in the last 5 s, in percent.
     #[serde(default)]
     pub threads_busy_percent: u8,
+    /// Number of its connections to each node that delivered nothing and were replaced, in the last 10 minutes.
+    #[serde(default)]
+    pub dead_connections: BTreeMap<String, u32>,
 }
 
 /// The recent calls of one node to the actors of one kind on one node.

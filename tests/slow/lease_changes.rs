@@ -70,6 +70,35 @@ async fn a_successor_waits_for_the_long_leases_of_an_unfinished_change() {
     assert_eq!(cluster.node(nodes[1]).runtime().lease_setting().bound, ms(700));
 }
 
+/// Cuts a link for this time. Returns whether its two nodes still have the sessions that they had.
+async fn keeps_sessions(cluster: &TestCluster, [one, other]: [usize; 2], cut_for: Duration) -> bool {
+    let sessions = || [1, 2].map(|number| cluster.node(number).runtime().transport().sessions());
+    let before = sessions();
+    cluster.cut(one, other);
+    sleep(cut_for).await;
+    let has_kept = sessions() == before;
+    cluster.heal();
+    sleep(5 * SECOND).await;
+    has_kept
+}
+
+#[tokio::test]
+async fn a_long_lease_lets_a_session_be_silent_for_half_of_it() {
+    let cluster = TestCluster::new(3).seed(1).start(between_hosts).await;
+    assert!(!keeps_sessions(&cluster, [1, 2], ms(2500)).await);
+
+    set(&cluster, Some(6 * SECOND)).await;
+    sleep(SECOND).await;
+    assert!(keeps_sessions(&cluster, [1, 2], ms(2500)).await);
+    assert!(!keeps_sessions(&cluster, [1, 2], ms(3500)).await);
+
+    // The same holds for a relayed session.
+    cluster.cut(1, 2);
+    sleep(8 * SECOND).await;
+    assert_eq!(cluster.node(1).runtime().transport().relayed_sessions().len(), 1);
+    assert!(keeps_sessions(&cluster, [0, 1], ms(2500)).await);
+}
+
 #[tokio::test]
 async fn a_chosen_lease_outlasts_restarts_until_all_nodes_have_a_new_one() {
     let cluster = TestCluster::new(3).seed(1).disks().start(|node| setup(node).lease(ms(1500))).await;

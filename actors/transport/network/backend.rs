@@ -1,5 +1,6 @@
 //! The real network's implementation of the transport's interface.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -171,6 +172,14 @@ impl Backend for Arc<Network> {
         {
             lane.abandon_requests(services);
         }
+    }
+
+    fn set_lease(&self, lease: Duration) {
+        *self.lease.lock() = lease;
+    }
+
+    fn dead_connections(&self) -> BTreeMap<NodeName, u32> {
+        self.replacements.lock().counts(self.now())
     }
 
     fn cut_off(&self, is_cut_off: bool) {

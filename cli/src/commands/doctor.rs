@@ -6,6 +6,7 @@ mod calls;
 mod comparison;
 mod damage;
 mod limits;
+mod links;
 mod load;
 mod messages;
 mod quorums;
@@ -101,6 +102,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     add_unstable_links(client, &mut found)?;
 
     // A cut link is the cause of other problems, so it precedes them.
+    found.splice(..0, links::findings(&survey));
     found.splice(..0, differences);
     found.splice(..0, stalled_disks(&survey));
     found.splice(..0, shortages(&survey));

@@ -240,7 +240,9 @@ impl Coordinator {
         // A boot that a newer one has followed does not return.
         let Some(seen) = self.known_nodes.get_boot(member.id()) else { return false };
         let stays = member.status == Status::Up && self.departures.get(member.id()).is_none();
-        let end = silence.grace_end(seen.closed_at, self.config.silence_grace, self.grantor.setting().bound);
+        let lease = self.grantor.setting().bound;
+        let silence = silence.after_stall(seen.stalled_at, lease);
+        let end = silence.grace_end(seen.closed_at, self.config.silence_grace, lease);
 
         // The writes of an older primary would wait for a silent replica.
         stays && now < end && !member.info.is_caller() && snapshot.all_have(Feature::Grace)

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::cluster::transport::progress::stall_limit;
+use crate::cluster::transport::{SILENT_AFTER, silence_limit};
 use crate::time::Moment;
 
 /// Time on top of the grace. A pause begins a little after the last request, and a node may have to connect again after it.
@@ -18,6 +20,14 @@ pub(super) struct Silence {
 }
 
 impl Silence {
+    /// Leaves out the time in which a living member has waited for a dead control lane to be replaced. Otherwise that wait would
+    /// use up its grace.
+    pub(super) fn after_stall(self, stalled_at: Option<Moment>, lease: Duration) -> Self {
+        let Some(stalled_at) = stalled_at else { return self };
+        let replaced_at = self.since + stall_limit(silence_limit(SILENT_AFTER, lease));
+        Self { since: stalled_at.clamp(self.since, replaced_at), ..self }
+    }
+
     /// Returns the time at which the member is lost. `closed_at` is set if its connections have closed.
     pub(super) fn grace_end(self, closed_at: Option<Moment>, grace: Duration, lease: Duration) -> Moment {
         if grace.is_zero() {

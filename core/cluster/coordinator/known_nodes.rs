@@ -46,6 +46,8 @@ pub(crate) struct KnownNode {
     pub(super) closed_at: Option<Moment>,
     /// Time of that boot's last lease request in this term. `None` if there was none.
     pub(super) last_lease_request: Option<Moment>,
+    /// Last time at which that boot answered on its data lane while its control lane was stalled.
+    pub(super) stalled_at: Option<Moment>,
     /// The newest snapshot that that boot has applied.
     pub(super) applied_snapshot: SnapshotId,
     /// This boot and all older ones are surely dead.
@@ -61,6 +63,7 @@ impl KnownNode {
             connected: false,
             closed_at: Some(Moment::ZERO),
             last_lease_request: None,
+            stalled_at: None,
             applied_snapshot: SnapshotId::ZERO,
             last_dead_boot: None,
             gone_since: None,
@@ -112,6 +115,12 @@ impl KnownNodes {
         if let Some(seen) = self.current(id) {
             seen.connected = false;
             seen.closed_at = closed_at;
+        }
+    }
+
+    pub(super) fn handle_stalled(&mut self, now: Moment, id: &NodeBoot) {
+        if let Some(seen) = self.current(id) {
+            seen.stalled_at = Some(now);
         }
     }
 

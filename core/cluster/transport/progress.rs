@@ -9,8 +9,12 @@ use std::time::Duration;
 use crate::SortedMap;
 use crate::time::Moment;
 
-/// Time for which a network counts as unsteady after bytes or reports were late.
-const UNSTEADY_FOR: Duration = Duration::from_secs(30);
+/// Returns how long one connection may stall, if a whole session may be silent for `silent_after`.
+///
+/// TCP repeats a lost packet after 0.2, 0.6, 1.4 and 3 s. A replacement leaves the outcome of calls unknown, so it waits for these.
+pub fn stall_limit(silent_after: Duration) -> Duration {
+    silent_after * 2
+}
 
 /// One connection, at the moment when a report arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +30,8 @@ pub struct Sample {
 }
 
 impl Sample {
-    fn is_waiting(&self) -> bool {
+    /// Returns whether bytes are missing that this node would have read.
+    pub fn is_waiting(&self) -> bool {
         !self.has_unread && self.written.is_none_or(|written| written > self.read)
     }
 }
@@ -42,136 +47,114 @@ struct Stall {
 #[derive(Debug)]
 pub struct Progress {
     report_every: Duration,
-    silent_after: Duration,
-    opened_in: Duration,
     stalls: SortedMap<u64, Stall>,
-    last_report: Option<Moment>,
-    unsteady_until: Moment,
+    last_report: Moment,
 }
 
 impl Progress {
-    /// A stall may last for two further reports, or for `silent_after` on an unsteady network.
-    pub const fn new(report_every: Duration, silent_after: Duration) -> Self {
-        Self {
-            report_every,
-            silent_after,
-            opened_in: Duration::ZERO,
-            stalls: SortedMap::new(),
-            last_report: None,
-            unsteady_until: Moment::ZERO,
-        }
-    }
-
-    /// The control lane took this long to open. The shorter limit grows by that time, because long round trips delay TCP's repetitions
-    /// and make a replacement costly.
-    pub const fn handle_opened(&mut self, took: Duration) {
-        self.opened_in = took;
+    /// Creates the state of a session whose peer reports at this interval.
+    pub const fn new(report_every: Duration) -> Self {
+        Self { report_every, stalls: SortedMap::new(), last_report: Moment::ZERO }
     }
 
     /// A report arrived. `samples` has all connections of the session. Returns the numbers of the dead ones.
-    pub fn handle_report(&mut self, now: Moment, samples: &[Sample]) -> Vec<u64> {
-        // After a cut or a pause, TCP resumes each connection at a time of its own. A dead control lane only costs one report.
-        let gap = self.last_report.replace(now).map_or(Duration::ZERO, |last| now.since(last));
-        if gap > self.report_every * 12 / 5 {
-            self.unsteady_until = now + UNSTEADY_FOR;
-        }
-        if gap > self.silent_after {
+    pub fn handle_report(&mut self, now: Moment, samples: &[Sample], silent_after: Duration) -> Vec<u64> {
+        // After a cut or a pause, TCP resumes each connection at a time of its own.
+        if now.since(self.last_report) > silent_after {
             self.stalls.clear();
         }
+        self.last_report = now;
 
+        // The report at the limit may come just before TCP's last repetition, so the next one decides.
+        let limit = stall_limit(silent_after) + self.report_every / 2;
         let mut former = std::mem::take(&mut self.stalls);
-        for sample in samples {
-            let mut stall = former.remove(&sample.connection);
-            if stall.take_if(|stall| sample.has_unread || sample.read != stall.read).is_some() {
-                self.unsteady_until = now + UNSTEADY_FOR;
-            }
-            if sample.is_waiting() {
-                self.stalls
-                    .insert(sample.connection, stall.unwrap_or(Stall { since: now, read: sample.read }));
+        let mut dead = Vec::new();
+        for sample in samples.iter().filter(|sample| sample.is_waiting()) {
+            let continued = former.remove(&sample.connection).filter(|stall| stall.read == sample.read);
+            let stall = continued.unwrap_or(Stall { since: now, read: sample.read });
+            self.stalls.insert(sample.connection, stall);
+            if now.since(stall.since) > limit {
+                dead.push(sample.connection);
             }
         }
-
-        samples.iter().filter(|sample| self.is_dead(now, sample)).map(|sample| sample.connection).collect()
-    }
-
-    fn is_dead(&self, now: Moment, sample: &Sample) -> bool {
-        let Some(stall) = self.stalls.get(&sample.connection) else { return false };
-        // A report also lacks a connection that is newer than it.
-        let is_in_doubt = now < self.unsteady_until || sample.written.is_none();
-        let limit = if is_in_doubt { self.silent_after } else { self.report_every * 2 + self.opened_in };
-        // The report at the end of the limit may come a little early.
-        now.since(stall.since) + self.report_every / 4 >= limit.min(self.silent_after)
+        dead
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::transport::{SILENT_AFTER, silence_limit};
 
+    const REPORT_EVERY: Duration = Duration::from_millis(250);
     const WHOLE: Sample = Sample { connection: 2, written: Some(100), read: 100, has_unread: false };
     const MISSING: Sample = Sample { written: Some(200), ..WHOLE };
 
-    fn progress() -> Progress {
-        Progress::new(Duration::from_millis(250), Duration::from_millis(1500))
+    /// Reports at these milliseconds. Returns the first of them at which the connection is dead.
+    fn dead_at(
+        mut times: impl Iterator<Item = u64>,
+        silent_after: Duration,
+        sample: impl Fn(u64) -> Sample,
+    ) -> Option<u64> {
+        let mut progress = Progress::new(REPORT_EVERY);
+        times.find(|millis| {
+            let other = Sample { connection: 0, written: Some(*millis), read: *millis, ..WHOLE };
+            progress.handle_report(Moment::from_millis(*millis), &[other, sample(*millis)], silent_after)
+                == [2]
+        })
     }
 
-    /// Reports for a minute from `start`. Returns the milliseconds until the connection is dead.
-    fn dead_after(progress: &mut Progress, start: u64, sample: impl Fn(u64) -> Sample) -> Option<u64> {
-        (0..60_000).step_by(250).find(|millis| {
-            let other = Sample { connection: 0, written: Some(*millis), read: *millis, ..WHOLE };
-            progress.handle_report(Moment::from_millis(start + millis), &[other, sample(*millis)]) == [2]
-        })
+    fn minute_from(start: u64) -> impl Iterator<Item = u64> {
+        (start..start + 60_000).step_by(250)
+    }
+
+    fn dead_after(sample: impl Fn(u64) -> Sample) -> Option<u64> {
+        dead_at(minute_from(0), SILENT_AFTER, sample)
     }
 
     #[test]
     fn missing_bytes_end_a_connection_beside_a_busy_one() {
-        assert_eq!(dead_after(&mut progress(), 0, |_| MISSING), Some(500));
+        assert_eq!(dead_after(|_| MISSING), Some(3250));
     }
 
     #[test]
     fn a_peer_that_writes_nothing_is_not_dead() {
-        assert_eq!(dead_after(&mut progress(), 0, |_| WHOLE), None);
+        assert_eq!(dead_after(|_| WHOLE), None);
     }
 
     #[test]
     fn a_node_that_does_not_read_blames_no_connection() {
-        assert_eq!(dead_after(&mut progress(), 0, |_| Sample { has_unread: true, ..MISSING }), None);
+        assert_eq!(dead_after(|_| Sample { has_unread: true, ..MISSING }), None);
     }
 
     #[test]
     fn a_byte_a_second_is_progress() {
-        let slow = |millis: u64| Sample { read: millis.div_ceil(1000), ..MISSING };
-        assert_eq!(dead_after(&mut progress(), 0, slow), None);
+        assert_eq!(dead_after(|millis| Sample { read: millis.div_ceil(1000), ..MISSING }), None);
     }
 
     #[test]
-    fn late_bytes_lengthen_the_limit_for_a_while() {
-        for (dies_at, expected) in [(10_000, 11_500), (40_000, 40_500)] {
-            let sample = |millis| match millis {
-                0 => Sample { read: 50, ..WHOLE },
-                _ if millis < dies_at => WHOLE,
-                _ => MISSING,
-            };
-            assert_eq!(dead_after(&mut progress(), 0, sample), Some(expected));
+    fn each_usual_repetition_of_tcp_is_awaited() {
+        for arrives_at in [204, 612, 1428, 3060] {
+            assert_eq!(dead_after(|millis| if millis < arrives_at { MISSING } else { WHOLE }), None);
+        }
+    }
+
+    #[test]
+    fn a_long_lease_lengthens_the_limit() {
+        for (lease, expected) in [(600, 3250), (3000, 3250), (6000, 6250)] {
+            let silent_after = silence_limit(SILENT_AFTER, Duration::from_millis(lease));
+            assert_eq!(dead_at(minute_from(0), silent_after, |_| MISSING), Some(expected));
         }
     }
 
     #[test]
     fn a_time_without_reports_does_not_count() {
-        let mut progress = progress();
-        progress.handle_report(Moment::ZERO, &[MISSING]);
-        assert_eq!(dead_after(&mut progress, 5000, |_| MISSING), Some(1500));
-    }
-
-    #[test]
-    fn long_round_trips_lengthen_the_limit() {
-        let mut progress = progress();
-        progress.handle_opened(Duration::from_millis(500));
-        assert_eq!(dead_after(&mut progress, 0, |_| MISSING), Some(1000));
+        let times = std::iter::once(0).chain(minute_from(5000));
+        assert_eq!(dead_at(times, SILENT_AFTER, |_| MISSING), Some(8250));
     }
 
     #[test]
     fn a_lost_end_of_the_stream_ends_a_connection() {
-        assert_eq!(dead_after(&mut progress(), 0, |_| Sample { written: None, ..WHOLE }), Some(1500));
+        assert_eq!(dead_after(|_| Sample { written: None, ..WHOLE }), Some(3250));
     }
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::SilenceDetector;
+use super::{SILENT_AFTER, SilenceDetector, silence_limit};
 use crate::SortedMap;
 use crate::backoff::Backoff;
 use crate::cluster::greeting::Greeting;
@@ -31,8 +31,6 @@ use crate::time::Moment;
 
 /// Interval between the heartbeats of a relayed session, and the first interval between searches.
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(250);
-/// Silence after which a relayed session ends, or is no longer being opened.
-const SILENT_AFTER: Duration = Duration::from_millis(1500);
 /// Longest interval between two searches.
 const FIND_EVERY_MAX: Duration = Duration::from_secs(2);
 /// Number of nodes that one search asks.
@@ -200,6 +198,8 @@ pub struct Relays {
     searches: SortedMap<NodeName, Search>,
     sessions: SortedMap<NodeName, Relayed>,
     next_heartbeat: Moment,
+    /// Silence after which a relayed session ends.
+    silent_after: Duration,
     last_session: u64,
     /// Number of searches so far. It selects the nodes to ask.
     search_count: usize,
@@ -216,9 +216,18 @@ impl Relays {
             searches: SortedMap::new(),
             sessions: SortedMap::new(),
             next_heartbeat: Moment::ZERO,
+            silent_after: SILENT_AFTER,
             last_session: 0,
             search_count: 0,
             is_stopped: false,
+        }
+    }
+
+    /// The cluster's lease has this length.
+    pub fn handle_lease(&mut self, lease: Duration) {
+        self.silent_after = silence_limit(SILENT_AFTER, lease);
+        for (_, session) in self.sessions.iter_mut() {
+            session.silence.set_limit(self.silent_after, HEARTBEAT_EVERY);
         }
     }
 
@@ -443,7 +452,7 @@ impl Relays {
             _ => return vec![route.send(Content::Close)],
         };
 
-        let silence = SilenceDetector::new(SILENT_AFTER, HEARTBEAT_EVERY);
+        let silence = SilenceDetector::new(self.silent_after, HEARTBEAT_EVERY);
         self.searches.remove(&node);
         let session = Relayed { route: route.clone(), sent: 0, received: 0, silence, is_disconnected: false };
         self.sessions.insert(node, session);

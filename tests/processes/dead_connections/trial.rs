@@ -17,8 +17,9 @@ use crate::history::Stops;
 use crate::security::issue_all;
 
 const NAME: &str = "DEAD_CONNECTIONS_NODE";
-const REPLACED_WITHIN: Duration = Duration::from_secs(3);
-const WORKS_WITHIN: Duration = Duration::from_secs(5);
+/// The nodes wait for about 3 s, from the first report that shows missing bytes.
+const REPLACED_WITHIN: Duration = Duration::from_secs(5);
+const WORKS_WITHIN: Duration = Duration::from_secs(7);
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(20);
 /// Length of a message that takes several packets, in bytes.
 const LONG: usize = 100_000;
@@ -49,7 +50,8 @@ pub(crate) struct Fault {
 /// The times count from the fault. `None`: not before [`GIVEN_UP_AFTER`].
 #[derive(Debug)]
 pub(crate) struct Outcome {
-    closed_after: Option<Duration>,
+    lane: Lane,
+    pub(super) closed_after: Option<Duration>,
     works_after: Option<Duration>,
     is_healthy: bool,
     has_kept_children: bool,
@@ -78,7 +80,10 @@ impl Outcome {
             problems.push("a child has restarted".to_owned());
         }
         let repeatable = self.failures.iter().filter(|(work, _)| matches!(work, Work::Calls | Work::Writes));
-        problems.extend(repeatable.map(|(work, why)| format!("{work:?} failed: {why}")));
+        // A lease ends before its connection is replaced.
+        let may_carry_lease = matches!(self.lane, Lane::Control | Lane::Bypass);
+        let unexpected = repeatable.filter(|(_, why)| !(may_carry_lease && why.contains(r#""no_quorum""#)));
+        problems.extend(unexpected.map(|(work, why)| format!("{work:?} failed: {why}")));
         problems.dedup();
         problems
     }
@@ -150,6 +155,12 @@ impl Trial {
         self
     }
 
+    /// Leaves a repeated call room on a busy machine.
+    pub(super) fn with_long_deadline(mut self) -> Self {
+        self.set("TUMEN_CALL_DEADLINE", |_| "8s".to_owned());
+        self
+    }
+
     fn set(&mut self, variable: &str, value: impl Fn(&tumen_harness::Node) -> String) {
         for number in 0..3 {
             let node = self.cluster.node_mut(number);
@@ -197,7 +208,7 @@ impl Trial {
             "  {fault:?}: closed after {closed_after:.2?}, all works after {works_after:.2?}, errors in {failed:?}"
         );
         let has_kept_children = self.cluster.get(0, "/instances") == instances;
-        Outcome { closed_after, works_after, is_healthy, has_kept_children, failures }
+        Outcome { lane: fault.lane, closed_after, works_after, is_healthy, has_kept_children, failures }
     }
 
     /// Returns the node and the fencing token of each child.

@@ -88,7 +88,6 @@ fn short_cuts_loss_and_a_busy_processor_end_no_session() {
     let lasting = Duration::from_secs(env_number("TUMEN_HOSTS_SECONDS", 15));
     let cut_for = Duration::from_millis(env_number("TUMEN_HOSTS_CUT_MS", 600));
 
-    // The sessions of the third node are still steady when the loss begins.
     let after_cuts = trial.sessions_ended_by(|| {
         for _ in 0..3 {
             thread::sleep(Duration::from_millis(1600));

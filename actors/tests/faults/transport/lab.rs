@@ -313,6 +313,7 @@ fn describe(event: &Event) -> String {
             let kind = kind.split([' ', '(']).next().unwrap_or_default().to_owned();
             format!("refused {kind} {}", if *by_us { "by us" } else { "by them" })
         }
+        Event::ControlStalled { peer } => format!("stalled {}", peer.node),
         Event::DialFailed { probe, .. } => format!("failed {probe:?}"),
     }
 }

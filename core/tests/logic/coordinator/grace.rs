@@ -32,6 +32,22 @@ fn replicated_partitions_leave_a_silent_member_before_it_is_lost() {
 }
 
 #[test]
+fn the_grace_begins_after_the_wait_for_a_stalled_control_lane() {
+    let (mut world, member) = start(World::new(1, 16, 3, Config::default()), 3);
+    world.freeze(&member, ms(20_000));
+    let mut stall_for = |heartbeats: u32| {
+        for _ in 0..heartbeats {
+            world.report_stalled(&member);
+            world.pass(ms(250));
+        }
+        state(&world)
+    };
+
+    assert_eq!(stall_for(20), (Status::Up, true));
+    assert_eq!(stall_for(10), (Status::Lost, false), "a lane that is never replaced keeps no member");
+}
+
+#[test]
 fn there_is_no_grace_beside_an_older_member() {
     let (mut world, sleeper) = start(World::new(1, 16, 3, Config::default()), 3);
     world.start_older(4);

@@ -551,6 +551,14 @@ impl World {
         }
     }
 
+    /// Reports to every node that this one answers on its data lane only.
+    pub(crate) fn report_stalled(&mut self, id: &NodeBoot) {
+        let now = self.clock();
+        for node in self.alive().collect::<Vec<_>>() {
+            self.nodes.get_mut(&node).unwrap().coordinator.handle_peer_stalled(now, id);
+        }
+    }
+
     /// Gives every node these reports about replicas that lag.
     pub(crate) fn report_lagging(&mut self, reports: &LaggingReplicas) {
         let now = self.clock();
