@@ -11,8 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 use tumen_core::cluster::outcomes::{
-    KEPT_ROUNDS, LATE_DEADLINE_MAX, LATE_ROUNDS, Outcomes, Receiver, Tally, Verdict, has_given_up,
-    is_hopeless,
+    KEPT_ROUNDS, LATE_DEADLINE_MAX, LATE_ROUNDS, Outcomes, Receiver, Tally, Verdict, is_hopeless,
 };
 use tumen_core::ids::NodeName;
 use tumen_core::partitions::refusal::Refusal;
@@ -278,7 +277,8 @@ impl CountedCall<'_> {
 impl Drop for CountedCall<'_> {
     fn drop(&mut self) {
         self.counter().fetch_sub(1, Relaxed);
-        if has_given_up(self.deadline.elapsed(), self.deadline.within()) {
+        // A caller may leave at any time. Only a call that has used up its deadline has timed out.
+        if self.deadline.elapsed() >= self.deadline.within() {
             self.count_failure();
         }
     }

@@ -39,11 +39,6 @@ pub fn is_hopeless(deadline: Duration) -> bool {
     deadline < DEADLINE_MIN
 }
 
-/// Returns whether a caller that drops its call after this wait has given up on it, and has not just lost interest.
-pub fn has_given_up(waited: Duration, deadline: Duration) -> bool {
-    waited >= deadline / 10
-}
-
 /// The actors of one kind on one node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Receiver {

@@ -132,12 +132,27 @@ async fn calls_over_http_count() {
 }
 
 #[tokio::test]
-async fn a_share_counts_and_so_do_callers_that_give_up() {
+async fn a_share_counts() {
     let cluster = &start().await;
     let node = &cluster.node(0);
     let cart = |number: u32| node.entity::<Cart>(&number.to_string());
     assert_reported(cluster, "cart", call!(|n| cart(n).wait(if n % 4 == 0 { 9 } else { 0 }))).await;
-    assert_reported(cluster, "cart", call!(|n| timeout(SECOND, cart(n).wait(9)))).await;
+}
+
+#[tokio::test]
+async fn callers_that_leave_are_healthy() {
+    let cluster = &start().await;
+    let node = &cluster.node(0);
+    let http = &HttpClient::of(cluster);
+    let cart = |number: u32| node.entity::<Cart>(&number.to_string());
+    assert_not_reported(cluster, call!(|n| timeout(8 * SECOND, cart(n).within(30 * SECOND).wait(25)))).await;
+
+    let poll = async |number: u32| {
+        let request = format!("POST /entities/cart/web-{number}/wait");
+        timeout(3 * SECOND, http.send(&request, r#"{"seconds":4}"#)).await.unwrap_err()
+    };
+    let poll = &poll;
+    assert_not_reported(cluster, call!(|n| poll(n))).await;
 }
 
 #[tokio::test]
