@@ -156,7 +156,7 @@ impl Usage {
         totals.into_sorted()
     }
 
-    /// The share of the application's threads, or of the process's CPU limit, that was in use in the last seconds.
+    /// The share of the application's threads, or of the process's CPUs, that was in use in the last seconds.
     pub fn threads_busy(&self) -> f64 {
         f64::from_bits(self.threads_busy.load(Ordering::Relaxed))
     }

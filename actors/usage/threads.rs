@@ -1,4 +1,4 @@
-//! Measures the share of the application's threads that is in use.
+//! Measures the share of the application's threads that is in use, or that of the process's CPUs if it is higher.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -13,8 +13,8 @@ const READINGS: usize = 10;
 /// Reads the threads at a steady interval, from a thread of its own.
 pub(crate) struct ThreadMeter {
     metrics: RuntimeMetrics,
-    /// In CPUs. Under such a limit the threads look idle until the kernel throttles them.
-    cpu_limit: Option<f64>,
+    /// Number of CPUs that the process may use. Its threads look idle while `spawn_blocking` fills these, or a limit is near.
+    cpus: f64,
     last: Reading,
     shares: VecDeque<f64>,
 }
@@ -39,7 +39,7 @@ impl ThreadMeter {
         }
         let metrics = application.metrics();
         let last = Reading::take(&metrics);
-        Some(Self { metrics, cpu_limit: platform::cpu_limit(), last, shares: VecDeque::new() })
+        Some(Self { metrics, cpus: usable_cpus(), last, shares: VecDeque::new() })
     }
 
     /// Returns the mean share of the last readings, from 0 to 1.
@@ -54,10 +54,9 @@ impl ThreadMeter {
             busy += if has_not_slept { time } else { thread.busy.saturating_sub(before.busy).min(time) };
         }
         let of_threads = busy.div_duration_f64(time) / before.threads.len() as f64;
-        let cpus = self.last.cpu_time.saturating_sub(before.cpu_time).div_duration_f64(time);
-        let of_limit = self.cpu_limit.map_or(0.0, |limit| cpus / limit);
+        let of_cpus = self.last.cpu_time.saturating_sub(before.cpu_time).div_duration_f64(time) / self.cpus;
 
-        self.shares.push_front(of_threads.max(of_limit).min(1.0));
+        self.shares.push_front(of_threads.max(of_cpus).min(1.0));
         self.shares.truncate(READINGS);
         self.shares.iter().sum::<f64>() / self.shares.len() as f64
     }
@@ -71,4 +70,10 @@ impl Reading {
         });
         Self { at: Instant::now(), cpu_time: platform::processor_time(), threads: threads.collect() }
     }
+}
+
+fn usable_cpus() -> f64 {
+    let whole = std::thread::available_parallelism().map_or(1, usize::from) as f64;
+    // That number includes a container's limit, but without its fraction.
+    platform::cpu_limit().filter(|limit| *limit < whole + 1.0).unwrap_or(whole)
 }

@@ -44,7 +44,7 @@ pub struct NodeView {
     /// Its own calls by receiver: those of the last 3 s, or of up to 15 s if they fail.
     #[serde(default)]
     pub calls: Vec<RecentCalls>,
-    /// Share of its threads or of its CPU limit that was in use in the last 5 s, in percent.
+    /// Share of its threads or of its CPUs that was in use in the last 5 s, in percent.
     #[serde(default)]
     pub threads_busy_percent: u8,
     /// Number of its connections to each node that delivered nothing and were replaced, in the last 10 minutes.
