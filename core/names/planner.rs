@@ -6,6 +6,7 @@
 //!
 //! The steps only change a draft, so a plan moves each child at most once. [`Pace`](super::pace::Pace) decides when.
 
+pub mod lasting;
 mod sets;
 mod spread;
 

@@ -305,6 +305,31 @@ async fn later_nodes_get_their_share_but_no_costly_child() {
 }
 
 #[tokio::test]
+async fn short_jobs_stay_and_a_lasting_imbalance_is_evened() {
+    let cluster = start(0, |node| setup(node).rebalance_children_after(CALM)).await;
+    let node = cluster.node(0);
+    let mut unevenness = 0;
+    // Each job lives for 6 s.
+    for number in 0..120_usize {
+        node.spawn_child::<Tenant>(number.to_string(), number).await.unwrap();
+        if let Some(oldest) = number.checked_sub(24) {
+            node.terminate_child(oldest.to_string()).await.unwrap();
+        }
+        unevenness = unevenness.max(node.admin().child_balance().to_move);
+        sleep(SECOND / 4 - QUERY).await;
+    }
+    assert!(unevenness > 1, "{unevenness}");
+    assert_eq!(world(|it| it.starts), 120);
+
+    for name in (96..120).map(|number| number.to_string()).filter(|name| host(&node, name) == "node-2") {
+        node.terminate_child(name).await.unwrap();
+    }
+    sleep(75 * SECOND).await;
+    assert!(counts(&cluster)[2] > 0, "{:?}", counts(&cluster));
+    assert!(node.admin().child_balance().to_move <= 1, "{:?}", counts(&cluster));
+}
+
+#[tokio::test]
 async fn children_are_evened_only_after_a_restore() {
     let cluster = TestCluster::new(1).seed(1).start(|node| setup(node).rebalance_children_after(CALM)).await;
     spawn_tenants(&cluster.node(0), 10).await;

@@ -1,7 +1,7 @@
 //! The moves that no node and no operator waits for. One node makes them for the whole cluster.
 //!
 //! ```text
-//!  `UniformActive` ─▶ among the members that have stayed: sets, and with `rebalance_children_after` all children ─▶ again
+//!  `UniformActive` ─▶ among the members that have stayed: sets, and with `rebalance_children_after` lasting children ─▶ again
 //! ```
 
 use std::time::Duration;
@@ -12,6 +12,7 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::names::commands::MemberFacts;
 use tumen_core::names::pace::Outcome;
 use tumen_core::names::placement::PlacementStrategy;
+use tumen_core::names::planner::lasting::{Ages, confirmed_by};
 use tumen_core::names::planner::{ChildFacts, Goal, Move, is_worthwhile};
 use tumen_core::names::{directories, shards};
 
@@ -37,6 +38,7 @@ impl Mover {
             sleep(TICK_EVERY).await;
         }
 
+        let mut ages = self.rebalance_after.map(|_| Ages::new(&self.table.child_facts(|_| true)));
         let mut rests = Rests { plans: 0, failures: 0, ended_at: begun };
         let mut check_active_at = Some(begun);
         let mut check_all_at = begun;
@@ -51,13 +53,15 @@ impl Mover {
 
             let former = std::mem::replace(&mut stayed, self.without_newcomers(members));
             let mut moves = self.plan_sets(&stayed).await;
-            if let Some(calm) = self.rebalance_after {
+            if let Some(calm) = self.rebalance_after
+                && let Some(ages) = &mut ages
+            {
                 // One plan after each change is exact. In the others, a child that an operator moves displaces no other.
                 let is_exact = !was_exact && begun.elapsed() >= calm;
                 if is_exact || stayed != former || Instant::now() >= check_all_at {
                     check_all_at = Instant::now() + CHECK_ALL_EVERY;
                     was_exact |= is_exact;
-                    moves.extend(self.plan_others(&stayed, usize::from(!is_exact)).await);
+                    moves.extend(self.plan_others(&stayed, ages, usize::from(!is_exact)).await);
                 }
             }
 
@@ -103,22 +107,34 @@ impl Mover {
     }
 
     /// Plans the children that are no shards.
-    async fn plan_others(&self, members: &[MemberFacts], tolerated: usize) -> Vec<Move> {
+    async fn plan_others(&self, members: &[MemberFacts], ages: &mut Ages, tolerated: usize) -> Vec<Move> {
         let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
         if snapshot.servers().any(|it| it.status.may_serve() && !it.info.has(Feature::Mover)) {
             return Vec::new();
         }
 
-        let children = hosted_by(members, self.table.child_facts(|_| true));
-        self.plan_idle_first(children, &|children| {
-            let mut moves = self.plan(members, children, Goal::Even);
-            if is_node_leaving(&moves) {
-                return Vec::new();
+        let now = self.clock.now();
+        let children = self.table.child_facts(|_| true);
+        ages.handle_check(now, &children);
+
+        self.plan_idle_first(hosted_by(members, children), &|children| {
+            let moves = self.plan_even(members, children, tolerated);
+            if moves.is_empty() || children.iter().all(|child| ages.lasts(now, child)) {
+                return moves;
             }
-            moves.retain(|planned| !planned.is_forced && shards::parse(&planned.order.name).is_none());
-            if is_worthwhile(&moves, children, tolerated) { moves } else { Vec::new() }
+            let lasting: Vec<_> = children.iter().filter(|child| ages.lasts(now, child)).cloned().collect();
+            confirmed_by(self.plan_even(members, &lasting, tolerated), &moves)
         })
         .await
+    }
+
+    fn plan_even(&self, members: &[MemberFacts], children: &[ChildFacts], tolerated: usize) -> Vec<Move> {
+        let mut moves = self.plan(members, children, Goal::Even);
+        if is_node_leaving(&moves) {
+            return Vec::new();
+        }
+        moves.retain(|planned| !planned.is_forced && shards::parse(&planned.order.name).is_none());
+        if is_worthwhile(&moves, children, tolerated) { moves } else { Vec::new() }
     }
 }
 

@@ -7,6 +7,7 @@ use tumen_core::Moment;
 use tumen_core::ids::{Boot, Kind, NodeBoot, NodeName};
 use tumen_core::names::commands::MemberFacts;
 use tumen_core::names::pace::Pace;
+use tumen_core::names::planner::lasting::{Ages, confirmed_by};
 use tumen_core::names::planner::{ChildFacts, Goal, Move, plan};
 use tumen_core::names::{ActorAddress, ChildStatus, FencingToken, Name, Specification};
 use tumen_core::supervision::Restart;
@@ -81,4 +82,31 @@ fn many_cheap_children_move_in_few_rounds() {
         moved = orders.into_iter().map(|order| order.name).collect::<BTreeSet<Name>>();
     }
     assert_eq!(pace.outcome().moved, 50_000);
+}
+
+#[test]
+fn a_child_lasts_from_a_change_of_members_or_after_a_minute() {
+    let all = children("job", 2, 0, 1);
+    let mut ages = Ages::new(&all[..1]);
+    let mut lasting = |seconds: u64, present: &[ChildFacts]| {
+        let now = Moment::from_millis(1000 * seconds);
+        ages.handle_check(now, present);
+        present.iter().map(|child| ages.lasts(now, child)).collect::<Vec<_>>()
+    };
+
+    assert_eq!(lasting(10, &all), [true, false]);
+    assert_eq!(lasting(69, &all), [true, false]);
+    assert_eq!(lasting(70, &all[1..]), [true]);
+    assert_eq!(lasting(80, &all), [false, true], "the first one has ended in between");
+}
+
+#[test]
+fn lasting_children_make_no_room_that_new_ones_have_filled() {
+    let members = [0, 1].map(|number| member(number, 100, &["job"]));
+    let lasting = children("job", 20, 0, 1);
+    for (new, expected) in [(0, 10), (12, 4), (20, 0), (40, 0)] {
+        let all = [lasting.clone(), children("job", new, 1, 1)].concat();
+        let moves = confirmed_by(plan(&members, &lasting, Goal::Even), &plan(&members, &all, Goal::Even));
+        assert_eq!(moves.len(), expected, "{new} new children");
+    }
 }

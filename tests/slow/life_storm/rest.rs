@@ -15,6 +15,8 @@ use super::promises::Verdict;
 use crate::SECOND;
 
 const REST_WITHIN: Duration = Duration::from_secs(30);
+/// Age from which a new child counts for a rebalance.
+const CHILD_LASTS_FROM: Duration = Duration::from_secs(60);
 
 /// A child that must run.
 struct Wanted {
@@ -38,6 +40,7 @@ pub(super) async fn within(time: Duration, check: impl AsyncFn() -> Verdict) -> 
 impl Life {
     pub(super) async fn come_to_rest(&self, after: &str) {
         self.wait_for_orders(after).await;
+        drop(within(CHILD_LASTS_FROM, async || self.check_spread()).await);
         self.wait_for(after, async || self.check_spread()).await;
         self.wait_for(after, async || self.write_to_all().await).await;
         self.wait_for(after, async || self.check_effects().await).await;
