@@ -216,7 +216,7 @@ impl Balancer {
             proposal.moves.push(LoadMove { subject, cost: items[at].cost, from, to: nodes[to].clone() });
         }
         for (at, (subject, load, is_pressed)) in subjects.into_iter().enumerate() {
-            if !is_pressed || !load.is_saturated {
+            if !load.is_saturated || !(is_pressed || load.has_backlog) {
                 continue;
             }
             let key = self.keys.iter().find(|((it, _), calls)| it == subject && 2.0 * **calls > load.calls);

@@ -32,6 +32,17 @@ struct Typical {
     actors: usize,
 }
 
+/// The sums over some actors of a node, each for one second.
+#[derive(Default)]
+struct Delays {
+    /// Time that their calls spend in queues and handlers.
+    spent: f64,
+    /// Time that their handlers would take on any node.
+    needed: f64,
+    handled: f64,
+    refused: f64,
+}
+
 type ByKind<'a, T> = SortedMap<&'a str, T>;
 
 /// Returns the costs for each report.
@@ -43,31 +54,50 @@ pub(super) fn of(reports: &[&Report]) -> Vec<NodeCosts> {
 
 fn of_node(report: &Report, typical: &ByKind<'_, Typical>, quickest: &ByKind<'_, f64>) -> NodeCosts {
     let busy = report.sum(|work| work.busy);
-    let mut needed = 0.0;
-    let mut actors = Vec::new();
-    for work in &report.actors {
-        let mut seconds = quickest.get(work.kind.as_str()).copied().unwrap_or(0.0);
-        let Some(measured) = seconds_of(work) else {
-            // All its calls were refused, or one handler has run all the time.
-            actors.push(work.reported.unwrap_or(work.busy + work.refused * seconds));
-            needed += work.busy;
-            continue;
-        };
+    let busiest = (0..report.actors.len())
+        .max_by(|one, other| report.actors[*one].busy.total_cmp(&report.actors[*other].busy));
 
-        // A handler can only have waited for those that ran beside it.
-        let crowding_max = 1.0 + (busy - work.busy.min(1.0)).max(0.0);
-        let crowding = (typical[work.kind.as_str()].seconds / seconds).max(1.0).min(crowding_max);
-        seconds *= without_chance(measured / crowding / seconds);
-        needed += work.handled * seconds;
-        actors.push(work.reported.unwrap_or((work.handled + work.refused) * seconds));
+    let mut delays = Delays::default();
+    let mut actors = Vec::new();
+    for (at, work) in report.actors.iter().enumerate() {
+        let mut seconds = quickest.get(work.kind.as_str()).copied().unwrap_or(0.0);
+        // Without a time, all its calls were refused, or one handler has run all the time.
+        let mut needed = work.busy;
+        if let Some(measured) = seconds_of(work) {
+            // A handler can only have waited for those that ran beside it.
+            let crowding_max = 1.0 + (busy - work.busy.min(1.0)).max(0.0);
+            let crowding = (typical[work.kind.as_str()].seconds / seconds).max(1.0).min(crowding_max);
+            seconds *= without_chance(measured / crowding / seconds);
+            needed = work.handled * seconds;
+        }
+
+        // An actor runs one handler at a time on any node, however many calls it refuses. A partition has many actors.
+        let cost = (needed + work.refused * seconds).min(work.busy.max(1.0));
+        actors.push(work.reported.unwrap_or(cost));
+
+        // The busiest actor may only wait for a slow service. The others show whether the node is at fault.
+        if Some(at) != busiest {
+            delays.add(work, needed);
+        }
     }
 
-    let is_delayed = busy + report.sum(|work| work.waiting) >= DELAYED_FROM * needed;
-    let refuses = report.sum(|work| work.refused) > REFUSING_FROM * report.sum(|work| work.handled);
-    let is_pressed = (busy >= BUSY_FROM && (is_delayed || refuses))
+    let is_pressed = (busy >= BUSY_FROM && delays.show_shortage())
         || report.fullness >= FULL_FROM
         || report.sum(|work| work.reported.unwrap_or(0.0)) >= BUSY_FROM;
     NodeCosts { actors, is_pressed }
+}
+
+impl Delays {
+    fn add(&mut self, work: &Work, needed: f64) {
+        self.spent += work.busy + work.waiting;
+        self.needed += needed;
+        self.handled += work.handled;
+        self.refused += work.refused;
+    }
+
+    fn show_shortage(&self) -> bool {
+        self.spent > DELAYED_FROM * self.needed || self.refused > REFUSING_FROM * self.handled
+    }
 }
 
 fn seconds_of(work: &Work) -> Option<f64> {

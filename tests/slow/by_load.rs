@@ -47,6 +47,10 @@ impl Tenant {
     async fn work(&mut self, cx: &mut ChildContext<Self>) {
         query(cx.node().to_string()).await;
     }
+
+    async fn ask_slow_service(&mut self) {
+        sleep(SECOND / 2).await;
+    }
 }
 
 thread_local! {
@@ -200,6 +204,27 @@ async fn room_to_spare_and_a_burst_move_nothing() {
 }
 
 #[tokio::test]
+async fn a_child_that_waits_for_a_slow_service_displaces_no_neighbour() {
+    let cluster = start(setup).await;
+    let keys = neighbours(&cluster, Actors::Children, 4);
+    let before = places(&cluster, Actors::Children);
+    let overload = async {
+        for _ in 0..18 * 35 {
+            let slow = cluster.node(0).child::<Tenant>(key(keys[0]));
+            tokio::spawn(async move { drop(slow.ask_slow_service().await) });
+            sleep(SECOND / 18).await;
+        }
+    };
+    tokio::join!(biased; overload, call(&cluster, Actors::Children, &keys[1..], 12, 35));
+    assert_eq!(places(&cluster, Actors::Children), before);
+
+    // Its neighbours have a load of 0.6.
+    let balance = cluster.node(2).admin().load_balance().await.unwrap();
+    assert!((1.4..1.8).contains(&balance.nodes[cluster.node(1).name().as_str()]), "{balance:?}");
+    assert!(!balance.is_pressed, "{balance:?}");
+}
+
+#[tokio::test]
 async fn without_the_setting_only_the_preview_has_moves() {
     let cluster = start(|node| setup(node).rebalance_by_load(false)).await;
     let hot = neighbours(&cluster, Actors::Children, 3);
@@ -231,7 +256,13 @@ async fn a_crowded_node_counts_its_demand_and_not_its_waits() {
 async fn a_hot_key_stays_and_is_named() {
     let cluster = start(setup).await;
     let keys = neighbours(&cluster, Actors::Entities, 2);
-    call(&cluster, Actors::Entities, &[keys[0], keys[0], keys[0], keys[1]], 36, 40).await;
+    let mostly_hot = [keys[0], keys[0], keys[0], keys[1]];
+    // Only another node shows that the neighbour's handlers could be quicker.
+    let elsewhere = [places(&cluster, Actors::Entities).iter().position(|node| *node == 0).unwrap()];
+    tokio::join!(
+        call(&cluster, Actors::Entities, &mostly_hot, 36, 40),
+        call(&cluster, Actors::Entities, &elsewhere, 1, 40)
+    );
     assert_eq!(cluster.primary_of(key(keys[0])), 1);
     assert_ne!(cluster.primary_of(key(keys[1])), 1);
 
