@@ -2,7 +2,6 @@
 
 pub mod call_durations;
 pub(crate) mod call_ids;
-mod call_loop;
 pub(crate) mod cast_order;
 pub(crate) mod cast_run;
 pub mod cluster_kinds;

@@ -29,7 +29,6 @@ use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::keys::KeyNote;
 
 use super::call_ids::{self, WITH_ID};
-use super::call_loop;
 use super::cast_order::{BatchPlace, IN_BATCH};
 use super::cast_run::{CAST_RUN, CastRun, RunCast};
 use super::mailbox::MailboxPlace;
@@ -493,7 +492,8 @@ impl Delivery {
             outcome = AttemptOutcome::Reply(Ok(run.report(outcome.into_reply())));
         }
         match self.reply_target.take() {
-            Some(ReplyTarget::Local(to)) => call_loop::reply(to, self.deadline, outcome),
+            // A caller that stopped waiting has closed the channel.
+            Some(ReplyTarget::Local(to)) => drop(to.send(outcome)),
             Some(ReplyTarget::Callback(callback)) => callback(outcome),
             Some(ReplyTarget::Remote(to)) => send_remote(to, &outcome),
             None => {}

@@ -14,7 +14,6 @@ use tokio::sync::oneshot;
 use tokio::time::{Sleep, sleep, sleep_until};
 use tumen_core::partitions::request::CallError;
 
-use super::call_loop;
 use super::delivery::AttemptOutcome;
 use crate::striped::{Striped, own_stripe};
 use crate::task;
@@ -145,10 +144,6 @@ impl LocalReply {
         deadline: Deadline,
         cx: &mut Context<'_>,
     ) -> Poll<()> {
-        if matches!(self.timer, Timer::Unset) {
-            call_loop::note_call(cx.waker(), deadline.instant());
-        }
-
         match (&mut self.timer, shared) {
             (Timer::Own(timer), _) => timer.poll_unpin(cx),
             (Timer::Unset, Some(shared)) if deadline.within() >= SHARES_FROM => {
