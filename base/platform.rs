@@ -8,7 +8,7 @@
 //! | limit of memory | control group, process, machine | machine |
 //! | limit of CPU | control group | none |
 //! | the scrub of tables reads | the disk | through the page cache |
-//! | acknowledgements of a TCP peer | `TCP_INFO` | none |
+//! | acknowledgements of a TCP peer | `TCP_INFO`, except under gVisor | none |
 //!
 //! Flushes need no code here. On macOS `fsync` leaves data in the drive's cache, but `File::sync_all` and `File::sync_data`
 //! use `F_FULLFSYNC` there. tumen, redb and lsm-tree flush only with these two.

@@ -139,7 +139,13 @@ pub fn drop_cached(file: &fs::File) {
     _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
 }
 
-/// Reads what the peer of a TCP socket has acknowledged.
+// Offsets in `struct tcp_info` of `linux/tcp.h`, which only grows at its end.
+const RETRANSMITS: usize = 2;
+const PROBES: usize = 3;
+const LAST_ACK_RECV: usize = 56;
+const BYTES_ACKED: usize = 120;
+
+/// Reads what the peer of a TCP socket has acknowledged. `None` if the kernel doesn't say.
 #[allow(unsafe_code, reason = "neither rustix nor tokio reads TCP_INFO")]
 pub fn tcp_progress(socket: BorrowedFd<'_>) -> Option<TcpProgress> {
     unsafe extern "C" {
@@ -147,11 +153,6 @@ pub fn tcp_progress(socket: BorrowedFd<'_>) -> Option<TcpProgress> {
     }
     const IPPROTO_TCP: c_int = 6;
     const TCP_INFO: c_int = 11;
-    // Offsets in `struct tcp_info` of `linux/tcp.h`, which only grows at its end.
-    const RETRANSMITS: usize = 2;
-    const PROBES: usize = 3;
-    const LAST_ACK_RECV: usize = 56;
-    const BYTES_ACKED: usize = 120;
 
     let mut info = [0_u8; BYTES_ACKED + 8];
     let mut len = info.len() as u32;
@@ -163,16 +164,37 @@ pub fn tcp_progress(socket: BorrowedFd<'_>) -> Option<TcpProgress> {
         return None;
     }
 
-    Some(TcpProgress {
-        acknowledged: u64::from_ne_bytes(*info[BYTES_ACKED..].first_chunk()?),
-        silence: Duration::from_millis(u32::from_ne_bytes(*info[LAST_ACK_RECV..].first_chunk()?).into()),
-        unanswered: info[RETRANSMITS].max(info[PROBES]),
-    })
+    parse_tcp_info(info.get(..len as usize)?)
+}
+
+fn parse_tcp_info(info: &[u8]) -> Option<TcpProgress> {
+    let acknowledged = u64::from_ne_bytes(*info.get(BYTES_ACKED..)?.first_chunk()?);
+    let silence_ms = u32::from_ne_bytes(*info[LAST_ACK_RECV..].first_chunk()?);
+    let unanswered = info[RETRANSMITS].max(info[PROBES]);
+
+    // gVisor answers, but leaves all these fields zero.
+    if acknowledged == 0 && silence_ms == 0 && unanswered == 0 {
+        return None;
+    }
+    Some(TcpProgress { acknowledged, silence: Duration::from_millis(silence_ms.into()), unanswered })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_kernel_that_leaves_the_acknowledgements_out_reports_no_progress() {
+        // gVisor sets the state of the connection, and its round trip.
+        let mut info = [0; BYTES_ACKED + 8];
+        info[0] = 1;
+        info[68] = 200;
+        assert!(parse_tcp_info(&info).is_none());
+
+        info[BYTES_ACKED..].copy_from_slice(&7_u64.to_ne_bytes());
+        assert_eq!(parse_tcp_info(&info).unwrap().acknowledged, 7);
+        assert!(parse_tcp_info(&info[..104]).is_none());
+    }
 
     #[test]
     fn the_lowest_limit_of_a_group_and_its_ancestors_counts_in_both_versions() {
