@@ -26,13 +26,17 @@ pub struct HistogramCounts {
 pub struct Histogram {
     bounds_us: &'static [u64; BUCKETS],
     counts: [AtomicU64; BUCKETS + 1],
-    sum_us: AtomicU64,
+    sums_us: [AtomicU64; BUCKETS + 1],
 }
 
 impl Histogram {
     /// Creates a histogram with these upper bounds in microseconds, in ascending order.
     pub const fn new(bounds_us: &'static [u64; BUCKETS]) -> Self {
-        Self { bounds_us, counts: [const { AtomicU64::new(0) }; BUCKETS + 1], sum_us: AtomicU64::new(0) }
+        Self {
+            bounds_us,
+            counts: [const { AtomicU64::new(0) }; BUCKETS + 1],
+            sums_us: [const { AtomicU64::new(0) }; BUCKETS + 1],
+        }
     }
 
     /// Counts one duration.
@@ -47,13 +51,18 @@ impl Histogram {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let bucket = self.bounds_us.partition_point(|bound| *bound < us);
         self.counts[bucket].fetch_add(times, Ordering::Relaxed);
-        self.sum_us.fetch_add(us.saturating_mul(times), Ordering::Relaxed);
+        self.sums_us[bucket].fetch_add(us.saturating_mul(times), Ordering::Relaxed);
     }
 
     /// Contents so far.
     pub fn read(&self) -> HistogramCounts {
         let counts = self.counts.each_ref().map(|count| count.load(Ordering::Relaxed));
-        HistogramCounts { counts, sum_us: self.sum_us.load(Ordering::Relaxed) }
+        HistogramCounts { counts, sum_us: self.sums_us().into_iter().fold(0, u64::wrapping_add) }
+    }
+
+    /// Sum of the durations in each bucket, in microseconds.
+    pub fn sums_us(&self) -> [u64; BUCKETS + 1] {
+        self.sums_us.each_ref().map(|sum| sum.load(Ordering::Relaxed))
     }
 }
 
@@ -73,5 +82,6 @@ mod tests {
             (2, 1, 1, 1)
         );
         assert_eq!(contents.sum_us, 20_000_202);
+        assert_eq!(histogram.sums_us()[..3], [100, 101, 0]);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub use crate::histogram::BUCKET_BOUNDS_US;
-use crate::histogram::{Histogram, HistogramCounts};
+use crate::histogram::{BUCKETS, Histogram, HistogramCounts};
 pub use crate::trace::Outcome;
 use crate::transport::Deadline;
 
@@ -65,12 +65,22 @@ impl CallDurations {
     pub fn read(&self) -> impl Iterator<Item = (Outcome, HistogramCounts)> {
         Outcome::ALL.into_iter().zip(self.0.iter().map(Histogram::read))
     }
+
+    /// Sum of the durations in each bucket, of all outcomes, in microseconds.
+    pub fn sums_us(&self) -> [u64; BUCKETS + 1] {
+        let mut all = [0_u64; BUCKETS + 1];
+        for histogram in &self.0 {
+            for (sum, part) in all.iter_mut().zip(histogram.sums_us()) {
+                *sum = sum.wrapping_add(part);
+            }
+        }
+        all
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::histogram::BUCKETS;
 
     #[tokio::test(start_paused = true)]
     async fn a_burst_is_sampled_and_hides_no_slow_call_and_no_failure() {

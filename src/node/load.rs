@@ -62,6 +62,7 @@ impl Loads {
             "boot": format!("{:x}", self.cluster.runtime().id().boot.0),
             "seconds": runtime.lease_guard().now().since(tumen_core::Moment::ZERO).as_secs_f64(),
             "buckets": buckets,
+            "bucket_sums_us": runtime.router().durations().sums_us(),
             "errors": errors,
             "requests": requests.iter().map(|(_, counts)| counts.sent()).sum::<u64>(),
             "lag": runtime.replication().stats().iter().map(|stats| stats.lag).sum::<u64>(),

@@ -50,7 +50,7 @@ test("the buttons of the demonstration break and heal a cluster, and the page fo
     await matchesApi(page, witness, (led) => assert.ok(led(node) >= 16));
     await audited();
     await shows(page, "status", /healthy/);
-    await shows(page, "legend", /64 primary\s+128 replica\s+0 joining\s+0 moving\s+0 lost/);
+    await shows(page, "legend", /64 primary\s+128 replica\s+0 joining\s+0 moving\s+0 replica offline/);
   };
   await press("Start load");
   await shows(page, "rate", /[1-9][\d,]* in all/);
@@ -66,7 +66,7 @@ test("the buttons of the demonstration break and heal a cluster, and the page fo
   await shows(page, "bank-total", /[1-9][\d,]* under way/);
   await checkViews(page, "3-nodes");
   // Once the cluster has removed the node, its busy replicas join after the last snapshot.
-  await shows(page, "legend", /\s0 lost/);
+  await shows(page, "legend", /\s0 replica offline/);
   await press("Heal node-1");
   await healed("node-1");
 
@@ -174,6 +174,7 @@ function frameOf100Nodes(seconds) {
   const roleOn = (node, rank) => ({ "node-42": "lost", "node-100": "joining" })[node] ?? (rank === 0 ? "primary" : "replica");
   const roles = (at) => [0, 1, 2].map((rank) => name(at * 37 + rank * (1 + (at % 31)))).map((node, rank) => [node, roleOn(node, rank)]);
   const totals = { seconds, buckets: [900 * seconds, 100 * seconds, 0], requests: 1000 * seconds, cpu_seconds: seconds / 10 };
+  totals.bucket_sums_us = [900 * 500 * seconds, 100 * 1200 * seconds, 0];
   const load = { ...totals, boot: "1", errors: 0, fullness: 0.93, lag: 3, waiting: 0, resident_bytes: 9e7, violations: 0, receiving: [] };
   return {
     now: Date.now(),
@@ -231,7 +232,9 @@ test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => 
   await shows(page, "rate", /99,000 in all/);
   await shows(page, "rate-chart", /^100,000\s+50,000\s+0\s+\d+ s ago\s+\d+ s ago\s+now$/);
   await shows(page, "latency-chart", /^2 ms\s+1 ms\s+0\s/);
-  await shows(page, "latency", /0.5 ms p50\s+0.9 ms p90\s+1.8 ms p99/);
+  // No call took longer than 1.2 ms, although its bucket ends at 1.9 ms.
+  await shows(page, "latency", /0.5 ms p50\s+0.5 ms p90\s+1.2 ms p99/);
+  await shows(page, "legend", /[1-9]\d* replica offline/);
   assert.match(await page.innerText("#nodes tbody tr"), /^node-42\s+lost/);
   await shows(page, "reasons", /format is still 2.\s+run tumen cluster upgrade/);
   await shows(page, "tree", /node-42\s+no answer\s+it is unreachable/);

@@ -16,16 +16,17 @@ function duration(us) {
   return us < 1e6 ? `${Number((us / 1e3).toPrecision(2))} ms` : `${(us / 1e6).toFixed(1)} s`;
 }
 
-/** Interpolates within a bucket, as Prometheus does. Beyond the last bound it returns that bound. */
-function percentile(buckets, bounds, share) {
+/** Returns the mean duration in the percentile's bucket. Interpolating in a wide bucket could exceed the longest call. */
+function percentile(buckets, nodes, bounds, share) {
   let rank = share * sum(buckets);
   if (rank === 0) return NaN;
-  for (const [at, high] of bounds.entries()) {
-    const low = bounds[at - 1] ?? 0;
-    if (rank <= buckets[at]) return low + ((high - low) * rank) / buckets[at];
-    rank -= buckets[at];
-  }
-  return bounds.at(-1);
+  let at = 0;
+  while (at < bounds.length && rank > buckets[at]) rank -= buckets[at++];
+
+  // An older node sends no sums.
+  const low = bounds[at - 1] ?? 0;
+  const mean = sum(nodes.map((node) => node.sums?.[at] ?? low * node.buckets[at])) / buckets[at];
+  return Math.min(Math.max(mean, low), bounds[at] ?? Infinity);
 }
 
 function ratesOf(name, load) {
@@ -36,7 +37,8 @@ function ratesOf(name, load) {
   if (seconds <= 0) return rates.get(name);
   const rate = (field) => (load[field] - before[field]) / seconds;
   const buckets = load.buckets.map((count, at) => (count - before.buckets[at]) / seconds);
-  return { buckets, errors: rate("errors"), requests: rate("requests"), cpu: rate("cpu_seconds") };
+  const sums = load.bucket_sums_us?.map((us, at) => (us - before.bucket_sums_us[at]) / seconds);
+  return { buckets, sums, errors: rate("errors"), requests: rate("requests"), cpu: rate("cpu_seconds") };
 }
 
 /** Returns the rates by node. */
@@ -45,7 +47,7 @@ export function showLoad({ loads, source }) {
   former = new Map(Object.entries(loads));
   const all = [...rates.values()];
   const buckets = [...source.bounds_us, Infinity].map((_, at) => sum(all.map((node) => node.buckets[at])));
-  const [p50, p90, p99] = [0.5, 0.9, 0.99].map((share) => percentile(buckets, source.bounds_us, share));
+  const [p50, p90, p99] = [0.5, 0.9, 0.99].map((share) => percentile(buckets, all, source.bounds_us, share));
   const [calls, errors] = all.length > 0 ? [sum(buckets), sum(all.map((node) => node.errors))] : [NaN, NaN];
   const at = performance.now() / 1000;
   history = [...history.filter((sample) => at - sample.at < HISTORY_SECONDS), { at, calls, errors: errors || NaN, p50, p99 }];

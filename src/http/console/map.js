@@ -11,6 +11,8 @@ const SHAPES = {
   moving: "m.5 .1l.4 .4l-.4 .4l-.4-.4z",
   lost: "m.1 .2h.25l.55 .6h-.25zm.55 0h.25l-.55 .6h-.25z",
 };
+/** A replica on a node that is away is no lost partition. Health names those. */
+const labelOf = (role) => (role === "lost" ? "replica offline" : role);
 /** Time for which a change of primary stays visible. It matches the animation in the style sheet. */
 const MOVE_MS = 4000;
 
@@ -60,7 +62,7 @@ function showCells(partitions, rows) {
   const path = (role, d) => element("path", { class: role, d });
   show("cells", ...Object.entries({ stripe, ...cells }).map(([role, parts]) => path(role, parts.join(""))));
   const icon = (role) => element("svg", { viewBox: "0 0 1 1", "aria-hidden": true }, path(role, `M0 0${SHAPES[role]}`));
-  show("legend", ...Object.keys(SHAPES).map((role) => element("li", {}, icon(role), `${number(cells[role].length)} ${role}`)));
+  show("legend", ...Object.keys(SHAPES).map((role) => element("li", {}, icon(role), `${number(cells[role].length)} ${labelOf(role)}`)));
 }
 
 /** Draws an arrow from each former primary to the new one. */
@@ -86,7 +88,7 @@ function select(column) {
   if (column === undefined) return show("partition", "Each column is a partition. Point at one, or use the arrow keys.");
   selected = Math.max(0, Math.min(partitions.length - 1, column));
   const { name, epoch, roles } = partitions[selected];
-  const text = `${name}, epoch ${epoch}: ${roles.map(([node, role]) => `${role} on ${node}`).join(", ") || "no replica"}`;
+  const text = `${name}, epoch ${epoch}: ${roles.map(([node, role]) => `${labelOf(role)} on ${node}`).join(", ") || "no replica"}`;
   show("partition", text);
   byId("map").setAttribute("aria-valuenow", selected);
   byId("map").setAttribute("aria-valuetext", text);
