@@ -7,6 +7,9 @@ use tumen::supervision::{ClusterTop, TopEntry, TopNode};
 use super::client::{CliError, Client, CommonArgs, encoded};
 use super::output::{show, table};
 
+/// Number of characters from which a name is shortened, because it would widen each row of its table.
+const NAME_LEN_MAX: usize = 40;
+
 /// Options of `tumen top`.
 #[derive(Debug, Args)]
 pub(super) struct TopArgs {
@@ -79,7 +82,7 @@ fn node_row(node: &TopNode) -> [String; 4] {
 fn entry_row(entry: &TopEntry) -> [String; 8] {
     let owner = entry.actor.as_ref().map(|actor| format!(" ({actor})")).unwrap_or_default();
     [
-        printable(&format!("{}{owner}", entry.name)),
+        shortened(printable(&entry.name)) + &shortened(printable(&owner)),
         entry.role.to_string(),
         printable(&entry.kind),
         or_dash(entry.node.as_ref().map(ToString::to_string)),
@@ -107,7 +110,7 @@ fn limit_row(limit: &TopLimit) -> [String; 8] {
 fn tenant_rows(limit: &TopLimit) -> impl Iterator<Item = [String; 5]> {
     limit.tenants.iter().map(|tenant| {
         [
-            printable(&tenant.name),
+            shortened(printable(&tenant.name)),
             printable(&limit.name),
             limit.node.to_string(),
             tenant.running.to_string(),
@@ -121,6 +124,17 @@ pub(super) fn printable(text: &str) -> String {
     text.chars().map(|it| if it.is_control() { it.escape_default().to_string() } else { it.into() }).collect()
 }
 
+/// Keeps both ends, because keys often share their beginning.
+fn shortened(name: String) -> String {
+    let letters: Vec<char> = name.chars().collect();
+    if letters.len() <= NAME_LEN_MAX {
+        return name;
+    }
+    let start = &letters[..NAME_LEN_MAX / 2];
+    let end = &letters[letters.len() - (NAME_LEN_MAX / 2 - 1)..];
+    start.iter().chain(&['…']).chain(end).collect()
+}
+
 fn percent(share: f64) -> String {
     format!("{}%", rounded(100.0 * share))
 }
@@ -131,4 +145,19 @@ fn rounded(value: f64) -> String {
 
 fn or_dash(text: Option<String>) -> String {
     text.unwrap_or_else(|| "-".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_key_keeps_its_ends_and_its_actor() {
+        let entry = serde_json::json!({
+            "role": "worker", "kind": "cache", "name": format!("users/{}/7", "ü".repeat(250)), "actor": "partition-3",
+            "node": "node-1", "per_second": 1.0, "busy": 0.5, "wait_ms": null, "refused_per_second": 0.0,
+        });
+        let [name, ..] = entry_row(&serde_json::from_value(entry).unwrap());
+        assert_eq!(name, format!("users/{}…{}/7 (partition-3)", "ü".repeat(14), "ü".repeat(17)));
+    }
 }
