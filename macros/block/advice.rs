@@ -71,7 +71,25 @@ fn names(ty: TokenStream, endings: &[&str]) -> bool {
     })
 }
 
-/// Warns of a hook or constant of another sort of actor. Released programs may have one, so it is no error.
+/// Callbacks of ractor, kameo, Akka and OTP, and names in their style. In a block they would be ordinary messages.
+const HOOKS_ELSEWHERE: [&str; 14] = [
+    "handle_call",
+    "handle_cast",
+    "handle_info",
+    "handle_supervisor_evt",
+    "on_call",
+    "on_cast",
+    "on_link_died",
+    "on_message",
+    "on_panic",
+    "post_restart",
+    "post_start",
+    "post_stop",
+    "pre_restart",
+    "pre_start",
+];
+
+/// Warns of a hook or constant of another sort of actor, or of another library. Released programs may have one, so it is no error.
 pub(super) fn warn_of_foreign(actor: Actor, item: &ImplItem) -> Option<TokenStream> {
     match item {
         ImplItem::Const(constant) if constant.ident == "MODE" && actor != Actor::ReplicatedWorker => {
@@ -79,16 +97,21 @@ pub(super) fn warn_of_foreign(actor: Actor, item: &ImplItem) -> Option<TokenStre
                 "`MODE` has an effect only in a replicated worker; set the cluster's with `Builder::mode`";
             Some(warning(&constant.attrs, &constant.ident, advice))
         }
-        // The other actors refuse such a method.
-        ImplItem::Fn(function) if actor == Actor::Entity || function.sig.receiver().is_none() => {
+        ImplItem::Fn(function) => {
             let name = &function.sig.ident;
             let has_hook = |actor: Actor| actor.hooks().iter().any(|hook| name == hook.name);
-            if has_hook(actor) || !Actor::ALL.into_iter().any(has_hook) {
+            // All actors but entities refuse a method with the name of another actor's hook.
+            let is_accepted = actor == Actor::Entity || function.sig.receiver().is_none();
+            let is_of_other_actor = is_accepted && !has_hook(actor) && Actor::ALL.into_iter().any(has_hook);
+            if !is_of_other_actor && !HOOKS_ELSEWHERE.iter().any(|hook| name == hook) {
                 return None;
             }
 
             let hooks: Vec<_> = actor.hooks().iter().map(|hook| hook.name).collect();
-            let advice = format!("`{name}` is no hook of this {actor}; use `{}`", hooks.join("`, `"));
+            let advice = format!(
+                "`{name}` is no hook of this {actor}, so tumen never calls it by itself; use `{}`",
+                hooks.join("`, `")
+            );
             Some(warning(&function.attrs, name, &advice))
         }
         _ => None,

@@ -30,8 +30,17 @@ impl Stored {
     fn on_start(&mut self) {} //~ use `on_activate`, `on_deactivate`
     async fn on_stop(&mut self) {} //~ `on_stop` is no hook of this entity
 
+    fn on_call(&mut self) {} //~ `on_call` is no hook of this entity, so tumen never calls it by itself
+    fn on_message(&mut self, _text: String) {} //~ If the name is meant, add #[allow(deprecated)]
+    async fn pre_start(&mut self) {} //~ use `on_activate`
+
     #[allow(deprecated)]
     fn on_promote(&mut self) {}
+
+    #[allow(deprecated)]
+    fn on_cast(&mut self) {}
+
+    fn on_payment(&mut self) {}
 }
 
 #[derive(Default)]
@@ -42,4 +51,5 @@ impl Named {
     const MODE: Mode = Mode::Sync; //~ only in a replicated worker
 
     fn on_start() {} //~ `on_start` is no hook of this child
+    fn post_stop(&mut self) {} //~ `post_stop` is no hook of this child
 }
