@@ -54,8 +54,10 @@ const WAITING_MAX: usize = 1024;
 const MARKS_MAX: usize = 4;
 /// Key of the record with the remembered marks.
 const MEMORY_KEY: &[u8] = b"stores";
-/// Largest size of that record, in bytes.
-const MEMORY_LEN_MAX: usize = 64 << 10;
+/// Key of the record with the stores on which the cluster relies. A node greets before it has a snapshot.
+const NEEDED_KEY: &[u8] = b"needed-stores";
+/// Largest size of each of these records, in bytes.
+const MEMORY_LEN_MAX: usize = 256 << 10;
 
 /// Announcement on the topic `stores`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,13 +72,10 @@ pub(super) struct StoreMemory(Mutex<KnownStores>);
 impl StoreMemory {
     /// Loads the marks that earlier boots of this node stored.
     pub(super) fn load(store: &Store) -> Self {
-        let mut memory = KnownStores::default();
-        let stored = store.read(Space::Node, MEMORY_KEY).ok().flatten();
-        let marks = stored.and_then(|bytes| codec::decode::<Vec<StoreMark>>(&bytes, MEMORY_LEN_MAX).ok());
-        for mark in marks.unwrap_or_default() {
-            memory.record(mark);
-        }
-        Self(Mutex::new(memory))
+        let read = |key| store.read(Space::Node, key).ok().flatten();
+        let marks = read(MEMORY_KEY).and_then(|bytes| codec::decode(&bytes, MEMORY_LEN_MAX).ok());
+        let needed = read(NEEDED_KEY).and_then(|bytes| codec::decode(&bytes, MEMORY_LEN_MAX).ok());
+        Self(Mutex::new(KnownStores::restored(marks.unwrap_or_default(), needed.unwrap_or_default())))
     }
 
     /// Adds the remembered marks to a greeting.
@@ -123,17 +122,22 @@ impl RollbackDetector {
         let mut last = MarksAnnouncement::default();
         let mut saved = Instant::now();
         let mut is_new = false;
+        let mut known_hash = None;
         let mut next = upkeep::now();
 
         loop {
             tokio::select! {
                 biased;
                 () = upkeep::sleep_until(next) => {
-                    let members = self.snapshots.newest().map_or(0, |snapshot| snapshot.members.len());
+                    let snapshot = self.snapshots.newest();
+                    let members = snapshot.as_ref().map_or(0, |snapshot| snapshot.members.len());
                     next = upkeep::now() + ANNOUNCE_EVERY + ANNOUNCE_LATER_BY * u32::try_from(members).unwrap_or(0);
                     self.announce_marks(&mut last);
                     if lease_guard.is_open() && !self.has_rolled_back() {
                         self.record_served();
+                    }
+                    if let Some(snapshot) = snapshot && known_hash.replace(snapshot.hash) != Some(snapshot.hash) {
+                        is_new |= self.memory.0.lock().handle_snapshot(&snapshot);
                     }
                     if is_new && saved.elapsed() >= SAVE_EVERY {
                         saved = Instant::now();
@@ -203,7 +207,7 @@ impl RollbackDetector {
                     .marks
                     .into_iter()
                     .take(MARKS_MAX)
-                    .fold(false, |changed, mark| memory.record(mark) | changed)
+                    .fold(false, |changed, mark| memory.record(&message.publisher, mark) | changed)
             }
             Err(error) => {
                 tracing::warn!(from = %message.publisher, %error, "malformed store positions dropped");
@@ -215,10 +219,12 @@ impl RollbackDetector {
     /// Stores the remembered marks on disk, because all nodes may restart at the same time.
     async fn save_marks(&self) {
         let store = self.raft.store();
-        let marks: Vec<StoreMark> = self.memory.0.lock().marks().collect();
-        if let Err(error) =
-            store.write(Batch::new().put(Space::Node, MEMORY_KEY, codec::encode(&marks))).await
-        {
+        let batch = {
+            let memory = self.memory.0.lock();
+            let batch = Batch::new().put(Space::Node, MEMORY_KEY, codec::encode(&memory.marks()));
+            batch.put(Space::Node, NEEDED_KEY, codec::encode(&memory.needed_stores()))
+        };
+        if let Err(error) = store.write(batch).await {
             tracing::debug!(%error, "store positions of other nodes not written");
         }
     }

@@ -9,36 +9,108 @@
 //! lacks the votes and acknowledgements that its node gave since, and other nodes rely on those. The boot id alone does not
 //! reveal this: a snapshot of a running node has the present one.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::snapshot::Snapshot;
 use crate::SortedMap;
-use crate::ids::{Boot, Life};
+use crate::ids::{Boot, Life, NodeBoot, NodeName};
+use crate::sorting::{CollectOrdered, SharedSort};
 use crate::storage::StoreMark;
 
-/// Maximum number of stores that a node remembers. It keeps those whose nodes started last.
+/// Maximum number of stores that a node remembers.
 const STORES_MAX: usize = 1024;
 
 /// The greatest mark received for each store.
+///
+/// The memory and a greeting both have a limit. The stores on which the cluster relies come first, however long ago their
+/// nodes started, and then those whose nodes started last.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KnownStores(SortedMap<Life, StoreMark>);
+pub struct KnownStores {
+    stores: SortedMap<Life, KnownStore>,
+    /// The members, and the former members whose replicas still count.
+    needed_nodes: BTreeSet<NodeName>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct KnownStore {
+    mark: StoreMark,
+    /// The node that runs with this store. `None`: it is unknown, or has another store by now.
+    node: Option<NodeName>,
+}
 
 impl KnownStores {
-    /// Records the progress that a node reports for its store. Returns whether the mark is new.
-    pub fn record(&mut self, mark: StoreMark) -> bool {
-        if self.0.get(&mark.store_id).is_some_and(|known| *known >= mark) {
+    /// Restores the memory from the results of [`Self::marks`] and [`Self::needed_stores`].
+    pub fn restored(marks: Vec<StoreMark>, needed: Vec<(Life, NodeName)>) -> Self {
+        let stores = marks.into_iter().map(|mark| (mark.store_id, KnownStore { mark, node: None }));
+        let mut memory = Self { stores: stores.collect(), needed_nodes: BTreeSet::new() };
+
+        for (store_id, node) in needed {
+            if let Some(known) = memory.stores.get_mut(&store_id) {
+                known.node = Some(node.clone());
+                memory.needed_nodes.insert(node);
+            }
+        }
+        memory
+    }
+
+    /// Records the progress that a node reports for one of its stores. Returns whether anything is new.
+    pub fn record(&mut self, from: &NodeBoot, mark: StoreMark) -> bool {
+        let former = self.stores.get(&mark.store_id);
+        if former.is_some_and(|it| it.mark > mark || (it.mark == mark && it.node.is_some())) {
             return false;
         }
-        self.0.insert(mark.store_id, mark);
-        if self.0.len() > STORES_MAX
-            && let Some(oldest) =
-                self.0.values().min_by_key(|known| (known.boot, known.store_id)).map(|known| known.store_id)
+
+        // A name that returns with one empty disk after the other must not fill the places of the needed stores.
+        if former.is_none() {
+            for (_, known) in self.stores.iter_mut().filter(|(_, known)| known.mark.boot < from.boot) {
+                known.node.take_if(|node| *node == from.node);
+            }
+        }
+
+        self.stores.insert(mark.store_id, KnownStore { mark, node: Some(from.node.clone()) });
+        if self.stores.len() > STORES_MAX
+            && let Some(last) = self.stores.values().min_by_key(|known| self.rank(known))
         {
-            self.0.remove(&oldest);
+            let store_id = last.mark.store_id;
+            self.stores.remove(&store_id);
         }
         true
     }
 
-    /// All remembered marks.
-    pub fn marks(&self) -> impl Iterator<Item = StoreMark> {
-        self.0.values().copied()
+    /// Takes the nodes on which the cluster relies from a snapshot. Returns whether they have changed.
+    pub fn handle_snapshot(&mut self, snapshot: &Snapshot) -> bool {
+        let mut needed = snapshot.servers().map(|member| member.name().clone()).collect_set();
+        for replica in snapshot.partitions().flat_map(|(_, assignment)| &assignment.members) {
+            if !needed.contains(&replica.node) {
+                needed.insert(replica.node.clone());
+            }
+        }
+
+        let has_changed = needed != self.needed_nodes;
+        self.needed_nodes = needed;
+        has_changed
+    }
+
+    /// All remembered marks, the most important first.
+    pub fn marks(&self) -> Vec<StoreMark> {
+        let mut stores: Vec<&KnownStore> = self.stores.values().collect();
+        stores.shared_sort_by_cached_key(|known| Reverse(self.rank(known)));
+        stores.into_iter().map(|known| known.mark).collect()
+    }
+
+    /// The stores on which the cluster relies, each with its node.
+    pub fn needed_stores(&self) -> Vec<(Life, NodeName)> {
+        let needed = self.stores.values().filter(|known| self.is_needed(known));
+        needed.filter_map(|known| Some((known.mark.store_id, known.node.clone()?))).collect()
+    }
+
+    fn is_needed(&self, known: &KnownStore) -> bool {
+        known.node.as_ref().is_some_and(|node| self.needed_nodes.contains(node))
+    }
+
+    fn rank(&self, known: &KnownStore) -> (bool, Boot, Life) {
+        (self.is_needed(known), known.mark.boot, known.mark.store_id)
     }
 }
 
@@ -59,15 +131,16 @@ mod tests {
     #[test]
     fn the_greatest_mark_of_each_store_is_remembered() {
         let mut memory = KnownStores::default();
-        assert!(memory.record(mark(1, 5, 10)));
-        assert!(!memory.record(mark(1, 5, 9)) && !memory.record(mark(1, 4, 99)));
-        assert!(memory.record(mark(1, 6, 1)));
-        assert_eq!(memory.marks().collect::<Vec<_>>(), [mark(1, 6, 1)]);
+        let from = NodeBoot::new(NodeName::new("a").unwrap(), Boot::ZERO);
+        assert!(memory.record(&from, mark(1, 5, 10)));
+        assert!(!memory.record(&from, mark(1, 5, 9)) && !memory.record(&from, mark(1, 4, 99)));
+        assert!(memory.record(&from, mark(1, 6, 1)));
+        assert_eq!(memory.marks(), [mark(1, 6, 1)]);
         for store_id in 0..2 * STORES_MAX as u64 {
-            memory.record(mark(store_id + 2, store_id, 1));
+            memory.record(&from, mark(store_id + 2, store_id, 1));
         }
-        assert_eq!(memory.marks().count(), STORES_MAX);
-        assert!(memory.marks().all(|mark| mark.boot.0 >= STORES_MAX as u64));
+        assert_eq!(memory.marks().len(), STORES_MAX);
+        assert!(memory.marks().iter().all(|mark| mark.boot.0 >= STORES_MAX as u64));
     }
 
     #[test]

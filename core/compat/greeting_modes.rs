@@ -4,7 +4,6 @@ use crate::cluster::greeting::Greeting;
 use crate::cluster::kinds::{Adopted, Numbering};
 use crate::cluster::store_rollback::KnownStores;
 use crate::ids::{Boot, ClusterId, Kind, Life};
-use crate::sorting::SharedSort;
 use crate::storage::StoreMark;
 
 /// The entry by which a node refuses those that can't read format 3.
@@ -46,12 +45,10 @@ impl Greeting {
         Numbering::new(self.modes.iter().map(|(kind, _)| kind.clone()).filter(is_kind))
     }
 
-    /// Adds the marks that the sender remembers of other nodes' stores to the greeting, newest first.
+    /// Adds the marks that the sender remembers of other nodes' stores to the greeting, the most important first.
     #[must_use]
     pub fn with_store_marks(mut self, memory: &KnownStores) -> Self {
-        let mut marks: Vec<StoreMark> = memory.marks().collect();
-        marks.shared_sort_by_key(|mark| std::cmp::Reverse((mark.boot, mark.store_id)));
-        let entries = marks.into_iter().take(MARKS_MAX).filter_map(|mark| {
+        let entries = memory.marks().into_iter().take(MARKS_MAX).filter_map(|mark| {
             let StoreMark { store_id, boot, writes } = mark;
             Kind::new(&format!("{MARK_PREFIX}:{:x}:{:x}:{writes:x}", store_id.0, boot.0)).ok()
         });

@@ -7,6 +7,7 @@
 mod admission;
 mod assignment_balanced;
 mod assignment_strategies;
+mod clusters;
 mod coordinator;
 mod delays;
 mod failures;
@@ -18,5 +19,6 @@ mod parked_shards;
 mod partitioner_hash;
 mod planner;
 mod sessions;
+mod store_marks;
 mod stored_specs;
 mod storms;
