@@ -40,6 +40,8 @@
 //! reserved_keys      the configuration keys that are reserved for tumen
 //! restore            the record of an unfinished restore
 //! health             health of the cluster, with reasons and numbers
+//! margin             what stops without a set of nodes, and how many nodes or zones may fail
+//! zones              how many zones a quorum can spare, and zones that look mistaken
 //! trouble            what can be wrong with an actor
 //! voters             which nodes vote in Raft
 //! election           when a voter stands for election
@@ -72,6 +74,7 @@ pub mod labels;
 pub mod lease;
 pub mod local_view;
 pub mod loopback;
+pub mod margin;
 pub mod mark;
 pub mod member;
 pub mod membership;
@@ -100,3 +103,4 @@ pub mod transport;
 pub(crate) mod trouble;
 pub mod voters;
 pub mod weights;
+mod zones;

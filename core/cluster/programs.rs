@@ -65,6 +65,11 @@ impl<'a> Programs<'a> {
         Self::of(members).0.values().any(|hosts| *hosts < all)
     }
 
+    /// All kinds, sorted.
+    pub fn kinds(&self) -> impl Iterator<Item = PartitionKind<'a>> {
+        self.0.keys().copied()
+    }
+
     /// Number of members that have a kind.
     pub fn hosts(&self, kind: PartitionKind<'a>) -> usize {
         self.0.get(&kind).copied().unwrap_or_default()

@@ -124,6 +124,13 @@ impl Record {
         (self.members.len() + 1).saturating_sub(self.write_quorum())
     }
 
+    /// The lowest write quorum that dropping missing members can reach. It is never below the seal quorum, so the partition
+    /// serves with this many members.
+    pub fn lowest_write_quorum(&self, floor: u32) -> usize {
+        let floor = self.write_quorum().min(floor as usize).min(self.members.len());
+        floor.max(self.high.div_ceil(2) as usize)
+    }
+
     /// True if the change to `next` does not lower the write quorum below `floor`.
     pub fn keeps_floor(&self, next: &Self, floor: u32) -> bool {
         next.write_quorum() >= self.write_quorum().min(floor as usize)

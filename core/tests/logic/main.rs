@@ -13,6 +13,7 @@ mod delays;
 mod failures;
 mod fields;
 mod load;
+mod margin;
 mod names_storm;
 mod outcomes;
 mod parked_shards;

@@ -64,8 +64,7 @@ impl<E: Payload> Primary<E> {
 
     /// The lowest write quorum that dropping missing members can reach.
     pub(in super::super) fn lowest_write_quorum(&self) -> usize {
-        let floor = self.record.write_quorum().min(self.config.floor as usize).min(self.record.members.len());
-        floor.max(self.record.high.div_ceil(2) as usize)
+        self.record.lowest_write_quorum(self.config.floor)
     }
 
     /// True if this change is urgent. The removal of a replica whose node is gone is not urgent if W members are on
