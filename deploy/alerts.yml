@@ -52,6 +52,11 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations: { summary: "Something is missing. tumen health names it." }
+      - alert: TumenMarginShort
+        expr: tumen_margin_short == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The cluster survives fewer failures than it could, or than before a loss. Run tumen doctor." }
       - alert: TumenCallsFail
         expr: sum without (outcome) (rate(tumen_call_seconds_count{outcome!~"ok|rejected"}[5m])) / sum without (outcome) (rate(tumen_call_seconds_count[5m])) > 0.01
         for: 5m

@@ -11,6 +11,9 @@ pub use tumen_actors::node::{NotRecovered, Recovered, Survey};
 pub use tumen_core::cluster::coordinator::{AskError, Move as PlannedMove, Preview};
 pub use tumen_core::cluster::drains::{Progress as DrainProgress, Stage as DrainStage};
 pub use tumen_core::cluster::format::Format;
+pub use tumen_core::cluster::margin::{
+    Consequence, ConsequenceKind, Margin, Shortfall, StopCheck, Tolerance,
+};
 pub use tumen_core::cluster::recovery::Lineage;
 pub use tumen_core::cluster::requests::AcceptLossOutcome;
 pub use tumen_core::cluster::settings::{

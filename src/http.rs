@@ -43,6 +43,7 @@ mod kv;
 mod letters;
 mod limits;
 mod losses;
+mod margin;
 mod measuring;
 mod messages;
 mod meta;

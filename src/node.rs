@@ -37,6 +37,7 @@ pub(crate) mod letters;
 mod limit_settings;
 mod load;
 pub(crate) mod load_survey;
+mod margin;
 pub(crate) mod message_names;
 mod name_client;
 mod obstacles;

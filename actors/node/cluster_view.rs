@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use tumen_core::cluster::coordinator::LaggingReplicas;
 use tumen_core::cluster::health::{PausedFailback, Reason};
 use tumen_core::cluster::local_view::Connectivity;
 use tumen_core::cluster::snapshot::Snapshot;
@@ -31,6 +32,8 @@ pub(super) struct ClusterView {
     pub(super) link_reasons: watch::Sender<Vec<Reason>>,
     /// The pauses that this node imposes while it leads.
     pub(super) paused_failbacks: watch::Sender<Vec<PausedFailback>>,
+    /// The last reports of all nodes about their replicas that lag.
+    pub(super) lagging: Mutex<LaggingReplicas>,
     pub(super) events: Events,
     leader: watch::Sender<(Term, Option<NodeName>)>,
     /// The voters, as the leader of this term announced them.
@@ -51,6 +54,7 @@ impl ClusterView {
             health,
             link_reasons: watch::Sender::default(),
             paused_failbacks: watch::Sender::default(),
+            lagging: Mutex::default(),
             events: Events::default(),
             leader: watch::Sender::default(),
             announced_voters: watch::Sender::default(),

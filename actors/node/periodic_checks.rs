@@ -107,7 +107,7 @@ pub(super) async fn check_invariants(parts: Arc<Opaque<NodeParts>>, rebalance: R
 }
 
 /// Returns the snapshot with all steps that followed it, if this node has them. Only a voter does.
-fn with_in_sync_updates(consensus: &consensus::Handle, snapshot: Arc<Snapshot>) -> Arc<Snapshot> {
+pub(super) fn with_in_sync_updates(consensus: &consensus::Handle, snapshot: Arc<Snapshot>) -> Arc<Snapshot> {
     let updated = consensus.state().borrow().state.snapshot.clone();
     let same = |other: &Arc<Snapshot>| other.cluster == snapshot.cluster && other.version == snapshot.version;
     updated.filter(same).unwrap_or(snapshot)

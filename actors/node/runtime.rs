@@ -2,6 +2,7 @@
 
 mod arbiter;
 mod knowledge;
+mod margin;
 mod readiness;
 mod records;
 mod requirements;

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Results go to stdout and everything else to stderr. The exit code is 0 on success, 1 if the command failed and 2 for
-//! wrong usage. `health` and `doctor` report their findings through it.
+//! wrong usage. `health`, `doctor` and `ok-to-stop` report their findings through it.
 
 mod actors;
 mod archive;
@@ -34,6 +34,7 @@ mod indexes;
 mod interrupt;
 mod limits;
 mod load_balance;
+mod margin;
 mod message_check;
 mod messages;
 mod missing;

@@ -10,9 +10,10 @@ use crate::node::question::Question;
 pub(crate) const SERVICE: Service = Service::Load;
 
 /// The first match counts, so longer words precede their beginnings. The question for the load has none.
-const WORDS: [(Question, &str); 14] = [
+const WORDS: [(Question, &str); 15] = [
     (Question::Ping, "ping"),
     (Question::Work, "work"),
+    (Question::Margin, "margin "),
     (Question::Singletons, "singletons"),
     (Question::View, "view"),
     (Question::RemoveSetAside, "set-aside remove "),

@@ -5,6 +5,7 @@
 //! ```
 
 mod actors;
+mod margin;
 mod page;
 mod shards;
 mod storage;
@@ -48,6 +49,7 @@ fn page(app: &AppState) -> String {
     put_node(&mut page, node);
     put_cluster(&mut page, node);
     put_health(&mut page, node);
+    margin::put(&mut page, node);
     put_invariants(&mut page, node);
     put_requests(&mut page, node);
     put_promotions(&mut page, node);

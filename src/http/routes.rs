@@ -60,6 +60,8 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster", get(cluster))
         .route("/cluster/actors", get(actors::list))
         .route("/cluster/actors/restart", post(actors::restart))
+        .route("/cluster/margin", get(super::margin::show))
+        .route("/cluster/ok-to-stop", get(super::margin::ok_to_stop))
         .route("/cluster/recovery", get(recovery::survey).merge(post(recovery::recover)))
         .route("/cluster/seeds", get(seeds::list))
         .route("/cluster/purge", get(purge::status).merge(post(purge::begin)))

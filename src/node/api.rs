@@ -17,6 +17,7 @@ pub(super) mod subscriptions;
 pub(super) mod admin;
 pub(super) mod cluster;
 mod draining;
+mod margin;
 mod partitions;
 pub(super) mod replicas;
 pub(super) mod settings;

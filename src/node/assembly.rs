@@ -35,6 +35,7 @@ use super::letters::Letters;
 use super::load::Loads;
 use super::load_balancer::follow_load;
 use super::load_survey::LoadSurveys;
+use super::margin::Margins;
 use super::message_names::{MessageNames, MessageSender};
 use super::name_client::NameClient;
 use super::partition_client::PartitionClient;
@@ -133,6 +134,7 @@ impl Node {
         let inquiries = Arc::new(Inquiries {
             loads: Loads::new(cluster.clone()),
             views: Views::new(cluster.clone(), Arc::clone(&readiness), config.is_findable()),
+            margins: Margins::new(cluster.clone()),
             indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
             load_surveys: LoadSurveys::new(cluster.clone()),
             purges: Purges::new(cluster.clone(), partitions.clone()),
@@ -220,6 +222,7 @@ fn start_tasks(
     task::spawn(stopping.clone().run_until_cancelled_owned(limit_settings::follow(node.runtime().clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(certificates::watch(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(node.inquiries().trees.clone().follow_failures()));
+    task::spawn(stopping.clone().run_until_cancelled_owned(node.inquiries().margins.clone().follow()));
     if node.config().rebalance_by_load {
         task::spawn(stopping.clone().run_until_cancelled_owned(follow_load(node.clone())));
     }

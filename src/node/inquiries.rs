@@ -11,6 +11,7 @@ use super::declarations::Declarations;
 use super::index_client::IndexClient;
 use super::load::Loads;
 use super::load_survey::LoadSurveys;
+use super::margin::Margins;
 use super::purge::Purges;
 use super::question::Question;
 use super::set_aside::SetAsideData;
@@ -24,6 +25,7 @@ use crate::compat::questions;
 pub(crate) struct Inquiries {
     pub(crate) loads: Loads,
     pub(crate) views: Views,
+    pub(crate) margins: Margins,
     pub(crate) declarations: Declarations,
     pub(crate) load_surveys: LoadSurveys,
     pub(crate) set_aside: SetAsideData,
@@ -60,6 +62,9 @@ impl Inquiries {
                 task::spawn(async move {
                     reply.send(&serde_json::to_vec(&self.load_surveys.own()).unwrap_or_default());
                 });
+            }
+            Question::Margin => {
+                task::spawn(async move { reply.send(&self.margins.answer(&argument)) });
             }
             Question::View => {
                 task::spawn(async move { reply.send(json!(self.views.own()).to_string().as_bytes()) });

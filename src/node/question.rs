@@ -9,6 +9,8 @@ pub(crate) enum Question {
     Ping,
     /// The work of its actors, for placement by load.
     Work,
+    /// The margin, from the leader. The argument is the query as JSON.
+    Margin,
     /// Its declarations.
     Singletons,
     /// Its view of the cluster.

@@ -45,7 +45,7 @@ impl PartitionReports {
         }
     }
 
-    /// Passes the reports of all nodes to the coordinator.
+    /// Passes the reports of all nodes to the coordinator, and keeps them for the margin.
     pub(in crate::node) async fn follow_lagging(
         self: Arc<Self>,
         coordinator: ActorPort<AssignmentCoordinatorMsg>,
@@ -58,6 +58,7 @@ impl PartitionReports {
                     reports.insert(publisher, lagging.into_iter().collect());
                 }
             }
+            self.view.lagging.lock().clone_from(&reports);
             coordinator.cast(AssignmentCoordinatorMsg::Lagging(reports));
             if matches!(upkeep::timeout(REPEAT_EVERY, changes.recv()).await, Some(None)) {
                 return;

@@ -114,6 +114,9 @@ pub(crate) enum CliError {
     /// A file could not be read or written.
     #[error("{}: {why}", path.display())]
     File { path: PathBuf, why: String },
+    /// A command for a zone found no node, so nothing was sent.
+    #[error("no running member is in the zone {0:?}; nothing was changed; `tumen nodes` lists the zones")]
+    EmptyZone(String),
     /// A backup could not be created or restored.
     #[error("{0}")]
     Backup(String),

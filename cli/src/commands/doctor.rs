@@ -8,6 +8,7 @@ mod damage;
 mod limits;
 mod links;
 mod load;
+mod margin;
 mod messages;
 mod quorums;
 mod reasons;
@@ -118,6 +119,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     found.extend(blocked_indexes(client)?);
     found.extend(comparison::local_problems(&survey));
     found.extend(arbiter::missing_rights(client)?);
+    found.extend(margin::findings(client)?);
     found.extend(violation_finding(&violations(client)?));
     found.extend(settings::differences(client)?.iter().map(|difference| setting_finding(difference)));
 

@@ -8,7 +8,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value as Json;
 use tumen::config::Value;
-use tumen::http::shapes::{DrainProgress, Draining, OrderDrain, SetWeight, Undrained, WeightSet};
+use tumen::http::shapes::{Cluster, DrainProgress, Draining, OrderDrain, SetWeight, Undrained, WeightSet};
 
 use super::client::{CliError, Client, CommonArgs, ParsedResponse, encoded};
 use super::output::{print_error, print_line, show};
@@ -23,11 +23,22 @@ const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
 /// Longest interval at which it prints them again.
 const EXPLAIN_EVERY: Duration = Duration::from_secs(30);
 
+/// The nodes of `tumen drain` and `tumen undrain`.
+#[derive(Debug, Args)]
+pub(super) struct Target {
+    /// Name of the node.
+    #[arg(required_unless_present = "zone")]
+    node: Option<String>,
+    /// Take all running nodes of this zone instead.
+    #[arg(long, conflicts_with = "node")]
+    zone: Option<String>,
+}
+
 /// Options of `tumen drain`.
 #[derive(Debug, Args)]
 pub(super) struct DrainArgs {
-    /// Name of the node.
-    node: String,
+    #[command(flatten)]
+    target: Target,
     /// Make the node leave the cluster after the drain. It hands over all its replicas and is then no longer a member; end
     /// its process afterwards.
     #[arg(long)]
@@ -49,17 +60,54 @@ impl DrainArgs {
     }
 }
 
-/// Starts a drain and follows its progress.
+impl Target {
+    fn nodes(&self, client: &Client) -> Result<Vec<String>, CliError> {
+        let Some(zone) = &self.zone else { return Ok(Vec::from_iter(self.node.clone())) };
+        let mut nodes = client.get::<Cluster>("/cluster")?.value.nodes;
+        nodes.retain(|node| node.zone.as_ref() == Some(zone) && matches!(&*node.state, "up" | "leaving"));
+        if nodes.is_empty() {
+            return Err(CliError::EmptyZone(zone.clone()));
+        }
+        Ok(nodes.into_iter().map(|node| node.name).collect())
+    }
+}
+
+/// Starts the drains and follows their progress.
 pub(super) fn drain(client: &Client, args: &DrainArgs) -> Result<ExitCode, CliError> {
-    let DrainArgs { node, leave, no_wait, wait, common } = args;
     let begun = Instant::now();
-    let path = format!("/nodes/{}/drain", encoded(node));
-    let response = client.post::<Json>(&path, &OrderDrain { leave: *leave, wait: false })?;
+    let nodes = args.target.nodes(client)?;
+
+    // All drains begin first, so that the replicas of one node don't move to the next one.
+    let order = OrderDrain { leave: args.leave, wait: false };
+    let mut responses = Vec::new();
+    for node in &nodes {
+        let response = client.post::<Json>(&drain_path(node), &order);
+        responses.push(response.map_err(|why| after_others(responses.len(), why))?);
+    }
+
+    for (node, response) in nodes.iter().zip(responses) {
+        if !follow(client, args, node, response, begun)? {
+            return Ok(ExitCode::FAILURE);
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Follows the progress of one node from the response to its order. Returns false if the time has run out.
+fn follow(
+    client: &Client,
+    args: &DrainArgs,
+    node: &str,
+    response: ParsedResponse<Json>,
+    begun: Instant,
+) -> Result<bool, CliError> {
+    let DrainArgs { leave, no_wait, wait, common, .. } = args;
+    let path = drain_path(node);
     if response.value.get("done").is_none() {
         // A node of an older version responds only after the end of the drain.
         let done = parse_as::<Draining>(client, response)?;
         show(&done, common.json, |done| handed_over(done, node, *leave))?;
-        return Ok(ExitCode::SUCCESS);
+        return Ok(true);
     }
 
     let mut progress = parse_as::<DrainProgress>(client, response)?;
@@ -73,7 +121,7 @@ pub(super) fn drain(client: &Client, args: &DrainArgs) -> Result<ExitCode, CliEr
                 print_line(progress.raw.trim_end())?;
             }
             print_error(&remaining_text(&progress.value));
-            return Ok(ExitCode::FAILURE);
+            return Ok(false);
         }
 
         bar.show(&progress.value);
@@ -96,16 +144,29 @@ pub(super) fn drain(client: &Client, args: &DrainArgs) -> Result<ExitCode, CliEr
 
     bar.end();
     show(&progress, common.json, progress_text)?;
-    Ok(ExitCode::SUCCESS)
+    Ok(true)
 }
 
-/// Cancels a node's drain.
-pub(super) fn undrain(client: &Client, json: bool, node: &str) -> Result<(), CliError> {
-    let response = client.delete_if::<Undrained>(&format!("/nodes/{}/drain", encoded(node)), None)?;
-    show(&response, json, |Undrained { version, node, changed, .. }| match changed {
-        true => format!("version {version}: {node} is no longer drained and receives its share again"),
-        false => format!("{node} is not drained; nothing was changed"),
-    })
+/// Cancels the drains of the nodes.
+pub(super) fn undrain(client: &Client, json: bool, target: &Target) -> Result<(), CliError> {
+    for (done, node) in target.nodes(client)?.iter().enumerate() {
+        let response = client.delete_if::<Undrained>(&drain_path(node), None);
+        let response = response.map_err(|why| after_others(done, why))?;
+        show(&response, json, |Undrained { version, node, changed, .. }| match changed {
+            true => format!("version {version}: {node} is no longer drained and receives its share again"),
+            false => format!("{node} is not drained; nothing was changed"),
+        })?;
+    }
+    Ok(())
+}
+
+fn drain_path(node: &str) -> String {
+    format!("/nodes/{}/drain", encoded(node))
+}
+
+/// Returns the error of an order that has followed `done` others.
+fn after_others(done: usize, why: CliError) -> CliError {
+    if done > 0 { why.after_partial_change() } else { why }
 }
 
 /// Changes the weight of a running node.

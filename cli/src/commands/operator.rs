@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use tumen::admin::Margin;
 use tumen::http::shapes::{
     Cluster, ClusterHealth, Departed, Node, NodeLabels, Partition, PartitionStats, Partitions, Plan,
     Rebalanced,
@@ -17,8 +18,8 @@ use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
 use super::upgrade::{data_format, format_text};
 use super::{
     actors, backup, check, child_balance, cluster, configuration, doctor, draining, effects, entity,
-    exchange, founding, health, indexes, limits, load_balance, messages, names, partition, process, purge,
-    restore, set_aside, settings, shards, state, storage, top, transfers, tree, watch,
+    exchange, founding, health, indexes, limits, load_balance, margin, messages, names, partition, process,
+    purge, restore, set_aside, settings, shards, state, storage, top, transfers, tree, watch,
 };
 
 /// The operator commands.
@@ -90,15 +91,21 @@ pub(super) enum OperatorCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Move all primaries and replicas off a node and follow the progress to the end.
+    /// Show what would stop or be lost if these nodes, or all nodes of a zone, ended now. Changes nothing.
+    ///
+    /// The answer covers the voters, the replicas that are in sync, the name directories, and kinds and labels. It assumes that
+    /// the nodes end together and hand nothing over. The exit code is 0 if the cluster would continue to serve everything, 1 if
+    /// it would not, and 3 if the request failed.
+    OkToStop(margin::OkToStopArgs),
+    /// Move all primaries and replicas off a node, or off all nodes of a zone, and follow the progress to the end.
     ///
     /// The node stays a member, keeps its vote and receives no new replicas. A replica that no other node can hold stays on
     /// it. The drain survives changes of the leader. It ends with `tumen undrain`, or when the node's process is restarted.
     Drain(draining::DrainArgs),
-    /// Cancel the drain of a node, which then receives its share of the replicas again.
+    /// Cancel the drain of a node or a zone, which then receives its share of the replicas again.
     Undrain {
-        /// Name of the node.
-        node: String,
+        #[command(flatten)]
+        target: draining::Target,
         #[command(flatten)]
         common: CommonArgs,
     },
@@ -232,8 +239,8 @@ impl OperatorCommand {
     /// Runs the command.
     pub(super) fn run(&self) -> Result<ExitCode, CliError> {
         match self.execute() {
-            // The usual exit code for a failure would mean that the cluster is degraded.
-            Err(why) if matches!(self, Self::Health(_)) => {
+            // The usual exit code for a failure would be an answer: the cluster is degraded, or needs the nodes.
+            Err(why) if matches!(self, Self::Health(_) | Self::OkToStop(_)) => {
                 print_error(&why);
                 Ok(health::UNKNOWN.into())
             }
@@ -275,7 +282,9 @@ impl OperatorCommand {
                 show(&client.get(&plan_path(*add, remove.as_deref()))?, common.json, plan_text)
             }
             Self::Drain(args) => return ignore_broken_pipe(draining::drain(&client, args)),
-            Self::Undrain { node, .. } => draining::undrain(&client, common.json, node),
+            Self::Undrain { target, .. } => draining::undrain(&client, common.json, target),
+            // A closed pipe must not pass for "ok".
+            Self::OkToStop(args) => return margin::ok_to_stop(&client, args),
             Self::Weight { node, weight, .. } => draining::set_weight(&client, common.json, node, *weight),
             Self::Names(args) => names::run_names(&client, common.json, args),
             Self::Children(args) => names::run_children(&client, common.json, "/children", args),
@@ -346,6 +355,7 @@ impl OperatorCommand {
             | Self::Weight { common, .. }
             | Self::Watch { common, .. } => common,
             Self::Drain(args) => args.common(),
+            Self::OkToStop(args) => &args.common,
             Self::Health(args) => args.common(),
             Self::LogLevel(args) => args.common(),
             Self::Names(args) => args.common(),
@@ -400,6 +410,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         indexes: Vec<tumen::index::IndexStatus>,
         #[serde(skip_serializing_if = "Option::is_none")]
         lease: Option<tumen::http::shapes::ClusterLease>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        margin: Option<Margin>,
     }
 
     let response = client.get::<Cluster>("/cluster")?;
@@ -413,6 +425,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let catching_up = transfers::catching_up(client)?;
     let format = data_format(client)?;
     let lease = settings::lease(client)?;
+    let margin = margin::of_cluster(client)?;
     let arbiter = doctor::arbiter::reasons(client)?;
     let failback_paused = health::reasons(client, "failback_paused")?;
     let storage = storage::of_cluster(client)?;
@@ -439,6 +452,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             indexes,
             set_aside,
             lease,
+            margin,
             lost,
         };
         return Ok(print_line(serde_json::to_string(&status).map_err(io::Error::from)?)?);
@@ -455,7 +469,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         ["snapshot", &format!("version {version}, term {term}")],
         ["leader", leader.as_deref().unwrap_or("none")],
         ["nodes", &state_counts(&nodes)],
-        ["voters", &voter_list(&nodes)],
+        ["voters", &voter_list(&nodes, margin.as_ref())],
         ["partitions", &served_text(served, stats.total_partitions, &lost)],
         ["this node", &unready.map_or_else(|| "ready".to_owned(), |why| format!("not ready: {why}"))],
     ];
@@ -467,6 +481,10 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         print_line(format_args!("{label:<12}{value}"))?;
     }
 
+    if let Some(margin) = &margin {
+        let text = margin.shortfall.as_ref().map_or(&margin.message, |shortfall| &shortfall.message);
+        print_line(format_args!("{:<12}{text}", "margin"))?;
+    }
     if let Some(format) = format.as_ref().and_then(format_text) {
         print_line(format_args!("{:<12}{format}", "format"))?;
     }
@@ -541,9 +559,16 @@ fn state_counts(nodes: &[Node]) -> String {
     states.iter().map(|(state, count)| format!("{count} {state}")).collect::<Vec<_>>().join(", ")
 }
 
-/// The voters: `3 (node-1, node-2, node-3)`.
-fn voter_list(nodes: &[Node]) -> String {
-    let names: Vec<&str> = nodes.iter().filter(|node| node.votes).map(|node| node.name.as_str()).collect();
+/// The voters: `3 (node-1, node-2, node-3 MISSING)`.
+fn voter_list(nodes: &[Node], margin: Option<&Margin>) -> String {
+    let mut names: Vec<String> =
+        nodes.iter().filter(|node| node.votes).map(|node| node.name.clone()).collect();
+    for voter in margin.iter().flat_map(|margin| &margin.missing_voters) {
+        // A voter that has returned is listed before it is a member again.
+        if !names.iter().any(|name| name == voter.as_str()) {
+            names.push(format!("{voter} MISSING"));
+        }
+    }
     if names.is_empty() { "unknown".into() } else { format!("{} ({})", names.len(), names.join(", ")) }
 }
 

@@ -26,6 +26,7 @@ const FILES: &[(&str, &str, &str)] = &[
     script!("load.js"),
     script!("main.js"),
     script!("map.js"),
+    script!("margin.js"),
     script!("nodes.js"),
     script!("playground.js"),
     script!("search.js"),

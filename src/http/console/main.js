@@ -5,6 +5,7 @@ import { byId, show } from "./dom.js";
 import { showHealth, showInvariants } from "./health.js";
 import { showLoad } from "./load.js";
 import { showMap } from "./map.js";
+import { refreshMargin } from "./margin.js";
 import { showNodes } from "./nodes.js";
 import { openPlayground } from "./playground.js";
 import { refreshSearch } from "./search.js";
@@ -25,6 +26,7 @@ function onFrame(frame, isFirst) {
   byId("login").hidden = true;
   if (frame.loads) state.rates = showLoad(state);
   showHealth(state);
+  refreshMargin();
   showInvariants(state);
   showMap(state);
   showNodes(state);

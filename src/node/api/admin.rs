@@ -7,6 +7,7 @@ use crate::node::handle::Node;
 /// | To | Begin with |
 /// |---|---|
 /// | move load | [`drain_node`](Self::drain_node), [`set_weight`](Self::set_weight), [`rebalance_partitions`](Self::rebalance_partitions), [`preview`](Self::preview) |
+/// | see what may fail | [`margin`](Self::margin), [`ok_to_stop`](Self::ok_to_stop) |
 /// | look at partitions | [`list_partitions`](Self::list_partitions), [`partition_stats`](Self::partition_stats), [`moves`](Self::moves) |
 /// | change settings and secrets | [`set_cluster_setting`](Self::set_cluster_setting), [`set_lease`](Self::set_lease), [`upgrade_cluster`](Self::upgrade_cluster), [`reload_secrets`](Self::reload_secrets) |
 /// | check replicas | [`full_sync`](Self::full_sync), [`invariants`](Self::invariants) |

@@ -1,0 +1,43 @@
+//! Collects what this node knows for the [margin](tumen_core::cluster::margin).
+
+use tumen_core::cluster::departures::Departures;
+use tumen_core::cluster::floor::Floor;
+use tumen_core::cluster::margin::Facts;
+use tumen_core::cluster::voters::Voters;
+use tumen_core::sorting::CollectOrdered;
+
+use super::Runtime;
+use crate::node::periodic_checks::with_in_sync_updates;
+
+impl Runtime {
+    /// Returns the present facts. `None`: this node is no member, or is cut off, so its snapshot may be outdated.
+    pub fn margin_facts(&self) -> Option<Facts> {
+        let parts = &self.parts;
+        self.check_directories(&[]).ok()?;
+        let consensus = parts.raft.consensus();
+        let snapshot = with_in_sync_updates(&consensus, self.snapshots().newest()?);
+
+        // The log of a node that has lost its vote still names the voters of that time.
+        let active_voters = self.voters();
+        let voters = match active_voters.contains(&parts.id.node) {
+            true => consensus.metrics().borrow().voters.clone(),
+            false => Voters::new(),
+        };
+
+        let peers = parts.transport.sessions().into_iter().map(|session| session.peer);
+        let reached = peers.chain([parts.id.clone()]).collect_set();
+        let lagging = parts.view.lagging.lock().clone();
+        let view = self.configuration().view();
+
+        Some(Facts {
+            snapshot,
+            voters,
+            active_voters,
+            reached,
+            lagging,
+            departures: Departures::of(view.configuration()),
+            floor: Floor::of(view.configuration()),
+            each_side_serves: parts.identity.each_side_serves(),
+        })
+    }
+}

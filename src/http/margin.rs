@@ -1,0 +1,37 @@
+//! `GET /cluster/margin` and `GET /cluster/ok-to-stop`: what the cluster can lose.
+
+use axum::Json;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use serde::Deserialize;
+use tumen_core::cluster::margin::{Margin, StopCheck};
+
+use super::app::{AppState, node_name};
+use super::error_response::ErrorResponse;
+
+/// Query of `GET /cluster/ok-to-stop`.
+#[derive(Deserialize)]
+pub(super) struct StopQuery {
+    /// Names, separated by commas.
+    nodes: Option<String>,
+    zone: Option<String>,
+}
+
+pub(super) async fn show(State(app): State<AppState>) -> Result<Json<Margin>, ErrorResponse> {
+    Ok(Json(app.node.admin().margin().await?))
+}
+
+pub(super) async fn ok_to_stop(
+    State(app): State<AppState>,
+    query: Result<Query<StopQuery>, QueryRejection>,
+) -> Result<Json<StopCheck>, ErrorResponse> {
+    let Query(query) = query.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    match (query.nodes, query.zone) {
+        (Some(nodes), None) => {
+            let nodes = nodes.split(',').map(node_name).collect::<Result<Vec<_>, _>>()?;
+            Ok(Json(app.node.admin().ok_to_stop(&nodes).await?))
+        }
+        (None, Some(zone)) => Ok(Json(app.node.admin().ok_to_stop_zone(&zone).await?)),
+        _ => Err(ErrorResponse::bad_request("pass either nodes=NAME,NAME or zone=ZONE")),
+    }
+}
