@@ -1,8 +1,9 @@
 //! Stops a node gracefully. It hands over its partitions, then its children, its vote and its leadership; after that it
-//! runs the hooks of the children, workers and entities that remain, returns its lease and ends its sessions.
+//! runs the hooks of the children, workers and entities that remain, waits until its replicas are replaced, returns its
+//! lease and ends its sessions.
 //!
 //! ```text
-//!  departure, committed ─▶ partitions served and writable elsewhere ─▶ children ─▶ vote ─▶ leadership ─▶ hooks ─▶ casts ─▶ close
+//!  departure, committed ─▶ partitions served and writable elsewhere ─▶ children ─▶ vote ─▶ leadership ─▶ hooks ─▶ casts ─▶ replicas ─▶ close
 //!        └ each step has a time limit, and all of them end immediately if no node stays that could take over
 //! ```
 //!
@@ -14,12 +15,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tumen_core::cluster::arbiter::has_outsiders;
 use tumen_core::cluster::coordinator::Departure;
+use tumen_core::cluster::departures::Departures;
+use tumen_core::cluster::floor::Floor;
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::Status;
-use tumen_core::cluster::requests::ClusterRequest;
+use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::voters;
-use tumen_core::ids::{GroupId, NodeBoot, NodeName};
+use tumen_core::ids::{GroupId, NodeBoot, NodeName, Version};
 use tumen_core::names::directories;
 use tumen_core::partitions::reconcile::local_assignments;
 
@@ -52,6 +55,10 @@ const RETURNS_WITHIN: Duration = Duration::from_secs(5);
 
 /// Deadline for a successor to lead. The other voters elect a leader in less time.
 const LEADERSHIP_WITHIN: Duration = Duration::from_secs(1);
+
+/// Interval between two requests for the replicas that count, and the time for the leader's answer.
+const CHECK_REPLICAS_EVERY: Duration = Duration::from_millis(100);
+const REPLICAS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Number of partitions of a stopping peer that are asked whether they still serve, and the time for their answers.
 const PROBES_MAX: usize = 256;
@@ -142,6 +149,9 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     let for_returns = RETURNS_WITHIN.min(time_until(deadlines.all) / 2);
     while_others_stay(parts, std::future::pending(), wait_for_returns(names, for_returns)).await;
     names.handle_hooks_ended();
+
+    // This comes last, because a large copy takes all the time that it gets. The copies have been running meanwhile.
+    while_others_stay(parts, sleep(time_until(deadlines.handovers)), wait_for_replacements(parts)).await;
     if successors(parts).is_empty() {
         warn_of_losses(parts);
         let _ = tokio::time::timeout_at(deadlines.handlers, wait_for_stopping_peers(parts)).await;
@@ -348,6 +358,31 @@ async fn hand_over_partitions(parts: &NodeParts) {
     }
 }
 
+/// Waits until the replicas that this node doesn't return with no longer count (M9). Without a leader none is replaced.
+async fn wait_for_replacements(parts: &NodeParts) {
+    let is_counted = |snapshot: &Snapshot| {
+        let Some(configuration) = parts.configuration.of(snapshot.cluster) else { return false };
+        Departures::of(&configuration).awaits_replacement(
+            snapshot,
+            &parts.id.node,
+            &Floor::of(&configuration),
+        )
+    };
+    if !parts.view.snapshots.newest().is_some_and(|snapshot| is_counted(&snapshot)) {
+        return;
+    }
+
+    // Between two snapshots only voters learn which replicas count.
+    loop {
+        let request = ClusterRequest::PullSnapshot { known: Version::ZERO };
+        match parts.leader_requests.send_to_leader(request, REPLICAS_WITHIN).await {
+            Ok(ClusterReply::NewerSnapshot(Some(snapshot))) if is_counted(&snapshot) => {}
+            Ok(_) | Err(_) => return,
+        }
+        sleep(CHECK_REPLICAS_EVERY).await;
+    }
+}
+
 /// Waits until the children of this node run elsewhere, if they can.
 async fn hand_over_children(names: &Names) {
     while names.has_children_for_others() || names.keeps_handovers() {
@@ -355,7 +390,7 @@ async fn hand_over_children(names: &Names) {
     }
 }
 
-/// Waits until the other voters have a quorum without this node, if that takes a change of voters that is still under way.
+/// Waits until another node has this one's vote, or the other voters have a quorum without it and no node can take it (V5).
 /// If a leader left as the only voter, there would be no quorum until it returned.
 async fn hand_over_vote(parts: &NodeParts) {
     let consensus = parts.raft.consensus();

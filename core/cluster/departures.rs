@@ -98,6 +98,39 @@ impl Departures {
             })
     }
 
+    /// Returns whether a replica on a stopping node still counts, and is about to be replaced or retired. If the node exits
+    /// before that, its partition can't spare a further replica (M9).
+    ///
+    /// The replicas of a node that is expected back are still wanted, so it waits for none of them.
+    pub fn awaits_replacement(&self, snapshot: &Snapshot, node: &NodeName, floor: &Floor) -> bool {
+        let leaving = self.leaving(snapshot);
+        let stays = |member: &Member| {
+            member.status.may_serve() && !snapshot.is_silent(member) && !leaving.contains(member.name())
+        };
+
+        let is_being_replaced = |assignment: &Assignment, floor: u32| {
+            let mut wanted = assignment.copies.iter().map(|at| &snapshot.members[*at as usize]);
+            if !assignment.is_in_sync(node) || wanted.clone().any(|member| member.name() == node) {
+                return false;
+            }
+
+            // Only a primary that has the partition's data changes its replicas.
+            let primary = snapshot.primary(assignment);
+            if !primary.is_some_and(|it| stays(it) && assignment.is_in_sync(it.name())) {
+                return false;
+            }
+
+            let is_surplus = assignment.members.len() > assignment.copies.len();
+            wanted.any(|member| stays(member) && !assignment.is_in_sync(member.name()))
+                || (is_surplus && !assignment.record().is_at_floor(floor))
+        };
+
+        snapshot.groups.iter().any(|group| {
+            let floor = floor.in_group(snapshot, group.id);
+            group.assignments.iter().any(|assignment| is_being_replaced(assignment, floor))
+        })
+    }
+
     /// All departures, sorted by node.
     pub fn iter(&self) -> impl Iterator<Item = (&NodeName, Boot, Departure)> {
         self.0.iter().map(|(node, (boot, how))| (node, *boot, *how))

@@ -147,7 +147,8 @@ pub fn active_voters(members: &[MemberState], present: &Voters) -> BTreeSet<Node
 }
 
 /// Returns whether a voter that stops in good order should wait for a change of voters. It should if the others cannot
-/// commit without it now, but can once the leader has changed the voters.
+/// commit without it now, but can once the leader has changed the voters. It also should while a member is ready to take its
+/// vote, because the others can spare one voter less until then.
 ///
 /// `joint` is true during a joint configuration change, which also needs a majority of the former voters. A node that the
 /// cluster expects to stay is not removed as a voter, so it does not wait. A node that leaves no other node behind does not
@@ -166,9 +167,9 @@ pub fn waits_for_successors(
         return false;
     }
     // A node that restarted without its disk has the name of a voter and no vote.
-    let voting =
-        staying.filter(|member| member.store_id.is_some_and(|store_id| present.contains_key(&store_id)));
-    joint || 2 * voting.count() <= present.len()
+    let (voting, ready): (Vec<Life>, Vec<Life>) =
+        staying.filter_map(|member| member.store_id).partition(|store_id| present.contains_key(store_id));
+    joint || !ready.is_empty() || 2 * voting.len() <= present.len()
 }
 
 /// Returns the largest odd number up to `count`, and zero for zero.

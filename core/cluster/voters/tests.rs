@@ -133,7 +133,8 @@ fn a_voter_that_stops_waits_until_the_others_can_decide_without_it() {
     assert!(waits(&four, &[(1, "a")], false), "it is the only voter");
     assert!(waits(&four, &[(2, "b"), (3, "c"), (4, "d")], true), "it still decides with the others");
     assert!(!waits(&four, &[(2, "b"), (3, "c"), (4, "d")], false), "it votes no more");
-    assert!(!waits(&four, &three, false), "two of three go on");
+    assert!(waits(&four, &three, false), "the fourth is about to take its vote");
+    assert!(!waits(&four[..3], &three, false), "two of three go on");
     let dead = |member: MemberState| with(MemberState { reachable: false, ..member }, Status::Lost);
     let one_dead = [leaving.clone(), dead(up("b", 2)), up("c", 3), up("d", 4)];
     assert!(waits(&one_dead, &three, false), "the fourth can take a seat");
