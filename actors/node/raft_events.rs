@@ -21,7 +21,7 @@ use tumen_core::cluster::frames::CoordinatorFrame;
 use tumen_core::cluster::recovery::Lineage;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::Topic;
-use tumen_core::cluster::voters::{self, MemberState};
+use tumen_core::cluster::voters::{self, MemberState, Voters};
 use tumen_core::ids::{Life, NodeBoot, NodeName, Version};
 
 use super::cluster_view::ClusterView;
@@ -47,6 +47,8 @@ const CHECK_VOTING_RIGHT_EVERY: Duration = Duration::from_secs(1);
 const RETIRE_AFTER_CHECKS: u32 = 10;
 /// Deadline for a change of voters.
 const CHANGE_WITHIN: Duration = Duration::from_secs(5);
+/// Deadline for a successor to lead. The other voters elect a leader in less time.
+pub(super) const LEADERSHIP_WITHIN: Duration = Duration::from_secs(1);
 /// Time for which a leader keeps the members' store ids. A node that joins a later generation of its cluster gets a new one.
 const STORE_IDS_VALID_FOR: Duration = Duration::from_secs(5);
 /// Deadline for a node to return its store id.
@@ -255,6 +257,13 @@ async fn keep_voters(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle
             continue;
         };
 
+        let successors =
+            voters::successors_of_leader(&member_states, &departures, &present, &next, consensus.store_id());
+        if transfer_leadership(&parts, &consensus, &successors).await {
+            // The successor changes the voters.
+            continue;
+        }
+
         tracing::info!(from = ?present, to = ?next, "changing the voters");
         let deadline = parts.clock.now() + CHANGE_WITHIN + consensus.allowance().for_voter_change();
         if let Err(error) = consensus.set_voters(&next, deadline).await {
@@ -263,6 +272,19 @@ async fn keep_voters(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle
             tokio::time::sleep(CHECK_VOTERS_EVERY).await;
         }
     }
+}
+
+/// Transfers the leadership to the one of these voters that has the most of the log. Returns true if another node leads now.
+async fn transfer_leadership(parts: &NodeParts, consensus: &consensus::Handle, successors: &Voters) -> bool {
+    let replication = consensus.metrics().borrow().replication.clone();
+    let best = successors.iter().max_by_key(|(store_id, _)| replication.get(*store_id).copied());
+    let Some((_, successor)) = best else { return false };
+
+    let transferred = consensus.transfer_leadership(successor, parts.clock.now() + LEADERSHIP_WITHIN).await;
+    if let Err(error) = &transferred {
+        tracing::info!(%successor, %error, "Raft leadership not transferred, the next voters elect a leader");
+    }
+    transferred.is_ok()
 }
 
 /// Stops openraft on a node that no longer votes. No node sends it messages, so it would miss a leader and request votes

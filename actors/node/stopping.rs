@@ -28,7 +28,7 @@ use tumen_core::partitions::reconcile::local_assignments;
 
 use super::arbitration;
 use super::parts::NodeParts;
-use super::raft_events::StoreIds;
+use super::raft_events::{LEADERSHIP_WITHIN, StoreIds};
 use crate::names::Names;
 use crate::partitions::stop_hooks;
 use crate::task;
@@ -52,9 +52,6 @@ const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
 /// Time for other nodes to handle the last casts to their children.
 const RETURNS_WITHIN: Duration = Duration::from_secs(5);
-
-/// Deadline for a successor to lead. The other voters elect a leader in less time.
-const LEADERSHIP_WITHIN: Duration = Duration::from_secs(1);
 
 /// Interval between two requests for the replicas that count, and the time for the leader's answer.
 const CHECK_REPLICAS_EVERY: Duration = Duration::from_millis(100);
@@ -445,7 +442,9 @@ async fn hand_over_vote(parts: &NodeParts) {
 /// Transfers leadership to another voter that will stay, if this node leads. Returns true if that voter leads now.
 async fn hand_over_leadership(parts: &NodeParts) -> bool {
     let consensus = parts.raft.consensus();
-    if !consensus.leadership().borrow().is_leader {
+    // A leader that loses its vote has begun a transfer by itself, which must not end with this node.
+    let mut leadership = consensus.leadership();
+    if !leadership.wait_for(|current| !current.is_transferring).await.is_ok_and(|current| current.is_leader) {
         return false;
     }
     let voters = consensus.metrics().borrow().voters.clone();

@@ -20,6 +20,7 @@ use crate::SortedMap;
 use crate::cluster::departures::Departures;
 use crate::cluster::member::{Member, Status, Zone};
 use crate::ids::{Life, NodeName};
+use crate::sorting::CollectOrdered;
 
 /// The voters: the store id of each, and the node that has it.
 pub type Voters = BTreeMap<Life, NodeName>;
@@ -170,6 +171,28 @@ pub fn waits_for_successors(
     let (voting, ready): (Vec<Life>, Vec<Life>) =
         staying.filter_map(|member| member.store_id).partition(|store_id| present.contains_key(store_id));
     joint || !ready.is_empty() || 2 * voting.len() <= present.len()
+}
+
+/// Returns the voters that can lead in place of a leader that is about to lose its vote (V10). They vote before and after the
+/// change, are connected, and stay. Empty if the leader keeps its vote.
+pub fn successors_of_leader(
+    members: &[MemberState],
+    departures: &Departures,
+    present: &Voters,
+    next: &Voters,
+    leader: Life,
+) -> Voters {
+    if next.contains_key(&leader) {
+        return Voters::new();
+    }
+
+    let stays = |member: &&MemberState| {
+        member.status == Status::Up && member.reachable && !departures.stops_or_leaves(&member.name)
+    };
+    let staying = members.iter().filter(stays).filter_map(|it| Some((it.store_id?, it.name.clone())));
+    staying
+        .filter(|(store_id, _)| present.contains_key(store_id) && next.contains_key(store_id))
+        .collect_map()
 }
 
 /// Returns the largest odd number up to `count`, and zero for zero.
