@@ -18,10 +18,12 @@ use tumen_core::SortedMap;
 use tumen_core::cluster::control::ControlState;
 use tumen_core::cluster::departures::Departures;
 use tumen_core::cluster::frames::CoordinatorFrame;
+use tumen_core::cluster::health::Reason;
+use tumen_core::cluster::member::Status;
 use tumen_core::cluster::recovery::Lineage;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::Topic;
-use tumen_core::cluster::voters::{self, MemberState, Voters};
+use tumen_core::cluster::voters::{self, MemberState, Spreading, Voters};
 use tumen_core::ids::{Life, NodeBoot, NodeName, Version};
 
 use super::cluster_view::ClusterView;
@@ -206,11 +208,12 @@ async fn follow_acks(coordinator: ActorPort<AssignmentCoordinatorMsg>, consensus
     }
 }
 
-/// While this node leads: ensures that the right nodes vote, in the right number, and announces the voters.
+/// While this node leads: ensures that the right nodes vote, in the right number and zones, and announces the voters.
 async fn keep_voters(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle) {
     let mut leadership = consensus.leadership();
     let mut snapshots = parts.view.snapshots.subscribe();
     let mut store_ids = StoreIds::default();
+    let mut spreading = Spreading::default();
     let mut refreshed_at = parts.clock.now();
     let mut ticks = upkeep::Ticks::every(CHECK_VOTERS_EVERY);
 
@@ -247,15 +250,22 @@ async fn keep_voters(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle
         if is_committed {
             announce_voters(&parts, &consensus, voters::active_voters(&member_states, &present));
         }
-        if snapshot.is_none() {
-            continue;
-        }
+        let Some(snapshot) = snapshot else { continue };
 
         let departures = Departures::of(&consensus.state().borrow().state.configuration);
-        let Some(next) = voters::next_voters(&member_states, &departures, &present, consensus.store_id())
-        else {
-            continue;
+        let now = parts.clock.now();
+        let term = leadership.borrow().term;
+        spreading.handle_steady(now, term, steady_members(&parts, &snapshot, &departures));
+
+        let needed = voters::next_voters(&member_states, &departures, &present, consensus.store_id());
+        let is_optional = needed.is_none();
+        let next = match needed {
+            None if is_committed => {
+                spreading.next_voters(now, &member_states, &present, consensus.store_id())
+            }
+            needed => needed,
         };
+        let Some(next) = next else { continue };
 
         let successors =
             voters::successors_of_leader(&member_states, &departures, &present, &next, consensus.store_id());
@@ -268,10 +278,37 @@ async fn keep_voters(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle
         let deadline = parts.clock.now() + CHANGE_WITHIN + consensus.allowance().for_voter_change();
         if let Err(error) = consensus.set_voters(&next, deadline).await {
             tracing::warn!(%error, retry_in = ?CHECK_VOTERS_EVERY, "voters not changed, retrying");
+            if is_optional {
+                spreading.handle_failure(parts.clock.now());
+            }
             store_ids = StoreIds::default();
             tokio::time::sleep(CHECK_VOTERS_EVERY).await;
         }
     }
+}
+
+/// Returns the members that are in order now: they are up, connected and stay, their disks work, and they don't keep failing.
+fn steady_members(parts: &NodeParts, snapshot: &Snapshot, departures: &Departures) -> Vec<NodeBoot> {
+    // Without zones no vote moves, and the leader asks ten times a second.
+    if snapshot.members.iter().all(|member| member.info.zone.is_none()) {
+        return Vec::new();
+    }
+
+    let health = parts.view.health.last();
+    let reasons = health.iter().flat_map(|(assessment, _)| &assessment.reasons);
+    let troubles = reasons.filter(|reason| {
+        matches!(reason, Reason::DiskStalled { .. } | Reason::DiskSlow { .. } | Reason::FailbackPaused(_))
+    });
+    let troubled: Vec<&NodeName> = troubles.filter_map(Reason::node).collect();
+
+    let steady = snapshot.servers().filter(|member| {
+        member.status == Status::Up
+            && !snapshot.is_silent(member)
+            && (*member.id() == parts.id || parts.view.is_connected(member.id()))
+            && departures.get(member.id()).is_none()
+            && !troubled.contains(&member.name())
+    });
+    steady.map(|member| member.id().clone()).collect()
 }
 
 /// Transfers the leadership to the one of these voters that has the most of the log. Returns true if another node leads now.

@@ -14,8 +14,11 @@
 //! never counts as the old one. A dead voter keeps its voting right until a live member can take its place. A smaller quorum
 //! would leave committed entries on fewer disks, although no operator decided that.
 
+mod spreading;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::spreading::Spreading;
 use crate::SortedMap;
 use crate::cluster::departures::Departures;
 use crate::cluster::member::{Member, Status, Zone};

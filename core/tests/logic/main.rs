@@ -23,3 +23,4 @@ mod sessions;
 mod store_marks;
 mod stored_specs;
 mod storms;
+mod vote_moves;
