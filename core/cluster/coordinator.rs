@@ -34,6 +34,7 @@ mod failback;
 mod first_move;
 mod fitness;
 mod follow_up;
+mod former_replicas;
 mod grace;
 #[cfg(feature = "self-checks")]
 mod invariants;
@@ -423,6 +424,9 @@ impl Coordinator {
         }
         if let Some(next) = &control.snapshot {
             let previous = self.control.snapshot.as_deref();
+            if let Some(previous) = previous {
+                self.strategies.handle_snapshot(previous, next);
+            }
             self.primaries.handle_snapshot(now, previous, next, &self.config, &mut self.follow_up);
         }
 

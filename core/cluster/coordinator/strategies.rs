@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ask_error::AskError;
 use super::departure_tracker::DepartureTracker;
+use super::former_replicas::FormerReplicas;
 use super::primaries::Primaries;
 use super::replica_placement::{
     candidates, layout_of, wanted_replicas, with_drained_replicas, without_directories,
@@ -44,11 +45,25 @@ pub struct Preview {
 /// The user's own strategies, in addition to the built-in ones.
 pub(super) struct Strategies {
     custom: Vec<Box<dyn Strategy>>,
+    former_replicas: FormerReplicas,
+}
+
+/// Where the replicas of a group are. The fields are those of [`Problem`].
+#[derive(Clone, Copy, Default)]
+struct Present<'a> {
+    previous: Option<&'a Layout>,
+    in_sync: Option<&'a Layout>,
+    ghosts: Option<&'a Layout>,
 }
 
 impl Strategies {
-    pub(super) const fn new(custom: Vec<Box<dyn Strategy>>) -> Self {
-        Self { custom }
+    pub(super) fn new(custom: Vec<Box<dyn Strategy>>) -> Self {
+        Self { custom, former_replicas: FormerReplicas::default() }
+    }
+
+    /// A snapshot was applied after `previous`.
+    pub(super) fn handle_snapshot(&mut self, previous: &Snapshot, next: &Snapshot) {
+        self.former_replicas.handle_snapshot(previous, next);
     }
 
     /// Adds the groups to a cluster's first snapshot.
@@ -62,7 +77,7 @@ impl Strategies {
         let members = &snapshot.members;
         for (id, spec) in &founding.groups {
             let nodes = candidates(departures, *id, spec, members, None);
-            let layout = self.compute_layout(nodes, spec, members, None, None, primaries)?;
+            let layout = self.compute_layout(nodes, spec, members, Present::default(), primaries)?;
             let assignments = rows_of(&layout).iter().map(|row| first_assignment(row, members)).collect();
             snapshot.groups.push(GroupPlan { id: *id, spec: spec.clone(), assignments });
         }
@@ -87,7 +102,9 @@ impl Strategies {
         for (at, group) in promotable.groups.iter().enumerate() {
             let mut previous = layout_of(snapshot, group);
             let mut in_sync = group.spec.replicated.then(|| in_sync_of(snapshot, group));
+            let mut ghosts = None;
             if group.id == GroupId::Users {
+                ghosts = self.former_replicas.of_returning(snapshot, &draft.members);
                 let pinned = primaries.pinned(snapshot, &draft.members);
                 previous = pinned.hide_in_rows(previous, group.spec.replication);
                 in_sync = in_sync.map(|layout| pinned.hide_in_sync(layout));
@@ -100,14 +117,9 @@ impl Strategies {
             let left_out = without_directories(departures, voters, snapshot, group, spec, &draft.members);
             nodes.iter_mut().filter(|node| left_out.contains(&&node.name)).for_each(|node| node.weight = 0);
 
-            let layout = self.compute_layout(
-                nodes,
-                spec,
-                &draft.members,
-                Some(&previous),
-                in_sync.as_ref(),
-                primaries,
-            )?;
+            let present =
+                Present { previous: Some(&previous), in_sync: in_sync.as_ref(), ghosts: ghosts.as_ref() };
+            let layout = self.compute_layout(nodes, spec, &draft.members, present, primaries)?;
             let layout = with_drained_replicas(
                 departures,
                 layout,
@@ -153,8 +165,8 @@ impl Strategies {
         let pinned = primaries.pinned(snapshot, &members);
         let unpinned = pinned.hide_in_rows(previous.clone(), users.spec.replication);
         let nodes = candidates(departures, users.id, &users.spec, &members, Some(&previous));
-        let layout =
-            self.compute_layout(nodes.clone(), &users.spec, &members, Some(&unpinned), None, primaries)?;
+        let present = Present { previous: Some(&unpinned), ..Present::default() };
+        let layout = self.compute_layout(nodes.clone(), &users.spec, &members, present, primaries)?;
         let layout = with_drained_replicas(departures, layout, snapshot, users, &users.spec, &members);
         let mut rows = rows_of(&layout);
         pinned.apply(&mut rows, snapshot, &members);
@@ -178,8 +190,7 @@ impl Strategies {
         mut nodes: Vec<Candidate>,
         spec: &GroupSpec,
         members: &[Member],
-        previous: Option<&Layout>,
-        in_sync: Option<&Layout>,
+        Present { previous, in_sync, ghosts }: Present<'_>,
         primaries: &Primaries,
     ) -> Result<Layout, AskError> {
         let waits = primaries.failbacks().waiting_filter(members);
@@ -199,6 +210,7 @@ impl Strategies {
             members.iter().filter(leads_nothing).map(|m| m.name().clone()).collect();
         let mut problem = Problem::new(&nodes, spec.partitions, spec.replication);
         problem.previous = previous;
+        problem.ghosts = ghosts;
         problem.copies_only = &copies_only;
         problem.in_sync = in_sync;
         problem.warm_only = in_sync.is_some();
