@@ -208,3 +208,39 @@ fn a_node_with_an_older_copy_of_its_data_directory_does_not_use_its_former_votes
     assert_eq!(missing(&cluster, &kept), Vec::<String>::new());
     serving_log::check(&cluster);
 }
+
+#[test]
+#[ignore = "it starts 210 nodes: .ci/full runs it"]
+fn an_older_copy_is_noticed_after_many_nodes_have_come_and_gone() {
+    let flags = ["--mode", "strong", "--partitions", "8", "--rejoin-grace", "0s"];
+    let mut cluster = Cluster::start(3, Options::default().disks().flags(&flags));
+    for _ in 0..21 {
+        let visitors: Vec<usize> = (0..10).map(|_| cluster.add(&[0])).collect();
+        for visitor in &visitors {
+            cluster.node_mut(*visitor).flag(&["--weight", "0"]);
+            cluster.launch(*visitor);
+        }
+        cluster.wait_until_settled();
+        visitors.iter().for_each(|visitor| cluster.terminate(*visitor));
+    }
+    cluster.wait_until_settled();
+
+    let older = cluster.dir().join("older");
+    cluster.freeze(1);
+    copy_directory(&cluster.node(1).data_dir(), &older);
+    cluster.thaw(1);
+    // The writes last for long enough that the peers receive and store a newer mark.
+    for number in 0..30 {
+        cluster.put(1, &format!("between-{number}"), "x");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+
+    // The node that remembers the mark greets before it has a snapshot.
+    (0..3).for_each(|number| cluster.kill9(number));
+    restore(&cluster, 1, &older);
+    cluster.launch(0);
+    cluster.launch(1);
+    wait_until("the node notices the older copy", PATIENCE, || {
+        check(cluster.node(1).log().contains("is older than the peer remembers"), String::new)
+    });
+}

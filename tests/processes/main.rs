@@ -47,6 +47,7 @@ mod hot_keys;
 mod journal_end;
 mod lease;
 mod mailboxes;
+mod margin;
 mod names_history;
 mod names_join;
 mod observer;

@@ -48,6 +48,7 @@ mod life_storm;
 mod long_effects;
 mod lost_nodes;
 mod mailboxes;
+mod margin;
 mod message_names;
 mod methods;
 mod moves;
