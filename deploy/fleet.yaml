@@ -54,6 +54,12 @@ spec:
           nodeTaintsPolicy: Honor
           labelSelector: { matchLabels: { app: fleet } }
           matchLabelKeys: [pod-template-hash]
+        # A preference only, so that pods also start while a zone is away, and on hosts without one. `tumen status` shows the result.
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: { matchLabels: { app: fleet } }
+          matchLabelKeys: [pod-template-hash]
       containers:
         - name: tumen
           image: tumen
@@ -73,6 +79,8 @@ spec:
             - { name: TUMEN_REBALANCE_CHILDREN_AFTER, value: 25s }
             # Changes with this template, so that `actors=tried` also checks a new environment.
             - { name: TUMEN_RELEASE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['pod-template-hash']" } } }
+            # Empty unless Kubernetes copies the host's label to the pod; see docs/operations/zones.md.
+            - { name: TUMEN_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
             - { name: TUMEN_LOG, value: json }
             - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }

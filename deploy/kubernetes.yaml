@@ -43,8 +43,8 @@ spec:
     spec:
       # The service would add variables such as TUMEN_PORT.
       enableServiceLinks: false
-      # The drain (90 s), the stop delay (5 s) and the stop deadline (10 s).
-      terminationGracePeriodSeconds: 120
+      # Longer than the stop delay and the stop deadline together. A pod ends as soon as its work has moved.
+      terminationGracePeriodSeconds: 75
       # Without the policy, each start changes the group and the mode of every file.
       securityContext: { runAsNonRoot: true, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch }
       # The loss of one host must leave a majority of the voters.
@@ -57,13 +57,17 @@ spec:
           whenUnsatisfiable: DoNotSchedule
           nodeTaintsPolicy: Honor
           labelSelector: { matchLabels: { app: tumen } }
+        # A preference only, so that pods also start while a zone is away, and on hosts without one. `tumen status` shows the result.
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: { matchLabels: { app: tumen } }
       containers:
         - name: tumen
           image: tumen
           imagePullPolicy: IfNotPresent
-          # The drain ends when the node starts again. Without it a restart moves only the primaries, and no data.
-          lifecycle:
-            preStop: { exec: { command: [sh, -c, 'timeout 90 tumen drain "$TUMEN_NAME"'] } }
+          # There is no drain in `preStop`. A stop hands over the primaries and the children, and the replicas wait on the volume.
+          # A drain would copy them away and back in each deploy. It is needed only before a volume goes for good.
           env:
             - { name: TUMEN_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: TUMEN_LISTEN, value: ":7100" }
@@ -74,10 +78,13 @@ spec:
             - { name: TUMEN_BOOTSTRAP_EXPECT, value: "3" }
             - { name: TUMEN_MODE, value: sync }
             - { name: TUMEN_STOP_DELAY, value: 5s }
+            - { name: TUMEN_STOP_DEADLINE, value: 60s }
             # Longer than the start of a pod, minReadySeconds and the stop delay together.
             - { name: TUMEN_REBALANCE_CHILDREN_AFTER, value: 25s }
             # Changes with this template, so that `actors=tried` also checks a new environment.
             - { name: TUMEN_RELEASE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['controller-revision-hash']" } } }
+            # Empty unless Kubernetes copies the host's label to the pod; see docs/operations/zones.md.
+            - { name: TUMEN_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
             - { name: TUMEN_LOG, value: json }
             - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }
