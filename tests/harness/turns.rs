@@ -1,4 +1,4 @@
-//! Limits the tests that run real nodes at once to the number of cores, whatever `--test-threads` says.
+//! Limits the tests that run real nodes at once to two for each core, whatever `--test-threads` says. They mostly wait.
 //!
 //! A test waits before it starts its first process, and keeps its turn until its thread ends. So a test with two clusters
 //! waits only once, and never while one of its nodes runs.
@@ -27,7 +27,7 @@ impl Turn {
     fn take() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let mut running = RUNNING.lock();
-        while *running >= cores {
+        while *running >= 2 * cores {
             TURN_ENDED.wait(&mut running);
         }
         *running += 1;
