@@ -137,7 +137,7 @@ async fn calls_that_meet_a_stop_start_the_child_again_and_run_once() {
 
     for index in 0..3 {
         game(index).await.close().await.unwrap();
-        let mut scores = futures_util::future::join_all((0..3).map(&play)).await;
+        let mut scores = join_all((0..3).map(&play)).await;
         scores.sort_unstable();
         assert_eq!(scores, [1, 2, 3]);
     }

@@ -9,7 +9,6 @@ use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use tumen::admin::{ConsequenceKind, Margin};
-use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen::{Builder, NodeName};
 
