@@ -118,7 +118,10 @@ impl Pace {
                 && !lane.queue.is_empty()
                 && now + lane.time_for_hooks().max(stop.until.since(stop.begun) / 8) >= stop.until
             {
-                let rest = now.since(self.begun) * lane.queue.len() as u32 / lane.ordered.max(1);
+                // Moves that are under way still need their turn at the next node.
+                let ended = lane.ordered - lane.flights.len() as u32;
+                let left = (lane.queue.len() + lane.flights.len()) as u32;
+                let rest = now.since(self.begun) * left / ended.max(WINDOW_MIN as u32);
                 // The children have about three quarters of the deadline, and the next stop may be slower.
                 let needed = (now.since(stop.begun) + rest + lane.time_for_hooks()) * 3 / 2;
                 self.outcome.needed = self.outcome.needed.max(needed);
