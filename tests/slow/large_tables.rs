@@ -455,6 +455,9 @@ async fn entities_in_files_keep_all_their_features_after_a_failover() {
     cluster.kill_all().await;
     cluster.restart_all().await;
     assert_books(&cluster, &models).await;
+
+    // That first read may have found everything in the replayed journal.
     assert_in_files(&cluster).await;
+    assert_books(&cluster, &models).await;
     assert_replicas_equal(&cluster).await;
 }
