@@ -119,15 +119,18 @@ pub(super) async fn pause_clock() {
     if Instant::now() > before {
         tokio::time::pause();
     }
+
     // Timers round up to the runtime's ticks, so a run depends on the point between two ticks at which the clock stopped.
-    // With `start_paused` that is always a tick itself.
+    // With `start_paused` that is always a tick itself. Since tokio 1.55 each sleep ends on one, which must not happen
+    // for the first time during the search.
+    sleep(TICK).await;
     let to_tick = time_to_next_tick().await;
     if to_tick != TICK && to_tick != TICK / 2 {
         tokio::time::advance(to_tick + TICK / 2).await;
     }
 }
 
-/// Searches for the longest sleep that ends with the next tick. A paused clock moves by whole ticks.
+/// Searches for the longest sleep that ends with the next tick. The clock must move by whole ticks.
 async fn time_to_next_tick() -> Duration {
     let mut reaches = Duration::ZERO;
     let mut exceeds = TICK + Duration::from_nanos(1);
