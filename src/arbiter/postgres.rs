@@ -76,7 +76,9 @@ impl Location for DatabaseUrl {
 
     fn open(&self, cluster: &ClusterName, window: Duration) -> Result<Arc<dyn Arbiter>, OpenError> {
         self.variables.log();
-        self.read_credentials()?;
+        for server in &self.servers {
+            self.read_credentials(&server.host)?;
+        }
         let line = Line::new(self.clone(), window, Purpose::Record, Arc::default());
         Ok(Arc::new(Row { line, key: cluster.to_string() }))
     }

@@ -138,8 +138,15 @@ impl<'a> Certificate<'a> {
     }
 
     /// Checks the alternative names. Without one of the host's kind, the common name counts too.
-    pub(super) fn check_name(&self, expected: &ServerName<'_>) -> Result<(), CertificateError> {
-        let host = expected.to_str();
+    pub(super) fn check_name(
+        &self,
+        expected: &ServerName<'_>,
+        ends_in_dot: bool,
+    ) -> Result<(), CertificateError> {
+        let mut host = expected.to_str().trim_end_matches('.').to_owned();
+        if ends_in_dot {
+            host.push('.');
+        }
         let address = host.parse::<IpAddr>().ok();
         let alternatives = match self.extension(rfc5280::ID_CE_SUBJECT_ALT_NAME) {
             Some(der) => SubjectAltName::from_der(der).map_err(|_| CertificateError::BadEncoding)?.0,

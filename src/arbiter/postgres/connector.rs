@@ -166,7 +166,9 @@ async fn advance(url: Arc<DatabaseUrl>, target: Target) -> Result<Progress, Stri
     }
 
     let files = Arc::clone(&url);
-    let reading = task::spawn_blocking_io(move || files.read_credentials().map_err(|why| why.to_string()));
+    let host = server.host.clone();
+    let reading =
+        task::spawn_blocking_io(move || files.read_credentials(&host).map_err(|why| why.to_string()));
     let (mut config, tls) = reading.await.map_err(|why| why.to_string())??;
     config.host(&server.host).port(server.port);
     if let Some(address) = target.address {

@@ -98,12 +98,12 @@ impl DatabaseUrl {
     }
 
     /// Reads the files. Each connection does so again, because their contents rotate.
-    pub(super) fn read_credentials(&self) -> Result<(Config, MakeRustlsConnect), OpenError> {
+    pub(super) fn read_credentials(&self, host: &str) -> Result<(Config, MakeRustlsConnect), OpenError> {
         let mut config = self.config.clone();
         if let Some(path) = &self.password_file {
             config.password(read_line(path)?);
         }
-        Ok((config, MakeRustlsConnect::new(self.tls.read()?)))
+        Ok((config, MakeRustlsConnect::new(self.tls.read(host)?)))
     }
 }
 

@@ -99,11 +99,12 @@ impl Settings {
         Ok(settings)
     }
 
-    pub(super) fn read(&self) -> Result<ClientConfig, OpenError> {
+    pub(super) fn read(&self, host: &str) -> Result<ClientConfig, OpenError> {
         let provider = provider();
         let verifier = Verifier {
             roots: self.read_roots()?,
             checks_name: self.mode == Mode::VerifyFull,
+            host: host.to_owned(),
             algorithms: provider.signature_verification_algorithms,
         };
         let mut versions = Vec::new();

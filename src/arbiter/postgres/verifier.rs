@@ -23,6 +23,8 @@ pub(super) struct Verifier {
     /// `None` accepts any certificate.
     pub(super) roots: Option<Vec<CertificateDer<'static>>>,
     pub(super) checks_name: bool,
+    /// As the URL has it. The name that rustls passes has lost a final dot.
+    pub(super) host: String,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -142,7 +144,7 @@ impl ServerCertVerifier for Verifier {
 
         if self.checks_name {
             match ParsedCertificate::try_from(certificate).and_then(|it| verify_server_name(&it, name)) {
-                Err(_) if !needs_webpki => chain[0].check_name(name)?,
+                Err(_) if !needs_webpki => chain[0].check_name(name, self.host.ends_with('.'))?,
                 verdict => verdict?,
             }
         }

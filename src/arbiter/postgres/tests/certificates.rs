@@ -108,7 +108,8 @@ fn verify(
     roots: &[CertificateDer<'static>],
 ) -> Result<(), CertificateError> {
     let algorithms = provider().signature_verification_algorithms;
-    let verifier = Verifier { roots: Some(roots.to_vec()), checks_name: true, algorithms };
+    let verifier =
+        Verifier { roots: Some(roots.to_vec()), checks_name: true, host: host.to_owned(), algorithms };
     let now = UnixTime::since_unix_epoch(Duration::from_secs(2_000_000_000));
     match verifier.verify_server_cert(&chain[0], &chain[1..], &host.try_into().unwrap(), &[], now) {
         Ok(_) => Ok(()),

@@ -169,7 +169,7 @@ fn a_client_certificate_of_version_1_needs_its_own_key() {
     let url = parse(&format!("//db?sslcert={0}/crt&sslkey={0}/key", folder.path().display()), None).unwrap();
 
     write_pem(&folder.path().join("key"), "PRIVATE KEY", &own.key_der());
-    assert!(url.read_credentials().is_ok());
+    assert!(url.read_credentials("db").is_ok());
     write_pem(&folder.path().join("key"), "PRIVATE KEY", &Subject::new("shop", 2).key_der());
-    assert!(matches!(url.read_credentials(), Err(OpenError::WrongKey { .. })));
+    assert!(matches!(url.read_credentials("db"), Err(OpenError::WrongKey { .. })));
 }

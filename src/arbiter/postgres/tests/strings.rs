@@ -116,8 +116,8 @@ fn the_files_in_the_home_are_not_passed_over() {
 
     let url = parse("//db?sslmode=require", Some(home.path())).unwrap();
     assert_eq!(url.tls.authorities, Authorities::Default(root));
-    assert!(matches!(url.read_credentials(), Err(OpenError::RevocationList(_))));
-    assert!(parse("//db?sslmode=disable", Some(home.path())).unwrap().read_credentials().is_ok());
+    assert!(matches!(url.read_credentials("db"), Err(OpenError::RevocationList(_))));
+    assert!(parse("//db?sslmode=disable", Some(home.path())).unwrap().read_credentials("db").is_ok());
 }
 
 fn with_variables(query: &str, variables: &str) -> Result<DatabaseUrl, UrlError> {
