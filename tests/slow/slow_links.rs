@@ -273,13 +273,18 @@ async fn nodes_stay_ready_while_they_take_over_the_replicas_of_another() {
     fill(&cluster.node(0), 2).await;
     cluster.set_bandwidth(Some(2 * BYTES_PER_SECOND));
     let status = async |number, request| http(&cluster, number, request, &[], "").await.0;
-    cluster.stop(3).await;
-    sleep(SECOND / 4).await;
-    let mut strict = Vec::new();
-    for number in 0..3 {
-        assert_eq!(status(number, "GET /ready").await, 200);
-        strict.push(status(number, "GET /ready?replicas=all").await);
-    }
+
+    // Without a data directory, a node ends only when its replicas are replaced. So they are copied during its stop.
+    let probe = async {
+        sleep(SECOND / 4).await;
+        let mut strict = Vec::new();
+        for number in 0..3 {
+            assert_eq!(status(number, "GET /ready").await, 200);
+            strict.push(status(number, "GET /ready?replicas=all").await);
+        }
+        strict
+    };
+    let (strict, ()) = tokio::join!(probe, cluster.stop(3));
     assert!(strict.contains(&503), "{strict:?}");
     with_clients(&cluster, &[0, 1], cluster.settle()).await;
     for number in 0..3 {
