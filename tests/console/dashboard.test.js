@@ -208,6 +208,7 @@ async function openMadeUp(t, stream) {
   const [server, address] = await listen(({ url }, response) => {
     if (url.startsWith("/singletons")) return response.end('{"children": []}');
     if (url.startsWith("/cluster/tree")) return response.end(JSON.stringify(MADE_UP_TREE));
+    if (url.startsWith("/cluster/margin")) return response.end('{"message": "any one zone may stop"}');
     if (url.startsWith("/cluster/top")) return response.end(JSON.stringify(madeUpTop(url)));
     if (url !== "/console/stream") {
       const file = url === "/" ? "/console/index.html" : url;
@@ -236,6 +237,7 @@ test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => 
   await shows(page, "latency", /0.5 ms p50\s+0.5 ms p90\s+1.2 ms p99/);
   await shows(page, "legend", /[1-9]\d* replica offline/);
   assert.match(await page.innerText("#nodes tbody tr"), /^node-42\s+lost/);
+  await shows(page, "margin", /^Margin: any one zone may stop\.$/);
   await shows(page, "reasons", /format is still 2.\s+run tumen cluster upgrade/);
   await shows(page, "tree", /node-42\s+no answer\s+it is unreachable/);
   await shows(page, "tree", /Shards\s+set orders × 12\s+resizing/);
