@@ -106,7 +106,7 @@ async fn assert_not_reported(cluster: &TestCluster, call: Call<'_>) {
 
 macro_rules! call {
     (|$number:pat_param| $call:expr) => {
-        &|$number| async move { drop($call.await) }.boxed_local()
+        &|$number| async move { $call.await }.map(drop).boxed_local()
     };
 }
 

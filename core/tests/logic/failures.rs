@@ -116,7 +116,7 @@ proptest! {
         let error = if is_in_doubt { certain.clone().after_change() } else { certain.clone() };
         let released = PublicCallError::from(error.clone());
         prop_assert_eq!(&released, &PublicCallError::from(certain));
-        prop_assert_eq!(released.clone().maybe_changed(), is_in_doubt);
+        prop_assert_eq!(released.maybe_changed(), is_in_doubt);
         prop_assert_eq!(CallError::from(released), error);
     }
 
