@@ -39,6 +39,9 @@ pub use unknown::{
 };
 pub use write::{encode, encode_into};
 
+/// The encoding of `None`, with field names. No other value has it.
+pub const NONE: &[u8] = &[tag::NONE];
+
 /// Maximum nesting of structs, sequences, maps, variants and options. A variant and its fields are one level. This depth
 /// fits into the 2 MiB stack of a thread.
 pub const DEPTH_MAX: u16 = 512;

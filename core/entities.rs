@@ -14,6 +14,7 @@ pub mod mail;
 pub mod requests;
 #[cfg(test)]
 mod tests;
+pub mod waits;
 
 pub use crate::table::entities::{
     COLLECTIONS_MAX, EntityRecord, KEY_LEN_MAX, REMINDERS_MAX, Reminder, ReminderError, Reminders,

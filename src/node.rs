@@ -35,6 +35,7 @@ mod inquiries;
 pub(crate) mod knowledge;
 pub(crate) mod letters;
 mod limit_settings;
+mod lines;
 mod load;
 pub(crate) mod load_survey;
 mod margin;

@@ -39,6 +39,7 @@ mod suspects;
 mod tasks;
 mod turns;
 mod verdicts;
+mod waits;
 mod watches;
 
 use std::sync::Arc;
@@ -68,6 +69,7 @@ use self::reads::Reads;
 use self::schedule::Schedule;
 use self::stopping::Phase;
 use self::suspects::Suspects;
+use self::waits::Waits;
 use self::watches::Watches;
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
 use crate::calls::delivery::Delivery;
@@ -95,6 +97,7 @@ pub(super) struct EntityHost {
     delayed_count: DelayedCount,
     effects: Effects,
     indexes: Indexes,
+    waits: Waits,
     watches: Watches,
     reads: Reads,
     long_queries: LongQueries,
@@ -129,6 +132,7 @@ impl EntityHost {
             cuts: Cuts::default(),
             delayed_count: DelayedCount::new(records.table()),
             indexes: Indexes::new(&partition),
+            waits: Waits::default(),
             watches: Watches::default(),
             reads: Reads::new(records.table().clone()),
             long_queries: LongQueries::new(),

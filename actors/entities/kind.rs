@@ -106,6 +106,10 @@ pub struct Hosting {
     pub runs_twice: bool,
     /// Estimate of the memory of the active entities, in bytes.
     pub active_len: AtomicU64,
+    /// Number of watches and queries that wait in the partitions that the node leads.
+    pub waits: AtomicU64,
+    /// Estimate of their memory, in bytes.
+    pub waits_len: AtomicU64,
     /// What the indexes of the node's partitions share.
     pub indexes: SharedIndexes,
     /// For queries, which run outside a watched actor. It is set when the node starts.

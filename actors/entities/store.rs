@@ -20,6 +20,7 @@ use tumen_core::entities::mail::requests::{
 use tumen_core::entities::requests::{
     CALL, COUNT, EXPORT, Envelope, GET, Page, QUERY, RESTORE, SCAN, Scan, WAITERS,
 };
+use tumen_core::entities::waits::{COLLECT, WAIT};
 use tumen_core::entities::{EntityRecord, WORKER_KIND, condition};
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -47,6 +48,7 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
     let queries = [
         queries,
         vec![DELIVER, BACKLOG, COUNT_RECEIVED, COUNT_SENT, LIST, CUT, WATCH, QUERY_FOR_WATCH, CHECK, REPORT],
+        vec![WAIT, COLLECT],
     ]
     .concat();
     let messages = queries

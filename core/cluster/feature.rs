@@ -91,11 +91,13 @@ pub enum Feature {
     Presence,
     /// The node reports the work of its actors, and obeys [pins](super::pins).
     Pins,
+    /// The node parks [waits](crate::entities::waits) for events and queries on lines.
+    Waits,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 42] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -137,6 +139,7 @@ impl Feature {
         Self::Top,
         Self::Presence,
         Self::Pins,
+        Self::Waits,
     ];
 }
 

@@ -236,6 +236,7 @@ impl Feature {
             Self::RefusedEnds => "refused-ends",
             Self::Top => "top",
             Self::Presence => "presence",
+            Self::Waits => "waits",
         }
     }
 }

@@ -32,6 +32,7 @@ use super::http_discovery::HttpDiscovery;
 use super::index_client::IndexClient;
 use super::inquiries::Inquiries;
 use super::letters::Letters;
+use super::lines::Lines;
 use super::load::Loads;
 use super::load_balancer::follow_load;
 use super::load_survey::LoadSurveys;
@@ -145,12 +146,13 @@ impl Node {
             restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
         });
 
+        let lines = Lines::new(partitions.clone());
         let subjects = Subject::all(&singletons, &sets);
         let inner = Inner {
             config_client: ConfigClient::new(runtime.clone(), config.call_deadline),
             exchange: ExchangeGate::new(runtime.clone()),
             orders: NodeOrders::new(cluster.clone()),
-            event_requests: EventRequests::new(partitions.clone(), entities.clone(), stopping.clone()),
+            event_requests: EventRequests::new(partitions.clone(), entities.clone(), lines, stopping.clone()),
             letters: Letters::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),
             reply_streams: Streams::start(runtime.transport().clone(), runtime.lease_guard().clone()),
             cuts: Cuts::new(partitions.clone(), entities.clone()),

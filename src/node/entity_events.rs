@@ -1,7 +1,8 @@
 //! Reads the events of an entity from its primary, page by page, without knowing their type.
 //!
 //! Each request names the last event that its reader has, so it can go to any later primary. Readers on this node that are at
-//! the same event share one request.
+//! the same event share one request. It waits on a [line](super::lines). Beside older nodes, and beyond the limits of lines,
+//! it waits at the primary for a few seconds and is then repeated.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,30 +12,33 @@ use futures_util::future::{BoxFuture, Shared, WeakShared};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::events::{EventId, EventPage, WATCH, Watch};
 use tumen_core::entities::split_id;
+use tumen_core::entities::waits::Question;
 use tumen_core::partitions::request::CallError;
 
 use super::entity_records::EntityClient;
+use super::lines::{Lines, Progress, REQUEST_WITHIN};
 use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
 use crate::message::{decode, encode};
 
-/// Number of requests of this node that may wait at primaries. They count toward the limit of calls under way. Further
+/// Number of requests without a line that may wait at primaries. They count toward the limit of calls under way. Further
 /// readers ask again after a pause.
 const WAITING_MAX: usize = 4096;
-/// Deadline of a request. It is longer than a primary lets one wait.
-const REQUEST_WITHIN: Duration = Duration::from_secs(6);
 /// Pause after a request that failed, or that couldn't wait.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Time without an answer after which a reader gets an error.
 const SILENT_MAX: Duration = Duration::from_secs(30);
 
-type PageFuture = BoxFuture<'static, Result<Arc<EventPage>, CallError>>;
+/// `None`: ask again.
+type PageFuture = BoxFuture<'static, Result<Option<Arc<EventPage>>, CallError>>;
 
 /// The requests that are under way, by entity and last event.
 type UnderWay = foldhash::HashMap<RequestKey, WeakShared<PageFuture>>;
@@ -63,6 +67,9 @@ pub(crate) struct EventRequests {
     partitions: PartitionClient,
     entities: EntityClient,
     stopping: CancellationToken,
+    lines: Arc<Lines>,
+    /// Permits for the requests that wait without a line.
+    without_line: Arc<Semaphore>,
     under_way: Arc<Mutex<UnderWay>>,
 }
 
@@ -70,9 +77,11 @@ impl EventRequests {
     pub(super) fn new(
         partitions: PartitionClient,
         entities: EntityClient,
+        lines: Arc<Lines>,
         stopping: CancellationToken,
     ) -> Self {
-        Self { partitions, entities, stopping, under_way: Arc::default() }
+        let without_line = Arc::new(Semaphore::new(WAITING_MAX));
+        Self { partitions, entities, stopping, lines, without_line, under_way: Arc::default() }
     }
 
     /// Returns the id of an entity's last event.
@@ -112,20 +121,18 @@ impl EventRequests {
 
     /// Repeats a request until it is answered.
     async fn next_page(&self, id: &str, after: Option<EventId>) -> Result<Arc<EventPage>> {
-        let begun = Instant::now();
+        let mut begun = Instant::now();
         loop {
             let page = match after {
                 Some(after) => self.shared_request(id, after).await,
                 None => {
-                    self.request_events(
-                        &Watch { id: id.into(), after, waits: false },
-                        self.partitions.call_options(),
-                    )
-                    .await
+                    let watch = Watch { id: id.into(), after, waits: false };
+                    Box::pin(self.request_events(&watch, self.partitions.call_options())).await.map(Some)
                 }
             };
             match page {
-                Ok(page) => return Ok(page),
+                Ok(Some(page)) => return Ok(page),
+                Ok(None) => begun = Instant::now(),
                 Err(why) if begun.elapsed() >= SILENT_MAX => {
                     self.partitions.check_served(|| {
                         self.partitions.partition_of(split_id(id).unwrap_or_default().1.as_bytes())
@@ -143,22 +150,34 @@ impl EventRequests {
         if let Some(request) = requests.get(&key).and_then(WeakShared::upgrade) {
             return request;
         }
-        let watch = Watch { id: id.to_owned(), after: Some(after), waits: requests.len() < WAITING_MAX };
         let listed = Listed { requests: self.clone(), key: key.clone() };
         let request = async move {
             // The whole guard moves into the request, so that it ends with it.
-            let Listed { requests, .. } = &listed;
-            let page = requests
-                .request_events(&watch, CallOptions { within: REQUEST_WITHIN, ..CallOptions::default() })
-                .await?;
-            if !watch.waits && page.events.is_empty() {
-                sleep(PAUSE).await;
-            }
-            Ok(page)
+            let Listed { requests, key } = &listed;
+            requests.wait_for_events(&key.entity, after).await
         };
         let request = request.boxed().shared();
         requests.extend(request.downgrade().map(|weak| (key, weak)));
         request
+    }
+
+    async fn wait_for_events(&self, id: &str, after: EventId) -> Result<Option<Arc<EventPage>>, CallError> {
+        if self.partitions.snapshot().is_none_or(|snapshot| snapshot.all_have(Feature::Waits)) {
+            let question = Question::Events { id: id.to_owned(), after };
+            match self.lines.ask(&question, &mut Progress::default()).await {
+                Err(CallError::Overloaded) => {}
+                answer => return answer?.as_ref().map(read_page).transpose(),
+            }
+        }
+
+        let permit = self.without_line.try_acquire();
+        let watch = Watch { id: id.to_owned(), after: Some(after), waits: permit.is_ok() };
+        let options = CallOptions { within: REQUEST_WITHIN, ..CallOptions::default() };
+        let page = Box::pin(self.request_events(&watch, options)).await?;
+        if !watch.waits && page.events.is_empty() {
+            sleep(PAUSE).await;
+        }
+        Ok(Some(page))
     }
 
     async fn request_events(&self, watch: &Watch, options: CallOptions) -> Result<Arc<EventPage>, CallError> {
@@ -170,11 +189,14 @@ impl EventRequests {
             .map_err(|why| CallError::NoPartition(why.to_string()))?;
         let body =
             encode(watch, Encoding::Positional).map_err(|why| CallError::Rejected(why.to_string().into()))?;
-        let reply = router.call_partition(partition, WATCH, body, options).await?;
-        decode(&reply, Encoding::Positional)
-            .map(Arc::new)
-            .map_err(|why| CallError::Rejected(why.to_string().into()))
+        read_page(&router.call_partition(partition, WATCH, body, options).await?)
     }
+}
+
+fn read_page(reply: &Bytes) -> Result<Arc<EventPage>, CallError> {
+    decode(reply, Encoding::Positional)
+        .map(Arc::new)
+        .map_err(|why| CallError::Rejected(why.to_string().into()))
 }
 
 /// An item of [`EntityRef::watch`](crate::EntityRef::watch).

@@ -2,10 +2,11 @@
 
 mod application;
 
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use tokio::time::sleep;
 use tumen::EventId;
 use tumen::testing::TestCluster;
+use tumen_core::cluster::feature::Feature;
 
 use self::application::*;
 use crate::http_client::HttpClient;
@@ -38,6 +39,45 @@ async fn a_deploy_that_keeps_fewer_events_drops_the_oldest() {
         ticker.call(Tick(1)).await.unwrap();
         assert_eq!(take(&mut ticker.watch(EventId::START)).await[1..], kept.map(Some).collect::<Vec<_>>());
     }
+}
+
+#[tokio::test]
+async fn watchers_that_are_not_polled_delay_no_other() {
+    let cluster = TestCluster::new(1).seed(7).start(|node| tickers::<5>(node).partitions(1)).await;
+    let node = cluster.node(0);
+    let watch = |key: u32| node.entity::<Short>(key.to_string()).watch(EventId::START);
+    let mut forgotten: Vec<_> = (1..=100).map(watch).collect();
+    for events in &mut forgotten {
+        assert!(events.next().now_or_never().is_none());
+    }
+
+    let mut events = watch(0);
+    assert_eq!(take(&mut events).await, []);
+    node.entity::<Short>("0").call(Tick(1)).await.unwrap();
+    assert_eq!(take(&mut events).await, [Some(1)]);
+}
+
+#[tokio::test]
+async fn a_watch_continues_through_an_upgrade_from_nodes_without_lines() {
+    let older = |node| tickers::<5>(node).hide_feature(Feature::Waits);
+    let cluster = TestCluster::new(3).seed(8).start(older).await;
+    cluster.deploy(tickers::<5>);
+    cluster.restart(0).await;
+    cluster.settle().await;
+    let ticker = cluster.node(0).entity::<Short>("a");
+    let mut events = ticker.watch(EventId::START);
+    assert_eq!(take(&mut events).await, []);
+    assert_eq!(parked(&cluster).await, 0);
+    ticker.call(Tick(1)).await.unwrap();
+    assert_eq!(take(&mut events).await, [Some(1)]);
+
+    for node in [1, 2] {
+        cluster.restart(node).await;
+        cluster.settle().await;
+    }
+    ticker.call(Tick(1)).await.unwrap();
+    assert_eq!(take(&mut events).await, [Some(2)]);
+    assert_eq!(parked(&cluster).await, 1);
 }
 
 #[tokio::test]

@@ -7,7 +7,8 @@ use std::cell::Cell;
 
 use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
-use tokio::time::{sleep, timeout};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen::{EventId, Watched};
@@ -87,4 +88,60 @@ async fn a_reader_begins_where_its_query_ended_and_is_told_if_it_is_too_late() {
         cluster.node(0).entity::<Short>("").watch(id).next().await.unwrap().unwrap_err().code(),
         "bad_key"
     );
+}
+
+#[tokio::test]
+async fn idle_watches_cause_no_traffic() {
+    // That exceeds the 4,096 requests that can wait without a line.
+    watch_idle_entities(6_000).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/full runs it"]
+async fn a_hundred_thousand_idle_watches_cause_no_traffic() {
+    watch_idle_entities(100_000).await;
+}
+
+async fn watch_idle_entities(count: usize) {
+    let cluster = TestCluster::new(3).seed(9).start(|node| tickers::<5>(node).partitions(8)).await;
+    let ticker = |node: usize, key: usize| cluster.node(node).entity::<Short>(key.to_string());
+    let sent_in_12_s = async || {
+        let [before, _] = cluster.sent_by(0);
+        sleep(12 * SECOND).await;
+        cluster.sent_by(0)[0] - before
+    };
+    let without_watches = sent_in_12_s().await;
+
+    let mut watchers = JoinSet::new();
+    for key in 0..count {
+        let mut events = ticker(0, key).watch(EventId::START);
+        watchers.spawn(async move { events.next().await.map(|_| key) });
+    }
+    sleep(5 * SECOND).await;
+    assert_eq!(parked(&cluster).await, count);
+    // Each of the eight partitions gets a request every 2 to 4 s.
+    let with_watches = sent_in_12_s().await;
+    assert!(with_watches <= without_watches + 100, "{without_watches} messages, then {with_watches}");
+
+    for key in [0, count - 1] {
+        ticker(1, key).call(Tick(1)).await.unwrap();
+        let committed_at = Instant::now();
+        assert_eq!(watchers.join_next().await.unwrap().unwrap(), Some(key));
+        assert!(committed_at.elapsed() < SECOND / 100, "{:?}", committed_at.elapsed());
+    }
+
+    // The watches of a crashed primary begin again, and calls find room meanwhile.
+    cluster.crash(2).await;
+    for key in 1..20 {
+        ticker(0, key).call(Tick(1)).await.unwrap();
+        assert_eq!(watchers.join_next().await.unwrap().unwrap(), Some(key));
+    }
+    cluster.restart(2).await;
+    cluster.settle().await;
+    sleep(5 * SECOND).await;
+    assert_eq!(parked(&cluster).await, count - 21);
+
+    watchers.shutdown().await;
+    sleep(5 * SECOND).await;
+    assert_eq!(parked(&cluster).await, 0);
 }

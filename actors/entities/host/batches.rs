@@ -241,6 +241,9 @@ impl EntityHost {
                 if let Some(record) = ended.record.take() {
                     self.partition.records.handle_logged(activation.stored.as_ref(), &record);
                     activation.set_stored(Some(record).filter(|record| !record.is_deletion()));
+                    if self.waits.are_waiting() {
+                        self.waits.wake(&self.partition, &activation.id);
+                    }
                     if self.watches.are_waiting() {
                         self.watches.wake(&self.partition, &mut self.mail, &activation.id);
                     }

@@ -68,6 +68,10 @@ impl EntityHost {
     /// Sends what a write quorum has. Returns the time at which a letter may begin.
     pub(super) fn send_letters(&mut self) -> Option<Instant> {
         let now = self.partition.now.instant;
+        // This comes before the couriers, which begin the wait for the quorum.
+        let waits = self.waits.send_answers(&mut self.mail, now);
+        self.alarm.set(waits);
+
         let is_waiting_for_log = self.may_begin_timers() && !self.mail.is_ready();
         let couriers =
             self.couriers.send(&self.partition, &mut self.mail, &mut self.alarm, is_waiting_for_log);

@@ -12,12 +12,13 @@ use tumen_core::entities::mail::requests::{
     LIST_EFFECTS, ORDER, SEND,
 };
 use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
+use tumen_core::entities::waits::{COLLECT, WAIT};
 use tumen_core::partitions::refusal::{NEEDS_CUT, Refusal};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::handler_batch::BATCH_LEN;
 use super::reads::Finished;
-use super::{EntityHost, arrivals, delayed, orders, queues, restores, watches};
+use super::{EntityHost, arrivals, delayed, orders, queues, restores, waits, watches};
 use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::request_counters::BatchCounters;
 use crate::codec;
@@ -90,7 +91,12 @@ impl EntityHost {
                     let job = watches::prefetch(&self.partition, &delivery);
                     self.reads.prefetch(delivery, job);
                 }
-                (Ok(()), WATCH | QUERY_FOR_WATCH) => self.handle_cached(delivery),
+                (Ok(()), WAIT) if self.partition.records.read().has_files() => {
+                    let job = waits::prefetch(&self.partition, &delivery);
+                    self.reads.prefetch(delivery, job);
+                }
+                (Ok(()), WAIT | WATCH | QUERY_FOR_WATCH) => self.handle_cached(delivery),
+                (Ok(()), COLLECT) => self.waits.handle_collect(&self.partition, &mut self.mail, delivery),
                 (Ok(()), FIND) => {
                     reads.extend(self.indexes.handle_find(&self.partition, &self.reads, delivery));
                 }
@@ -198,6 +204,7 @@ impl EntityHost {
     /// Handles a request whose rows are in memory.
     fn handle_cached(&mut self, delivery: Delivery) {
         match delivery.message {
+            WAIT => self.waits.handle_wait(&self.partition, &mut self.mail, delivery),
             WATCH => self.watches.handle_watch(&self.partition, &mut self.mail, delivery),
             QUERY_FOR_WATCH => watches::handle_query(&self.partition, &mut self.mail, delivery),
             ORDER => {
@@ -232,7 +239,7 @@ impl EntityHost {
                 }
                 self.partition.log.finish_reads(answers);
             }
-            Finished::Prefetched(delivery) if matches!(delivery.message, WATCH | QUERY_FOR_WATCH) => {
+            Finished::Prefetched(delivery) if matches!(delivery.message, WAIT | WATCH | QUERY_FOR_WATCH) => {
                 self.handle_cached(*delivery);
             }
             Finished::Prefetched(delivery) => {

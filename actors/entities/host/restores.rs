@@ -101,6 +101,7 @@ impl EntityHost {
             self.active.find(&id).into_iter().for_each(|place| self.remove(place));
             self.partition.records.handle_logged(former.as_ref(), &record);
             self.partition.records.check_readable(Some(&record).filter(|record| !record.is_deletion()));
+            self.waits.wake(&self.partition, &id);
             self.watches.wake(&self.partition, &mut self.mail, &id);
         }
     }

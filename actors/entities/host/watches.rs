@@ -1,5 +1,5 @@
-//! Answers readers of events. A request for events that don't exist yet waits here for a few seconds. The primary keeps
-//! nothing else about a reader, so a slow one costs nothing, and any later primary can continue.
+//! Answers the readers of events that have no [line](super::waits), as in a cluster with older nodes. A request for events
+//! that don't exist yet waits here for a few seconds.
 
 use std::time::Duration;
 

@@ -16,6 +16,7 @@ use tumen_core::entities::index::requests::FIND;
 use tumen_core::entities::mail::effect::REPORT;
 use tumen_core::entities::mail::requests::DELIVER;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
+use tumen_core::entities::waits::{COLLECT, WAIT};
 use tumen_core::ids::{GroupId, NodeName, PartitionId, Version};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
 use tumen_core::partitions::refusal::{Refusal, refused};
@@ -407,8 +408,19 @@ impl Router {
 
 /// Returns whether the runtime itself sends this message to the users' partitions.
 fn is_built_in(message: MessageId) -> bool {
-    [SessionControl::message(), restore::CONFIRM, DELIVER, WATCH, REPORT, DESCRIBE, ERASE, FIND]
-        .contains(&message)
+    [
+        SessionControl::message(),
+        restore::CONFIRM,
+        DELIVER,
+        WATCH,
+        WAIT,
+        COLLECT,
+        REPORT,
+        DESCRIBE,
+        ERASE,
+        FIND,
+    ]
+    .contains(&message)
 }
 
 /// The caller passed an idempotency key, but the worker of this message keeps no state.

@@ -1,4 +1,6 @@
-//! Metrics of streamed replies.
+//! Metrics of streamed replies, and of other requests that last.
+
+use std::sync::atomic::Ordering;
 
 use super::page::Page;
 use crate::node::Node;
@@ -13,4 +15,12 @@ pub(super) fn put(page: &mut Page, node: &Node) {
     );
     page.counter("tumen_streams_cut_total", "Streamed replies that this node has cut.", counts.cut);
     page.counter("tumen_streams_refused_total", "Streamed replies for which it had no room.", counts.refused);
+
+    let hosting = &node.entity_client().entity_kinds().hosting;
+    page.gauge(
+        "tumen_waits",
+        "Watches and queries that wait for the entities of this node.",
+        hosting.waits.load(Ordering::Relaxed),
+    );
+    page.gauge("tumen_waits_bytes", "Memory for these waits.", hosting.waits_len.load(Ordering::Relaxed));
 }

@@ -5,9 +5,11 @@
 use futures_util::{Stream, StreamExt};
 use tokio::time::sleep;
 use tumen::prelude::*;
+use tumen::testing::TestCluster;
 use tumen::{Builder, EntityEvents, Watched};
 
 use crate::SECOND;
+use crate::http_client::http;
 
 /// Emits each number to which it counts.
 #[derive(Default, Serialize, Deserialize)]
@@ -82,4 +84,15 @@ pub(crate) async fn take(
         Watched::Missed { .. } => None,
     };
     stream.take_until(sleep(SECOND)).map(event).collect().await
+}
+
+/// Returns the number of watches and queries that wait at all primaries.
+pub(crate) async fn parked(cluster: &TestCluster) -> usize {
+    let mut count = 0;
+    for node in cluster.numbers() {
+        let (_, metrics) = http(cluster, node, "GET /metrics", &[], "").await;
+        let value = metrics.lines().find_map(|line| line.strip_prefix("tumen_waits "));
+        count += value.unwrap().parse::<usize>().unwrap();
+    }
+    count
 }
