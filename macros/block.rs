@@ -20,6 +20,7 @@ mod limits;
 pub(crate) mod method;
 pub(crate) mod question_marks;
 mod stream;
+mod waits;
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, format_ident, quote};

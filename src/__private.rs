@@ -12,6 +12,7 @@ pub use crate::contexts::timers::Timed;
 pub use crate::entity::effects::{Arguments, CancelEffects, Effect, Effects, Finished};
 pub use crate::entity::methods::sending::{Outbox, Sender, not_taken_back, returned_parameters};
 pub use crate::entity::methods::{Replica, WithOptions, check_partition_stays, keyed_options};
+pub use crate::entity::waits::{Waiter, Waits};
 pub use crate::index::matching::{PlainPart, equal_rows};
 pub use crate::index::query::EachFound;
 pub use crate::index::variants::{read_variant, variant_name};
@@ -36,6 +37,7 @@ pub const REPLY_LATER: () = ();
 /// Traits that exist for their compile errors.
 pub mod advice {
     pub use crate::entity::events::WithoutEvents;
+    pub use crate::entity::waits::Optional;
     pub use crate::methods::advice::{
         Casts, Data, Declared, Emits, NoChannel, NoLaterReply, NoStream, Storable,
     };

@@ -44,6 +44,7 @@ pub(crate) mod methods;
 pub(crate) mod effects;
 pub(crate) mod events;
 mod schedules;
+pub(crate) mod waits;
 
 mod entity_ref;
 mod listing;

@@ -81,6 +81,7 @@ mod streams;
 pub(crate) mod testing;
 mod transfers;
 mod upgrade;
+mod waits;
 
 use std::io;
 use std::sync::Arc;

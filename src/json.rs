@@ -94,6 +94,8 @@ pub(crate) struct JsonRoute {
     pub(crate) is_query: bool,
     /// True if the reply is a stream. Its JSON and its schema are then those of an item.
     pub(crate) is_stream: bool,
+    /// True for a query with `#[waits]`.
+    pub(crate) waits: bool,
     read_message: fn(&[u8], &Schema, Encoding) -> Result<Bytes, JsonError>,
     /// Reads the content of an encoded message, for a call with an idempotency key.
     pub(crate) read_content: fn(Receiver, &[u8], Encoding) -> Result<Box<KeyedContent>>,
@@ -123,6 +125,7 @@ impl JsonRoute {
             deadline: M::CALL_DEADLINE,
             is_query: receiver == Receiver::EntityQuery,
             is_stream: false,
+            waits: false,
             read_message: convert::<M>,
             read_content: read_content::<M>,
             write_reply: write_reply::<M::Reply>,

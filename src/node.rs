@@ -65,6 +65,7 @@ mod top_limits;
 mod topic;
 pub(crate) mod topic_traces;
 mod views;
+mod waiting_queries;
 
 // The tasks and registrations that hold the node.
 pub(crate) mod application;

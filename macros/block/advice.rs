@@ -8,7 +8,7 @@ use syn::{Attribute, Error, Ident, ImplItem, Result, ReturnType, Type};
 
 use super::actor::Actor;
 use super::method::{Method, check_owned};
-use super::{Target, function};
+use super::{Target, function, waits};
 use crate::tokens::{at, copy};
 
 /// Returns an item that compiles only if the type has this trait of `tumen::__private::advice`.
@@ -35,6 +35,7 @@ impl Method {
         }
 
         checks.extend(self.stream_item.as_ref().map(|item| require(&self.cfg, item, "Data")));
+        checks.extend(waits::check(target, self));
         if let ReturnType::Type(_, ty) = &self.signature.output {
             let returns = function::returns(target, &self.signature);
             let reply = quote_spanned!(at(ty.span())=> #returns::Reply);

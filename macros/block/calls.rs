@@ -11,10 +11,10 @@
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote, quote_spanned};
 
-use super::Target;
 use super::actor::Actor;
 use super::function::output_span;
 use super::method::{Method, Parameter};
+use super::{Target, waits};
 
 /// A block of methods that only some actors have.
 pub(crate) type Way = fn(&Target, &[Typed<'_>]) -> TokenStream;
@@ -31,7 +31,8 @@ pub(super) fn expand(target: &Target, methods: &[Method], ways: &[Way]) -> Token
     let plain = || all.iter().filter(|typed| typed.method.stream_item.is_none());
     let direct = [
         direct(target, all.iter(), &quote!(::tumen::#reference<#ty>), wrapper),
-        direct(target, plain(), &quote!(::tumen::Myself<#ty>), None),
+        // The messages of a task go through its actor's queue, in which nothing can wait.
+        direct(target, plain().filter(|typed| !typed.method.waits), &quote!(::tumen::Myself<#ty>), None),
     ];
     let messages = all
         .iter()
@@ -176,8 +177,12 @@ impl<'a> Typed<'a> {
         }
 
         let verb = if self.is_entity_query { quote!(query) } else { quote!(call) };
-        let body = self.with_error(&quote!(#receiver.#verb(#message)));
-        self.method(&quote!(&self), &self.future(reply, lifetime), &body)
+        let call = if self.method.waits {
+            waits::call(receiver, message)
+        } else {
+            quote!(#receiver.#verb(#message))
+        };
+        self.method(&quote!(&self), &self.future(reply, lifetime), &self.with_error(&call))
     }
 
     /// Converts the error of a call. A type that is no such error is reported at the method's return type.

@@ -20,6 +20,7 @@ pub(crate) struct Options {
     pub(crate) ends_with_caller: Vec<Attribute>,
     pub(crate) limit: Vec<Attribute>,
     pub(crate) returned: Vec<Attribute>,
+    pub(crate) waits: Vec<Attribute>,
     /// For each parameter after `self`.
     pub(crate) parameters: Vec<ParameterOptions>,
 }
@@ -52,6 +53,7 @@ impl Options {
             ends_with_caller: take(attributes, "ends_with_caller"),
             limit: take(attributes, "limit"),
             returned: take(attributes, "returned"),
+            waits: take(attributes, "waits"),
             parameters,
         }
     }
@@ -59,8 +61,15 @@ impl Options {
     /// Refuses the attributes of a message on a function that is none.
     pub(crate) fn check_no_message(&self, why: &str) -> Result<()> {
         let of_parameters = self.parameters.iter().flat_map(|it| [&it.default, &it.was, &it.serde]);
-        let own =
-            [&self.http, &self.was, &self.idempotent, &self.deadline, &self.ends_with_caller, &self.limit];
+        let own = [
+            &self.http,
+            &self.was,
+            &self.idempotent,
+            &self.deadline,
+            &self.ends_with_caller,
+            &self.limit,
+            &self.waits,
+        ];
         match own.into_iter().chain(of_parameters).flatten().next() {
             Some(attribute) => Err(Error::new_spanned(attribute, format!("{why}; remove this attribute"))),
             None => Ok(()),

@@ -143,7 +143,8 @@ impl Method {
         let documented = self.parameters.iter().filter(|parameter| !parameter.doc.is_empty());
         let documented = documented.map(|Parameter { wire_name, doc, .. }| quote!((#wire_name, #doc)));
         let stream = self.stream_item.as_ref().map(|item| quote!(.describe_stream::<#message, #item>()));
-        let describe = quote!(describe::<#parameters>(#text, &[#(#documented),*]) #stream);
+        let waits = self.waits.then(|| quote!(.describe_wait()));
+        let describe = quote!(describe::<#parameters>(#text, &[#(#documented),*]) #stream #waits);
         quote!(#(#cfg)* let handlers = handlers.#plain::<#message>() #(.#http::<#message>(#routes).#describe)*;)
     }
 }

@@ -12,7 +12,7 @@ use syn::{
 use super::actor::Actor;
 use super::former_name::{self, Form};
 use super::function::{self, Options, ParameterOptions};
-use super::{Target, advice, check_name, deadlines, handler, limits, question_marks, stream};
+use super::{Target, advice, check_name, deadlines, handler, limits, question_marks, stream, waits};
 use crate::tokens::{at, at_most_one, copy, doc_text};
 
 pub(crate) struct Method {
@@ -22,6 +22,8 @@ pub(crate) struct Method {
     pub(crate) cfg: Vec<Attribute>,
     pub(crate) doc: Vec<Attribute>,
     pub(crate) is_query: bool,
+    /// True for a query with `#[waits]`.
+    pub(super) waits: bool,
     pub(crate) parameters: Vec<Parameter>,
     pub(crate) form: Form,
     pub(super) routes: Vec<String>,
@@ -55,7 +57,8 @@ impl Method {
         let parsed = Self::parse_any(target, method, options);
         let only_reads = check_signature(target.actor, &method.sig)?;
         let parsed = parsed?;
-        Ok(Self { is_query: only_reads && parsed.stream_item.is_none(), ..parsed })
+        let is_query = only_reads && parsed.stream_item.is_none();
+        Ok(Self { is_query, waits: waits::parse(target.actor, is_query, options)?, ..parsed })
     }
 
     /// As [`Self::parse`], for a function with any name and receiver.
@@ -93,6 +96,7 @@ impl Method {
             cfg: copy(&method.attrs, "cfg"),
             doc: copy(&method.attrs, "doc"),
             is_query: false,
+            waits: false,
             is_idempotent: is_idempotent(target.actor, options)?,
             deadlines: deadlines::constants(target, options)?,
             own_limit: limits::parse(&options.limit)?,

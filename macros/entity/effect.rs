@@ -238,11 +238,17 @@ fn is_emitting_context(parameter: &PatType) -> bool {
 }
 
 fn check_effect(signature: &Signature, options: &Options) -> Result<()> {
-    if let Some(attribute) =
-        [&options.http, &options.idempotent, &options.deadline, &options.ends_with_caller, &options.returned]
-            .into_iter()
-            .flatten()
-            .next()
+    if let Some(attribute) = [
+        &options.http,
+        &options.idempotent,
+        &options.deadline,
+        &options.ends_with_caller,
+        &options.returned,
+        &options.waits,
+    ]
+    .into_iter()
+    .flatten()
+    .next()
     {
         return Err(Error::new_spanned(attribute, "only its entity starts an effect; remove this attribute"));
     }

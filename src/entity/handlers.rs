@@ -128,6 +128,16 @@ impl<E: Entity> EntityHandlers<E> {
 
     describe_route!(E);
 
+    /// Lets the last route wait for a reply that is not `None`. Only for the macro.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe_wait(mut self) -> Self {
+        if let Some(route) = self.routes.last_mut() {
+            route.waits = true;
+        }
+        self
+    }
+
     /// Registers an effect. Only for the macro.
     #[doc(hidden)]
     #[must_use]

@@ -68,8 +68,8 @@ impl<E: EntityMethods> EntityRef<E> {
 
 /// See [`EntityRef::with_options`].
 pub struct WithOptions<'a, E> {
-    entity: &'a EntityRef<E>,
-    options: CallOptions,
+    pub(super) entity: &'a EntityRef<E>,
+    pub(super) options: CallOptions,
 }
 
 impl<'a, E: Entity> WithOptions<'a, E> {

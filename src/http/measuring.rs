@@ -15,6 +15,10 @@ use tumen_core::trace_context::TraceContext;
 use super::role::is_data_path;
 use crate::node::Node;
 
+/// Marks the response of a query that has waited. Its time says nothing about the node's speed.
+#[derive(Clone, Copy)]
+pub(super) struct Waited;
+
 /// Middleware that counts the time until the head of the response.
 pub(super) async fn time(
     State(durations): State<Arc<CallDurations>>,
@@ -23,8 +27,15 @@ pub(super) async fn time(
 ) -> Response {
     let begun = Instant::now();
     let response = next.run(request).await;
-    durations.record(outcome(&response), begun.elapsed());
+    record(&durations, &response, begun);
     response
+}
+
+/// Counts a request with its duration.
+pub(super) fn record(durations: &CallDurations, response: &Response, begun: Instant) {
+    if response.extensions().get::<Waited>().is_none() {
+        durations.record(outcome(response), begun.elapsed());
+    }
 }
 
 /// Middleware that continues the trace in the headers `traceparent` and `tracestate`, or begins one. Probes and scrapes
@@ -52,7 +63,7 @@ pub(super) async fn trace(request: Request, next: Next) -> Response {
     call_chain::traced(Step::Http, &name, parent.as_ref(), next.run(request), outcome).await
 }
 
-pub(super) fn outcome(response: &Response) -> Outcome {
+fn outcome(response: &Response) -> Outcome {
     match response.status() {
         StatusCode::SERVICE_UNAVAILABLE => Outcome::Unavailable,
         StatusCode::GATEWAY_TIMEOUT => Outcome::Timeout,

@@ -24,7 +24,7 @@ use super::entity_events::{too_many_watchers, with_event_id};
 use super::error_response::ErrorResponse;
 use super::role::MayChange;
 use super::streams::{StreamSlot, answer_reconnect, opening_for};
-use super::{child_messages, kv};
+use super::{child_messages, kv, waits};
 use crate::entity::check_understood;
 use crate::error::Error;
 use crate::json::{JsonRoute, Receiver};
@@ -72,7 +72,7 @@ async fn answer_on(
     options.idempotent = route.is_idempotent;
     let may_change = request.extensions().get::<MayChange>().is_some();
 
-    let (json, _permit) = kv::read_body(app, request.into_body(), BODY_LEN_MAX, "the message").await?;
+    let (json, permit) = kv::read_body(app, request.into_body(), BODY_LEN_MAX, "the message").await?;
     let json =
         text::decode(json.into()).map_err(|why| ErrorResponse::bad_request(format!("the message {why}")))?;
     let encoding = match route.receiver {
@@ -134,6 +134,12 @@ async fn answer_on(
     };
 
     let key = key.as_bytes();
+    if route.waits {
+        // The primary limits the memory of waits, and other requests need the room for their bodies.
+        drop(permit);
+        return Ok(Box::pin(waits::answer(app, route, key, body, options.within)).await);
+    }
+
     let node = &app.node;
     node.partition_client().check_served(|| node.partition_client().partition_of(key))?;
     let target = if route.receiver == Receiver::Worker { Target::SentKey(key) } else { Target::Key(key) };
@@ -186,7 +192,7 @@ fn receiver(app: &AppState, route: &JsonRoute, key: &[u8]) -> ActorName {
     ActorName::new(Role::Worker, route.kind, partition.map(|it| it.to_string()).unwrap_or_default())
 }
 
-fn respond(
+pub(super) fn respond(
     route: &JsonRoute,
     reply: Reply,
     encoding: Encoding,

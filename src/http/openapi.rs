@@ -113,6 +113,12 @@ fn message(route: &JsonRoute) -> Value {
         operation["responses"]["202"] =
             json!({ "description": "With send=true: the message is stored. The body is empty." });
     }
+    if route.waits {
+        operation["responses"]["202"] = json!({
+            "description": "Not yet: the query has waited without a result. Send the request again.",
+            "content": { "application/json": { "schema": { "type": "null" } } },
+        });
+    }
     add_docs(&mut operation, &route.docs);
     operation
 }

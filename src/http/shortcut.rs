@@ -45,7 +45,7 @@ impl Shortcut {
             Ok(_) => messages::answer(&self.app, request).await.into_response(),
             Err(refusal) => *refusal,
         };
-        self.app.durations.record(measuring::outcome(&response), begun.elapsed());
+        measuring::record(&self.app.durations, &response, begun);
         response
     }
 }

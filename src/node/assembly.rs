@@ -56,6 +56,7 @@ use super::supervision::tree::Trees;
 use super::top::Tops;
 use super::topic::ExchangeGate;
 use super::views::Views;
+use super::waiting_queries::WaitingQueries;
 use super::{certificates, limit_settings, rollout, singletons};
 use crate::config::Config;
 use crate::json::{JsonInterface, ReadArgs};
@@ -152,6 +153,7 @@ impl Node {
             config_client: ConfigClient::new(runtime.clone(), config.call_deadline),
             exchange: ExchangeGate::new(runtime.clone()),
             orders: NodeOrders::new(cluster.clone()),
+            waiting_queries: WaitingQueries::new(partitions.clone(), Arc::clone(&lines)),
             event_requests: EventRequests::new(partitions.clone(), entities.clone(), lines, stopping.clone()),
             letters: Letters::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),
             reply_streams: Streams::start(runtime.transport().clone(), runtime.lease_guard().clone()),

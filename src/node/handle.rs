@@ -43,6 +43,7 @@ use super::server::Server;
 use super::shards::ShardClient;
 use super::stop_report::{self, Dropped};
 use super::topic::ExchangeGate;
+use super::waiting_queries::WaitingQueries;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::json::JsonInterface;
@@ -94,6 +95,7 @@ pub(super) struct Inner {
     pub(super) entity_copies: EntityCopies,
     pub(super) entity_client: EntityClient,
     pub(super) event_requests: EventRequests,
+    pub(super) waiting_queries: WaitingQueries,
     pub(super) letters: Letters,
     pub(super) reply_streams: Arc<Streams>,
     pub(super) backups: Arc<Backups>,
@@ -199,6 +201,10 @@ impl Node {
     #[inline]
     pub(crate) fn event_requests(&self) -> &EventRequests {
         &self.inner.event_requests
+    }
+
+    pub(crate) fn waiting_queries(&self) -> &WaitingQueries {
+        &self.inner.waiting_queries
     }
 
     #[inline]

@@ -250,7 +250,7 @@ fn after_write(last: Error) -> Error {
 }
 
 /// Returns whether the same call may succeed a little later.
-const fn is_transient(failure: &CallError) -> bool {
+pub(super) const fn is_transient(failure: &CallError) -> bool {
     match failure {
         CallError::Stale { .. }
         | CallError::NotReady

@@ -72,6 +72,7 @@ mod top;
 mod traces;
 mod trees;
 mod unique_values;
+mod waits;
 mod watching;
 mod worker_casts;
 
