@@ -74,7 +74,7 @@ impl<R> ReplyTo<R> {
     }
 
     /// Returns whether nobody waits: the call's deadline has passed, the instance has ended, or the message was a cast or a
-    /// timer. A caller on this node that drops its call, or a caller whose node has ended, is usually noticed earlier.
+    /// timer. A caller that drops its call, or whose node has ended, is usually noticed earlier.
     /// A schedule waits until it is cancelled.
     ///
     /// ```no_run
@@ -87,8 +87,7 @@ impl<R> ReplyTo<R> {
         self.kept.is_abandoned()
     }
 
-    /// Waits until nobody waits; for a caller on another node, until its deadline. Use it in a task: it doesn't complete while
-    /// the call's handler runs.
+    /// Waits until nobody waits. Use it in a task: it doesn't complete while the call's handler runs.
     pub async fn abandoned(&self) {
         self.kept.ended().await;
     }

@@ -14,13 +14,15 @@ use tumen_core::partitions::request::{CallError, MessageId};
 use crate::caller::CallId;
 use crate::supervision::Overseer;
 use crate::task;
-use crate::transport::{IncomingRequest, Service, Transport};
+use crate::transport::{IncomingRequest, SendError, Service, Transport};
 
 /// Type of a message that contains another one with the id of its call. The value is arbitrary, but must never change.
 pub(crate) const WITH_ID: MessageId = MessageId(0x7475_6d65_6e2e_6964);
 
 /// Deadline of the report of a dropped call. If that is lost, the caller counts as gone at its own deadline.
 const REPORT_WITHIN: Duration = Duration::from_secs(2);
+/// Pause before a report is offered to a full lane again.
+const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// Gives the calls of one node their ids, and reports those that are dropped.
 pub(crate) struct CallIds {
@@ -111,12 +113,20 @@ impl CallIds {
                 Some(node) => vec![node],
                 None => transport.sessions().into_iter().map(|session| session.peer).collect(),
             };
-            let report = [id.boot.0, id.number.get()].map(u64::to_le_bytes);
-            for to in nodes {
-                let encode = |into: &mut BytesMut| into.extend_from_slice(report.as_flattened());
-                transport.request(&to.node, Service::Callers, REPORT_WITHIN, encode, drop);
-            }
+            let reports = nodes.iter().map(|to| send_report(&transport, to, id));
+            let _ = tokio::time::timeout(REPORT_WITHIN, task::join_all(reports)).await;
         });
+    }
+}
+
+/// Repeats the report while its lane is full, because thousands of calls may be dropped together.
+async fn send_report(transport: &Transport, to: &NodeBoot, id: CallId) {
+    let report = [id.boot.0, id.number.get()].map(u64::to_le_bytes);
+    let encode = |into: &mut BytesMut| into.extend_from_slice(report.as_flattened());
+    while transport.call(&to.node, Service::Callers, REPORT_WITHIN, encode).await
+        == Err(SendError::Overloaded.into())
+    {
+        tokio::time::sleep(REPORT_AGAIN_AFTER).await;
     }
 }
 

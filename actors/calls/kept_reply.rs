@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout_at;
@@ -112,8 +113,7 @@ impl KeptReply {
 
     /// Returns whether no caller waits.
     pub fn is_abandoned(&self) -> bool {
-        self.over.is_cancelled()
-            || matches!(&*self.stage.lock(), Stage::Waiting(call) if call.delivery.is_abandoned())
+        self.over.is_cancelled() || matches!(&*self.stage.lock(), Stage::Waiting(call) if call.is_abandoned())
     }
 
     /// Waits until the call or the instance has ended.
@@ -133,6 +133,7 @@ impl KeptReply {
         }
 
         let deadline = delivery.deadline;
+        let caller = delivery.caller();
         let call = WaitingCall {
             delivery,
             watched: watched.clone(),
@@ -154,9 +155,15 @@ impl KeptReply {
         drop(stage);
 
         // The holder may never look at the reply again, or outlive the instance.
+        let overseer = watched.overseer().clone();
         task::spawn(async move {
-            let given_up = timeout_at(deadline, poll_fn(|cx| self.poll_caller_gone(cx)));
-            self.over.run_until_cancelled(given_up).await;
+            let reported = OptionFuture::from(caller.map(|caller| overseer.callers().gone(caller)));
+            tokio::select! {
+                biased;
+                () = self.over.cancelled() => {}
+                _ = timeout_at(deadline, poll_fn(|cx| self.poll_caller_gone(cx))) => {}
+                Some(()) = reported => {}
+            }
             self.close();
         });
     }
@@ -181,11 +188,16 @@ impl KeptReply {
 }
 
 impl WaitingCall {
+    fn is_abandoned(&self) -> bool {
+        let callers = self.watched.overseer().callers();
+        self.delivery.is_abandoned() || self.delivery.caller().is_some_and(|caller| callers.is_gone(caller))
+    }
+
     /// The lease is read first: an instance is marked as replaced before its node's next lease is valid.
     fn answer(self, reply: Reply) -> bool {
         let may_reply = self.lease_guard.is_open()
             && !self.watched.is_replaced()
-            && !self.delivery.is_abandoned()
+            && !self.is_abandoned()
             && (self.watched.actor().role != Role::Worker || self.lease_guard.mark_relied_on());
         self.delivery.reply(if may_reply { reply } else { Err(CallError::Timeout { maybe_applied: true }) });
         may_reply
@@ -197,7 +209,7 @@ impl WaitingCall {
         let is_stopping = self.watched.stop_signal().is_stopping();
         let failure = if is_stopping && actor.role == Role::Worker {
             CallError::Fenced { changed: true }
-        } else if is_stopping || self.delivery.is_abandoned() {
+        } else if is_stopping || self.is_abandoned() {
             CallError::Timeout { maybe_applied: true }
         } else {
             CallError::WorkerFailed(

@@ -86,6 +86,12 @@ pub enum Service {
 pub(crate) const SERVICES: usize = 17;
 
 impl Service {
+    /// Returns whether a request may enter a lane that is full with `waiting` requests. The report of a dropped call may,
+    /// because that call keeps its place until the report has arrived.
+    pub const fn passes_full_lane(self, waiting: usize, requests_max: usize) -> bool {
+        matches!(self, Self::Callers) && waiting < requests_max + requests_max / 4
+    }
+
     pub(crate) const fn from_wire(byte: u8) -> Option<Self> {
         Some(match byte {
             1 => Self::Partition,

@@ -164,7 +164,10 @@ impl DataLane {
         }
         let is_full = state.waiting.len() >= self.requests_max || state.waiting_bytes >= self.window;
         // A dead control lane makes calls pile up, and must still be found. That takes one request for each heartbeat.
-        if is_full && service != Service::Progress {
+        if is_full
+            && service != Service::Progress
+            && !service.passes_full_lane(state.waiting.len(), self.requests_max)
+        {
             return Err((SendError::Overloaded, done));
         }
 

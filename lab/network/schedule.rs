@@ -154,7 +154,7 @@ impl State {
         };
         let full = it.requests.len() >= settings.requests_max
             || it.request_bytes + body.len() > settings.data_window;
-        if full {
+        if full && !service.passes_full_lane(it.requests.len(), settings.requests_max) {
             self.nodes[node].counts.overloaded += 1;
             return Err((SendError::Overloaded, done));
         }
