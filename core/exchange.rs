@@ -45,6 +45,8 @@ pub struct Exchange {
     config: Config,
     this: NodeBoot,
     topics: BTreeMap<Topic, TopicState>,
+    /// Number of topics at which a new one makes this node forget the idle ones.
+    sweep_at: usize,
     groups: SortedMap<GroupKey, Members>,
     member_changes: Vec<MemberChange>,
     subscribers: SortedMap<SubscriberId, Topic>,
@@ -173,6 +175,7 @@ impl Exchange {
     /// Creates the state of the node `this`, without topics or groups.
     pub fn new(config: Config, this: NodeBoot) -> Self {
         Self {
+            sweep_at: config.counted_max,
             config,
             this,
             topics: BTreeMap::new(),
@@ -203,9 +206,7 @@ impl Exchange {
         count_request: Option<u64>,
     ) -> Result<(PublishReport, Vec<Effect>), PublishError> {
         self.check(topic, retain, &body)?;
-        if self.topics.len() >= self.config.counted_max && !self.topics.contains_key(topic) {
-            self.topics.retain(|_, state| !state.is_idle());
-        }
+        self.make_room_for(topic);
         self.counts.published += 1;
 
         // Owed positions and values go first, because they are older than this message.
@@ -297,6 +298,15 @@ impl Exchange {
         Ok((state.subscribers.len(), state.subscribers.iter().map(deliver).collect()))
     }
 
+    /// Forgets the idle topics if enough were added since the last time. So each new topic pays for two visits at most.
+    fn make_room_for(&mut self, topic: &Topic) {
+        if self.topics.len() < self.sweep_at || self.topics.contains_key(topic) {
+            return;
+        }
+        self.topics.retain(|_, state| !state.is_idle());
+        self.sweep_at = self.topics.len() + self.topics.len().max(self.config.counted_max);
+    }
+
     fn check(&self, topic: &Topic, retain: bool, body: &Bytes) -> Result<(), PublishError> {
         if body.len() > MESSAGE_LEN_MAX {
             return Err(PublishError::TooLong { len: body.len() });
@@ -381,6 +391,7 @@ impl Exchange {
     /// Adds a subscriber. It first receives the current values of the other nodes, in the order of their names, and
     /// then this node's.
     pub fn handle_subscribe(&mut self, subscriber: SubscriberId, topic: &Topic) -> Vec<Effect> {
+        self.make_room_for(topic);
         let state = self.topics.entry(topic.clone()).or_default();
         let is_first = state.subscribers.is_empty();
         if is_first {
@@ -435,6 +446,12 @@ impl Exchange {
             let remote = state.remote_subscribers.iter().map(|(node, it)| (node.clone(), it.count)).collect();
             Some(TopicInfo { topic: topic.clone(), local: state.subscribers.len(), remote, retained_by })
         })
+    }
+
+    /// The used part of the fuller of the two limits for retained values, from 0 to 1.
+    pub fn retained_ratio(&self) -> f64 {
+        let topics = self.retained.topics as f64 / self.config.retained_topics_max as f64;
+        topics.max(self.retained.bytes as f64 / self.config.retained_bytes_max as f64)
     }
 
     /// Counters since the start.

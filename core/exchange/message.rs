@@ -104,8 +104,8 @@ pub struct Config {
     pub retained_topics_max: usize,
     /// Maximum total size of the retained values in bytes. Default 64 MiB.
     pub retained_bytes_max: usize,
-    /// Number of topics above which this node forgets its message numbers on topics without subscribers. Default
-    /// 16,384. Receivers then treat its next message there as the first one.
+    /// Least number of new topics after which this node forgets its message numbers on topics without subscribers.
+    /// Default 16,384. Receivers then treat its next message there as the first one.
     pub counted_max: usize,
     /// Queue length for a node, in bytes, above which publishers wait, as long as that node accepts messages. Default 2
     /// MiB.

@@ -257,6 +257,7 @@ impl Exchange {
             return;
         }
         peer.topics.insert(topic.clone());
+        self.make_room_for(&topic);
         let remote_subscribers = &mut self.topics.entry(topic.clone()).or_default().remote_subscribers;
         let former = remote_subscribers.insert(node.clone(), RemoteSubscribers { subscription, count });
         if former.is_none_or(|former| former.subscription != subscription) {

@@ -450,3 +450,38 @@ fn limits_are_enforced() {
     drop(exchange.handle_release(&topic("a")));
     assert!(exchange.handle_publish(&topic("c"), true, body(12), None).is_ok());
 }
+
+#[test]
+fn a_publish_to_a_new_topic_seldom_visits_the_others() {
+    let mut exchange = Exchange::new(Config { counted_max: 100, ..Config::default() }, id(0, 1));
+    for nth in 0..300 {
+        exchange.handle_subscribe(SubscriberId(nth), &topic(&format!("live-{nth}")));
+    }
+
+    let mut sweeps = 0;
+    for nth in 0..3000 {
+        let before = exchange.topics.len();
+        exchange.handle_publish(&topic(&format!("new-{nth}")), false, Bytes::new(), None).unwrap();
+        sweeps += usize::from(exchange.topics.len() <= before);
+    }
+    assert!((1..=10).contains(&sweeps), "{sweeps} sweeps");
+    assert_eq!(exchange.topics().count(), 300);
+}
+
+#[test]
+fn topics_whose_subscribers_have_left_are_forgotten() {
+    let mut world = World::new(2, &Config { counted_max: 10, ..Config::default() });
+    world.connect_all();
+    for nth in 0..100 {
+        let name = format!("room-{nth}");
+        let subscriber = world.subscribe(0, &name);
+        world.run_until_idle();
+        world.publish(0, &name, false, nth);
+        world.publish(1, &name, false, nth);
+        world.unsubscribe(0, subscriber);
+        world.run_until_idle();
+    }
+    for (_, exchange) in &world.nodes {
+        assert!(exchange.topics.len() <= 11, "{} topics", exchange.topics.len());
+    }
+}
