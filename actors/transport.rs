@@ -46,7 +46,7 @@ pub mod settings;
 mod socket;
 pub mod tls;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -131,6 +131,8 @@ pub trait Backend: Send + Sync + 'static {
     fn remove_seed(&self, address: &str);
     /// See [`Transport::remember`].
     fn remember(&self, node: &NodeName, address: &str);
+    /// See [`Transport::set_members`].
+    fn set_members(&self, _members: BTreeSet<NodeName>) {}
     /// See [`Transport::forget`].
     fn forget(&self, node: &NodeName);
     /// See [`Transport::disconnect`].
@@ -374,6 +376,11 @@ impl Transport {
     pub fn remember(&self, node: &NodeName, address: &str) {
         self.on_relay(|relay| relay.remember(node));
         self.backend.remember(node, address);
+    }
+
+    /// Names the members of the cluster. The dials of other nodes become rare if they keep failing.
+    pub fn set_members(&self, members: BTreeSet<NodeName>) {
+        self.backend.set_members(members);
     }
 
     /// Stops dialling `address`. Sessions continue, and so do dials to a node that [`Self::remember`] recorded.

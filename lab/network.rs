@@ -167,6 +167,14 @@ impl SimulatedNetwork {
         drop(self.inner.change(|state| state.crash(node)));
     }
 
+    /// Frees what the network keeps of a boot that has ended.
+    pub fn forget(&self, node: &NodeBoot) {
+        let mut state = self.inner.state.lock();
+        let Some(it) = state.nodes.iter_mut().find(|it| it.local == *node && !it.alive) else { return };
+        it.greet = Arc::new(|| unreachable!("a node that has ended greets nobody"));
+        it.dial_schedule = DialSchedule::new(node.node.clone(), it.settings.backoff, it.settings.dial_delay);
+    }
+
     /// Returns what one boot of a node has sent, without bulk transfers.
     pub fn sent_by(&self, node: &NodeBoot) -> Sent {
         self.inner
@@ -319,6 +327,10 @@ impl Backend for SimulatedBackend {
             state.nodes[self.index].dial_schedule.handle_node_known(now, node, address);
             state.schedule_dials(self.index);
         });
+    }
+
+    fn set_members(&self, members: BTreeSet<NodeName>) {
+        self.network.state.lock().nodes[self.index].dial_schedule.handle_members(members);
     }
 
     fn remove_seed(&self, address: &str) {

@@ -1,6 +1,7 @@
 //! Receives the committed snapshots that the leader announces, pulls those that this node missed, and passes them to the
 //! components that apply them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,10 +9,13 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tumen_core::cluster::departures::Departures;
 use tumen_core::cluster::floor::Floor;
+use tumen_core::cluster::membership::State;
 use tumen_core::cluster::power_cuts;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::ids::NodeName;
 use tumen_core::ids::Version;
+use tumen_core::sorting::CollectOrdered;
 
 use super::events::Event;
 use super::parts::NodeParts;
@@ -100,6 +104,7 @@ pub(super) async fn follow_announcements(parts: Arc<Opaque<NodeParts>>) {
 
 /// Passes each new snapshot to the components that apply it. The router and the partition manager receive the same one.
 pub(super) async fn follow_snapshots(parts: Arc<Opaque<NodeParts>>, mut snapshots: Receiver<Arc<Snapshot>>) {
+    let mut dialled = BTreeSet::new();
     let mut previous: Option<Arc<Snapshot>> = None;
     loop {
         let snapshot = match snapshots.recv().await {
@@ -146,9 +151,7 @@ pub(super) async fn follow_snapshots(parts: Arc<Opaque<NodeParts>>, mut snapshot
         parts.runtime.names.handle_snapshot(&snapshot);
         drop(guard);
 
-        for member in snapshot.members.iter().filter(|member| *member.name() != parts.id.node) {
-            parts.transport.remember(member.name(), &member.info.address);
-        }
+        dial_members(&parts, &snapshot, &mut dialled);
         if let Some(previous) = &previous {
             lost_members::handle_snapshot(&parts, previous, &snapshot);
             super::raft_events::announce_to_rejoined(&parts, previous, &snapshot);
@@ -160,6 +163,25 @@ pub(super) async fn follow_snapshots(parts: Arc<Opaque<NodeParts>>, mut snapshot
         });
         parts.view.health.request_check();
     }
+}
+
+/// Dials the members, except those that have left. `dialled` has the members of the last snapshot.
+fn dial_members(parts: &NodeParts, snapshot: &Snapshot, dialled: &mut BTreeSet<NodeName>) {
+    let view = parts.members.view();
+    for member in snapshot.members.iter().filter(|member| *member.name() != parts.id.node) {
+        let seen = view.node(member.name()).filter(|seen| seen.id() == member.id());
+        if seen.is_none_or(|seen| seen.state != State::Left) {
+            parts.transport.remember(member.name(), &member.info.address);
+        }
+    }
+
+    // Membership ends the dials only of nodes that it knows, and a member may have ended before this node came.
+    let members = snapshot.members.iter().map(|member| member.name().clone()).collect_set();
+    for former in dialled.difference(&members).filter(|former| view.node(former).is_none()) {
+        parts.transport.forget(former);
+    }
+    dialled.clone_from(&members);
+    parts.transport.set_members(members);
 }
 
 /// Passes the committed departures and the floor to this node's partitions, and the records of power cuts to its health.

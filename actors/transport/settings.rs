@@ -24,7 +24,8 @@ pub struct Settings {
     /// Deadline for a connection to open. Default 1 s.
     pub dial_within: Duration,
     /// Delay between dials. Default 10 ms, doubled up to 1 s. For addresses without a listener it grows up to
-    /// [`DIAL_INTERVAL_MAX`](tumen_core::cluster::transport::dial_schedule::DIAL_INTERVAL_MAX).
+    /// [`DIAL_INTERVAL_MAX`](tumen_core::cluster::transport::dial_schedule::DIAL_INTERVAL_MAX), and later up to 10 s if the node
+    /// there is neither a seed nor a member.
     pub backoff: Backoff,
     /// Time that the node with the larger name waits for the other one to dial. Default 300 ms.
     pub dial_delay: Duration,

@@ -9,8 +9,8 @@
 //!  none of these ───────────────────────────────────▶ FoundCluster
 //! ```
 //!
-//! Members dial a lost member several times a second, so a founder that listens for a second receives a dial from each of
-//! them. [`members_file`] covers the rest: silence of a member does not prove that it is gone.
+//! Members dial their seeds and a lost member several times a second, so a founder that listens for a second receives a dial
+//! from each of them. [`members_file`] covers the rest: silence of a member does not prove that it is gone.
 
 pub mod members_file;
 

@@ -43,6 +43,7 @@ impl State {
         self.nodes[node].dials_at = None;
         let now = self.moment();
         for dial in self.nodes[node].dial_schedule.take_due_dials(now) {
+            self.nodes[node].sent.dials += 1;
             let within = self.nodes[node].settings.handshake_within;
             let (found, after) = self.probe(node, &dial.address, self.nodes[node].settings.dial_within);
             match (found, self.node_at(&dial.address)) {

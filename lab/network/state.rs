@@ -213,6 +213,8 @@ pub struct Sent {
     pub messages: u64,
     /// The length of their bodies.
     pub bytes: u64,
+    /// Number of connections that it has tried to open.
+    pub dials: u64,
 }
 
 impl Sent {

@@ -53,7 +53,7 @@ const ANNOUNCED_FOR: Duration = Duration::from_secs(1);
 /// A burst that is not used within this time says nothing about the link, so the next one starts small.
 const BURST_EXPIRES_AFTER: Duration = Duration::from_secs(1);
 
-/// The queue of each node to which this one has sent anything.
+/// The queue of each node to which this one sends.
 pub(in crate::replication) struct PeerQueues {
     local: Arc<LocalNode>,
     replicas: Arc<ReplicaTable>,
@@ -106,16 +106,31 @@ impl PeerQueues {
         Arc::clone(self.queues.lock().entry(node).or_insert_with_key(start))
     }
 
-    /// Releases the gathered heartbeats. They replace a round that still waits.
+    /// Releases the gathered heartbeats. They replace a round that still waits. Also ends the queues of former members.
     pub(in crate::replication) fn send_heartbeats(&self) {
         let mut queues: Vec<_> = self.queues.lock().values().cloned().collect();
         queues.sort_unstable_by(|one, other| one.node.cmp(&other.node));
+        let snapshot = self.local.newest_snapshot();
         for queue in queues {
+            if snapshot.as_ref().is_some_and(|it| it.member(queue.node.as_str()).is_none()) {
+                self.end_if_unused(&queue);
+            }
+
             let state = &mut *queue.state.lock();
             if !state.gathered.is_empty() {
                 state.round = std::mem::take(&mut state.gathered);
                 queue.wake.notify_one();
             }
+        }
+    }
+
+    fn end_if_unused(&self, queue: &Arc<PeerQueue>) {
+        let mut queues = self.queues.lock();
+        // The map, the queue's task and the caller hold it. Any further holder is about to add a message.
+        if Arc::strong_count(queue) == 3 && queue.with(|state| state.is_empty()) {
+            queues.remove(&queue.node);
+            queue.frames.close();
+            queue.wake.notify_one();
         }
     }
 
@@ -221,6 +236,16 @@ impl Burst {
 }
 
 impl QueueState {
+    /// Returns whether nothing waits to be sent or answered.
+    fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+            && self.gathered.is_empty()
+            && self.round.is_empty()
+            && self.ready.replicas.is_empty()
+            && self.parked.replicas.is_empty()
+            && self.unanswered.is_empty()
+    }
+
     /// The present burst, or a new one.
     fn burst(&mut self, now: Moment) -> &mut Burst {
         self.burst.take_if(|burst| burst.len_left > 0 && now.since(burst.began_at) > BURST_EXPIRES_AFTER);
@@ -294,7 +319,7 @@ struct FrameSender<P> {
 }
 
 impl<P: Perform> FrameSender<P> {
-    /// Sends the messages that wait for one node.
+    /// Sends the messages that wait for one node, until its queue is closed.
     async fn run(self: &Arc<Self>) {
         loop {
             self.queue.wake.notified().await;

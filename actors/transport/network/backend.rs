@@ -1,6 +1,6 @@
 //! The real network's implementation of the transport's interface.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -150,6 +150,10 @@ impl Backend for Arc<Network> {
 
     fn remember(&self, node: &NodeName, address: &str) {
         self.change_dial_schedule(|dial_schedule, now| dial_schedule.handle_node_known(now, node, address));
+    }
+
+    fn set_members(&self, members: BTreeSet<NodeName>) {
+        self.dial_schedule().handle_members(members);
     }
 
     fn remove_seed(&self, address: &str) {

@@ -45,6 +45,7 @@ impl Probes {
         nodes: &KnownNodes,
         config: &Config,
     ) -> Vec<Effect> {
+        self.last.retain(|node, _| members.iter().any(|member| member.id() == node));
         let silent = members.iter().filter(|member| needs_probe(member, me, nodes, config));
         silent.filter_map(|member| self.dial(now, member, config.lease.length)).collect()
     }

@@ -34,7 +34,7 @@ pub struct Config {
     /// Time for which a newcomer's arrival is held back, so that one packet announces a burst. Default 10 ms. At most
     /// `gossip_interval`.
     pub news_window: Duration,
-    /// Time for which a node that is down is remembered and dialled. Default 1 h. At least four times `suspicion` and
+    /// Time for which a node is remembered after its end, and dialled unless it left. Default 1 h. At least four times `suspicion` and
     /// `sync_interval`, or a node would be forgotten and learned again in a loop.
     pub forget_after: Duration,
     /// Maximum number of known nodes, this one and those that are down included. Default 2,048.

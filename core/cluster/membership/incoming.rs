@@ -7,7 +7,7 @@ use foca::Member;
 
 use super::identity::Identity;
 use super::packet::{self, Gossip, Hello, PacketError, RawIdentity, Update};
-use super::{Cause, Membership, Source, State, Timer};
+use super::{Cause, Effect, Membership, Source, State, Timer};
 use crate::ids::{Boot, NodeBoot, NodeName};
 use crate::time::Moment;
 
@@ -159,11 +159,13 @@ impl Membership {
         let gone = Member::new(known.identity.clone(), known.incarnation, foca::State::Down);
         self.swim.apply(vec![gone], true)?;
         self.apply_swim_changes(now, Cause::Packet { from: from.as_str() });
-        // The node is dialled until it is forgotten, because it may know no other node when it is started again.
         if let Some(known) = self.known_nodes.get_mut(from) {
             known.state = State::Left;
             known.source = Source::Itself;
+            known.dialled = false;
         }
+        // Its next boot dials its own seeds. If it is a seed of this node, it is still dialled as that.
+        self.effects.push(Effect::Forget { node: from.clone() });
         self.update_view(from);
         Ok(())
     }

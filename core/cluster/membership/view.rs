@@ -20,7 +20,7 @@ pub enum State {
     /// The node counts as dead, and returns as soon as it answers, because it is still dialled. An operator can also mark a
     /// node as down. Such a node is not dialled.
     Down,
-    /// The node announced that it left.
+    /// The node announced that it left. It is not dialled.
     Left,
 }
 

@@ -8,6 +8,8 @@
 //!  known: Connected ─session ends─▶ Due ─dial─▶ Dialling ─session─▶ Connected
 //!                    the smaller name immediately, the larger after `dial_delay`
 //! ```
+//!
+//! Seeds and members are dialled several times a second. The wait for any other node keeps growing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,6 +27,11 @@ pub const DIAL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 /// Number of known addresses for which the wait grows by another [`DIAL_INTERVAL_MAX`]. So a node that returns to a
 /// large cluster is dialled at most 80 times a second.
 const ADDRESSES_PER_INTERVAL: u32 = 16;
+/// Number of failed dials after which the wait for a node that is no member grows further. They take about 10 s.
+const QUICK_DIALS: u32 = 50;
+/// That wait doubles after this many further failures.
+const DIALS_PER_DOUBLING: u32 = 5;
+const ABSENT_WAIT: Backoff = Backoff::new(Duration::from_millis(400), Duration::from_secs(10));
 
 /// Target of a dial.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,6 +108,8 @@ pub struct DialSchedule {
     dial_delay: Duration,
     entries: SortedMap<Target, Entry>,
     connected: BTreeSet<NodeName>,
+    /// The nodes of the newest snapshot.
+    members: BTreeSet<NodeName>,
     /// The node that was last found at each seed. It outlasts the seed's entry.
     seed_nodes: SortedMap<String, NodeName>,
 }
@@ -115,6 +124,7 @@ impl DialSchedule {
             dial_delay,
             entries: SortedMap::new(),
             connected: BTreeSet::new(),
+            members: BTreeSet::new(),
             seed_nodes: SortedMap::new(),
         }
     }
@@ -151,6 +161,11 @@ impl DialSchedule {
             State::Due(self.first_dial(now, node))
         };
         self.entries.insert(target, Entry::new(address, state));
+    }
+
+    /// These are the members of the cluster. It needs them back, so their dials stay frequent.
+    pub fn handle_members(&mut self, members: BTreeSet<NodeName>) {
+        self.members = members;
     }
 
     /// Forgets `node`, and stops dialling it.
@@ -207,8 +222,22 @@ impl DialSchedule {
 
     /// No node answered. Returns the number of consecutive failures.
     pub fn handle_failed(&mut self, now: Moment, target: &Target) -> u32 {
-        let known = u32::try_from(self.entries.len()).unwrap_or(u32::MAX);
-        self.record_failure(now, target, DIAL_INTERVAL_MAX.saturating_mul(1 + known / ADDRESSES_PER_INTERVAL))
+        // Nodes that ended long ago must not slow down the dials of the others.
+        let wanted =
+            self.entries.iter().filter(|(target, entry)| self.long_wait(target, entry).is_none()).count();
+        let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
+        self.record_failure(
+            now,
+            target,
+            DIAL_INTERVAL_MAX.saturating_mul(1 + wanted / ADDRESSES_PER_INTERVAL),
+        )
+    }
+
+    /// The wait for a node that is no member, and has not answered for a while. `None` for all other targets.
+    fn long_wait(&self, target: &Target, entry: &Entry) -> Option<Duration> {
+        let Target::Node(node) = target else { return None };
+        let further = entry.failures.checked_sub(QUICK_DIALS)?;
+        (!self.members.contains(node)).then(|| ABSENT_WAIT.after(1 + further / DIALS_PER_DOUBLING))
     }
 
     /// Two nodes exchanged greetings, but do not become peers. Returns the number of consecutive failures.
@@ -258,7 +287,9 @@ impl DialSchedule {
     }
 
     fn record_failure(&mut self, now: Moment, target: &Target, longest: Duration) -> u32 {
-        let backoff = Backoff { longest: self.backoff.longest.min(longest), ..self.backoff };
+        let long_wait = self.entries.get(target).and_then(|entry| self.long_wait(target, entry));
+        let backoff =
+            Backoff { longest: long_wait.unwrap_or(self.backoff.longest.min(longest)), ..self.backoff };
         let Some(entry) = self.entries.get_mut(target) else { return 1 };
         entry.failures = entry.failures.saturating_add(1);
         let failures = entry.failures;
@@ -369,6 +400,29 @@ mod tests {
         };
         assert!((DIAL_INTERVAL_MAX * 3 / 4..=DIAL_INTERVAL_MAX).contains(&waits(false)));
         assert!(waits(true) > DIAL_INTERVAL_MAX * 3);
+    }
+
+    #[test]
+    fn only_the_dials_of_a_node_that_is_no_member_become_rare() {
+        let mut schedule = schedule_of("a");
+        schedule.handle_seed_added(at(0), "seed:1");
+        schedule.handle_members([name("member")].into());
+        schedule.handle_node_known(at(0), &name("member"), "member:1");
+        for nth in 0..100 {
+            schedule.handle_node_known(at(0), &name(&format!("pod-{nth}")), "pod:1");
+        }
+
+        let mut last_minute = Vec::new();
+        while let Some(now) = schedule.next_due().filter(|due| *due < at(240_000)) {
+            for dial in schedule.take_due_dials(now) {
+                schedule.handle_failed(now, &dial.target);
+                last_minute.extend((now >= at(180_000)).then_some(dial.address));
+            }
+        }
+        let count = |address: &str| last_minute.iter().filter(|it| *it == address).count();
+        assert!(count("seed:1") >= 300, "{}", count("seed:1"));
+        assert!(count("member:1") >= 300, "{}", count("member:1"));
+        assert!((600..=800).contains(&count("pod:1")), "{}", count("pod:1"));
     }
 
     #[test]
