@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::field::display;
 use tumen_core::Moment;
 use tumen_core::cluster::health::{Assessment, Change, Config, Monitor, Reason, Seen, Status, Told};
@@ -378,7 +379,8 @@ fn listed(reasons: &[Reason]) -> Option<String> {
 #[derive(Debug)]
 pub struct HealthMonitorState {
     next_check: Option<AbortHandle>,
-    listening: AbortHandle,
+    /// It may wait for ever, and a killed actor runs no `post_stop`.
+    _listening: AbortOnDropHandle<()>,
 }
 
 #[cfg_attr(feature = "async-trait", ractor::async_trait)]
@@ -404,7 +406,7 @@ impl Actor for HealthMonitor {
                 }
             }
         });
-        Ok(HealthMonitorState { next_check: None, listening: listening.abort_handle() })
+        Ok(HealthMonitorState { next_check: None, _listening: AbortOnDropHandle::new(listening) })
     }
 
     async fn handle(
@@ -435,7 +437,6 @@ impl Actor for HealthMonitor {
         state: &mut HealthMonitorState,
     ) -> Result<(), ActorProcessingErr> {
         state.next_check.take().inspect(AbortHandle::abort);
-        state.listening.abort();
         Ok(())
     }
 }

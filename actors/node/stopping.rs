@@ -334,6 +334,7 @@ async fn close(parts: &NodeParts, deadline: Instant) {
 
     tracing::debug!("stopping, closing the sessions with other nodes");
     parts.transport.stop().await;
+    parts.members.sessions().close();
     // No further request can arrive, so the replicas' data is final and matches all answers.
     parts.runtime.replication.disk_writer().close().await;
     parts.lifecycle.close_tasks(deadline).await;

@@ -166,3 +166,30 @@ impl Strategy for Own {
         Ok(layout)
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_node_leaves_no_descriptor_and_no_task() {
+    if own_process::has_passed() {
+        return;
+    }
+    let held = || {
+        let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        (tumen_actors::platform::open_files::count(), tasks)
+    };
+    let live = async |name| {
+        let node = builder(name).create(CreatePolicy::default()).start().await.unwrap();
+        node.ready().await.unwrap();
+        node.call("a", Get { key: "a".into() }).await.unwrap();
+        node.stop().await;
+    };
+
+    let before = held();
+    for name in ["node-1", "node-2", "node-3"] {
+        live(name).await;
+    }
+    let begun = std::time::Instant::now();
+    while held() != before {
+        assert!(begun.elapsed() < PATIENCE, "{:?} descriptors and tasks, and {before:?} before", held());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}

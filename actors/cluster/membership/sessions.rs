@@ -64,6 +64,12 @@ impl PeerSessions {
         self.inner.lock().listeners.remove(name);
     }
 
+    /// Removes all subscribers, because the node has ended. They may own these sessions, which would keep the node in memory.
+    pub(crate) fn close(&self) {
+        let listeners = std::mem::take(&mut self.inner.lock().listeners);
+        drop(listeners);
+    }
+
     /// Returns the greetings of all nodes with a session, sorted by name.
     pub fn up(&self) -> Vec<Greeting> {
         self.inner.lock().up.values().map(|(peer, _)| peer.as_ref().clone()).collect()

@@ -227,6 +227,13 @@ impl Links {
     }
 }
 
+impl Drop for Links {
+    fn drop(&mut self) {
+        // A node that was killed has not ended their tasks.
+        self.handle_stopped();
+    }
+}
+
 impl Link {
     /// Accepts a message, or ends it before it returns.
     pub(super) fn send(&self, actor: u64, parcel: Parcel, entry: Entry, on_end: OnEnd) {

@@ -104,6 +104,9 @@ impl Messenger {
         let is_known = sets.queues.read().contains_key(set);
         if !is_known {
             let layout = self.wanted_layout(set)?;
+            // The queues of a removed set end when they next follow its record.
+            let others: Vec<Name> = sets.queues.read().keys().cloned().collect();
+            others.iter().for_each(|other| self.follow_record(other));
             sets.queues.write().entry(set.clone()).or_insert_with(|| SetQueues::new(set, layout));
         }
 

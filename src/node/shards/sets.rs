@@ -91,7 +91,10 @@ impl Sets {
         };
         let names = (0..record.count.max(record.wanted)).map(|index| shards::name_of(set, index)).collect();
         let known = Arc::new(KnownSet { key, meta, record, names });
-        self.known.lock().insert(set.clone(), Arc::clone(&known));
+        let mut all = self.known.lock();
+        // Nobody may ask for a removed set again.
+        all.retain(|_, other| self.is_current(other));
+        all.insert(set.clone(), Arc::clone(&known));
         Some(known)
     }
 
