@@ -17,6 +17,7 @@
 //! | `object` | the application's object, whose destructor may panic |
 //! | `post` | the messages and events that a running handler has produced |
 //! | `backlogs` | figures about the letters of all partitions that a node leads |
+//! | `letter_budget` | the memory of those letters, by sender and name |
 //! | `events` | an entity's stored events |
 //! | `quorum` | what waits until a write quorum has the log |
 //! | `timers` | the timers that a failed handler leaves behind |
@@ -37,6 +38,7 @@ mod host;
 mod in_place;
 pub(crate) mod index;
 mod kind;
+mod letter_budget;
 mod object;
 mod oversight;
 mod post;
@@ -58,7 +60,9 @@ pub use kind::{
     EncodedState, EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, Hosting, LiveEntity,
     Trigger,
 };
+pub use letter_budget::LetterBudget;
 pub use post::{CancelledEffect, Post};
+pub(crate) use records::PARTITION_LEN_MAX;
 pub use state_errors::{ReadStateError, WriteStateError};
 pub(crate) use store::kinds_in;
 pub use store::worker_kind;

@@ -114,7 +114,7 @@ pub struct PublishAcks {
 }
 
 /// Counters of the exchange.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Figures {
     /// Topics with a known subscriber or retained value.
     pub topics: usize,
@@ -130,6 +130,10 @@ pub struct Figures {
     pub counts: Counts,
     /// Messages that were dropped because a subscriber on this node was too slow.
     pub overflowed: u64,
+    /// The used part of the limits for retained values.
+    pub retained_ratio: f64,
+    /// The used part of the limit for this node's entries in rooms.
+    pub rooms_ratio: f64,
 }
 
 /// Work to do after the lock is released.
@@ -341,6 +345,8 @@ impl Exchange {
             count_requests: inner.count_requests.len(),
             counts: inner.logic.counts(),
             overflowed: self.shared.overflowed.load(Ordering::Relaxed),
+            retained_ratio: inner.logic.retained_ratio(),
+            rooms_ratio: inner.room_entries as f64 / ROOM_ENTRIES_MAX as f64,
         }
     }
 

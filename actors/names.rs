@@ -948,6 +948,12 @@ impl Names {
         &self.parts.trees
     }
 
+    /// The kinds of this node that keep the states of ended children only for a time, each with that time.
+    pub fn state_retentions(&self) -> Vec<(Kind, Duration)> {
+        let kinds = &self.parts.children.kinds;
+        kinds.iter().filter_map(|kind| Some((kind.clone(), kinds.policy(kind).state_retention()?))).collect()
+    }
+
     /// Kinds of children for which some member has a factory, sorted.
     pub fn child_kinds(&self) -> Vec<Kind> {
         self.parts.children.child_kinds()

@@ -73,6 +73,7 @@ use self::peers::Peers;
 use self::perform::Perform;
 use self::questions::ReplicaRequestHandler;
 use self::reclaiming::Reclaimer;
+pub(crate) use self::replica::KEYS_LEN_MAX;
 use self::replica::{Freshness, Queried, ReplicaActions};
 pub(crate) use self::replica_table::ReplicaTable;
 use self::stalled_disks::{Placement, StalledDisks};

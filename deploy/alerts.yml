@@ -32,6 +32,11 @@ groups:
         for: 0s
         labels: { severity: critical }
         annotations: { summary: "The node's disk or memory is full, and writes that need room are refused." }
+      - alert: TumenLimitNear
+        expr: tumen_capacity_used_ratio > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "More than 80 % of the limit {{ $labels.limit }} are used. The page Limits says what frees it." }
       - alert: TumenNodeDown
         expr: up{job="tumen"} == 0
         for: 2m

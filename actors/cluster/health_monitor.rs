@@ -32,6 +32,9 @@ use crate::task;
 use crate::upkeep;
 use crate::watch;
 
+/// Used part of a name directory from which health warns.
+const DIRECTORY_LOW_PERCENT: u64 = 80;
+
 /// Delay after an event, so that related events are evaluated together.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 
@@ -84,6 +87,8 @@ struct HealthParts {
     power_cut: Mutex<Option<Reason>>,
     /// Problem of the node's certificate.
     certificate: Mutex<Option<Reason>>,
+    /// Set while a name directory is nearly full.
+    directory: Mutex<Option<Reason>>,
     /// Set while the node's HTTP port refuses requests.
     http: Mutex<Option<Reason>>,
     /// Set while the calls of some member keep failing.
@@ -128,6 +133,7 @@ impl Health {
                 check_requested,
                 power_cut: Mutex::default(),
                 certificate,
+                directory: Mutex::default(),
                 http: Mutex::default(),
                 calls: Mutex::default(),
                 arbiter: Mutex::default(),
@@ -179,6 +185,13 @@ impl Health {
             *present = problem;
             self.request_check();
         }
+    }
+
+    /// Sets the used part of the fullest name directory. The next check reads it.
+    pub fn report_directory_use(&self, ratio: f64) {
+        let percent = (ratio * 100.0) as u64;
+        *self.shared.directory.lock() =
+            (percent >= DIRECTORY_LOW_PERCENT).then_some(Reason::DirectoryLow { percent });
     }
 
     /// Sets the problem of the node's HTTP port, and requests a check.
@@ -256,6 +269,7 @@ impl Health {
         let mut reported = inputs.reported.clone();
         reported.extend(self.shared.power_cut.lock().clone());
         reported.extend(self.shared.certificate.lock().clone());
+        reported.extend(self.shared.directory.lock().clone());
         reported.extend(self.shared.http.lock().clone());
         reported.extend(self.shared.calls.lock().clone());
         reported.extend_from_slice(&self.shared.arbiter.lock());

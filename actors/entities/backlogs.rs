@@ -11,13 +11,25 @@ pub struct Backlogs(Mutex<Reports>);
 #[derive(Debug, Default)]
 struct Reports {
     last_worker: u64,
-    by_worker: SortedMap<u64, Backlog>,
+    by_worker: SortedMap<u64, Report>,
+}
+
+#[derive(Debug)]
+struct Report {
+    backlog: Backlog,
+    /// The used part of the limit of its fullest kind of effect.
+    effects_ratio: f64,
 }
 
 impl Backlogs {
     /// The sum over all partitions. It is up to a quarter of a second old.
     pub fn total(&self) -> Backlog {
-        self.0.lock().by_worker.values().copied().sum()
+        self.0.lock().by_worker.values().map(|report| report.backlog).sum()
+    }
+
+    /// The used part of the limit of the fullest kind of effect in any partition.
+    pub(crate) fn effects_ratio(&self) -> f64 {
+        self.0.lock().by_worker.values().map(|report| report.effects_ratio).fold(0.0, f64::max)
     }
 
     /// Returns a number for a worker's reports.
@@ -27,8 +39,8 @@ impl Backlogs {
         reports.last_worker
     }
 
-    pub(super) fn report(&self, worker: u64, backlog: Backlog) {
-        self.0.lock().by_worker.insert(worker, backlog);
+    pub(super) fn report(&self, worker: u64, backlog: Backlog, effects_ratio: f64) {
+        self.0.lock().by_worker.insert(worker, Report { backlog, effects_ratio });
     }
 
     pub(super) fn remove(&self, worker: u64) {

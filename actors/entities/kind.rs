@@ -24,6 +24,7 @@ use super::effect_kind::EffectKind;
 use super::in_place::InPlace;
 use super::index::SharedIndexes;
 use super::index::changes::IndexValues;
+use super::letter_budget::LetterBudget;
 use super::post::Post;
 use super::state_errors::{ReadStateError, WriteStateError};
 use super::timers::EntityTimers;
@@ -100,6 +101,8 @@ pub struct EntityKinds {
 pub struct Hosting {
     /// The letters of the partitions that the node leads.
     pub backlogs: Backlogs,
+    /// Their memory.
+    pub letter_budget: Arc<LetterBudget>,
     /// The attempts of effects that finish in place.
     pub in_place: InPlace,
     /// True if each handler first runs on a copy whose result is dropped, for a test.

@@ -20,10 +20,12 @@ use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal, invalid, refused};
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::CollectionId;
 use tumen_core::trace_context::TraceContext;
+use tumen_core::wire::stable_hash;
 
 pub use self::effects::CancelledEffect;
 pub(super) use self::effects::drop_cancelled_results;
 use super::kind::EntityScope;
+use super::letter_budget::LetterBudget;
 use crate::call_chain;
 use crate::clock::random_u128;
 use crate::table::Table;
@@ -32,11 +34,12 @@ use crate::table::Table;
 const POST_LEN_MAX: usize = 4 << 20;
 
 /// The letters whose limits handlers check. The partition's worker changes them.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct SharedMail(Arc<Trays>);
 
 #[derive(Debug, Default)]
 struct Trays {
+    budget: Arc<LetterBudget>,
     outbox: Mutex<Outbox>,
     effects: Mutex<Ledger>,
     delayed: Mutex<DelayedShares>,
@@ -45,6 +48,27 @@ struct Trays {
 }
 
 impl SharedMail {
+    pub(super) fn new(budget: &Arc<LetterBudget>) -> Self {
+        Self(Arc::new(Trays { budget: Arc::clone(budget), ..Trays::default() }))
+    }
+
+    /// Returns the same letter, which counts in the node's budget for as long as it exists.
+    pub(super) fn charge(&self, letter: Bytes) -> Bytes {
+        self.0.budget.charge(letter)
+    }
+
+    /// Checks that the node has memory for a further letter with this sender and name.
+    pub(super) fn check_budget(&self, sender: &str, name: &str, is_draining: bool) -> Result<(), CallError> {
+        let used = self.0.budget.use_by(sender, name);
+        let has_room = if is_draining { used.has_room_to_drain() } else { used.has_room() };
+        if has_room {
+            return Ok(());
+        }
+        Err(Refusal::BacklogFull.error(format!(
+            "{BACKLOG_FULL}: those of this sender, or those named {name}, have used up their share of the node's memory; nothing changed; retry later, and see `tumen messages status`"
+        )))
+    }
+
     pub(super) fn outbox(&self) -> MutexGuard<'_, Outbox> {
         self.0.outbox.lock()
     }
@@ -77,8 +101,8 @@ impl SharedMail {
 #[derive(Debug)]
 pub struct Post {
     mail: SharedMail,
-    /// The fullest backlog to which the present handler may add.
-    pub(super) allowed: Fill,
+    /// Hash of the name of the letter that the present handler takes.
+    taken: Option<u64>,
     /// See [`EntityScope::incarnation`].
     pub(super) incarnation: Option<CollectionId>,
     /// `None` until there is something, because most handlers have nothing.
@@ -100,7 +124,7 @@ pub(super) struct Produced {
 
 impl Post {
     pub(super) const fn new(mail: SharedMail) -> Self {
-        Self { mail, allowed: Fill::Open, incarnation: None, produced: None }
+        Self { mail, taken: None, incarnation: None, produced: None }
     }
 
     pub(super) fn empty_copy(&self) -> Self {
@@ -110,6 +134,26 @@ impl Post {
     /// Returns the entity's incarnation. A new one is stored if the handler succeeds.
     pub(super) fn incarnate(&mut self) -> CollectionId {
         *self.incarnation.get_or_insert_with(|| new_collection(random_u128()))
+    }
+
+    /// Prepares for a handler, which may take this letter.
+    pub(super) fn begin(&mut self, letter: Option<&[u8]>) {
+        self.taken = letter.and_then(Letter::decode).map(|letter| stable_hash(letter.name.as_bytes()));
+    }
+
+    /// The fullest backlog to which the present handler may add. The handler of a letter may add to a fuller one than a call,
+    /// so that backlogs can drain through each other.
+    const fn allowed(&self) -> Fill {
+        if self.taken.is_some() { Fill::Full } else { Fill::Open }
+    }
+
+    /// Checks that the node has memory for a letter. One that only passes the handler's own letter on needs none.
+    fn check_budget(&self, sender: &str, name: &str) -> Result<(), CallError> {
+        let is_first = self.produced.as_ref().is_none_or(|produced| produced.letters.is_empty());
+        if is_first && self.taken.is_some_and(|taken| taken == stable_hash(name.as_bytes())) {
+            return Ok(());
+        }
+        self.mail.check_budget(sender, name, self.taken.is_some())
     }
 
     /// Length of all that the handler has produced, in bytes.
@@ -152,7 +196,7 @@ impl EntityScope {
         if !self.log.has_tables() {
             return Err(refused(needs_upgrade("sending a message")));
         }
-        if posted.delay.is_zero() && self.post.mail.outbox().fill(target, posted.to) > self.post.allowed {
+        if posted.delay.is_zero() && self.post.mail.outbox().fill(target, posted.to) > self.post.allowed() {
             return Err(backlog_full(posted.to));
         }
 
@@ -160,6 +204,8 @@ impl EntityScope {
         let (due, letter) = seal(posted, &self.id, self.clock.unix(), trace.as_ref(), "")?;
         if due.is_some() {
             self.post.mail.check_delayed(&self.table, &self.id, self.post.produced_len() + letter.len())?;
+        } else {
+            self.post.check_budget(&self.id, posted.name)?;
         }
         self.post.add_letter(due.map_or(Tray::Outbox(target), Tray::Delayed), letter)
     }

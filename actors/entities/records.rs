@@ -27,7 +27,7 @@ use crate::table::{Lookup, Reader, Table, from_caches};
 
 /// Maximum length of a partition's entities and collections that have to fit into a state snapshot beside the other workers, in
 /// bytes.
-const PARTITION_LEN_MAX: usize = STATE_LEN_MAX / 2;
+pub(crate) const PARTITION_LEN_MAX: usize = STATE_LEN_MAX / 2;
 /// Number of queries whose records are looked up together.
 const LOOKUPS_TOGETHER: usize = 16;
 /// Counting reads files, so a new primary serves first. It waits up to three times as long, so that its node's partitions take turns.

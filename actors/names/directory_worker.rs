@@ -18,7 +18,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, PartitionId};
 use tumen_core::names::conflict::Resolution;
 use tumen_core::names::directory::{Change, Refused, TransferCheck};
-use tumen_core::names::ending::{self, Register};
+use tumen_core::names::ending::{self, Note, Register};
 use tumen_core::names::kept::Part;
 use tumen_core::names::request::{DirectoryReply, EntryState, Request, TransferredClaim};
 use tumen_core::names::specification::is_same_child;
@@ -500,7 +500,8 @@ impl Primary {
             let of_tree = self.directory.tree_change_for(change, is_own);
             for change in of_state.iter().chain(&of_tree).chain([change]) {
                 if self.may_log(change) {
-                    self.commit(change)?;
+                    let dated = Note::dated(change, || self.context.lease_guard.clock().unix());
+                    self.commit(dated.as_ref().unwrap_or(change))?;
                 }
             }
             if let Change::Unassigned { name, .. } | Change::Released { name, .. } = change {

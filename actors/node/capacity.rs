@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::cluster::capacity::{
-    Budget, ByteSize, CHECK_EVERY, Level, Remedies, Report, Shortages, TableLens,
+    Budget, ByteSize, CHECK_EVERY, Level, Remedies, Report, Resource, Shortages, TableLens,
 };
 use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::entities::mail::BudgetUse;
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::sorting::{CollectOrdered, SharedSort};
 
@@ -18,6 +19,7 @@ use crate::actor_port::ActorPort;
 use crate::capacity::{Meter, Usage};
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::pubsub::Hub;
+use crate::entities::LetterBudget;
 use crate::replication::Replication;
 use crate::{task, upkeep};
 
@@ -38,6 +40,7 @@ const HANDOVER_WITHIN: Duration = Duration::from_secs(5);
 pub(super) struct CapacityReports {
     view: Arc<ClusterView>,
     replication: Replication,
+    letter_budget: Arc<LetterBudget>,
     coordinator: ActorPort<AssignmentCoordinatorMsg>,
     shortages: RetainedReport<Vec<Report>>,
     tables: RetainedReport<TableLens>,
@@ -57,11 +60,12 @@ impl CapacityReports {
         hub: &Hub,
         view: Arc<ClusterView>,
         replication: Replication,
+        letter_budget: Arc<LetterBudget>,
         coordinator: ActorPort<AssignmentCoordinatorMsg>,
     ) -> Self {
         let shortages = RetainedReport::with_len_max(hub, "capacity", REPORTS_LEN_MAX);
         let tables = RetainedReport::with_len_max(hub, "capacity-tables", TABLES_LEN_MAX);
-        Self { view, replication, coordinator, shortages, tables }
+        Self { view, replication, letter_budget, coordinator, shortages, tables }
     }
 
     /// Measures until the node stops.
@@ -96,6 +100,7 @@ impl CapacityReports {
                 self.publish_tables(&usage);
             }
 
+            self.limit_letters(&usage);
             let is_ample = usage.budgets.iter().all(|budget| budget.slack > AMPLE);
             self.replication.handle_usage(usage);
 
@@ -103,6 +108,13 @@ impl CapacityReports {
             let short = (2 * begun.elapsed()).clamp(CHECK_EVERY, AMPLE_CHECK_EVERY);
             upkeep::pause(if is_ample { AMPLE_CHECK_EVERY } else { short }).await;
         }
+    }
+
+    fn limit_letters(&self, usage: &Usage) {
+        let Some(memory) = usage.budgets.iter().find(|it| it.resource == Resource::Memory) else { return };
+        let Some(snapshot) = self.view.snapshots.newest() else { return };
+        let replicas = snapshot.users().spec.replication.min(snapshot.servers().count() as u32);
+        self.letter_budget.set_limit(BudgetUse::limit_for(memory.limit, replicas));
     }
 
     /// Follows the reports until the node stops. It is apart from [`Self::measure`], which a stalled disk blocks.

@@ -2,6 +2,7 @@
 
 mod arbiter;
 mod knowledge;
+mod limits_used;
 mod margin;
 mod readiness;
 mod records;
@@ -495,6 +496,7 @@ impl Runtime {
             lifecycle.kill_actors();
             self.parts.runtime.replication.stop();
             self.parts.raft.stop().await;
+            self.parts.members.sessions().close();
         })
     }
 

@@ -27,6 +27,7 @@ use super::transfer::schedule::TransferEvent;
 use super::{RepairStats, ReplicaStatus, Replication, Status};
 use crate::calls::ClusterKinds;
 use crate::capacity::Usage;
+use crate::table::Table;
 
 impl Replication {
     /// Compares the replicas of the users' partitions that this node leads, or of one partition, after bringing them up
@@ -181,5 +182,15 @@ impl Replication {
     /// The kinds of this node's program, peers and cluster.
     pub fn cluster_kinds(&self) -> &ClusterKinds {
         self.parts.replicas.kinds().cluster_kinds()
+    }
+
+    /// The committed rows of each replica.
+    pub(crate) fn tables(&self) -> Vec<Table> {
+        self.parts.replicas.all().iter().map(|replica| replica.table()).collect()
+    }
+
+    /// The highest number of client sessions in a replica.
+    pub(crate) fn most_sessions(&self) -> usize {
+        self.parts.replicas.all().iter().filter_map(|replica| replica.session_count()).max().unwrap_or(0)
     }
 }

@@ -61,6 +61,7 @@ use self::applied_state::AppliedState;
 pub(crate) use self::catching_up::NextBatch;
 pub(crate) use self::disk_state::{DiskState, TableUsage};
 use self::entry_buffer::EntryBuffer;
+pub(crate) use self::logged_rows::KEYS_LEN_MAX;
 pub(crate) use self::logged_rows::plan_erasure;
 use self::pending_batch::PendingBatch;
 use self::primary::HeldReply;

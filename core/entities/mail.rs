@@ -11,6 +11,7 @@
 //! letter changes its tray in one log entry. Only the step between partitions is repeated: the receiver's *mark*, the highest
 //! [`Number`] that it has accepted from a partition, recognises a repetition.
 
+mod budget;
 mod delayed;
 pub mod effect;
 mod inboxes;
@@ -24,6 +25,7 @@ mod tests;
 
 use std::fmt;
 
+pub use budget::{BudgetUse, LETTER_OVERHEAD};
 pub use delayed::DelayedShares;
 pub use inboxes::{Failure, Inboxes};
 pub use letter::Letter;

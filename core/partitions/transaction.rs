@@ -75,6 +75,12 @@ impl<'a> Transaction<'a> {
         collections::clear(ids).map_or(Ok(()), |change| self.write_items(Payload::Encoded(change.into()), 0))
     }
 
+    /// Counts a letter of this length that the entry deletes. Call it first, so that the writes may take its room.
+    pub const fn take_letter(&mut self, len: usize) {
+        self.deleted += len + DELETED_LEN;
+        *self.room = self.room.saturating_add(len + DELETED_LEN);
+    }
+
     /// Keeps `growth` bytes for letters, which get their numbers when the entry is logged. No write may follow.
     pub fn reserve(&mut self, growth: usize) -> Result<(), CallError> {
         self.grow(Part::Entities, growth)?;

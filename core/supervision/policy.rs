@@ -8,7 +8,7 @@ const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// How the runtime restarts, stops and watches the actors of one kind. A kind sets it as its constant `SUPERVISION`, such as
-/// `Supervision::new().restart_after(Duration::from_secs(30))`. Times above a year count as a year.
+/// `Supervision::new().restart_after(Duration::from_secs(30))`. Pauses and time limits above a year count as a year.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Supervision {
     first_pause: Duration,
@@ -21,6 +21,7 @@ pub struct Supervision {
     runs_without_lease: bool,
     starts_limit: Option<u32>,
     is_rebalanced: bool,
+    state_retention: Option<Duration>,
 }
 
 impl Supervision {
@@ -40,6 +41,7 @@ impl Supervision {
             runs_without_lease: false,
             starts_limit: None,
             is_rebalanced: true,
+            state_retention: None,
         }
     }
 
@@ -78,6 +80,20 @@ impl Supervision {
     #[must_use]
     pub const fn never_rebalanced(mut self) -> Self {
         self.is_rebalanced = false;
+        self
+    }
+
+    /// Deletes the saved state and the schedules that a child of the kind has left, this long after it was given up, failed its
+    /// first start or ended with its owner. That includes those of the children that it owned. By default they stay for the next
+    /// child with that name. Shards, workers and entities ignore this.
+    ///
+    /// ```
+    /// # use {std::time::Duration, tumen_core::supervision::Supervision};
+    /// const SUPERVISION: Supervision = Supervision::new().keep_state_for(Duration::from_secs(7 * 86_400));
+    /// ```
+    #[must_use]
+    pub const fn keep_state_for(mut self, retention: Duration) -> Self {
+        self.state_retention = Some(retention);
         self
     }
 
@@ -175,6 +191,11 @@ impl Supervision {
     /// False after [`Self::never_rebalanced`].
     pub const fn is_rebalanced(&self) -> bool {
         self.is_rebalanced
+    }
+
+    /// The time of [`Self::keep_state_for`], if it is set.
+    pub const fn state_retention(&self) -> Option<Duration> {
+        self.state_retention
     }
 
     /// The time of [`Self::stop_within`].

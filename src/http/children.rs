@@ -159,6 +159,21 @@ pub(super) async fn states(
     Ok(Json(shapes::ChildStates { kept, dropped, more }))
 }
 
+pub(super) async fn delete_kept(
+    State(app): State<AppState>,
+    body: Body,
+) -> Result<Json<shapes::StatesDeleted>, ErrorResponse> {
+    #[derive(Deserialize)]
+    struct Selection {
+        kind: String,
+        older_than_ms: u64,
+    }
+    let order = json_body::read_order(&app, body).await?;
+    let Selection { kind, older_than_ms } = order.parse(r#"{"kind":"import","older_than_ms":86400000}"#)?;
+    let deleted = app.node.admin().delete_kept_states(&kind, Duration::from_millis(older_than_ms)).await?;
+    Ok(Json(shapes::StatesDeleted { deleted }))
+}
+
 pub(super) async fn dismiss_dropped(State(app): State<AppState>) -> Result<StatusCode, ErrorResponse> {
     app.node.admin().dismiss_dropped_states().await?;
     Ok(StatusCode::NO_CONTENT)

@@ -65,6 +65,7 @@ fn page(app: &AppState) -> String {
     storage::put(&mut page, &NodeStorage::of(node.runtime()));
     put_durations(&mut page, app);
     put_queues(&mut page, node);
+    put_limits_used(&mut page, node);
     put_round_trips(&mut page, node);
     put_process(&mut page, node);
     #[cfg(feature = "metrics")]
@@ -113,6 +114,13 @@ fn put_queues(page: &mut Page, node: &Node) {
         "Tasks in the runtime's global queue.",
         to_u64(tokio.global_queue_depth()),
     );
+}
+
+fn put_limits_used(page: &mut Page, node: &Node) {
+    page.family("tumen_capacity_used_ratio", Kind::Gauge, "Used part of each fixed limit that fills slowly.");
+    for (limit, used) in node.runtime().limits_used() {
+        page.sample(&[("limit", limit)], format_args!("{used:.4}"));
+    }
 }
 
 fn put_round_trips(page: &mut Page, node: &Node) {

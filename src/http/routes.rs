@@ -80,6 +80,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/shards/{name}/pause", post(shards::pause))
         .route("/cluster/shards/{name}/resume", post(shards::resume))
         .route("/cluster/child-states", get(children::states))
+        .route("/cluster/child-states/delete", post(children::delete_kept))
         .route("/cluster/child-states/dropped", delete(children::dismiss_dropped))
         .route("/cluster/storage", get(storage::list))
         .route("/cluster/top", get(actors::top))

@@ -55,7 +55,7 @@ pub use losses::{LossReport, PartitionIds};
 pub use messages::UndeliveredMessages;
 pub use names::{
     AllMeta, Child, ChildStates, Children, Meta, Moving, Registered, RegisteredWorker, Registry, StartChild,
-    Workers,
+    StatesDeleted, Workers,
 };
 pub use process::{LogLevel, Reloaded, SetLogLevel};
 pub use seeds::{Seeds, UnreachedSeed};

@@ -15,7 +15,7 @@ use tumen_core::Kind;
 use super::application::NodeCell;
 use super::backup::Backups;
 use super::calls::WorkerClient;
-use super::child_states::report_dropped;
+use super::child_states::{delete_expired, report_to_health};
 use super::cluster_client::ClusterClient;
 use super::cluster_settings::{self, ClusterSettings};
 use super::cluster_wide::ConfigClient;
@@ -213,7 +213,7 @@ fn start_tasks(
     task::spawn(stopping.clone().run_until_cancelled_owned(rollout::report_own_failures(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(singletons::report_undeclared(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(keep_sets(node.clone())));
-    task::spawn(stopping.clone().run_until_cancelled_owned(report_dropped(node.clone())));
+    task::spawn(stopping.clone().run_until_cancelled_owned(report_to_health(node.clone())));
     for subject in subjects {
         task::spawn(stopping.clone().run_until_cancelled_owned(redeclare::follow(node.clone(), subject)));
     }
@@ -227,6 +227,7 @@ fn start_tasks(
     task::spawn(stopping.clone().run_until_cancelled_owned(certificates::watch(node.clone())));
     task::spawn(stopping.clone().run_until_cancelled_owned(node.inquiries().trees.clone().follow_failures()));
     task::spawn(stopping.clone().run_until_cancelled_owned(node.inquiries().margins.clone().follow()));
+    task::spawn(stopping.clone().run_until_cancelled_owned(delete_expired(node.clone())));
     if node.config().rebalance_by_load {
         task::spawn(stopping.clone().run_until_cancelled_owned(follow_load(node.clone())));
     }

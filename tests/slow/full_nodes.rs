@@ -38,7 +38,8 @@ impl Entity for Shelf {
 
 impl EntityHandler<Store> for Shelf {
     async fn handle(&mut self, Store(text): Store, _: &mut EntityContext<Self>) -> Result<()> {
-        if self.is_locked { Err(Error::failed("locked")) } else { self.boxes.push(&text) }
+        // It stores more than its message took.
+        if self.is_locked { Err(Error::failed("locked")) } else { self.boxes.push(&text.repeat(2)) }
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Among many partitions most batches have one letter. So those that wait in the mailbox together share one log entry.
 
+use tumen_core::PartitionId;
 use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::entities::mail::requests::{Batch, Posted, Receipt};
 use tumen_core::entities::mail::{Letter, Moves, Received, Tally, Tray};
@@ -45,7 +46,7 @@ impl Arrivals {
                 && let Some(mut delivery) = arrived.next()
             {
                 len += delivery.body.len();
-                match add_batch(mail, &delivery.take_body(), &mut moves) {
+                match add_batch(partition, mail, &delivery.take_body(), &mut moves) {
                     Ok(()) => senders.push(delivery),
                     Err(why) => delivery.reply(Err(why)),
                 }
@@ -66,7 +67,7 @@ impl Arrivals {
 }
 
 /// Adds the letters of a batch that neither the log nor `moves` has, and their mark.
-fn add_batch(mail: &Mail, body: &[u8], moves: &mut Moves) -> Result<(), CallError> {
+fn add_batch(partition: &Partition, mail: &Mail, body: &[u8], moves: &mut Moves) -> Result<(), CallError> {
     let (mut batch, earlier) = match codec::decode_body::<(Batch, u64)>(body) {
         Ok((batch, earlier)) => (batch, Some(earlier)),
         Err(_) => (codec::decode_body(body).map_err(|_| malformed())?, None),
@@ -84,6 +85,7 @@ fn add_batch(mail: &Mail, body: &[u8], moves: &mut Moves) -> Result<(), CallErro
         return Err(malformed());
     }
     let Some((last, _)) = batch.letters.last() else { return Ok(()) };
+    check_room(partition, mail, batch.source, moves)?;
 
     // The entry's own marks come first, because they are newer than the logged ones.
     let newest = [&moves.marks, mail.marks()].into_iter().find(|it| it.accepted.contains_key(&batch.source));
@@ -97,6 +99,15 @@ fn add_batch(mail: &Mail, body: &[u8], moves: &mut Moves) -> Result<(), CallErro
     Ok(())
 }
 
+/// Refuses a batch while the partition needs a full node. If its source needs one too, the letters only change their place,
+/// and must do so to be handled. They then enter as fast as the inboxes empty.
+fn check_room(partition: &Partition, mail: &Mail, source: u32, moves: &Moves) -> Result<(), CallError> {
+    let Err(why) = partition.log.check_room() else { return Ok(()) };
+    let (_, waiting) = mail.inboxes.size();
+    let is_move = !partition.log.has_room_in(PartitionId::user(source));
+    if is_move && waiting + moves.growth() < MOVED_LEN { Ok(()) } else { Err(why) }
+}
+
 /// Logs accepted letters, and returns their receipt.
 fn log_accepted(partition: &Partition, mail: &mut Mail, cuts: &Cuts, moves: Moves) -> Reply {
     if !moves.added.is_empty() {
@@ -105,7 +116,6 @@ fn log_accepted(partition: &Partition, mail: &mut Mail, cuts: &Cuts, moves: Move
             return Err(CallError::Overloaded);
         }
         partition.check_first_entity()?;
-        partition.log.check_room()?;
         partition.records.begin_entry(&mut partition.records.room()).reserve(moves.growth())?;
         mail.log_moves(partition, moves, "")?;
     }
@@ -148,6 +158,8 @@ fn posting(partition: &Partition, mail: &Mail, delivery: &mut Delivery) -> Resul
     let (due, letter) = seal(&posted, "", partition.unix(), delivery.callers.trace(), "")?;
     if due.is_some() {
         mail.shared.check_delayed(partition.records.table(), posted.to, letter.len())?;
+    } else {
+        mail.shared.check_budget("", posted.name, false)?;
     }
     let moves = Moves { added: vec![(due.map_or(Tray::Inbox, Tray::Delayed), letter)], ..Moves::default() };
     partition.log.check_room()?;

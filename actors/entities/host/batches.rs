@@ -12,7 +12,7 @@ use std::task::Poll;
 use bytes::Buf;
 use futures_util::FutureExt;
 use tumen_core::call_chain::CallChain;
-use tumen_core::entities::mail::{Fill, Letter};
+use tumen_core::entities::mail::Letter;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::entities::{EntityRecord, split_id};
 use tumen_core::partitions::request::CallError;
@@ -105,10 +105,12 @@ impl EntityHost {
         let caller = if let Cause::Call(delivery) = &cause { delivery.caller() } else { None };
 
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
-        let is_letter = matches!(cause, Cause::Letter(_));
-        let is_message = is_letter || matches!(cause, Cause::Call(_));
-        // A letter may add to a fuller backlog than a call, so that backlogs can drain through each other.
-        instance.scope().post.allowed = if is_letter { Fill::Full } else { Fill::Open };
+        let is_message = matches!(cause, Cause::Letter(_) | Cause::Call(_));
+        instance.scope().post.begin(if let Cause::Letter(letter) = &cause {
+            Some(&letter.bytes)
+        } else {
+            None
+        });
 
         let lane = Lane { kind: kind.name, work: cause.work() };
         let activation = &mut self.active[place];

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tumen_core::entities::mail::{Moves, Number, Tray};
+use tumen_core::entities::mail::{Moves, Tray};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::ActorName;
@@ -54,7 +54,7 @@ impl EntityHost {
             _ => None,
         };
         // The letter leaves its inbox in the entry of its handler. Otherwise a failover could deliver it twice (O8).
-        let taken = if ended.has_failed { None } else { letter.as_ref().map(|letter| letter.number) };
+        let taken = if ended.has_failed { None } else { letter.as_ref() };
 
         if let Some(update) = update {
             if let Err(why) = self.write_update(&mut ended, update, taken) {
@@ -88,7 +88,7 @@ impl EntityHost {
         &mut self,
         ended: &mut Ended,
         update: Update,
-        taken: Option<Number>,
+        taken: Option<&InboxLetter>,
     ) -> Result<(), CallError> {
         let Update { record, items, letters, mut indexes } = update;
         let activation = &self.active[ended.place];
@@ -99,6 +99,10 @@ impl EntityHost {
         }
 
         let mut entry = self.batch.begin_entry(&self.partition.records);
+        // Otherwise a node that is full of letters could handle none of them.
+        if let Some(letter) = taken {
+            entry.take_letter(letter.bytes.len());
+        }
         entry.replace_entity(activation.stored.as_ref(), &record)?;
         for items in items {
             let growth = items.growth();
@@ -197,10 +201,10 @@ impl EntityHost {
 
 /// Returns the moves of a handler that took a letter from its inbox, or sent some. `None`: it did neither.
 #[inline]
-fn plan_moves(taken: Option<Number>, added: Vec<(Tray, Bytes)>) -> Option<Box<Moves>> {
+fn plan_moves(taken: Option<&InboxLetter>, added: Vec<(Tray, Bytes)>) -> Option<Box<Moves>> {
     if taken.is_none() && added.is_empty() {
         return None;
     }
-    let removed = taken.into_iter().map(|number| (Tray::Inbox, number)).collect();
+    let removed = taken.into_iter().map(|letter| (Tray::Inbox, letter.number)).collect();
     Some(Box::new(Moves { removed, added, ..Moves::default() }))
 }

@@ -72,7 +72,7 @@ pub(super) struct Mail {
 impl Mail {
     pub(super) fn new(table: &Table, hosting: &Arc<Hosting>) -> Self {
         let mut mail = Self {
-            shared: SharedMail::default(),
+            shared: SharedMail::new(&hosting.letter_budget),
             inboxes: Inboxes::default(),
             marks: Marks::default(),
             next_delayed: None,
@@ -157,13 +157,14 @@ impl Mail {
         let mut outbox = Outbox::default();
         for (tray, number, letter) in letters(table, Tray::OUTBOX, Unbounded).flatten() {
             if let Tray::Outbox(target) = tray {
-                outbox.push(target, number, letter);
+                outbox.push(target, number, self.shared.charge(letter));
             }
         }
         *self.shared.outbox() = outbox;
         self.inboxes = Inboxes::default();
         *self.shared.effects() = Ledger::default();
         for (_, number, letter) in letters(table, Tray::INBOX, Unbounded).flatten() {
+            let letter = self.shared.charge(letter);
             if Letter::is_effect(&letter) {
                 self.shared.effects().push(number, &letter, true);
             } else {
@@ -317,9 +318,10 @@ impl Mail {
             }
         }
         if let Some((Tray::Inbox, number, letter)) = &moves.rewritten {
-            self.shared.effects().rewrite(*number, letter);
+            self.shared.effects().rewrite(*number, &self.shared.charge(letter.clone()));
         }
         for (nth, (tray, letter)) in moves.added.into_iter().enumerate() {
+            let letter = self.shared.charge(letter);
             match tray {
                 Tray::Outbox(target) => {
                     self.shared.outbox().push(target, first.plus(nth), letter);
@@ -370,7 +372,8 @@ impl Mail {
         if self.has_changed && self.report_at.is_none_or(|at| at <= now) {
             self.has_changed = false;
             self.shared.full_inboxes().clone_from(self.inboxes.full());
-            self.hosting.backlogs.report(self.reporter, self.backlog(table));
+            let effects_ratio = self.shared.effects().used_ratio();
+            self.hosting.backlogs.report(self.reporter, self.backlog(table), effects_ratio);
             self.report_at = Some(now + REPORT_EVERY);
         }
         if self.has_changed { self.report_at } else { None }

@@ -32,7 +32,7 @@ impl EntityScope {
     pub fn prepare_for_result(&mut self) -> Result<CollectionId, CallError> {
         self.check_format()?;
         // The result enters the entity's inbox without a check, so the limit has to apply here.
-        if self.post.mail.full_inboxes().get(&*self.id).is_some_and(|fill| *fill > self.post.allowed) {
+        if self.post.mail.full_inboxes().get(&*self.id).is_some_and(|fill| *fill > self.post.allowed()) {
             return Err(backlog_full(&self.id));
         }
         Ok(self.post.incarnate())
@@ -56,6 +56,7 @@ impl EntityScope {
                 self.id, posted.name
             )));
         }
+        self.post.check_budget(&self.id, posted.name)?;
         self.post.add_letter(Tray::Inbox, letter)
     }
 

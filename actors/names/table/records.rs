@@ -5,17 +5,39 @@ use std::ops::Bound;
 use bytes::Bytes;
 use tumen_core::ids::{Epoch, PartitionId};
 use tumen_core::names::declaration::{self, Declaration};
-use tumen_core::names::directory::DirectoryEvent;
+use tumen_core::names::directory::{DirectoryEvent, NAMES_MAX};
 use tumen_core::names::fences::Fences;
+use tumen_core::names::meta::META_MAX;
 use tumen_core::names::saved::{self, Saved};
-use tumen_core::names::{ActorAddress, FencingToken, Name, directory_of};
+use tumen_core::names::{ActorAddress, FencingToken, Name, directories, directory_of};
 
 use super::NameTable;
 
 /// Number of successive renames that are followed.
 const RENAMES_MAX: usize = 16;
 
+/// The used parts of the limits of the fullest directories, from 0 to 1.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct UsedRatios {
+    /// That of names.
+    pub names: f64,
+    /// That of metadata keys.
+    pub meta: f64,
+}
+
 impl NameTable {
+    /// Returns how full the directories are.
+    pub fn used_ratios(&self) -> UsedRatios {
+        let mut used = UsedRatios::default();
+        for directory in directories() {
+            self.read(directory, |shard| {
+                used.names = used.names.max(shard.entries.len() as f64 / NAMES_MAX as f64);
+                used.meta = used.meta.max(shard.meta.len() as f64 / META_MAX as f64);
+            });
+        }
+        used
+    }
+
     /// Returns the fencing token for a number in the directory of this name.
     pub fn token(&self, name: &Name, number: FencingToken) -> FencingToken {
         self.read(directory_of(name), |shard| shard.fences.token(number)).unwrap_or(number)

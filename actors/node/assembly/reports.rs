@@ -52,6 +52,7 @@ pub(super) fn capacity(parts: &NodeParts) -> CapacityReports {
         &parts.hub,
         Arc::clone(&parts.view),
         parts.runtime.replication.clone(),
+        Arc::clone(&parts.runtime.entities.hosting.letter_budget),
         parts.runtime.ports.coordinator.clone(),
     )
 }

@@ -9,7 +9,7 @@ use parking_lot::{MappedMutexGuard, Mutex};
 use tokio::sync::oneshot;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::mail::Tray;
-use tumen_core::ids::{ConfigVersion, Epoch};
+use tumen_core::ids::{ConfigVersion, Epoch, PartitionId};
 use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
 use tumen_core::partitions::failure::Cause;
 use tumen_core::partitions::fence::Fence;
@@ -95,6 +95,11 @@ pub struct RunningRequest<'a> {
 }
 
 impl WorkerLog {
+    /// Returns whether a partition may grow, as far as this node knows.
+    pub(crate) fn has_room_in(&self, partition: PartitionId) -> bool {
+        self.services.capacity.write_gate().check_room(partition).is_ok()
+    }
+
     pub(super) fn new(
         services: Arc<Opaque<LogServices>>,
         replica: Arc<LocalReplica>,

@@ -15,7 +15,7 @@ use crate::replication::leadership::state::{State, TableKinds};
 use crate::table::{OverlayWriter, Reader, Table};
 
 /// Maximum length of a partition's idempotency keys with their replies, in bytes.
-const KEYS_LEN_MAX: usize = 256 << 20;
+pub(crate) const KEYS_LEN_MAX: usize = 256 << 20;
 /// Number of keys that expire in one entry.
 const EXPIRED_IN_ENTRY: usize = 4096;
 /// Number of keys that expire in one round. A partition records fewer in that time.

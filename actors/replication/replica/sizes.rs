@@ -19,6 +19,11 @@ impl LocalReplica {
         (inner.applied.table().clone(), inner.applied.position())
     }
 
+    /// Number of its client sessions. `None` while a state snapshot is written.
+    pub(crate) fn session_count(&self) -> Option<usize> {
+        Some(self.read().applied.state().try_lock()?.sessions().len())
+    }
+
     /// `None`: it can write no checkpoint.
     pub(crate) fn table_usage(&self) -> Option<TableUsage> {
         let inner = self.read();

@@ -8,7 +8,8 @@ use serde_json::Value as Json;
 use serde_json::value::RawValue;
 use tumen::config::Value;
 use tumen::http::shapes::{
-    AllMeta, Child, ChildStates, Children, Echoed, Meta, Moving, Registered, Registry, StartChild, Workers,
+    AllMeta, Child, ChildStates, Children, Echoed, Meta, Moving, Registered, Registry, StartChild,
+    StatesDeleted, Workers,
 };
 use tumen_core::names::needs::Needs;
 use tumen_core::names::placement::PlacementStrategy;
@@ -124,8 +125,23 @@ pub(super) enum ChildrenCommand {
     },
     /// List the saved states and schedules that are kept for ended children, and those that an escalation has dropped.
     ///
-    /// The next child with such a name continues with a kept state. `stop` deletes it.
+    /// The next child with such a name continues with a kept state. `stop` deletes one, and `delete-states` many.
     States(ListArgs),
+    /// Delete the kept states of one kind of child, with those of the children that they owned.
+    ///
+    /// The states of running children and of shards stay. If the command times out, repeat it.
+    DeleteStates {
+        /// Kind of the ended children.
+        #[arg(long)]
+        kind: String,
+        /// Only children that ended at least this long ago, such as 7d. With 0, also those whose time is unknown.
+        #[arg(long, value_name = "TIME", value_parser = <Duration as Value>::parse_input)]
+        older_than: Duration,
+        #[command(flatten)]
+        consent: Consent,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
     /// End the report of dropped states in health. This deletes no state.
     Dismiss(CommonArgs),
     /// Move a child to another node.
@@ -228,7 +244,11 @@ impl ChildrenArgs {
             Some(ChildrenCommand::List(list) | ChildrenCommand::States(list)) => &list.common,
             Some(ChildrenCommand::Start(start)) => &start.common,
             Some(ChildrenCommand::Stop { one, .. } | ChildrenCommand::Move { one, .. }) => &one.common,
-            Some(ChildrenCommand::Echo { common, .. } | ChildrenCommand::Dismiss(common)) => common,
+            Some(
+                ChildrenCommand::Echo { common, .. }
+                | ChildrenCommand::DeleteStates { common, .. }
+                | ChildrenCommand::Dismiss(common),
+            ) => common,
         }
     }
 }
@@ -338,6 +358,13 @@ pub(super) fn run_children(
             Ok(())
         }
         Some(ChildrenCommand::States(list)) => show(&client.get(&list.path(STATES_PATH))?, json, state_table),
+        Some(ChildrenCommand::DeleteStates { kind, older_than, consent, .. }) => {
+            consent.ask(&format!(
+                "This deletes the saved state and schedules of ended children of the kind {kind:?}."
+            ))?;
+            let body = serde_json::json!({ "kind": kind, "older_than_ms": older_than.as_millis() });
+            show(&client.post(&format!("{STATES_PATH}/delete"), &body)?, json, deleted_text)
+        }
         Some(ChildrenCommand::Dismiss(_)) => {
             client.delete(&format!("{STATES_PATH}/dropped"))?;
             Ok(print_line(if json { r#"{"dismissed":true}"# } else { "the dropped states are dismissed" })?)
@@ -353,6 +380,10 @@ pub(super) fn run_children(
             show(&client.post_text(&format!("{}/echo", name_path(root, name)), text)?, json, echo_text)
         }
     }
+}
+
+fn deleted_text(StatesDeleted { deleted, .. }: &StatesDeleted) -> String {
+    format!("kept states deleted: {deleted}")
 }
 
 fn state_table(ChildStates { kept, dropped, more, .. }: &ChildStates) -> String {

@@ -154,6 +154,12 @@ impl Budget {
         (self.free + self.overdraft).saturating_sub((self.limit / 4).clamp(RESERVE_MIN, DISK_RESERVE_MAX) / 8)
     }
 
+    /// The used part of what data may take, which is 1 once no room is left.
+    pub fn used_ratio(&self) -> f64 {
+        let used = self.limit - self.free;
+        if self.room == 0 { 1.0 } else { used as f64 / (used + self.room) as f64 }
+    }
+
     /// The part that other nodes need.
     pub const fn report(&self) -> Report {
         let Self { resource, level, limit, room, slack, .. } = *self;

@@ -357,6 +357,11 @@ pub enum Reason {
         /// Caller and receiver with the most failures, for people.
         worst: String,
     },
+    /// A name directory has used most of its names or metadata keys.
+    DirectoryLow {
+        /// The used part of the fuller limit.
+        percent: u64,
+    },
 }
 
 impl Reason {
@@ -409,6 +414,7 @@ impl Reason {
             Self::CertificateExpires { .. } => "certificate_expires",
             Self::CertificateExpired { .. } => "certificate_expired",
             Self::HttpConnectionsFull { .. } => "http_connections_full",
+            Self::DirectoryLow { .. } => "directory_low",
             Self::CallsFailing { .. } => "calls_failing",
         }
     }
@@ -465,6 +471,7 @@ impl Reason {
             | Self::WritesMaybeLost { .. }
             | Self::CopiesMissing { .. }
             | Self::KeysFull(_)
+            | Self::DirectoryLow { .. }
             | Self::UnknownData(_)
             | Self::RestoreUnfinished { .. }
             | Self::CopiesJoining { .. }
@@ -566,6 +573,7 @@ impl Reason {
             Self::DeadLetters { letters } => vec![("letters", *letters)],
             Self::CallsFailing { failed, calls, .. } => vec![("calls", *calls), ("failed", *failed)],
             Self::HttpConnectionsFull { limit } => vec![("limit", *limit)],
+            Self::DirectoryLow { percent } => vec![("percent", *percent)],
             Self::CertificateExpires { expires_at, .. } | Self::CertificateExpired { expires_at, .. } => {
                 vec![("expires_at", *expires_at)]
             }
@@ -740,6 +748,10 @@ impl fmt::Display for Reason {
             Self::CallsFailing { failed, calls, worst } => write!(
                 f,
                 "calls keep failing ({failed} of the last {calls} to the same receivers), most often {worst}"
+            ),
+            Self::DirectoryLow { percent } => write!(
+                f,
+                "a name directory has used {percent} % of its names or metadata keys, and at 100 % no further child can start or save there; see `tumen children states`"
             ),
             Self::HttpConnectionsFull { limit } => write!(
                 f,

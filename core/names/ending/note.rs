@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{child_in, has_state};
-use crate::encoding;
 use crate::ids::Kind;
 use crate::names::directory::Change;
 use crate::names::{Directory, Name, records};
+use crate::{UnixMillis, encoding};
 
 /// The reason why a child ends. It decides whether its saved state and schedules stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -116,12 +116,23 @@ pub struct Note {
     pub has_state: bool,
     /// True if its specification keeps those through an escalation.
     pub outlasts_escalation: bool,
+    /// Time at which it ended. `None`: an older version has logged that, or the child ended with all nodes.
+    #[serde(default)]
+    pub ended_at: Option<UnixMillis>,
 }
 
 impl Note {
     /// Reads an entry of the metadata, if it is a note.
     pub fn decode(key: &Name, value: &[u8]) -> Option<(Register, Self)> {
         Some((Register::of(key)?, encoding::decode(value).ok()?))
+    }
+
+    /// Adds the time to a change that stores a note about a kept state. `None`: it is another change, or has a time.
+    pub fn dated(change: &Change, now: impl FnOnce() -> UnixMillis) -> Option<Change> {
+        let Change::MetaPut { key, value } = change else { return None };
+        let (register, note) = Self::decode(key, value)?;
+        let lacks_time = register == Register::Suspended && note.ended_at.is_none();
+        lacks_time.then(|| records::put(key.clone(), &Self { ended_at: Some(now()), ..note }))
     }
 
     /// Describes a child by its claim, or else by its last note.
@@ -135,6 +146,7 @@ impl Note {
             cause,
             has_state: false,
             outlasts_escalation: spec.is_some_and(|spec| spec.keeps_state),
+            ended_at: None,
         });
 
         note.has_state = has_state(directory, name);

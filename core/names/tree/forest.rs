@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::notes::NoteEntry;
 use self::notes::Notes;
 use super::{Action, Order, Phase, Record};
-use crate::SortedMap;
-use crate::ids::PartitionId;
-use crate::names::ending::{Cause, Register};
-use crate::names::{Child, ChildStatus, FencingToken, Name, directory_of};
+use crate::ids::{Kind, PartitionId};
+use crate::names::ending::{Cause, Note, Register};
+use crate::names::{Child, ChildStatus, FencingToken, Name, directory_of, shards};
+use crate::{SortedMap, UnixMillis};
 
 /// Maximum number of orders in one plan. The next plan has the following ones.
 const ORDERS_MAX: usize = 1024;
@@ -219,6 +219,24 @@ impl Forest {
     /// Returns whether a child is suspended, or is about to be.
     pub fn is_suspended(&self, name: &Name) -> bool {
         self.notes.suspended(name).is_some()
+    }
+
+    /// Returns the orders that delete the kept states of one kind, with those below them. With `ended_by`, a child must be known
+    /// to have ended by then. A state that waits for its set of shards or for a rename stays.
+    pub fn plan_deletion(&self, kind: &Kind, ended_by: Option<UnixMillis>) -> Vec<Order> {
+        let is_old = |note: &Note| ended_by.is_none_or(|by| note.ended_at.is_some_and(|at| at <= by));
+        let is_awaited = |entry: &NoteEntry| {
+            let above =
+                std::iter::successors(Some(entry), |it| self.notes.suspended(it.note.owner.as_ref()?));
+            above
+                .take(super::DEPTH_MAX as usize + 1)
+                .any(|it| it.note.cause == Cause::Renamed || shards::parse(&it.note.child).is_some())
+        };
+
+        let ended = self.notes.all_suspended().filter(|it| it.stage == Stage::Gone);
+        let due =
+            ended.filter(|it| it.note.kind.as_ref() == Some(kind) && is_old(&it.note) && !is_awaited(it));
+        due.map(|entry| entry.order(Action::Stop(Cause::Terminated))).collect()
     }
 
     /// Returns all names below an owner, also the suspended ones. Those that have a child come with its id.

@@ -67,6 +67,7 @@ const ADVICE = {
   keys_full: "Wait until older idempotency keys expire, or lower `idempotency_retention`. Run `tumen cluster upgrade` if the cluster still has an old data format.",
   restore_unfinished: "Run the same `tumen restore` again to continue, or `tumen restore --abandon`.",
   calls_failing: "`tumen doctor` says whether a link, a node or a kind is at fault.",
+  directory_low: "Delete kept states with tumen children delete-states, or remove unused metadata.",
   http_connections_full: "Raise http_connections and the limit of open files, or add nodes.",
   certificate_expires: "Replace the node's certificate files before they end. The node reloads them by itself.",
   certificate_expired: "Replace the node's certificate files. The node reloads them by itself.",

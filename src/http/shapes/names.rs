@@ -97,6 +97,14 @@ pub struct ChildStates {
     pub more: bool,
 }
 
+/// Response to `POST /cluster/child-states/delete`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StatesDeleted {
+    /// Number of children of the kind whose kept states were deleted.
+    pub deleted: usize,
+}
+
 /// Body of `POST /children` and `POST /singletons`. The response is the running [`Child`], with status 201, or 200 if it was
 /// running before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,15 +1,17 @@
 //! Lookups of names, moves of children, and the saved states that have outlived their children.
 
+use std::time::Duration;
+
 use tumen_actors::names::NameEntry;
-use tumen_core::SortedMap;
 use tumen_core::names::Name;
 use tumen_core::names::ending::Register;
 use tumen_core::names::saved::{self, Saved};
+use tumen_core::{Kind, SortedMap};
 
 use super::admin::Admin;
 use crate::audit;
 use crate::error::{Error, Result};
-use crate::node::child_states::ChildState;
+use crate::node::child_states::{self, ChildState};
 use crate::node::handle::Node;
 use crate::node::knowledge::Explained;
 use crate::node::name_client::{Registration, registration};
@@ -127,6 +129,28 @@ impl Admin<'_> {
             }
         }
         states.into_values().collect()
+    }
+
+    /// Deletes the [kept states](Self::kept_states) of one kind whose children ended at least `older_than` ago, with those of the
+    /// children that they owned. Returns the number of these children of the kind. A state of unknown age is deleted only if
+    /// `older_than` is zero. The states of shards stay: see [`Self::purge_shards`].
+    ///
+    /// ```no_run
+    /// # async fn f(node: tumen::Node) -> tumen::Result<()> {
+    /// node.admin().delete_kept_states("import", std::time::Duration::from_secs(7 * 86_400)).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Nothing changed if the kind is invalid, a member has an older version, or a restore is unfinished. If a directory does not
+    /// answer, some states may be deleted: repeat the call.
+    pub async fn delete_kept_states(self, kind: &str, older_than: Duration) -> Result<usize> {
+        let kind =
+            Kind::new(kind).map_err(|why| Error::invalid(format!("the kind {kind:?} is invalid: {why}")))?;
+        let deleted = child_states::delete_kept(self.node, &kind, older_than).await;
+        let what = format!("delete the kept states of {kind} that are older than {older_than:?}");
+        audit::record_program_call(self.node.name(), &what, &deleted);
+        deleted
     }
 
     /// Returns the children whose saved state or schedules were deleted by [`escalate`](crate::ChildSpec::escalate), or because

@@ -367,6 +367,11 @@ impl Ledger {
         effect.is_failing() || !(effect.is_running() || is_in_line)
     }
 
+    /// The used part of the limit of the fullest kind, from 0 to 1.
+    pub fn used_ratio(&self) -> f64 {
+        self.kinds.iter().map(|kind| kind.turns.used_ratio()).fold(0.0, f64::max)
+    }
+
     /// Its figures.
     pub fn backlog(&self) -> Backlog {
         let waiting = self.effects.values().filter(|effect| self.is_waiting(effect));

@@ -167,6 +167,11 @@ impl Turns {
             && is_within_share(share.len + len, self.len + len, LEN_MAX)
     }
 
+    /// The used part of the fuller of the two limits.
+    pub(super) fn used_ratio(&self) -> f64 {
+        (self.count as f64 / COUNT_MAX as f64).max(self.len as f64 / LEN_MAX as f64)
+    }
+
     pub(super) const fn byte_len(&self) -> usize {
         self.len
     }

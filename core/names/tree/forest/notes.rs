@@ -87,6 +87,11 @@ impl Notes {
         self.by_owner.get(owner).into_iter().flatten().filter_map(|name| self.suspended(name))
     }
 
+    /// The notes in force, sorted by name.
+    pub(super) fn all_suspended(&self) -> impl Iterator<Item = &NoteEntry> {
+        self.suspended.values().filter(|entry| entry.is_in_force())
+    }
+
     pub(super) const fn ended(&self) -> &SortedMap<Name, NoteEntry> {
         &self.ended
     }

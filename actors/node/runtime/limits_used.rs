@@ -1,0 +1,65 @@
+//! Collects how much this node uses of each limit that fills slowly.
+
+use tumen_core::cluster::configuration::{KEYS_MAX, SIZE_MAX};
+use tumen_core::entities::mail::{DEAD_LEN_MAX, DELAYED_LEN_MAX, Tray};
+use tumen_core::names::running_children::INSTANCES_MAX;
+use tumen_core::partitions::session::SessionLimits;
+use tumen_core::table::Part;
+
+use super::Runtime;
+use crate::entities::PARTITION_LEN_MAX;
+use crate::replication::KEYS_LEN_MAX;
+use crate::table::{TABLE_LEN_MAX, Table};
+
+impl Runtime {
+    /// Returns the name of each limit with its used part, which is 1 at the limit. If each partition or directory has the
+    /// limit, that is the part in the fullest one on this node.
+    pub fn limits_used(&self) -> Vec<(&'static str, f64)> {
+        let runtime = &self.parts.runtime;
+        let view = self.configuration().view();
+        let configuration = view.configuration();
+        let directories = runtime.names.table().used_ratios();
+        let exchange = runtime.exchange.figures();
+        let hosting = &runtime.entities.hosting;
+        let queues = runtime.lease_guard.overseer().queue_budget();
+
+        let tables = runtime.replication.tables();
+        let fullest =
+            |used: &dyn Fn(&Table) -> usize, limit| ratio(tables.iter().map(used).max().unwrap_or(0), limit);
+        let part = |part, limit| fullest(&|table| limit - table.read().room(part, limit), limit);
+        let tray = |tray, limit| fullest(&|table| table.read().letters_len(tray), limit);
+
+        let mut all = vec![
+            (
+                "configuration",
+                ratio(configuration.len(), KEYS_MAX).max(configuration.size() as f64 / SIZE_MAX as f64),
+            ),
+            ("names", directories.names),
+            ("metadata_keys", directories.meta),
+            ("children", ratio(runtime.names.figures().children, INSTANCES_MAX)),
+            ("retained_values", exchange.retained_ratio),
+            ("presence_entries", exchange.rooms_ratio),
+            ("queues", ratio(queues.used(), queues.limit())),
+            (
+                "partition_data",
+                part(Part::Entities, PARTITION_LEN_MAX).max(part(Part::Values, TABLE_LEN_MAX)),
+            ),
+            ("idempotency_keys", part(Part::Runtime, KEYS_LEN_MAX)),
+            (
+                "client_sessions",
+                ratio(runtime.replication.most_sessions(), SessionLimits::default().sessions_max),
+            ),
+            ("waiting_messages", hosting.letter_budget.used_ratio()),
+            ("waiting_effects", hosting.backlogs.effects_ratio()),
+            ("delayed_messages", tray(Tray::DELAYED, DELAYED_LEN_MAX)),
+            ("dead_letters", tray(Tray::DEAD, DEAD_LEN_MAX)),
+        ];
+        let usage = runtime.replication.usage();
+        all.extend(usage.budgets.iter().map(|budget| (budget.resource.name(), budget.used_ratio())));
+        all
+    }
+}
+
+fn ratio(used: usize, limit: usize) -> f64 {
+    used as f64 / limit as f64
+}

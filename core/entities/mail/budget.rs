@@ -1,0 +1,41 @@
+//! Shares a node's memory for waiting letters, as [the limits of one entity or partition](super::Fill) can't: thousands of
+//! receivers may each have a few.
+//!
+//! ```text
+//!  alone, one sender gets 1/3 ─┤      one type of message or effect gets 1/2 ─┤      all together get the limit ─┤
+//! ```
+
+/// Bytes that each letter counts besides its length, for its row and its place in an inbox.
+pub const LETTER_OVERHEAD: usize = 512;
+
+/// The bytes of the letters that wait in the partitions which a node leads.
+#[derive(Clone, Copy, Debug)]
+pub struct BudgetUse {
+    /// What the node allows.
+    pub limit: usize,
+    /// All letters.
+    pub total: usize,
+    /// Those from the sender of a new letter to other entities.
+    pub of_sender: usize,
+    /// Those with its name.
+    pub of_name: usize,
+}
+
+impl BudgetUse {
+    /// Returns the limit of a node with this much memory. It also holds replicas of the letters of other primaries.
+    pub fn limit_for(memory: u64, replicas: u32) -> usize {
+        usize::try_from(memory / 4 / u64::from(replicas.max(1))).unwrap_or(usize::MAX)
+    }
+
+    /// Returns whether the letter may be added. Those who use the most are refused first.
+    pub const fn has_room(&self) -> bool {
+        let free = self.limit.saturating_sub(self.total);
+        self.of_name < free && self.of_sender < free / 2
+    }
+
+    /// The same for a letter that the handler of another one sends. The total doesn't count, because it includes the
+    /// letters that wait for this handler.
+    pub const fn has_room_to_drain(&self) -> bool {
+        self.of_name < self.limit / 4 * 3 && self.of_sender < self.limit / 2
+    }
+}
