@@ -403,6 +403,12 @@ impl TestCluster {
         [sent.messages, sent.bytes]
     }
 
+    /// Returns the number of connections that a node has tried to open.
+    #[doc(hidden)]
+    pub fn dials_by(&self, number: usize) -> u64 {
+        self.network.sent_by(self.node(number).id()).dials
+    }
+
     /// Starts a further node and returns its number.
     pub async fn add_node(&self) -> usize {
         let number = self.count();

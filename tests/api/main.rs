@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
+mod backlog;
 mod cluster;
 mod config;
 mod deadlines;

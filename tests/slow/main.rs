@@ -83,5 +83,6 @@ mod unknown_changes;
 mod unreadable;
 mod watching;
 mod worker_casts;
+mod year;
 
 use self::common::{SECOND, assert_fails};

@@ -101,6 +101,17 @@ impl TestCluster {
         self.stop(number).await;
     }
 
+    /// Frees the memory of a removed node, so that a long run can measure that of the others. Its number must not be used again.
+    #[doc(hidden)]
+    pub fn forget_node(&self, number: usize) {
+        self.network.forget(self.node(number).id());
+        let other = self.any_node();
+        let mut state = self.state.lock();
+        state.faults.clear();
+        state.members[number].node = other;
+        state.members[number].disk = state.members[0].disk.clone();
+    }
+
     /// Returns the numbers of all nodes that were not [removed](Self::remove_node), whether they run or not.
     pub fn numbers(&self) -> Vec<usize> {
         let state = self.state.lock();
