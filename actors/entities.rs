@@ -19,6 +19,7 @@
 //! | `backlogs` | figures about the letters of all partitions that a node leads |
 //! | `letter_budget` | the memory of those letters, by sender and name |
 //! | `events` | an entity's stored events |
+//! | `unread` | those that a projection has yet to read |
 //! | `quorum` | what waits until a write quorum has the log |
 //! | `timers` | the timers that a failed handler leaves behind |
 //! | `records` | the primary's records at the end of the log |
@@ -47,6 +48,7 @@ mod records;
 mod state_errors;
 mod store;
 mod timers;
+mod unread;
 mod unreadable;
 mod worker;
 
@@ -68,4 +70,5 @@ pub(crate) use store::kinds_in;
 pub use store::worker_kind;
 pub use timers::EntityTimers;
 pub use tumen_core::entities::index::IndexInfo;
+pub use unread::Batch;
 pub(crate) use worker::EntityWorker;

@@ -11,6 +11,7 @@ pub mod events;
 pub mod export;
 pub mod index;
 pub mod mail;
+pub mod projection;
 pub mod requests;
 #[cfg(test)]
 mod tests;

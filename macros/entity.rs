@@ -5,6 +5,7 @@
 //!  method with #[returned] ──▶ Entity::on_returned
 //!  function with #[effect] ──▶ a method of `cx.effect()`, and a handler for its result
 //!  method with #[index] ─────▶ an index, and a method of `node.find()`
+//!  #[projection] ────────────▶ an effect that reads the events
 //!  type Event ───────────────▶ impl EntityEvents
 //!  anything else ────────────▶ as in each block
 //! ```
@@ -13,6 +14,7 @@ mod calls;
 mod effect;
 mod events;
 mod index;
+mod projection;
 mod returned;
 
 use proc_macro2::TokenStream;
@@ -23,6 +25,7 @@ use syn::{ImplItem, ImplItemConst, ImplItemFn, ItemImpl, Result, Visibility};
 use self::effect::Effects;
 use self::events::Events;
 use self::index::Indexes;
+use self::projection::Projections;
 use self::returned::Returns;
 use crate::block::actor::{Actor, ON_RETURNED};
 use crate::block::calls::{found_queries, replica_reads};
@@ -38,6 +41,7 @@ struct Parts {
     events: Events,
     effects: Effects,
     indexes: Indexes,
+    projections: Projections,
 }
 
 pub(crate) fn expand(kind: TokenStream, input: TokenStream) -> TokenStream {
@@ -49,7 +53,8 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
     for item in std::mem::take(&mut block.items) {
         block.items.extend(parts.add(target, item, mistakes));
     }
-    let Parts { items, returns, events, effects, indexes } = parts;
+    let Parts { items, returns, events, effects, indexes, projections } = parts;
+    let Projections { registrations: projection_registrations, declarations: projections } = projections;
     let Indexes { registrations: index_registrations, lookups } = indexes;
     let Effects { registrations: effect_registrations, declarations: effects, .. } = effects;
     events.advise(&mut block.items);
@@ -69,6 +74,7 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
                 #registrations
                 #effect_registrations
                 #index_registrations
+                #projection_registrations
                 #events_route
                 handlers
             }
@@ -76,6 +82,7 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
 
         #events
         #effects
+        #projections
         #lookups
     };
     items.expand(target, &block, &traits, &[calls::expand, replica_reads, found_queries], mistakes)
@@ -90,6 +97,10 @@ impl Parts {
                 None
             }
             ImplItem::Fn(function) if self.effects.has(&function) => Some(ImplItem::Fn(function)),
+            ImplItem::Fn(mut function) if projection::is_projection(&function) => {
+                mistakes.check(self.projections.add(target, &mut function));
+                Some(ImplItem::Fn(function))
+            }
             ImplItem::Fn(mut function) if index::is_index(&function) => {
                 mistakes.check(self.indexes.add(target, &mut function));
                 Some(ImplItem::Fn(function))

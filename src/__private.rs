@@ -7,8 +7,10 @@ pub use tumen_actors::streams::Ticket as StreamTicket;
 pub use tumen_core::entities::index::PartType;
 pub use tumen_core::entities::index::requests::RowRange;
 pub use tumen_core::entities::mail::effect::EffectPolicy;
+pub use tumen_core::entities::projection::ProjectionInfo;
 
 pub use crate::contexts::timers::Timed;
+pub use crate::entity::effects::projections::Projection;
 pub use crate::entity::effects::{Arguments, CancelEffects, Effect, Effects, Finished};
 pub use crate::entity::methods::sending::{Outbox, Sender, not_taken_back, returned_parameters};
 pub use crate::entity::methods::{Replica, WithOptions, check_partition_stays, keyed_options};

@@ -27,7 +27,7 @@ pub use tumen_core::partitions::transfers::messages::Shown as Transfer;
 #[doc(inline)]
 pub use crate::node::{
     Admin, CreateOutcome, LeaseReason, LeaseStatus, MessageBacklog, MessageCheck, MessageGap, PendingEffect,
-    RebalanceOutcome, ReplicaComparison, SecretsReloaded, SettingChanged, SyncTask, UndeliveredMessage,
-    UpgradeOutcome,
+    ProjectionStatus, RebalanceOutcome, ReplicaComparison, SecretsReloaded, SettingChanged, SyncTask,
+    UndeliveredMessage, UpgradeOutcome,
 };
 pub use crate::reports::balance::{HotKey, LoadBalance, ProposedMove};

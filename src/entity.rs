@@ -53,6 +53,7 @@ mod sending;
 pub use crate::node::entity_events::Watched;
 pub(crate) use address::check_understood;
 pub use context::EntityContext;
+pub use effects::projections::{Change, Projected};
 pub use effects::{CancelledEffects, EffectContext, EffectContextOf, EffectId};
 pub use entity_ref::EntityRef;
 pub use events::EntityEvents;

@@ -137,7 +137,7 @@ pub use self::{
     cluster_settings::SettingChanged,
     cluster_wide::{ConfigEvent, ConfigValue, ConfigWriteEvent},
     hand_written::calls::ReplicaRead,
-    letters::{MessageBacklog, PendingEffect, UndeliveredMessage},
+    letters::{MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage},
     name_client::{ChildInfo, Registration},
     partition::{Location, Partition, PartitionStats, Replicas},
     secrets::SecretsReloaded,

@@ -3,6 +3,7 @@
 use parking_lot::Mutex;
 use tumen_core::SortedMap;
 use tumen_core::entities::mail::requests::Backlog;
+use tumen_core::entities::projection::Lag;
 
 /// The last report of each running entity worker that has to do with letters, by a number of its own.
 #[derive(Debug, Default)]
@@ -19,12 +20,18 @@ struct Report {
     backlog: Backlog,
     /// The used part of the limit of its fullest kind of effect.
     effects_ratio: f64,
+    lags: Vec<Lag>,
 }
 
 impl Backlogs {
     /// The sum over all partitions. It is up to a quarter of a second old.
     pub fn total(&self) -> Backlog {
         self.0.lock().by_worker.values().map(|report| report.backlog).sum()
+    }
+
+    /// The same for the projection with this name.
+    pub fn lag_of(&self, name: &str) -> Lag {
+        Lag::total(name, self.0.lock().by_worker.values().flat_map(|report| &report.lags))
     }
 
     /// The used part of the limit of the fullest kind of effect in any partition.
@@ -39,8 +46,8 @@ impl Backlogs {
         reports.last_worker
     }
 
-    pub(super) fn report(&self, worker: u64, backlog: Backlog, effects_ratio: f64) {
-        self.0.lock().by_worker.insert(worker, Report { backlog, effects_ratio });
+    pub(super) fn report(&self, worker: u64, backlog: Backlog, effects_ratio: f64, lags: Vec<Lag>) {
+        self.0.lock().by_worker.insert(worker, Report { backlog, effects_ratio, lags });
     }
 
     pub(super) fn remove(&self, worker: u64) {

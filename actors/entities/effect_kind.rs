@@ -12,6 +12,7 @@ use tumen_core::admission::Size;
 use tumen_core::entities::mail::Letter;
 use tumen_core::entities::mail::effect::{AttemptId, EffectPolicy, Rank};
 
+use super::unread::Batch;
 use crate::limits::ConcurrencyLimit;
 use crate::supervision::StopSignal;
 
@@ -80,6 +81,8 @@ pub struct AttemptInfo {
     pub next_pause: Mutex<Option<Duration>>,
     /// The sources of its error. Operators see them, and its entity doesn't.
     pub details: Mutex<Option<String>>,
+    /// The changes that it gets, if it is a projection.
+    pub batch: Batch,
 }
 
 /// Why an attempt has no result. It travels between nodes.

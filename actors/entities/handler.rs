@@ -27,6 +27,7 @@ use super::kind::{EncodedState, EntityKind, EntityScope, LiveEntity, Trigger};
 use super::object::Object;
 use super::oversight::{Ending, Failure, Oversight};
 use super::post::{Produced, drop_cancelled_results};
+use super::unread;
 use crate::call_chain;
 use crate::caller::changes::{HandlerChanges, Outside};
 use crate::caller::{self, Caller};
@@ -216,11 +217,17 @@ async fn handle(
         let table = scope.table.clone();
         let stored = stored.clone();
         let events = produced.events.clone();
-        let kept = produced.events_kept;
+        let mut kept = produced.events_kept;
+        if reply.is_ok() && !oversight.kind.projections.is_empty() {
+            kept = Box::pin(unread::count_kept(&oversight.kind, scope, stored.as_ref(), events.len(), kept))
+                .await?;
+        }
         let collection = scope.post.incarnate();
         let append =
             move |table: &Table| super::events::append(table, stored.as_ref(), collection, &events, kept);
         appended = Some(Box::pin(table.fetch(append)).await?);
+    } else if scope.is_deleted && !oversight.kind.projections.is_empty() {
+        Box::pin(unread::prefetch(&oversight.kind, scope)).await;
     }
 
     // A failed handler is encoded too, because its object may stay only if it still equals the stored entity.

@@ -14,6 +14,7 @@ mod arrivals;
 mod batches;
 mod computing;
 mod couriers;
+mod cursors;
 mod cuts;
 mod delayed;
 mod effects;
@@ -26,11 +27,13 @@ mod long_queries;
 mod mail;
 mod orders;
 mod partition;
+mod projections;
 mod queues;
 mod reads;
 mod reminders;
 mod requests;
 mod restores;
+mod round_turns;
 mod schedule;
 mod shares;
 mod stopping;
@@ -64,6 +67,7 @@ use self::letters::LETTERS_AT_ONCE;
 use self::long_queries::LongQueries;
 use self::mail::Mail;
 pub(super) use self::partition::{Now, Partition};
+use self::projections::Projections;
 use self::queues::Queues;
 use self::reads::Reads;
 use self::schedule::Schedule;
@@ -98,6 +102,7 @@ pub(super) struct EntityHost {
     effects: Effects,
     indexes: Indexes,
     waits: Waits,
+    projections: Projections,
     watches: Watches,
     reads: Reads,
     long_queries: LongQueries,
@@ -133,6 +138,7 @@ impl EntityHost {
             delayed_count: DelayedCount::new(records.table()),
             indexes: Indexes::new(&partition),
             waits: Waits::default(),
+            projections: Projections::new(&partition),
             watches: Watches::default(),
             reads: Reads::new(records.table().clone()),
             long_queries: LongQueries::new(),
@@ -199,6 +205,10 @@ impl EntityHost {
         // The limit above may leave ended handlers, and no other event is certain to log them.
         self.run_batch();
         self.indexes.advance(&self.partition, &self.alarm);
+        if self.projections.exist() {
+            let may_begin = self.phase == Phase::Serving && self.may_begin_letters();
+            self.projections.advance(&self.partition, &mut self.mail, &mut self.alarm, may_begin);
+        }
 
         self.release_parked();
         self.queues.break_cycles(&self.partition, &mut self.active, &self.alarm);

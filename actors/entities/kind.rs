@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tumen_core::crashes::fingerprint;
 use tumen_core::entities::index::IndexInfo;
 use tumen_core::entities::mail::Letter;
+use tumen_core::entities::projection::ProjectionInfo;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::entities::{EntityRecord, Reminders};
 use tumen_core::partitions::fence::Fence;
@@ -52,6 +53,8 @@ pub struct EntityKind {
     pub code: Box<dyn EntityType>,
     /// The effects that its handlers can start.
     pub effects: Vec<Arc<EffectKind>>,
+    /// Its projections. Each is one of the effects too.
+    pub projections: Vec<ProjectionInfo>,
     /// Its indexes, in the order of [`EntityType::index_values`].
     pub indexes: Vec<IndexInfo>,
     /// Figures of this node.

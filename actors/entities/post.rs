@@ -100,7 +100,7 @@ impl SharedMail {
 /// The messages and events that a handler has produced so far.
 #[derive(Debug)]
 pub struct Post {
-    mail: SharedMail,
+    pub(super) mail: SharedMail,
     /// Hash of the name of the letter that the present handler takes.
     taken: Option<u64>,
     /// See [`EntityScope::incarnation`].

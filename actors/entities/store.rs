@@ -17,6 +17,7 @@ use tumen_core::entities::mail::requests::{
     BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
     LIST_EFFECTS, ORDER, SEND,
 };
+use tumen_core::entities::projection::LAGS;
 use tumen_core::entities::requests::{
     CALL, COUNT, EXPORT, Envelope, GET, Page, QUERY, RESTORE, SCAN, Scan, WAITERS,
 };
@@ -48,7 +49,7 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
     let queries = [
         queries,
         vec![DELIVER, BACKLOG, COUNT_RECEIVED, COUNT_SENT, LIST, CUT, WATCH, QUERY_FOR_WATCH, CHECK, REPORT],
-        vec![WAIT, COLLECT],
+        vec![WAIT, COLLECT, LAGS],
     ]
     .concat();
     let messages = queries

@@ -15,6 +15,7 @@ pub(super) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
     let serves = !settings.is_caller;
     let has_strong_kind = kinds.modes().iter().any(|(_, mode)| *mode == Some(Mode::Strong));
     let children = &settings.child_kinds;
+    let entities = crate::entities::kinds_in(kinds).all;
     let marks = [
         (Mark::InMemory, settings.storage().is_none()),
         (Mark::Founds, settings.may_found),
@@ -26,13 +27,14 @@ pub(super) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitr
         (Mark::Replicates, serves && kinds.iter().any(WorkerKind::is_replicated)),
         (Mark::StartsCanFail, serves && kinds.iter().any(|kind| kind.has_start)),
         (Mark::StrongKind, serves && has_strong_kind),
+        (Mark::Projects, serves && entities.iter().any(|kind| !kind.projections.is_empty())),
     ];
 
     Announcement {
         workers: kinds.iter().map(|kind| kind.name.clone()).collect(),
         children: children.iter().cloned().collect(),
         unbalanced: children.iter().filter(|kind| !children.policy(kind).is_rebalanced()).cloned().collect(),
-        entities: crate::entities::kinds_in(kinds).all.iter().map(|kind| kind.name).collect(),
+        entities: entities.iter().map(|kind| kind.name).collect(),
         features: Feature::ALL.into_iter().filter(|it| Some(*it) != settings.hidden_feature).collect(),
         marks: marks.into_iter().filter(|(_, holds)| *holds).map(|(mark, _)| mark).collect(),
         labels: settings.labels.clone(),

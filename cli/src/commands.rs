@@ -45,6 +45,7 @@ mod output;
 mod partition;
 mod paths;
 mod process;
+mod projections;
 mod purge;
 mod recover;
 mod restore;

@@ -93,11 +93,13 @@ pub enum Feature {
     Pins,
     /// The node parks [waits](crate::entities::waits) for events and queries on lines.
     Waits,
+    /// The node keeps the unread events of [projections](crate::entities::projection).
+    Projections,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 43] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -140,6 +142,7 @@ impl Feature {
         Self::Presence,
         Self::Pins,
         Self::Waits,
+        Self::Projections,
     ];
 }
 

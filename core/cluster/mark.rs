@@ -29,6 +29,8 @@ pub enum Mark {
     LimitsStarts,
     /// One of its workers runs the application's code when it starts. The node reports the starts that succeed.
     StartsCanFail,
+    /// The program has a projection.
+    Projects,
 }
 
 impl NodeInfo {

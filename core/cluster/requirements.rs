@@ -32,8 +32,12 @@ impl Requirement {
         data: "a set of shards with the mapping `consistent`",
     };
 
+    /// The program of a member has a projection. An older primary would delete the events that it has not read.
+    pub const PROJECTIONS: Self =
+        Self { feature: Feature::Projections, release: "0.1.11", data: "a projection" };
+
     /// Every requirement of this build.
-    pub const ALL: [Self; 1] = [Self::CONSISTENT_MAPPING];
+    pub const ALL: [Self; 2] = [Self::CONSISTENT_MAPPING, Self::PROJECTIONS];
 
     /// Returns why such data can't be written yet.
     pub fn obstacle(self, members: &[Member]) -> Option<String> {

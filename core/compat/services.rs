@@ -237,6 +237,7 @@ impl Feature {
             Self::Top => "top",
             Self::Presence => "presence",
             Self::Waits => "waits",
+            Self::Projections => "projections",
         }
     }
 }
@@ -268,6 +269,7 @@ impl Mark {
             Self::KeepsCopy => "keeps-copy",
             Self::LimitsStarts => "limits-starts",
             Self::StartsCanFail => "starts-can-fail",
+            Self::Projects => "projects",
             Self::Caller => "caller",
             Self::LeaseRecorded => "lease-recorded",
             Self::LeaseUnrecorded => "lease-unrecorded",

@@ -72,8 +72,7 @@ pub enum Progress {
 impl IndexInfo {
     /// The collection of its rows.
     pub const fn collection(&self) -> CollectionId {
-        let prefix = u64::from_be_bytes(*COLLECTION_PREFIX) as u128;
-        CollectionId((prefix << 64 | self.fingerprint as u128).to_be_bytes())
+        collection_of(self.fingerprint)
     }
 
     /// Its fingerprint without the version of the states. A node without `Feature::IndexSamples` names an index by it.
@@ -146,6 +145,12 @@ pub fn fingerprint(
 /// that has taken no sample.
 pub const fn address_of(fingerprint: u64) -> u64 {
     !fingerprint
+}
+
+/// The collection of the index with this fingerprint.
+pub const fn collection_of(fingerprint: u64) -> CollectionId {
+    let prefix = u64::from_be_bytes(*COLLECTION_PREFIX) as u128;
+    CollectionId((prefix << 64 | fingerprint as u128).to_be_bytes())
 }
 
 /// Returns whether a collection has the rows of an index.

@@ -4,6 +4,7 @@
 
 use crate::cluster::feature::Feature;
 use crate::cluster::release::Release;
+use crate::cluster::requirements::Requirement;
 use crate::cluster::snapshot::{GroupPlan, Snapshot};
 use crate::ids::{Epoch, Generation, GroupId, NodeBoot, PartitionId, Version};
 use crate::partitioner::{KeyError, Partitioner};
@@ -59,6 +60,7 @@ pub struct RoutingTable {
     without_fields: Vec<NodeBoot>,
     entity_obstacle: Option<String>,
     all_know_detached_attempts: bool,
+    allows_projections: bool,
     /// The members that are neither away nor lost.
     serving: Vec<NodeBoot>,
 }
@@ -100,6 +102,7 @@ impl Default for RoutingTable {
             without_fields: Vec::new(),
             entity_obstacle: None,
             all_know_detached_attempts: false,
+            allows_projections: false,
             serving: Vec::new(),
         }
     }
@@ -138,6 +141,7 @@ impl RoutingTable {
             without_fields: boots_without(snapshot, Feature::TaggedFields),
             entity_obstacle: entity_obstacle(snapshot),
             all_know_detached_attempts: snapshot.all_have(Feature::DetachedAttempts),
+            allows_projections: Requirement::PROJECTIONS.obstacle(&snapshot.members).is_none(),
             serving: (snapshot.members.iter())
                 .filter(|member| member.status.may_serve())
                 .map(|member| member.id().clone())
@@ -158,6 +162,11 @@ impl RoutingTable {
     /// True if every member has [`Feature::DetachedAttempts`].
     pub const fn all_know_detached_attempts(&self) -> bool {
         self.all_know_detached_attempts
+    }
+
+    /// True if the members meet [`Requirement::PROJECTIONS`].
+    pub const fn allows_projections(&self) -> bool {
+        self.allows_projections
     }
 
     /// True if every member reads calls that carry their call chain.

@@ -12,6 +12,7 @@ mod starting;
 mod cancelling;
 mod context;
 mod emitting;
+pub(crate) mod projections;
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -212,13 +213,18 @@ impl<P: Effect> EffectType for TypedEffect<P> {
         let outcome = match error {
             EffectError::Rejected(why) => Outcome::Rejected(shortened(why)),
             // A typed error can't express doubt, so only its text is left.
-            EffectError::RejectedInDoubt(why) => Outcome::Failed(shortened(
-                &EffectError::RejectedInDoubt(TypedError::readable(&failure::read(why))).to_string(),
-            )),
+            EffectError::RejectedInDoubt(why) => {
+                Outcome::Failed(shortened(&EffectError::RejectedInDoubt(readable(why)).to_string()))
+            }
             other => Outcome::Failed(shortened(&other.to_string())),
         };
         finish::<P>(letter.body, outcome)
     }
+}
+
+/// Returns the text of a stored rejection.
+fn readable(rejection: &str) -> String {
+    TypedError::readable(&failure::read(rejection))
 }
 
 fn read<P: Effect>(body: &[u8]) -> Result<Started<P>, EffectError> {

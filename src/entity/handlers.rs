@@ -19,11 +19,13 @@ use tumen_actors::table::Table;
 use tumen_core::Kind;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::effect::EMIT;
+use tumen_core::entities::projection::{BATCH_MAX, ProjectionInfo};
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::refusal::{Refusal, refused};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::context::{EntityContext, RunHandler, handler_of, read_message};
+use super::effects::projections::{self, Projection};
 use super::effects::{self, Effect};
 use super::events::{EntityEvents, event_as_json};
 use super::indexes::{Declared, check_declarations};
@@ -78,6 +80,7 @@ pub struct EntityHandlers<E> {
     routes: Vec<JsonRoute>,
     events: Option<JsonEvents>,
     effects: Vec<fn(NodeCell) -> EffectKind>,
+    projections: Vec<ProjectionInfo>,
     pub(crate) indexes: Vec<Declared<E>>,
     entity: PhantomData<fn(&mut E)>,
 }
@@ -146,6 +149,18 @@ impl<E: Entity> EntityHandlers<E> {
         self
     }
 
+    /// Registers a projection. Only for the macro.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn projection<P: Projection<Entity = E>>(mut self) -> Self {
+        let (info, _) = P::options();
+        if info.enabled {
+            self.effects.push(projections::kind_of::<P>);
+            self.projections.push(info);
+        }
+        self
+    }
+
     /// Offers the entity's events as server-sent events at `GET /entities/{kind}/{key}/events`.
     #[must_use]
     pub fn events_http(mut self) -> Self
@@ -179,10 +194,11 @@ pub(crate) fn register<E: Entity>(
         routes: Vec::new(),
         events: None,
         effects: Vec::new(),
+        projections: Vec::new(),
         indexes: Vec::new(),
         entity: PhantomData,
     };
-    let EntityHandlers { handlers, queries, routes, events, effects, indexes, .. } =
+    let EntityHandlers { handlers, queries, routes, events, effects, projections, indexes, .. } =
         messages(E::register_methods(empty));
 
     let messages = Messages::register(application, &kind, handlers, queries)?;
@@ -192,6 +208,11 @@ pub(crate) fn register<E: Entity>(
     }
     check_declarations(E::KIND, &index_infos)?;
 
+    if let Some(info) =
+        projections.iter().find(|it| !(1..=BATCH_MAX).contains(&it.batch) || it.max_unread == 0)
+    {
+        return Err(RegistrationError::ProjectionOptions(info.name));
+    }
     let effects = effects::register(application, &effects)?;
     register_http(application, E::KIND, routes, events);
     let code = Box::new(TypedKind { messages, indexes, node: application.node() });
@@ -204,6 +225,7 @@ pub(crate) fn register<E: Entity>(
         supervision: E::SUPERVISION,
         code,
         effects,
+        projections,
         indexes: index_infos,
         counters: EntityCounters::default(),
     }));

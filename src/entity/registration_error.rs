@@ -20,6 +20,8 @@ pub(crate) enum RegistrationError {
     EffectName(&'static str),
     #[error("the effect {0} needs `within`, `attempts`, `first_pause` and `concurrency` above zero")]
     EffectPolicy(&'static str),
+    #[error("{0} needs a `batch` from 1 to 10,000, and `max_unread` above zero")]
+    ProjectionOptions(&'static str),
     #[error(transparent)]
     Index(#[from] DeclarationError),
 }

@@ -1,4 +1,4 @@
-//! `/cluster/messages` and `/cluster/effects`: what waits, fails, is delayed or is dead.
+//! `/cluster/messages`, `/cluster/effects` and `/cluster/projections`: what waits, fails, is delayed or is dead.
 
 use axum::Json;
 use axum::extract::State;
@@ -66,6 +66,10 @@ pub(super) async fn effects(State(app): State<AppState>, uri: Uri) -> Result<Jso
     let SearchQuery { entity, after, limit } = query(&uri)?;
     let effects = app.node.admin().effects(entity.as_deref(), &after, checked(limit)?).await?;
     Ok(Json(json!({ "effects": effects })))
+}
+
+pub(super) async fn projections(State(app): State<AppState>) -> Result<Json<Value>, ErrorResponse> {
+    Ok(Json(json!({ "projections": app.node.admin().projections().await? })))
 }
 
 pub(super) async fn held(State(app): State<AppState>) -> Json<Value> {

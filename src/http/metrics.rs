@@ -7,6 +7,7 @@
 mod actors;
 mod margin;
 mod page;
+mod projections;
 mod shards;
 mod storage;
 mod streams;
@@ -59,6 +60,7 @@ fn page(app: &AppState) -> String {
     put_exchange(&mut page, node);
     put_entities(&mut page, node);
     put_backlogs(&mut page, node);
+    projections::put(&mut page, node);
     actors::put(&mut page, node);
     shards::put(&mut page, node);
     streams::put(&mut page, node);

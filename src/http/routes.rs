@@ -105,6 +105,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/messages/{id}", delete(letters::discard))
         .route("/cluster/messages/{id}/retry", post(letters::retry))
         .route("/cluster/messages/{id}/skip", post(letters::skip))
+        .route("/cluster/projections", get(letters::projections))
         .route("/cluster/effects", get(letters::effects))
         .route(
             "/cluster/effects/hold",

@@ -2,6 +2,7 @@
 
 pub(crate) mod effect_id;
 pub(crate) mod effects;
+mod projections;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use tumen_core::partitions::request::MessageId;
 use tumen_core::{PartitionId, UnixMillis};
 
 pub use self::effects::PendingEffect;
+pub use self::projections::ProjectionStatus;
 use super::entity_records::EntityClient;
 use super::message_names::{Forms, MessageSender, Payload, is_unknown_type};
 use super::partition_client::PartitionClient;

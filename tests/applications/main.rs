@@ -49,6 +49,7 @@ mod operations;
 mod own_routes;
 mod past_dates;
 mod presence;
+mod projections;
 mod purges;
 mod queue_budget;
 mod ractor_names;

@@ -203,12 +203,15 @@ const madeUpTop = (url) => ({
   methods: [{ ...TOP_ENTRY, name: "cache.get", busy: 12 }],
 });
 
+const MADE_UP_PROJECTION = { name: "cart.sales", lag_ms: 2500, waiting: 1200, failing: 3, started: 60, partitions: 64, reason: "it is starting over" };
+
 /** Opens the page of a made-up node. `stream` answers each request for its frames. */
 async function openMadeUp(t, stream) {
   const [server, address] = await listen(({ url }, response) => {
     if (url.startsWith("/singletons")) return response.end('{"children": []}');
     if (url.startsWith("/cluster/tree")) return response.end(JSON.stringify(MADE_UP_TREE));
     if (url.startsWith("/cluster/margin")) return response.end('{"message": "any one zone may stop"}');
+    if (url.startsWith("/cluster/projections")) return response.end(JSON.stringify({ projections: [MADE_UP_PROJECTION] }));
     if (url.startsWith("/cluster/top")) return response.end(JSON.stringify(madeUpTop(url)));
     if (url !== "/console/stream") {
       const file = url === "/" ? "/console/index.html" : url;
@@ -238,6 +241,7 @@ test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => 
   await shows(page, "legend", /[1-9]\d* replica offline/);
   assert.match(await page.innerText("#nodes tbody tr"), /^node-42\s+lost/);
   await shows(page, "margin", /^Margin: any one zone may stop\.$/);
+  await shows(page, "projections-table", /cart.sales\s+2.5\s+1,200\s+3\s+60 of 64: it is starting over/);
   await shows(page, "reasons", /format is still 2.\s+run tumen cluster upgrade/);
   await shows(page, "tree", /node-42\s+no answer\s+it is unreachable/);
   await shows(page, "tree", /Shards\s+set orders × 12\s+resizing/);

@@ -56,6 +56,7 @@ mod optional_moves;
 mod partition_moves;
 mod paused_code;
 mod placement;
+mod projections;
 mod quorums;
 mod refusals;
 mod releases;

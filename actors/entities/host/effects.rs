@@ -29,6 +29,7 @@ use self::detachable::Detachable;
 use self::detached::Detached;
 use self::outcome::Step;
 use self::queue::{Queue, Turn};
+use super::cursors;
 use super::mail::Mail;
 use super::partition::Partition;
 use super::suspects::{HELD_CHECK_EVERY, Suspects};
@@ -173,7 +174,9 @@ impl Effects {
 
         let attempt = Attempt { turn, effect, cancelled: StopSignal::default() };
         self.cancel_signals.insert(attempt.effect.number, attempt.cancelled.clone());
-        if attempt.turn.kind.policy.finishes_in_place {
+        if let Some(reader) = cursors::reader_of(partition, &attempt.effect) {
+            self.running.push(attempt.project(reader, partition, mail.shared.clone()).boxed());
+        } else if attempt.turn.kind.policy.finishes_in_place {
             self.detachable.push(Detachable::new(attempt, partition));
         } else {
             self.running.push(attempt.run(partition, partition.watched.clone()).boxed());

@@ -10,6 +10,7 @@ use tumen_core::supervision::ActorName;
 
 use super::activations::{ActivationPlace, Cause, InboxLetter};
 use super::handler_batch::{Ended, EndedCall};
+use super::projections::Additions;
 use super::verdicts::Verdict;
 use super::{EntityHost, verdicts};
 use crate::calls::delivery::turns::Turn;
@@ -90,8 +91,21 @@ impl EntityHost {
         update: Update,
         taken: Option<&InboxLetter>,
     ) -> Result<(), CallError> {
-        let Update { record, items, letters, mut indexes } = update;
+        let Update { record, mut items, letters, mut indexes } = update;
         let activation = &self.active[ended.place];
+
+        let mut moves = plan_moves(taken, letters);
+        if self.projections.exist() {
+            let entry = &mut Additions { items: &mut items, moves: moves.get_or_insert_default() };
+            self.projections.handle_update(
+                &self.partition,
+                &self.mail,
+                activation.stored.as_ref(),
+                &record,
+                entry,
+            )?;
+            moves.take_if(|moves| **moves == Moves::default());
+        }
 
         self.indexes.complete(&self.partition, activation, &mut indexes);
         if let Some(indexes) = &mut indexes {
@@ -112,7 +126,6 @@ impl EntityHost {
             indexes.write(&mut entry)?;
         }
 
-        let moves = plan_moves(taken, letters);
         if let Some(moves) = &moves {
             entry.reserve(moves.growth())?;
         }

@@ -317,7 +317,7 @@ impl Mail {
                 self.inboxes.remove(receiver, *number);
             }
         }
-        if let Some((Tray::Inbox, number, letter)) = &moves.rewritten {
+        for (_, number, letter) in moves.rewritten.iter().filter(|(tray, ..)| *tray == Tray::Inbox) {
             self.shared.effects().rewrite(*number, &self.shared.charge(letter.clone()));
         }
         for (nth, (tray, letter)) in moves.added.into_iter().enumerate() {
@@ -373,7 +373,8 @@ impl Mail {
             self.has_changed = false;
             self.shared.full_inboxes().clone_from(self.inboxes.full());
             let effects_ratio = self.shared.effects().used_ratio();
-            self.hosting.backlogs.report(self.reporter, self.backlog(table), effects_ratio);
+            let lags = self.shared.effects().lags();
+            self.hosting.backlogs.report(self.reporter, self.backlog(table), effects_ratio, lags);
             self.report_at = Some(now + REPORT_EVERY);
         }
         if self.has_changed { self.report_at } else { None }

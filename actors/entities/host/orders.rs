@@ -5,11 +5,13 @@ use std::ops::Bound::{Excluded, Unbounded};
 use tumen_core::entities::mail::effect::Effect;
 use tumen_core::entities::mail::requests::{List, Listed, Order, Search};
 use tumen_core::entities::mail::{Letter, Moves, Number, Tray};
+use tumen_core::entities::projection::is_projection;
 use tumen_core::partitions::refusal::{NO_SUCH_LETTER, Refusal};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::sorting::SharedSort;
 
 use super::activations::Activations;
+use super::cursors::{self, Follower};
 use super::mail::{Mail, MailEntry, letters};
 use super::partition::Partition;
 use super::reads::Reads;
@@ -114,6 +116,10 @@ fn plan(
     if let Some(letter) = dead.as_ref().and_then(|row| Letter::decode(row.value())) {
         let mut moves = Moves { removed: [(Tray::Dead, number)].into(), ..Moves::default() };
         match order {
+            // Its position has passed, so the read model would ignore the skipped change.
+            Order::Retry if is_projection(letter.name) => {
+                Follower::find(partition, mail, letter.name, letter.from).start_over(Vec::new(), &mut moves);
+            }
             Order::Retry => {
                 let retried = Letter { cause: "", since: partition.unix(), ..letter };
                 moves.put(Tray::Inbox, number, retried.encode());
@@ -142,6 +148,7 @@ fn plan(
     let is_taken = effect.as_ref().is_some_and(|it| it.is_running() || it.is_claimed());
 
     let rejected = |why: &str| Err(CallError::Rejected(why.into()));
+    let projection = effect.as_ref().filter(|_| is_projection(letter.name));
     let moves = match order {
         Order::Retry => Moves::default(),
         Order::Discard => {
@@ -153,14 +160,18 @@ fn plan(
                 "a handler has this message right now; nothing changed; retry when it has ended",
             );
         }
-        Order::Skip => match verdicts::burying(partition, number, &letter, letter.cause) {
-            Some(moves) => moves,
-            None => {
+        Order::Skip => {
+            let moves = match projection {
+                Some(effect) => cursors::skipping(partition, mail, effect)?,
+                None => verdicts::burying(partition, number, &letter, letter.cause),
+            };
+            let Some(moves) = moves else {
                 return rejected(
                     "this partition has too many dead letters; nothing changed; drop some first",
                 );
-            }
-        },
+            };
+            moves
+        }
     };
     Ok(Some((moves, letter.to.to_owned())))
 }

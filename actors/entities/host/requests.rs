@@ -11,6 +11,7 @@ use tumen_core::entities::mail::requests::{
     BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
     LIST_EFFECTS, ORDER, SEND,
 };
+use tumen_core::entities::projection::LAGS;
 use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
 use tumen_core::entities::waits::{COLLECT, WAIT};
 use tumen_core::partitions::refusal::{NEEDS_CUT, Refusal};
@@ -22,7 +23,7 @@ use super::{EntityHost, arrivals, delayed, orders, queues, restores, waits, watc
 use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::request_counters::BatchCounters;
 use crate::codec;
-use crate::entities::store::malformed;
+use crate::entities::store::{encode_reply, malformed};
 use crate::table::{Table, from_caches};
 
 impl EntityHost {
@@ -146,6 +147,7 @@ impl EntityHost {
             BACKLOG => Some(orders::backlog(&self.partition, &self.mail, body)),
             LIST_EFFECTS => Some(orders::list_effects(&self.mail, body)),
             COUNT_RECEIVED => Some(arrivals::count_received(&self.mail)),
+            LAGS => Some(encode_reply(&self.projections.lags(&self.mail))),
             COUNT_SENT => Some(self.couriers.count_sent(&self.mail, body)),
             EXPORT if self.needs_cut(body) => Some(Err(Refusal::NeedsCut.error(NEEDS_CUT))),
             QUERY => self.partition.records.query_all(std::slice::from_ref(delivery)).pop()?,

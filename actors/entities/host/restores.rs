@@ -6,6 +6,7 @@ use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::cluster::restore::{Clear, Stage};
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::export::ExportPart;
+use tumen_core::entities::mail::effect::PREFIX;
 use tumen_core::entities::mail::requests::stamp;
 use tumen_core::entities::mail::{Moves, Tray};
 use tumen_core::partitions::entry::Changes;
@@ -17,6 +18,7 @@ use super::activations::Activations;
 use super::handler_batch::HandlerBatch;
 use super::mail::{Mail, MailEntry};
 use super::partition::Partition;
+use super::projections::{self, Additions, Projections};
 use crate::calls::delivery::{Answer, Delivery};
 use crate::calls::state_machine::DurableLog;
 use crate::codec;
@@ -35,6 +37,14 @@ struct Replacement {
 }
 
 type Replaced = SortedMap<String, Replacement>;
+
+/// The log entry for a list of parts.
+struct Restoring {
+    changes: Changes,
+    /// Those of the cursors of projections.
+    moves: Moves,
+    replaced: Replaced,
+}
 
 impl EntityHost {
     /// Tries the index functions on the records of a restore or a [`Clear`] first, because the worker must not hang in them.
@@ -74,8 +84,9 @@ impl EntityHost {
 
     fn log_parts(&mut self, mut delivery: Delivery, parts: &[Bytes], reply: Bytes) {
         let announce = |changes: &mut IndexChanges| self.indexes.handle_changes(changes, &self.alarm);
-        let (changes, replaced) = match restoring(&self.partition, &self.mail, &self.active, parts, announce)
-        {
+        let restoring =
+            restoring(&self.partition, &self.mail, &self.active, &mut self.projections, parts, announce);
+        let Restoring { changes, moves, replaced } = match restoring {
             Ok(restoring) => restoring,
             Err(why) => return delivery.reply(Err(why)),
         };
@@ -84,7 +95,12 @@ impl EntityHost {
         if let Err(outcome) = log.begin(&mut delivery) {
             return delivery.send_outcome(outcome);
         }
-        let logged = log.finish(Some(Answer { delivery, reply: Ok(reply) }), changes);
+        let answer = Some(Answer { delivery, reply: Ok(reply) });
+        let logged = if moves == Moves::default() {
+            log.finish(answer, changes)
+        } else {
+            self.mail.log(&mut log, MailEntry { answer, changes, moves, receiver: PREFIX })
+        };
         // Checking the records runs the application's code, which must not hold up the replica.
         drop(log);
 
@@ -112,6 +128,10 @@ impl EntityHost {
             Ok(changes) => changes,
             Err(why) => return self.partition.reject(delivery, why),
         };
+        if let Err(error) = self.projections.abandon_cursors(&self.partition, &mut self.mail) {
+            tracing::debug!(%error, "cursors of projections not dropped, the restore retries");
+            return self.partition.reject(delivery, CallError::Overloaded);
+        }
         let marks = self.mail.marks().for_restore(restore_stamp(&self.partition).unwrap_or_default());
         let moves = Moves { marks, ..Moves::default() };
         if self.mail.log_request(
@@ -189,13 +209,15 @@ fn restoring(
     partition: &Partition,
     mail: &Mail,
     active: &Activations,
+    projections: &mut Projections,
     parts: &[Bytes],
     announce: impl FnOnce(&mut IndexChanges),
-) -> Result<(Changes, Replaced), CallError> {
+) -> Result<Restoring, CallError> {
     partition.check_first_entity()?;
 
     let mut room = partition.records.room();
     let mut replaced = Replaced::new();
+    let mut moves = Moves::default();
     let mut changes = partition.records.begin_entry(&mut room);
 
     for bytes in parts {
@@ -228,7 +250,9 @@ fn restoring(
                 if !has_dropped_letters(partition, mail) {
                     return Err(CallError::Rejected(ONLY_IN_RESTORE.into()));
                 }
-                changes.write_items(Payload::Encoded(bytes.slice_ref(change)), change.len())?;
+                if !projections::restore_cursor(partition, mail, change, &mut moves) {
+                    changes.write_items(Payload::Encoded(bytes.slice_ref(change)), change.len())?;
+                }
             }
             ExportPart::Items { mark, change, .. } => {
                 // Their record is still on its way (B4).
@@ -245,8 +269,21 @@ fn restoring(
     announce(&mut indexes);
     indexes.write(&mut changes)?;
 
+    let mut items = Vec::new();
+    for Replacement { former, record } in replaced.values() {
+        let entry = &mut Additions { items: &mut items, moves: &mut moves };
+        projections.handle_replaced(partition, mail, former.as_ref(), record, entry);
+    }
+    for items in items {
+        let growth = items.growth();
+        changes.write_items(items.into(), growth)?;
+    }
+    if moves != Moves::default() {
+        changes.reserve(moves.growth())?;
+    }
+
     partition.check_room(&changes)?;
-    Ok((changes.finish(), replaced))
+    Ok(Restoring { changes: changes.finish(), moves, replaced })
 }
 
 fn index_changes(partition: &Partition, replaced: &Replaced) -> IndexChanges {

@@ -17,7 +17,7 @@ use crate::table::{Table, TableError};
 /// Length of the records after which a round ends, in bytes. The rows of a build have the same limit.
 const ROUND_LEN: usize = 256 << 10;
 /// Number of entities or rows that a round reads.
-const ROUND_COUNT: usize = 256;
+pub(in crate::entities) const ROUND_COUNT: usize = 256;
 /// Length with which a shorter row counts, in bytes.
 const ROW_LEN_MIN: usize = 64;
 
@@ -141,7 +141,6 @@ impl Index {
         Ok(Checked { wrong, ..Checked::default() })
     }
 
-    /// Returns the entities that follow an id, and the last one's id if further ones may follow.
     async fn read_entities(
         &self,
         table: &Table,
@@ -149,20 +148,7 @@ impl Index {
         count: usize,
     ) -> Result<(Vec<EntityRecord>, Option<String>), TableError> {
         let prefix = self.id_of("");
-        let read = move |table: &Table| {
-            let mut records = Vec::new();
-            let mut len = 0;
-            for record in table.entities(&prefix, &after) {
-                let record = record?;
-                len += record.as_bytes().len();
-                records.push(record.clone());
-                if len >= ROUND_LEN || records.len() >= count {
-                    return Ok((records, Some(record.id().to_owned())));
-                }
-            }
-            Ok((records, None))
-        };
-        table.run(read).await
+        table.run(move |table| next_entities(table, &prefix, &after, count)).await
     }
 
     fn read_rows(&self, table: &Table, after: &[u8]) -> Result<Vec<(IndexRow, EntityRecord)>, TableError> {
@@ -219,6 +205,26 @@ impl IndexSource for Local<'_> {
             Ok(records)
         })
     }
+}
+
+/// Returns the entities of a round that follows an id, and the last one's id if further ones may follow.
+pub(in crate::entities) fn next_entities(
+    table: &Table,
+    prefix: &str,
+    after: &str,
+    count: usize,
+) -> Result<(Vec<EntityRecord>, Option<String>), TableError> {
+    let mut records = Vec::new();
+    let mut len = 0;
+    for record in table.entities(prefix, after) {
+        let record = record?;
+        len += record.as_bytes().len();
+        records.push(record.clone());
+        if len >= ROUND_LEN || records.len() >= count {
+            return Ok((records, Some(record.id().to_owned())));
+        }
+    }
+    Ok((records, None))
 }
 
 fn index_row(row: &Row) -> Option<IndexRow> {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::requirements::Requirement;
+use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::names::directories;
 use tumen_core::names::shards::{self, Record};
 
@@ -26,7 +28,7 @@ impl Runtime {
             let recorded = Requirement::recorded_in(&snapshot);
             // A table that is still loading doesn't prove that the data is gone.
             let keeps_recorded = !recorded.is_empty() && self.check_directories(&directories).is_err();
-            let found = self.requirements_of_data();
+            let found = self.requirements_of_data(&snapshot);
             let mut wanted = Requirement::ALL.to_vec();
             wanted.retain(|it| found.contains(it) || (keeps_recorded && recorded.contains(it)));
             if wanted != recorded {
@@ -35,8 +37,10 @@ impl Runtime {
         }
     }
 
-    fn requirements_of_data(&self) -> Vec<Requirement> {
+    fn requirements_of_data(&self, snapshot: &Snapshot) -> Vec<Requirement> {
         let sets = self.names().table().select_meta(shards::KEY_PREFIX.as_bytes(), usize::MAX);
-        sets.iter().filter_map(|(key, meta)| Record::decode(key, &meta.value)?.requirement()).collect()
+        let of_sets = sets.iter().filter_map(|(key, meta)| Record::decode(key, &meta.value)?.requirement());
+        let has_projections = snapshot.members.iter().any(|member| member.info.shows(Mark::Projects));
+        of_sets.chain(has_projections.then_some(Requirement::PROJECTIONS)).collect()
     }
 }

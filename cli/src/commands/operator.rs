@@ -19,7 +19,7 @@ use super::upgrade::{data_format, format_text};
 use super::{
     actors, backup, check, child_balance, cluster, configuration, doctor, draining, effects, entity,
     exchange, founding, health, indexes, limits, load_balance, margin, messages, names, partition, process,
-    purge, restore, set_aside, settings, shards, state, storage, top, transfers, tree, watch,
+    projections, purge, restore, set_aside, settings, shards, state, storage, top, transfers, tree, watch,
 };
 
 /// The operator commands.
@@ -408,6 +408,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         set_aside: Vec<tumen::http::shapes::SetAside>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         indexes: Vec<tumen::index::IndexStatus>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        projections: Vec<tumen::node::ProjectionStatus>,
         #[serde(skip_serializing_if = "Option::is_none")]
         lease: Option<tumen::http::shapes::ClusterLease>,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -430,6 +432,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let failback_paused = health::reasons(client, "failback_paused")?;
     let storage = storage::of_cluster(client)?;
     let indexes = indexes::of_cluster(client)?;
+    let projections = projections::of_cluster(client)?;
     let set_aside = set_aside::of_cluster(client)?.entries;
 
     if json {
@@ -450,6 +453,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             arbiter,
             storage: storage.nodes,
             indexes,
+            projections,
             set_aside,
             lease,
             margin,
@@ -496,6 +500,9 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     }
     for text in indexes.iter().flat_map(indexes::status_lines) {
         print_line(format_args!("{:<12}{text}", "index"))?;
+    }
+    for projection in &projections {
+        print_line(format_args!("{:<12}{}", "projection", projections::status_line(projection)))?;
     }
     for catch_up in &catching_up {
         print_line(format_args!("{:<12}{}", "copying", transfers::catch_up_text(catch_up)))?;

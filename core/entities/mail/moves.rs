@@ -9,6 +9,7 @@
 //! | marks | `>`, target partition | [`Marks::confirmed`] |
 //! | marks | `restore` | [`Marks::restored`] |
 //! | marks | `sent.` | empty: letters have left this partition |
+//! | marks | `position` | [`Marks::position`] |
 
 use std::collections::BTreeMap;
 
@@ -27,6 +28,7 @@ pub const MARKS: CollectionId = CollectionId(*b"tumen.mail.marks");
 // `Marks::of` takes every key of four bytes for a source partition, so no other key may have that length.
 const RESTORED: &[u8] = b"restore";
 const SENT: &[u8] = b"sent.";
+const POSITION: &[u8] = b"position";
 const CONFIRMED: u8 = b'>';
 /// Upper bound of what a row adds to its value, in bytes.
 const ROW_OVERHEAD: usize = 64;
@@ -107,6 +109,8 @@ pub struct Marks {
     pub restored: u128,
     /// True if letters have left this partition.
     pub has_sent: bool,
+    /// It is above the positions of all [cursors](crate::entities::projection::Cursor) that were removed.
+    pub position: u64,
 }
 
 impl Marks {
@@ -128,6 +132,7 @@ impl Marks {
                 }
                 (RESTORED, _) => marks.restored = value,
                 (SENT, _) => marks.has_sent = true,
+                (POSITION, _) => marks.position = rest.try_get_u64().unwrap_or_default(),
                 _ => {}
             }
         }
@@ -142,6 +147,7 @@ impl Marks {
         self.confirmed.extend(&written.confirmed);
         self.restored = self.restored.max(written.restored);
         self.has_sent |= written.has_sent;
+        self.position = self.position.max(written.position);
     }
 
     /// Sets the mark for one sender, and replaces its tally.
@@ -162,6 +168,7 @@ impl Marks {
             confirmed: self.confirmed.keys().map(|target| (*target, 0)).collect_map(),
             restored,
             has_sent: false,
+            position: self.position,
         }
     }
 
@@ -186,6 +193,9 @@ impl Marks {
         if self.has_sent {
             change.put(SENT, &[]);
         }
+        if self.position != 0 {
+            change.put(POSITION, &self.position.to_be_bytes());
+        }
         Some(change)
     }
 }
@@ -202,8 +212,8 @@ pub struct Moves {
     pub removed: SmallVec<[(Tray, Number); 1]>,
     /// Letters that enter a tray, fewer than 65,536. They get their numbers in this order.
     pub added: Vec<(Tray, Bytes)>,
-    /// An effect that keeps its number, which is also its sequence: it has further progress, dies, or is retried.
-    pub rewritten: Option<(Tray, Number, Bytes)>,
+    /// Effects that keep their numbers, which are also their sequences: they have further progress, die, or are retried.
+    pub rewritten: Vec<(Tray, Number, Bytes)>,
     /// The marks that change.
     pub marks: Marks,
 }
@@ -212,15 +222,17 @@ impl Moves {
     /// Puts the letter that had this number into the inbox or among the dead letters. Only an effect keeps the number.
     pub fn put(&mut self, tray: Tray, number: Number, letter: Bytes) {
         if Letter::is_effect(&letter) {
-            self.rewritten = Some((tray, number, letter));
+            self.rewritten.push((tray, number, letter));
         } else {
             self.added.push((tray, letter));
         }
     }
 
-    /// Upper bound of the length of the added letters in a table, in bytes.
+    /// Upper bound of the length of the written letters in a table, in bytes.
     pub fn growth(&self) -> usize {
-        self.added.iter().map(|(_, letter)| letter.len() + ROW_OVERHEAD).sum()
+        let added = self.added.iter().map(|(_, letter)| letter);
+        let rewritten = self.rewritten.iter().map(|(_, _, letter)| letter);
+        added.chain(rewritten).map(|letter| letter.len() + ROW_OVERHEAD).sum()
     }
 
     /// Returns the changes of the entry whose letters are numbered from `first` on. There are at most five.
@@ -236,9 +248,7 @@ impl Moves {
                     change.put(&tray.key(first.plus(nth)), letter);
                 }
             }
-            if let Some((tray, number, letter)) = &self.rewritten
-                && tray.collection() == collection
-            {
+            for (tray, number, letter) in self.rewritten.iter().filter(|it| it.0.collection() == collection) {
                 change.get_or_insert_with(|| ItemChanges::new(collection)).put(&tray.key(*number), letter);
             }
             change

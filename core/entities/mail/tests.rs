@@ -36,6 +36,7 @@ fn moves_and_marks_read_back() {
         confirmed: [(1, 11)].into(),
         restored: 4,
         has_sent: true,
+        position: 12,
     };
     let added = trays.map(|tray| (tray, Bytes::new())).into();
     let moves = Moves { added, marks: marks.clone(), ..Moves::default() };

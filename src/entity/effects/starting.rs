@@ -25,6 +25,7 @@ impl<E: EntityMethods> EntityContext<E> {
     /// }
     /// # }
     /// ```
+    #[doc(alias = "saga")]
     pub fn effect(&mut self) -> E::Methods<Effects<'_, E>> {
         E::methods(Effects(self))
     }

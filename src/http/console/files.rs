@@ -29,6 +29,7 @@ const FILES: &[(&str, &str, &str)] = &[
     script!("margin.js"),
     script!("nodes.js"),
     script!("playground.js"),
+    script!("projections.js"),
     script!("search.js"),
     script!("timeline.js"),
     script!("top.js"),

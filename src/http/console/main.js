@@ -8,6 +8,7 @@ import { showMap } from "./map.js";
 import { refreshMargin } from "./margin.js";
 import { showNodes } from "./nodes.js";
 import { openPlayground } from "./playground.js";
+import { refreshProjections } from "./projections.js";
 import { refreshSearch } from "./search.js";
 import { showTimeline } from "./timeline.js";
 import { refreshTop } from "./top.js";
@@ -33,6 +34,7 @@ function onFrame(frame, isFirst) {
   byId("entities").hidden = source.kinds.length === 0;
   showTimeline(frame.events, frame.now, isFirst);
   refreshTop(source.kinds);
+  refreshProjections();
   refreshTree();
   refreshSearch(source.kinds, isFirst || frame.events.length > 0);
 }

@@ -6,7 +6,9 @@ use tumen_core::entities::mail::requests::{Backlog, Order};
 use super::admin::Admin;
 use crate::error::{Error, Result};
 use crate::node::handle::Node;
-use crate::node::letters::{MessageBacklog, PendingEffect, UndeliveredMessage, needs_release};
+use crate::node::letters::{
+    MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage, needs_release,
+};
 
 impl Admin<'_> {
     /// Counts the messages that entities have [sent](crate::EntityContext::send) and that are not handled yet.
@@ -88,6 +90,14 @@ impl Admin<'_> {
         limit: usize,
     ) -> Result<Vec<PendingEffect>> {
         self.node.letters().list_effects(entity, after, limit).await
+    }
+
+    /// Lists the [projections](crate::entity::Projected) with their lag. A partition that doesn't answer counts as not started.
+    ///
+    /// # Errors
+    /// This node is in no cluster yet.
+    pub async fn projections(&self) -> Result<Vec<ProjectionStatus>> {
+        self.node.letters().list_projections().await
     }
 
     /// Lets no attempt of any effect begin until [`Self::release_effects`], also after restarts and restores. Running attempts

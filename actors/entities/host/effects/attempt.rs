@@ -10,17 +10,22 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 use tumen_core::call_chain::CallChain;
 use tumen_core::crashes::Suspension;
 use tumen_core::entities::mail::Letter;
 use tumen_core::entities::mail::effect::{AttemptId, Effect, id_of};
+use tumen_core::entities::projection::{Cursor, Delivered};
 
 use super::queue::Turn;
 use crate::call_chain;
+use crate::cluster::LeaseGuard;
 use crate::crashes::Noting;
 use crate::entities::host::partition::Partition;
 use crate::entities::host::suspects::work_of;
 use crate::entities::oversight::Oversight;
+use crate::entities::post::SharedMail;
+use crate::entities::unread::{Batch, Reader};
 use crate::entities::{AttemptInfo, EffectError};
 use crate::limits::Permit;
 use crate::supervision::{Interrupted, StopSignal, Watched};
@@ -52,6 +57,8 @@ pub(super) enum End {
         #[serde(skip)]
         details: Option<String>,
     },
+    /// A projection has taken its batch.
+    Delivered(Delivered),
 }
 
 impl Attempt {
@@ -73,24 +80,68 @@ impl Attempt {
         let lease_guard = partition.lease_guard.clone();
 
         async move {
-            let is_known = match quorum {
-                Some((_, reached)) => reached.await.is_ok(),
-                None => false,
-            };
-            let may_run =
-                is_known && lease_guard.is_open() && lease_guard.restore_pause().effects_hold().is_none();
-            let end = if may_run { self.run_traced(watched).await } else { End::FalseStart };
+            let may_run = may_run(quorum, &lease_guard).await;
+            let end =
+                if may_run { self.run_traced(watched, Batch::default()).await } else { End::FalseStart };
             Ended { attempt: self, end }
         }
     }
 
-    async fn run_traced(&self, watched: Watched) -> End {
+    /// As [`Self::run`], for a projection. Its host must poll it.
+    pub(super) fn project(
+        self,
+        reader: Reader,
+        partition: &Partition,
+        mail: SharedMail,
+    ) -> impl Future<Output = Ended> + Send + use<> {
+        let table = partition.records.table().clone();
+        let log = Arc::clone(&partition.log);
+        let lease_guard = partition.lease_guard.clone();
+        let watched = partition.watched.clone();
+
+        async move {
+            let attempt = self.id().attempt;
+            let limit = reader.cursor.limit_of(attempt, reader.info.batch);
+            let position = reader.cursor.position;
+            let read = table.fetch(move |table| reader.read_batch(table, attempt)).await;
+
+            // After a deletion or a restore, the reader thread may have found the events of another entity with this key.
+            let present = mail.effects().get(self.effect.number).map(|it| Cursor::of(&it.letter()).position);
+            // This follows the read, so that no failover can undo an event of the batch.
+            let quorum = log.wait_for_quorum(None).ok().flatten();
+            let may_run = present == Some(position) && may_run(quorum, &lease_guard).await;
+            let end = match read {
+                _ if !may_run => End::FalseStart,
+                Ok(batch) => self.deliver(watched, batch, limit).await,
+                Err(why) => End::Returned {
+                    result: Err(EffectError::Failed(why.to_string())),
+                    next_pause: None,
+                    details: None,
+                },
+            };
+            Ended { attempt: self, end }
+        }
+    }
+
+    async fn deliver(&self, watched: Watched, batch: Batch, limit: u32) -> End {
+        let delivered = End::Delivered(batch.delivered(limit));
+        if batch.changes.is_empty() {
+            return delivered;
+        }
+        match self.run_traced(watched, batch).await {
+            End::Returned { result: Ok(_), .. } => delivered,
+            other => other,
+        }
+    }
+
+    async fn run_traced(&self, watched: Watched, batch: Batch) -> End {
         let info = Arc::new(AttemptInfo {
             id: self.id(),
             cancelled: self.cancelled.clone(),
             stop_signal: watched.stop_signal(),
             next_pause: Mutex::new(None),
             details: Mutex::new(None),
+            batch,
         });
 
         let letter = self.effect.letter();
@@ -160,4 +211,10 @@ impl Attempt {
             Err(why) => Some(Err(EffectError::Failed(why.to_string()))),
         }
     }
+}
+
+/// Waits for a write quorum, and returns whether the application's code may then run.
+async fn may_run(quorum: Option<(u64, oneshot::Receiver<()>)>, lease_guard: &LeaseGuard) -> bool {
+    let Some((_, reached)) = quorum else { return false };
+    reached.await.is_ok() && lease_guard.is_open() && lease_guard.restore_pause().effects_hold().is_none()
 }

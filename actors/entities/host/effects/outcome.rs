@@ -8,12 +8,14 @@ use tumen_core::UnixMillis;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::mail::effect::{Effect, EffectPolicy, PREFIX, Progress, RESULT_SUFFIX};
 use tumen_core::entities::mail::{Letter, Moves, Number, Tray};
+use tumen_core::entities::projection::{Delivered, is_projection};
 use tumen_core::partitions::failure::with_details;
 use tumen_core::partitions::request::MessageId;
 
 use super::attempt::End;
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::clock::random_u64;
+use crate::entities::host::cursors;
 use crate::entities::host::mail::Mail;
 use crate::entities::host::partition::Partition;
 use crate::entities::host::verdicts::{self, RETRY_REFUSED_FOR};
@@ -23,29 +25,54 @@ use crate::supervision::catch_panic;
 
 /// One log entry about an effect.
 pub(super) struct Step {
-    pub(super) number: Number,
-    pub(super) moves: Moves,
+    number: Number,
+    plan: Plan,
     /// End of its pause. `None`: it has ended.
-    pub(super) resume_at: Option<UnixMillis>,
+    resume_at: Option<UnixMillis>,
+}
+
+/// A step may wait for the log while handlers change the cursor of a projection. So those moves are planned when they are logged.
+enum Plan {
+    Moves(Box<Moves>),
+    /// A projection has taken a batch.
+    Advance(Delivered),
+    /// This program lacks the projection.
+    Abandon,
 }
 
 impl Step {
     pub(super) fn removing(number: Number) -> Self {
-        Self {
-            number,
-            moves: Moves { removed: [(Tray::Inbox, number)].into(), ..Moves::default() },
-            resume_at: None,
-        }
+        Self::ending(number, Moves { removed: [(Tray::Inbox, number)].into(), ..Moves::default() })
+    }
+
+    fn ending(number: Number, moves: Moves) -> Self {
+        Self { number, plan: Plan::Moves(Box::new(moves)), resume_at: None }
     }
 
     fn pausing(effect: &Effect, progress: &Progress, until: UnixMillis) -> Self {
         let progress = Progress { detached_on: None, ..progress.clone() };
-        Self { number: effect.number, moves: rewriting(effect, &progress), resume_at: Some(until) }
+        Self { resume_at: Some(until), ..Self::ending(effect.number, rewriting(effect, &progress)) }
     }
 
     /// Returns whether the log has taken it.
     pub(super) fn log(&self, partition: &Partition, mail: &mut Mail) -> bool {
-        if mail.log_moves(partition, self.moves.clone(), PREFIX).is_err() {
+        let effect = || mail.shared.effects().get(self.number).cloned();
+        let logged = match &self.plan {
+            Plan::Moves(moves) => {
+                let mut moves = (**moves).clone();
+                cursors::refresh(mail, &mut moves);
+                mail.log_moves(partition, moves, PREFIX)
+            }
+            Plan::Advance(delivered) => {
+                let moves = effect().map(|effect| cursors::advancing(partition, mail, &effect, *delivered));
+                mail.log_moves(partition, moves.unwrap_or_default(), PREFIX)
+            }
+            Plan::Abandon => {
+                let effect = effect();
+                cursors::log_abandoned(partition, mail, effect.as_slice())
+            }
+        };
+        if logged.is_err() {
             return false;
         }
         if let Some(until) = self.resume_at {
@@ -57,7 +84,7 @@ impl Step {
 
 fn rewriting(effect: &Effect, progress: &Progress) -> Moves {
     let letter = Letter { cause: &progress.encode(), ..effect.letter() }.encode();
-    Moves { rewritten: Some((Tray::Inbox, effect.number, letter)), ..Moves::default() }
+    Moves { rewritten: vec![(Tray::Inbox, effect.number, letter)], ..Moves::default() }
 }
 
 /// Counts an attempt before it runs. Its pause applies if no outcome is ever logged.
@@ -95,6 +122,11 @@ pub(super) fn of_attempt(
     let (result, next_pause, details) = match end {
         End::FalseStart => return Some(of_false_start(partition, before)),
         End::Dropped => return Some(of_interruption(&effect)),
+        End::Delivered(delivered) => {
+            mail.shared.effects().handle_attempt(effect.number, false);
+            let resume_at = Some(UnixMillis(0));
+            return Some(Step { number: effect.number, plan: Plan::Advance(delivered), resume_at });
+        }
         End::Returned { result: Err(EffectError::Refused(why)), .. } => {
             return Some(of_refusal(partition, mail, before, why));
         }
@@ -173,6 +205,9 @@ pub(super) fn of_cancellation(
 
 pub(super) fn of_unknown_kind(partition: &Partition, mail: &Mail, effect: &Effect) -> Step {
     let name = effect.letter().name;
+    if is_projection(name) {
+        return Step { number: effect.number, plan: Plan::Abandon, resume_at: None };
+    }
     let why =
         format!("this program has no effect {name}; deploy one that has it, with #[was] if it was renamed");
     of_refusal(partition, mail, effect, why)
@@ -218,7 +253,7 @@ fn giving_up(
 
 /// One entry replaces the effect by its result. Otherwise a failover leaves no result, or two (O14).
 fn answering(partition: &Partition, effect: &Effect, answer: Option<&Bytes>) -> Step {
-    let mut step = Step::removing(effect.number);
+    let mut moves = Moves { removed: [(Tray::Inbox, effect.number)].into(), ..Moves::default() };
     if !effect.drops_result
         && let Some(body) = answer
     {
@@ -228,15 +263,17 @@ fn answering(partition: &Partition, effect: &Effect, answer: Option<&Bytes>) -> 
         // It has no sender, so it becomes a dead letter if the entity rejects it.
         let result =
             Letter { to: letter.from, from: "", message, name, since: partition.unix(), body, ..letter };
-        step.moves.added.push((Tray::Inbox, result.encode()));
+        moves.added.push((Tray::Inbox, result.encode()));
     }
-    step
+    Step::ending(effect.number, moves)
 }
 
-/// Without room for a dead letter, it stays a failing effect.
+/// Without room for a dead letter, it stays a failing effect. So does a projection, whose later changes would be lost with it.
 fn burying(partition: &Partition, effect: &Effect, error: String) -> Step {
-    if let Some(moves) = verdicts::burying(partition, effect.number, &effect.letter(), &error) {
-        return Step { number: effect.number, moves, resume_at: None };
+    if !is_projection(effect.letter().name)
+        && let Some(moves) = verdicts::burying(partition, effect.number, &effect.letter(), &error)
+    {
+        return Step::ending(effect.number, moves);
     }
     let now = partition.unix();
     let failing_since = effect.progress.failing_since.or(Some(now));

@@ -4,9 +4,7 @@
 //!  a round:  the node's turn ─▶ pause ─▶ a reader thread reads ─▶ another one runs the function ─▶ the worker reads again, and logs
 //! ```
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tumen_core::GroupId;
@@ -19,15 +17,12 @@ use tumen_core::table::collections::ItemChanges;
 use super::opening::own_stamp;
 use super::{Step, log, ready};
 use crate::entities::host::partition::Partition;
+use crate::entities::host::round_turns::{Purpose, take_turn};
 use crate::entities::index::Index;
 use crate::entities::index::changes::IndexError;
 use crate::entities::index::comparison::RoundError;
 use crate::entities::index::rounds::{Built, Derived};
 
-/// Pause between two rounds of the builds of a node.
-const BUILD_PAUSE: Duration = Duration::from_millis(1);
-/// Pause between two rounds of its checks.
-const CHECK_PAUSE: Duration = Duration::from_millis(100);
 /// Number of rows in the samples of all partitions together, unless that exceeds a limit below.
 const SAMPLED_ROWS: usize = 512;
 const PARTITION_SAMPLE_MIN: usize = 8;
@@ -164,21 +159,12 @@ impl Maintained {
 
     /// Waits for the node's turn, and does all of the next round that may wait.
     pub(super) fn prepare_round(&self, partition: &Partition, place: usize) -> BoxFuture<'static, Step> {
-        let shared = &partition.records.kinds().hosting.indexes;
-        let turns = Arc::clone(if self.is_unready { &shared.builds } else { &shared.checks });
-        let pause = if self.is_unready { BUILD_PAUSE } else { CHECK_PAUSE };
-        // A build must not run ahead of the replicas.
-        let replicated = partition.log.wait_for_quorum(None).ok().flatten();
-
+        let turn = take_turn(partition, if self.is_unready { Purpose::Build } else { Purpose::Check });
         let index = self.index.clone();
         let table = partition.records.table().clone();
         let check = self.compare(partition, Some(self.check.clone().unwrap_or(CheckCursor::START)));
         Box::pin(async move {
-            if let Some((_, replicated)) = replicated {
-                _ = replicated.await;
-            }
-            let turn = turns.lock_owned().await;
-            tokio::time::sleep(pause).await;
+            let turn = turn.await;
             let round = match index.progress(&table).unwrap_or(Progress::NONE) {
                 Progress::Building { after, .. } => Round::Build(index.derive_round(&table, after).await),
                 Progress::Ready { .. } => Round::Check(check.await),

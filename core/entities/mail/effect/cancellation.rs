@@ -6,6 +6,7 @@ use bytes::Bytes;
 use super::{id_of, receiver};
 use crate::UnixMillis;
 use crate::entities::mail::Letter;
+use crate::entities::projection::is_projection;
 use crate::entities::split_id;
 use crate::partitions::request::MessageId;
 
@@ -43,8 +44,11 @@ impl<'a> Cancellation<'a> {
             .encode()
     }
 
-    /// Returns whether it applies to this effect of its entity.
+    /// Returns whether it applies to this effect of its entity. No entity can cancel a projection.
     pub fn covers(&self, effect: &Letter<'_>) -> bool {
+        if is_projection(effect.name) {
+            return false;
+        }
         self.target.is_empty()
             || self.target == effect.name
             || u128::from_str_radix(self.target, 16).is_ok_and(|id| id_of(effect.to) == Some(id))

@@ -16,6 +16,7 @@ use super::{AttemptId, Cancellation, EffectPolicy, History, Progress, Rank, id_o
 use crate::UnixMillis;
 use crate::entities::mail::requests::Backlog;
 use crate::entities::mail::{Letter, Number};
+use crate::entities::projection::{Lag, is_projection};
 use crate::entities::split_id;
 
 /// All effects and cancellations in a partition's inbox.
@@ -58,8 +59,10 @@ pub struct Effect {
     /// True if it was cancelled together with the deletion of its entity.
     pub drops_result: bool,
     bytes: Bytes,
-    /// Its first length, which counts towards the limits.
+    /// Its length without later progress, which counts towards the limits.
     len: usize,
+    /// True if it is a projection, and has made a handler fail since it last advanced.
+    is_full: bool,
     since: UnixMillis,
     entity: Arc<str>,
     state: State,
@@ -142,6 +145,7 @@ impl Ledger {
             drops_result: false,
             bytes: bytes.clone(),
             len: bytes.len(),
+            is_full: false,
             since: letter.since,
             entity,
             state,
@@ -204,10 +208,15 @@ impl Ledger {
     /// Takes over an effect's letter that was logged with further progress, or that an operator has retried.
     pub fn rewrite(&mut self, number: Number, bytes: &Bytes) {
         let Some(effect) = self.effects.get_mut(&number) else { return self.push(number, bytes, false) };
-        if let Some(letter) = Letter::decode(bytes) {
-            effect.progress = Progress::decode(letter.cause);
-            effect.bytes = bytes.clone();
-        }
+        let Some(letter) = Letter::decode(bytes) else { return };
+
+        // Only a projection changes its body and its time.
+        let len = effect.len + letter.body.len() - effect.letter().body.len();
+        self.kinds[effect.kind].turns.resize(&effect.entity, effect.len, len);
+        effect.len = len;
+        effect.since = letter.since;
+        effect.progress = Progress::decode(letter.cause);
+        effect.bytes = bytes.clone();
     }
 
     /// Removes an effect or a cancellation whose deletion was logged.
@@ -243,6 +252,7 @@ impl Ledger {
     pub fn handle_attempt(&mut self, number: Number, has_failed: bool) {
         let Some(effect) = self.effects.get_mut(&number) else { return };
         effect.refused_since = None;
+        effect.is_full &= has_failed;
         self.kinds[effect.kind].turns.set_failing(&effect.entity, has_failed);
     }
 
@@ -338,6 +348,25 @@ impl Ledger {
         self.effects.get(&number)
     }
 
+    /// Finds an entity's oldest effect with this name.
+    pub fn first_of(&self, entity: &str, name: &str) -> Option<&Effect> {
+        self.get(self.kinds[self.find_kind(entity, name)?].turns.first_of(entity)?)
+    }
+
+    /// Number of the effects with this name that a kind of entity has.
+    pub fn count_of(&self, entity_kind: &str, name: &str) -> usize {
+        let kind = self.kinds.iter().find(|kind| kind.name == name && kind.entity_kind == entity_kind);
+        kind.map_or(0, |kind| kind.turns.count())
+    }
+
+    /// A handler was refused, because this projection has too much to read.
+    pub fn set_full(&mut self, entity: &str, name: &str) {
+        let number = self.first_of(entity, name).map(|effect| effect.number);
+        if let Some(effect) = number.and_then(|number| self.effects.get_mut(&number)) {
+            effect.is_full = true;
+        }
+    }
+
     /// Finds the effect of an attempt, unless that has ended or was replaced (O20).
     pub fn running(&self, id: AttemptId) -> Option<&Effect> {
         let effect = self.get(id.number)?;
@@ -375,13 +404,31 @@ impl Ledger {
     /// Its figures.
     pub fn backlog(&self) -> Backlog {
         let waiting = self.effects.values().filter(|effect| self.is_waiting(effect));
+        let full_shares: usize = self.kinds.iter().map(|kind| kind.turns.full_count()).sum();
+        let full_projections = self.effects.values().filter(|effect| effect.is_full).count();
         Backlog {
             waiting: self.effects.len() as u64,
             waiting_len: self.kinds.iter().map(|kind| kind.turns.byte_len() as u64).sum(),
             oldest: waiting.map(|effect| effect.since).min(),
             failing: self.effects.values().filter(|effect| effect.is_failing()).count() as u64,
-            full: self.kinds.iter().map(|kind| kind.turns.full_count() as u64).sum(),
+            full: (full_shares + full_projections) as u64,
             ..Backlog::default()
         }
+    }
+
+    /// The figures of its projections, without [`Lag::started`].
+    pub fn lags(&self) -> Vec<Lag> {
+        let mut lags = Vec::new();
+        for (index, kind) in self.kinds.iter().enumerate().filter(|(_, kind)| is_projection(&kind.name)) {
+            let effects = self.effects.values().filter(|effect| effect.kind == index);
+            lags.push(Lag {
+                name: kind.name.clone(),
+                waiting: kind.turns.count() as u64,
+                failing: effects.clone().filter(|effect| effect.is_failing()).count() as u64,
+                oldest: effects.map(|effect| effect.since).min(),
+                started: 0,
+            });
+        }
+        lags
     }
 }

@@ -94,6 +94,13 @@ impl Turns {
         }
     }
 
+    /// An effect's length has changed.
+    pub(super) fn resize(&mut self, entity: &str, former: usize, len: usize) {
+        let Some(share) = self.shares.get_mut(entity) else { return };
+        share.len = share.len + len - former;
+        self.len = self.len + len - former;
+    }
+
     pub(super) fn set(&mut self, entity: &Arc<str>, number: Number, demand: Demand) {
         let Some(share) = self.shares.get_mut(entity) else { return };
         self.last_ticket += 1;
@@ -146,6 +153,14 @@ impl Turns {
 
     pub(super) fn has_running(&self, entity: &str) -> bool {
         self.shares.get(entity).is_some_and(|share| !share.running.is_empty())
+    }
+
+    pub(super) fn first_of(&self, entity: &str) -> Option<Number> {
+        self.shares.get(entity)?.all.keys().next().copied()
+    }
+
+    pub(super) const fn count(&self) -> usize {
+        self.count
     }
 
     pub(super) fn numbers_of(&self, entity: &str) -> Vec<Number> {

@@ -49,6 +49,12 @@ impl C {
 
     #[http("a/b")] //~ the name of a route
     fn route(&mut self) {}
+
+    #[projection]
+    fn blocking(_changes: Vec<u8>) {} //~ a projection is an `async fn
+
+    #[projection(attempts = 1)] //~ the options of a projection are
+    async fn limited(_changes: Vec<u8>) {}
 }
 
 #[tumen::entity("d")]

@@ -1,0 +1,195 @@
+//! Projections: effects that tumen starts by itself, and that get an entity's changes in batches.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tumen_actors::entities::{AttemptInfo, Batch, EffectError, EffectKind, EffectType};
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::mail::Letter;
+use tumen_core::entities::mail::effect::EffectPolicy;
+use tumen_core::entities::projection::{self, ProjectionInfo, Unread};
+
+use super::{EffectContext, EffectId, classify};
+use crate::entity::{EntityEvents, state};
+use crate::error::{Error, Result};
+use crate::message::decode;
+use crate::node::NodeCell;
+
+/// One change of an entity, as a *projection* gets it: a function that keeps a read model outside the cluster up to date.
+///
+/// ```
+/// use tumen::EffectContext;
+/// use tumen::entity::{Change, Projected};
+/// use tumen::prelude::*;
+///
+/// #[derive(Default, Serialize, Deserialize)]
+/// struct Cart { cents: u64 }
+///
+/// #[tumen::entity("cart")]
+/// impl Cart {
+///     type Event = u64;
+///
+///     #[projection(version = 1)]
+///     async fn sales(cx: &EffectContext, changes: Vec<Projected<Self>>) -> Result<()> {
+///         for Projected { position, change, .. } in changes {
+///             match change {
+///                 Change::Event(cents) => println!("{position}: add {cents} to {}", cx.key()),
+///                 Change::State(cart) => println!("{position}: set {} to {}", cx.key(), cart.cents),
+///                 _ => println!("{position}: forget {}", cx.key()),
+///             }
+///         }
+///         Ok(())
+///     }
+/// }
+/// ```
+///
+/// A batch has the changes of one entity, in order. Each arrives at least once. Every error is retried, and blocks only that
+/// entity. `cx.id()` differs from batch to batch, and a repetition may be cut differently: recognise it by the positions.
+///
+/// | option | default | |
+/// |---|---|---|
+/// | `version` | 0 | the projection starts over whenever it changes |
+/// | `batch` | 500 | greatest number of changes in a batch, up to 10,000 |
+/// | `max_unread` | 100,000 | unread events of one entity beyond which its handlers can't emit |
+/// | `from_state` | off | it starts over with [`Change::State`], even if all events are stored |
+/// | `enabled` | `true` | an expression that each node evaluates when it starts. `false`: it acts as if the function were removed |
+/// | `within`, `first_pause`, `longest_pause`, `concurrency` | | as for an [effect](EffectContext) |
+#[doc(alias("projection", "CQRS", "read model", "fan-out"))]
+#[non_exhaustive]
+pub struct Projected<E: EntityEvents> {
+    /// It is greater for each later change of this key, also after a deletion. A repeated change has the same one, so ignore a
+    /// change unless its position is above the last one that you have applied for the key. It is positive, and has gaps.
+    pub position: i64,
+    /// What has happened.
+    pub change: Change<E>,
+    /// `true` if events before this change may never arrive: for each [`Change::State`], and for the deletion of an entity with
+    /// which the projection had to start over.
+    pub follows_gap: bool,
+}
+
+/// What has happened to an entity. A further variant will reach only projections that ask for it.
+#[non_exhaustive]
+pub enum Change<E: EntityEvents> {
+    /// It has emitted an event.
+    Event(E::Event),
+    /// The projection starts over: forget the entity. All its events follow, from the first.
+    Reset,
+    /// The projection starts over without the old events: replace what you know by this state. Later events follow.
+    State(E),
+    /// It was deleted. A later change belongs to a new entity with the same key.
+    Deleted,
+}
+
+impl<E: EntityEvents<Event: fmt::Debug> + fmt::Debug> fmt::Debug for Projected<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { position, change, follows_gap } = self;
+        write!(f, "Projected {{ position: {position}, change: {change:?}, follows_gap: {follows_gap} }}")
+    }
+}
+
+impl<E: EntityEvents<Event: fmt::Debug> + fmt::Debug> fmt::Debug for Change<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Event(event) => f.debug_tuple("Event").field(event).finish(),
+            Self::Reset => f.write_str("Reset"),
+            Self::State(state) => f.debug_tuple("State").field(state).finish(),
+            Self::Deleted => f.write_str("Deleted"),
+        }
+    }
+}
+
+/// A function with `#[projection]`.
+pub trait Projection: 'static {
+    /// Its kind of entity.
+    type Entity: EntityEvents;
+
+    /// Its name and options.
+    fn options() -> (ProjectionInfo, EffectPolicy);
+
+    /// Runs one attempt.
+    fn run(
+        cx: &EffectContext,
+        changes: Vec<Projected<Self::Entity>>,
+    ) -> impl Future<Output = Result<()>> + Send;
+}
+
+/// Returns the untyped form that the runtime runs.
+pub(in crate::entity) fn kind_of<P: Projection>(node: NodeCell) -> EffectKind {
+    let (info, mut policy) = P::options();
+    policy.ordered = true;
+    policy.retry_for = Duration::MAX;
+    EffectKind::new(info.name, policy, Box::new(TypedProjection::<P> { node, projection: PhantomData }))
+}
+
+struct TypedProjection<P> {
+    node: NodeCell,
+    projection: PhantomData<fn() -> P>,
+}
+
+impl<P: Projection> EffectType for TypedProjection<P> {
+    fn run<'a>(
+        &'a self,
+        letter: Letter<'a>,
+        info: Arc<AttemptInfo>,
+    ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>> {
+        Box::pin(async move {
+            let cx = context(&self.node, letter, info).await;
+            let batch = &cx.info.batch;
+            let changes = batch.changes.iter().map(|unread| read(batch, unread)).collect::<Result<_>>();
+            let changes = changes.map_err(|error| failure(error, &cx.info))?;
+            P::run(&cx, changes).await.map_err(|error| failure(error, &cx.info))?;
+            Ok(None)
+        })
+    }
+
+    fn give_up(&self, _: Letter<'_>, _: &EffectError) -> Result<Option<Bytes>, EffectError> {
+        Ok(None)
+    }
+}
+
+async fn context(node: &NodeCell, letter: Letter<'_>, info: Arc<AttemptInfo>) -> EffectContext {
+    // One effect delivers many batches. As an idempotency key, a common id would make the other system ignore all but the first.
+    let changes = &info.batch.changes;
+    let [first, last] =
+        [changes.first(), changes.last()].map(|it| it.map_or(0, |it| u128::from(it.position)));
+    let id = EffectId(info.id.effect ^ (first << 64 | last));
+    EffectContext {
+        id,
+        key: letter.receiver().1.to_owned(),
+        incarnation: None,
+        node: node.wait().await,
+        info,
+    }
+}
+
+fn read<E: EntityEvents>(batch: &Batch, unread: &Unread) -> Result<Projected<E>> {
+    let change = match (&unread.change, &batch.state) {
+        (projection::Change::Event(event), _) => {
+            Change::Event(decode(event, Encoding::Named).map_err(|why| {
+                Error::refused(format!(
+                    "event {} cannot be read: {why}; deploy a version that can, or skip it",
+                    unread.number
+                ))
+            })?)
+        }
+        (projection::Change::State, Some((record, table))) => Change::State(state::read(record, table)?),
+        (projection::Change::State, None) => return Err(Error::refused("the state is missing")),
+        (projection::Change::Reset, _) => Change::Reset,
+        (projection::Change::Deleted | projection::Change::DeletedAfterGap, _) => Change::Deleted,
+    };
+    let follows_gap =
+        matches!(unread.change, projection::Change::State | projection::Change::DeletedAfterGap);
+    Ok(Projected { position: i64::try_from(unread.position).unwrap_or(i64::MAX), change, follows_gap })
+}
+
+/// No error is final, because only an operator may drop a change.
+fn failure(error: Error, info: &AttemptInfo) -> EffectError {
+    EffectError::Failed(match classify(error, info) {
+        EffectError::Rejected(why) => super::readable(&why),
+        other => other.to_string(),
+    })
+}
