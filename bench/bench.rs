@@ -13,6 +13,7 @@
 //! children starts, and from a node's death to the first reply of its children
 //! deploy   failed calls, pauses, moves and spread of children while all nodes are replaced
 //! presence a join among 1,000 and 10,000 entries, in one room and in many
+//! projections  events a second and their lag, for one entity and for 100,000
 //! skew     answers and balance under a skewed load, with and without placement by load
 //! pubsub   messages to eight subscribers in other processes, compared with the groups of ractor_cluster
 //! streams  items of one streamed reply and of 1,000, compared with casts
@@ -39,6 +40,7 @@ pub(crate) mod names;
 mod order_error;
 pub(crate) mod presence;
 mod processes;
+pub(crate) mod projections;
 pub(crate) mod protocol;
 pub(crate) mod pubsub;
 pub(crate) mod route;

@@ -18,7 +18,7 @@ use crate::bench::measuring::default_threads;
 use crate::bench::protocol::{Contestant, Role};
 use crate::bench::{
     assign, calls, child, children, config, deploy, entities, failover, handover, indexes, names, presence,
-    pubsub, route, skew, streams, tables, tls, write,
+    projections, pubsub, route, skew, streams, tables, tls, write,
 };
 
 /// Writes an authority and one certificate for these nodes into a directory.
@@ -35,7 +35,7 @@ pub struct BenchArgs {
     /// For `failover`: how long to watch for unnecessary elections under load.
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = <Duration as Value>::parse_input)]
     load: Duration,
-    /// For `calls`, `entities`, `indexes`, `presence`, `pubsub`, `streams`, `tls` and `write`: number of measurements per contestant; the median counts. Default: 9,
+    /// For `calls`, `entities`, `indexes`, `presence`, `projections`, `pubsub`, `streams`, `tls` and `write`: number of measurements per contestant; the median counts. Default: 9,
     /// and 5 for `pubsub` and `write`.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: Option<u32>,
@@ -52,7 +52,10 @@ pub struct BenchArgs {
     /// For `indexes`: number of entities. A first run has a tenth of them.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=20_000_000))]
     entities: u64,
-    /// For `calls`, `deploy`, `entities`, `presence` and `streams`: worker threads per process. Default: half of the cores, because two processes run at a time.
+    /// For `projections`: number of events in each round. They go to one entity, and then to up to 100,000.
+    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(100..=10_000_000))]
+    events: u64,
+    /// For `calls`, `deploy`, `entities`, `presence`, `projections` and `streams`: worker threads per process. Default: half of the cores, because two processes run at a time.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_024))]
     threads: Option<u32>,
     /// For `deploy`: number of children whose start needs one of their node's 5 connections for 50 ms. 0 skips them.
@@ -215,6 +218,8 @@ enum Bench {
     Pubsub,
     /// A join among 1,000 and 10,000 entries of presence, in one room and in many.
     Presence,
+    /// Events a second that a projection gets, and their lag, for one hot entity and for 100,000.
+    Projections,
     /// Children and shards: start time, and time from a node's death, a move or a resize to their next reply.
     Children,
     /// A rolling and a surge deploy under calls: failed calls, the longest pause, moves for each child, and their spread.
@@ -291,6 +296,9 @@ pub fn run_bench(args: &BenchArgs, allocations: fn() -> u64, issue: IssueCertifi
         }
         Bench::Entities => run_rounds(args, entities::measure),
         Bench::Presence => run_rounds(args, presence::measure),
+        Bench::Projections => {
+            run_rounds(args, |rounds, threads| projections::measure(args.events, rounds, threads))
+        }
         Bench::Streams => run_rounds(args, streams::measure),
         Bench::Tables => run_rounds(args, tables::measure),
         Bench::Indexes => {

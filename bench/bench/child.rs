@@ -8,7 +8,8 @@ use super::calls::{ractor_nodes, raw_rpc, tumen_nodes};
 use super::order_error::OrderError;
 use super::protocol::{BenchCommand, Contestant, Role};
 use super::{
-    config, deploy, entities, handover, load, names, presence, pubsub, skew, streams, tables, write,
+    config, deploy, entities, handover, load, names, presence, projections, pubsub, skew, streams, tables,
+    write,
 };
 
 /// Runs one child process. It reports its address, then carries out orders until its input ends.
@@ -42,6 +43,9 @@ pub(crate) async fn run(contestant: Contestant, role: Role, to: Option<String>) 
             config::client::run_commands(to, commands).await
         }
         (Contestant::Presence, Role::Caller | Role::Echo, to) => presence::run_commands(to, commands).await,
+        (Contestant::Projections, Role::Caller | Role::Echo, to) => {
+            projections::run_commands(to, commands).await
+        }
         (Contestant::Topics, Role::Caller | Role::Echo, to) => {
             pubsub::tumen_node::run_commands(to, commands).await
         }

@@ -62,6 +62,7 @@ impl ProcessPair {
             | Contestant::Skew
             | Contestant::Topics
             | Contestant::Presence
+            | Contestant::Projections
             | Contestant::Pg
             | Contestant::Handover => (Role::Echo, Role::Caller),
         };

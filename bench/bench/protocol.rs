@@ -28,6 +28,8 @@ pub(crate) enum Contestant {
     Topics,
     /// The rooms of three nodes.
     Presence,
+    /// The projections of three nodes.
+    Projections,
     /// The process groups of `ractor_cluster`.
     Pg,
     /// The topic `control` between two nodes while one hands over partitions to the other.
@@ -89,6 +91,7 @@ impl fmt::Display for Contestant {
             Self::Config => "config",
             Self::Topics => "topics",
             Self::Presence => "presence",
+            Self::Projections => "projections",
             Self::Pg => "pg",
             Self::Handover => "handover",
             Self::Deploy => "deploy",
@@ -193,6 +196,8 @@ pub(super) enum BenchCommand {
     Tables(super::tables::nodes::Order),
     /// An order of `bench indexes`, for tables only.
     Indexes(super::indexes::nodes::Order),
+    /// An order of `bench projections`.
+    Projections(super::projections::Order),
 }
 
 /// Writes the result of an order as one line, and an error as its text.
