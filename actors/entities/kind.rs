@@ -1,6 +1,6 @@
 //! The runtime's view of a kind of entity: bytes in, bytes out.
 
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -120,6 +120,16 @@ pub struct Hosting {
     pub indexes: SharedIndexes,
     /// For queries, which run outside a watched actor. It is set when the node starts.
     pub overseer: OnceLock<Overseer>,
+}
+
+impl Hosting {
+    /// Memory for the waits in all partitions of a node, in bytes. Further ones are `Overloaded`.
+    pub(crate) const WAITS_LEN_MAX: u64 = 128 << 20;
+
+    /// The used part of that memory.
+    pub(crate) fn waits_ratio(&self) -> f64 {
+        self.waits_len.load(Ordering::Relaxed) as f64 / Self::WAITS_LEN_MAX as f64
+    }
 }
 
 impl EntityKinds {

@@ -276,7 +276,8 @@ async fn waits_are_neither_failures_nor_load() {
     sleep(5 * SECOND).await;
     assert_eq!(cluster.node(0).health().reasons, []);
     assert_eq!(total(&cluster, "tumen_call_seconds_count").await, calls_before + 1.0);
-    assert_eq!(total(&cluster, "tumen_waits").await, 0.0);
+    assert_eq!(total(&cluster, "tumen_waits ").await, 0.0);
+    assert_eq!(total(&cluster, r#"tumen_capacity_used_ratio{limit="waits"}"#).await, 0.0);
 }
 
 #[tokio::test]

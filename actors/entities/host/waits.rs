@@ -24,8 +24,6 @@ use crate::entities::store::{EntityStore, encode_reply, malformed};
 use crate::table::{Table, from_caches};
 use crate::{call_chain, codec};
 
-/// Memory for the waits in all partitions of a node, in bytes. Further ones are `Overloaded`.
-const WAITS_LEN_MAX: u64 = 128 << 20;
 /// Estimate of the memory of a wait without its question, in bytes.
 const WAIT_LEN: usize = 512;
 /// Number of different questions that wait for one entity. Each runs after each of its changes.
@@ -125,7 +123,7 @@ impl Waits {
 
         let len = (WAIT_LEN + body.len() + asked.identity.as_deref().map_or(0, str::len)) as u64;
         let hosting = &partition.records.kinds().hosting;
-        if hosting.waits_len.load(Ordering::Relaxed) + len > WAITS_LEN_MAX {
+        if hosting.waits_len.load(Ordering::Relaxed) + len > Hosting::WAITS_LEN_MAX {
             return Err(CallError::Overloaded);
         }
         let Some(own_line) = self.lines.get_mut(&line) else { return Ok(Accepted::NoLine) };

@@ -51,6 +51,7 @@ impl Runtime {
             ),
             ("waiting_messages", hosting.letter_budget.used_ratio()),
             ("waiting_effects", hosting.backlogs.effects_ratio()),
+            ("waits", hosting.waits_ratio()),
             ("delayed_messages", tray(Tray::DELAYED, DELAYED_LEN_MAX)),
             ("dead_letters", tray(Tray::DEAD, DEAD_LEN_MAX)),
         ];

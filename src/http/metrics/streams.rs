@@ -22,5 +22,4 @@ pub(super) fn put(page: &mut Page, node: &Node) {
         "Watches and queries that wait for the entities of this node.",
         hosting.waits.load(Ordering::Relaxed),
     );
-    page.gauge("tumen_waits_bytes", "Memory for these waits.", hosting.waits_len.load(Ordering::Relaxed));
 }
