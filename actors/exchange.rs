@@ -11,6 +11,7 @@
 //! so a slow or dead node costs one bounded buffer. The exchange belongs to the node and is no actor: the thread that
 //! publishes or receives a message also delivers it.
 
+mod first_lists;
 mod group_watch;
 mod groups;
 mod member_feed;
@@ -37,6 +38,7 @@ use tumen_core::exchange::{
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::names::Name;
 
+use self::first_lists::FirstLists;
 pub use self::group_watch::GroupWatch;
 pub use self::groups::GroupInfo;
 use self::member_feed::Feeds;
@@ -93,6 +95,7 @@ struct Inner {
     /// Tasks that watch for the end of this node's group members.
     member_watches: SortedMap<(Name, u64), AbortHandle>,
     feeds: Feeds,
+    first_lists: FirstLists,
     /// Number of this node's entries in all rooms.
     room_entries: usize,
     last_room_entry: u64,
@@ -132,6 +135,8 @@ pub struct Figures {
     pub overflowed: u64,
     /// The used part of the limits for retained values.
     pub retained_ratio: f64,
+    /// This node's entries in all rooms.
+    pub room_entries: usize,
     /// The used part of the limit for this node's entries in rooms.
     pub rooms_ratio: f64,
 }
@@ -157,6 +162,7 @@ impl Exchange {
             last_count_request: 0,
             member_watches: SortedMap::new(),
             feeds: Feeds::default(),
+            first_lists: FirstLists::default(),
             room_entries: 0,
             last_room_entry: 0,
             closed: false,
@@ -183,6 +189,7 @@ impl Exchange {
             }
         };
         self.shared.transport.serve(Service::Exchange, Arc::new(serve));
+        self.serve_first_lists();
 
         let shared = Arc::downgrade(&self.shared);
         let known = members.clone();
@@ -191,10 +198,13 @@ impl Exchange {
             match event {
                 Event::SessionUp { peer, session } => {
                     let reads_rooms = peer.info.has(Feature::Presence);
-                    exchange.update(|logic| logic.handle_session_up(&peer.info.id, session, reads_rooms));
+                    exchange.frame_first_list(&peer.info.id, || {
+                        exchange.update(|logic| logic.handle_session_up(&peer.info.id, session, reads_rooms));
+                    });
                 }
                 Event::SessionDown { peer, session, .. } => {
                     exchange.update(|logic| logic.handle_session_down(&peer, session));
+                    exchange.shared.inner.lock().first_lists.handle_session_down(&peer.node);
                     exchange.update_presence(&known);
                     exchange.shared.room_available.notify_waiters();
                 }
@@ -346,6 +356,7 @@ impl Exchange {
             counts: inner.logic.counts(),
             overflowed: self.shared.overflowed.load(Ordering::Relaxed),
             retained_ratio: inner.logic.retained_ratio(),
+            room_entries: inner.room_entries,
             rooms_ratio: inner.room_entries as f64 / ROOM_ENTRIES_MAX as f64,
         }
     }

@@ -21,11 +21,7 @@ impl Exchange {
     pub async fn await_visible(&self, snapshots: &Snapshots, within: Duration) -> Result<(), Vec<NodeName>> {
         let begun = Instant::now();
         let mut passed = self.shared.passed_barrier.subscribe();
-        let barrier = self.with_inner(|inner, deferred| {
-            let (barrier, effects) = inner.logic.handle_barrier();
-            self.perform(inner, effects, deferred);
-            barrier
-        });
+        let barrier = self.set_barrier();
 
         loop {
             let snapshot = snapshots.newest().filter(|it| it.names(self.shared.transport.local()));
@@ -38,6 +34,15 @@ impl Exchange {
             }
             drop(timeout(CHECK_EVERY, passed.changed()).await);
         }
+    }
+
+    /// Returns a barrier that a node passes once it has all announcements so far.
+    pub(super) fn set_barrier(&self) -> u64 {
+        self.with_inner(|inner, deferred| {
+            let (barrier, effects) = inner.logic.handle_barrier();
+            self.perform(inner, effects, deferred);
+            barrier
+        })
     }
 
     fn members_before(&self, barrier: u64, snapshot: &Snapshot) -> Vec<NodeName> {

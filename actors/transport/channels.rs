@@ -80,10 +80,12 @@ pub enum Service {
     Callers = 15,
     /// The transport's own reports of written bytes.
     Progress = 16,
+    /// Beginning and end of the entries and members that a node sends in a new session.
+    FirstLists = 17,
 }
 
 /// One more than the largest number of a service.
-pub(crate) const SERVICES: usize = 17;
+pub(crate) const SERVICES: usize = 18;
 
 impl Service {
     /// Returns whether a request may enter a lane that is full with `waiting` requests. The report of a dropped call may,
@@ -110,6 +112,7 @@ impl Service {
             14 => Self::Streams,
             15 => Self::Callers,
             16 => Self::Progress,
+            17 => Self::FirstLists,
             _ => return None,
         })
     }

@@ -556,6 +556,11 @@ fn put_exchange(page: &mut Page, node: &Node) {
         "Subscribers of application topics on this node.",
         to_u64(figures.subscribers),
     );
+    page.gauge(
+        "tumen_presence_entries",
+        "Entries of presence that this node tracks.",
+        to_u64(figures.room_entries),
+    );
     page.counter("tumen_topic_published_total", "Messages that this node has published.", counts.published);
     let help = "Messages that this node has received from publishers on other nodes.";
     page.counter("tumen_topic_received_total", help, counts.received);

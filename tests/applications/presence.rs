@@ -8,6 +8,7 @@ use tumen::testing::TestCluster;
 use tumen::topics::{Presence, PresenceEntry, PresenceEvent};
 use tumen_core::cluster::feature::Feature;
 
+use crate::http_client::http;
 use crate::{SECOND, assert_fails};
 
 async fn start(nodes: usize) -> TestCluster {
@@ -138,4 +139,38 @@ async fn an_older_node_receives_entries_only_after_its_upgrade() {
     own.await_visible().await.unwrap();
     assert_eq!(text_of(&room(&cluster.node(1)).list()), "ann=1");
     assert_eq!(room(&cluster.node(2)).count(), 0);
+}
+
+#[tokio::test]
+async fn a_starting_node_is_ready_only_with_all_entries() {
+    let cluster = start(3).await;
+    let crowd = cluster.node(0).presence::<String>("crowd").unwrap();
+    let _crowd: Vec<_> = (0..6000).map(|_| crowd.track("guest", "x".repeat(1000)).unwrap()).collect();
+    let _users: Vec<_> = (0..20).map(|value| room(&cluster.node(0)).track("ann", value).unwrap()).collect();
+    crowd.await_visible().await.unwrap();
+    assert!(http(&cluster, 0, "GET /metrics", &[], "").await.1.contains("\ntumen_presence_entries 6020\n"));
+
+    cluster.set_bandwidth(Some(2 << 20));
+    cluster.restart(2).await;
+    let node = cluster.node(2);
+    let mut reasons = Vec::new();
+    while let Some(why) = node.not_ready() {
+        reasons.push(why.to_string());
+        sleep(SECOND / 100).await;
+    }
+    assert_eq!(room(&node).count(), 20);
+    assert!(reasons.last().unwrap().contains("presence"), "{:?}", reasons.last());
+
+    // A node that serves stays ready while the entries arrive again.
+    cluster.set_bandwidth(None);
+    cluster.split(&[0]);
+    sleep(5 * SECOND).await;
+    cluster.settle().await;
+    assert_eq!(room(&node).count(), 0);
+    cluster.set_bandwidth(Some(2 << 20));
+    cluster.heal();
+    while room(&node).count() < 20 {
+        assert!(node.not_ready().is_none_or(|why| !why.to_string().contains("presence")));
+        sleep(SECOND / 100).await;
+    }
 }

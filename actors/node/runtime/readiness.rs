@@ -156,10 +156,15 @@ impl Runtime {
             return Err(NotReady::Starting { running: progress.running, wanted: progress.wanted, failing });
         }
 
-        match parts.runtime.replication.completeness().check_caught_up(&snapshot) {
-            Some((whole, all)) => Err(NotReady::Copying { whole, all }),
-            None => Ok(()),
+        if let Some((whole, all)) = parts.runtime.replication.completeness().check_caught_up(&snapshot) {
+            return Err(NotReady::Copying { whole, all });
         }
+
+        // This comes last, because it applies only until it has passed once.
+        let Some(peer) = parts.runtime.exchange.awaited_list() else { return Ok(()) };
+        let failing =
+            Some(format!("the entries of presence and the members of groups are still arriving from {peer}"));
+        Err(NotReady::Starting { running: progress.running, wanted: progress.wanted, failing })
     }
 
     /// The members' reports about workers that don't start.
