@@ -114,7 +114,7 @@ pub(crate) fn serve(node: &Node, options: Arc<HttpOptions>, listener: TcpListene
 
 impl HttpRouters for HttpOptions {
     fn for_own_server(self: Arc<Self>, node: &Node) -> axum::Router {
-        let app = app::AppState::new(node.clone(), node.stopping().clone());
+        let app = app::AppState::new(node.clone(), node.handing_over().clone());
         routes::built_in(app, guard::Guard::in_own_server(node, self))
     }
 

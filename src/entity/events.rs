@@ -70,7 +70,7 @@ impl<E: EntityEvents> EntityRef<E> {
     /// Returns the entity's events after this one, in order and without gaps, through moves and failovers. Pass
     /// [`EventId::START`], the last id that you have seen, or that of [`Self::query_for_watch`].
     ///
-    /// The stream reads only as fast as you do, and ends when this node stops. It yields an error and continues if the
+    /// The stream reads only as fast as you do, and ends when this node has stopped. It yields an error and continues if the
     /// partition hasn't answered for 30 s, or in place of an event that this program can't read.
     ///
     /// ```no_run

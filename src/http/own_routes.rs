@@ -25,7 +25,7 @@ use super::console::files::{self, console_file};
 use super::error_response::ErrorResponse;
 use super::guard::{self, Guard};
 use super::routes::unknown_route;
-use super::slots::is_event_stream;
+use super::slots::{is_event_stream, is_web_socket};
 use super::{measuring, openapi};
 use crate::error::{Error, Result};
 use crate::node::Node;
@@ -108,6 +108,10 @@ struct Shared {
 async fn serve(State(shared): State<Shared>, mut request: Request, next: Next) -> Response {
     if let Err(rejection) = shared.guard.check_tls(&request) {
         return shared.guard.reject(&request, rejection);
+    }
+    // Its client would lose it again in a moment.
+    if shared.node.handing_over().is_cancelled() && is_web_socket(request.headers()) {
+        return ErrorResponse::from(Error::Stopped).into_response();
     }
     request.extensions_mut().insert(shared.node);
     request.extensions_mut().insert(shared.guard);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::http::header::{ACCEPT, CONTENT_TYPE, UPGRADE};
-use axum::http::{HeaderValue, Method, Request, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
@@ -188,11 +188,14 @@ impl ShortRequest {
 
 /// Returns whether a request shows that it will last, so that it can be refused before its handler runs.
 fn asks_for_stream<B>(request: &Request<B>) -> bool {
-    let upgrade = request.headers().get(UPGRADE);
     let path = request.uri().path();
-    upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+    is_web_socket(request.headers())
         || is_event_stream(request.headers().get(ACCEPT))
         || (request.method() == Method::GET && path.starts_with("/entities/") && path.ends_with("/events"))
+}
+
+pub(super) fn is_web_socket(headers: &HeaderMap) -> bool {
+    headers.get(UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
 pub(super) fn is_event_stream(media_type: Option<&HeaderValue>) -> bool {

@@ -108,6 +108,7 @@ impl Node {
         } = ingredients;
 
         let stopping = CancellationToken::new();
+        let stopped = CancellationToken::new();
         let partitions = PartitionClient::new(runtime.clone(), config.call_deadline);
         let entity_copies = EntityCopies::new(partitions.clone());
         let entities = EntityClient::new(partitions.clone(), entity_copies.clone(), entity_kinds);
@@ -154,7 +155,7 @@ impl Node {
             exchange: ExchangeGate::new(runtime.clone()),
             orders: NodeOrders::new(cluster.clone()),
             waiting_queries: WaitingQueries::new(partitions.clone(), Arc::clone(&lines)),
-            event_requests: EventRequests::new(partitions.clone(), entities.clone(), lines, stopping.clone()),
+            event_requests: EventRequests::new(partitions.clone(), entities.clone(), lines, stopped.clone()),
             letters: Letters::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),
             reply_streams: Streams::start(runtime.transport().clone(), runtime.lease_guard().clone()),
             cuts: Cuts::new(partitions.clone(), entities.clone()),
@@ -179,6 +180,8 @@ impl Node {
             secrets,
             round_trips,
             stopping,
+            stop_requested: CancellationToken::new(),
+            stopped,
             listener: Mutex::new(listener),
             http: OnceLock::new(),
             event_log: EventLog::new(),
@@ -200,7 +203,7 @@ fn start_tasks(
     listeners: Callbacks,
     has_http_port: bool,
 ) {
-    let stopping = node.stopping().clone();
+    let stopping = node.handing_over().clone();
     node.inner.inquiries.serve(node.runtime());
     node.event_log().record_events(node.cluster().clone(), node.config_client(), stopping.clone());
     delivery::start(node.event_log(), node.names(), listeners, &stopping);

@@ -66,7 +66,7 @@ impl Drop for Listed {
 pub(crate) struct EventRequests {
     partitions: PartitionClient,
     entities: EntityClient,
-    stopping: CancellationToken,
+    stopped: CancellationToken,
     lines: Arc<Lines>,
     /// Permits for the requests that wait without a line.
     without_line: Arc<Semaphore>,
@@ -78,10 +78,10 @@ impl EventRequests {
         partitions: PartitionClient,
         entities: EntityClient,
         lines: Arc<Lines>,
-        stopping: CancellationToken,
+        stopped: CancellationToken,
     ) -> Self {
         let without_line = Arc::new(Semaphore::new(WAITING_MAX));
-        Self { partitions, entities, stopping, lines, without_line, under_way: Arc::default() }
+        Self { partitions, entities, stopped, lines, without_line, under_way: Arc::default() }
     }
 
     /// Returns the id of an entity's last event.
@@ -105,7 +105,7 @@ impl EventRequests {
         }
         let pages = stream::unfold(Some((self.clone(), format!("{kind}/{key}"), after)), |next| async move {
             let (requests, id, after) = next?;
-            let page = match requests.stopping.run_until_cancelled(requests.next_page(&id, after)).await {
+            let page = match requests.stopped.run_until_cancelled(requests.next_page(&id, after)).await {
                 None => return Some((vec![Err(Error::Stopped)], None)),
                 Some(Err(why)) => return Some((vec![Err(why)], Some((requests, id, after)))),
                 Some(Ok(page)) => page,

@@ -108,6 +108,10 @@ pub(super) struct Inner {
     pub(super) secrets: Secrets,
     /// Stops the node's tasks outside the runtime.
     pub(super) stopping: CancellationToken,
+    /// Cancelled when a stop is requested, before its delay.
+    pub(super) stop_requested: CancellationToken,
+    /// Ends the watches of entities, which work until the runtime has stopped.
+    pub(super) stopped: CancellationToken,
     /// The cluster port. It is opened first and closed last, so that a refused connection proves that the process has ended.
     pub(super) listener: Mutex<Option<std::net::TcpListener>>,
     pub(super) http: OnceLock<Server>,
@@ -249,8 +253,8 @@ impl Node {
         drop(self.inner.http.set(server));
     }
 
-    /// Returns the token that is cancelled when the node begins to stop.
-    pub(crate) fn stopping(&self) -> &CancellationToken {
+    /// Returns the token that is cancelled when the node begins to hand over its work.
+    pub(crate) fn handing_over(&self) -> &CancellationToken {
         &self.inner.stopping
     }
 
@@ -417,6 +421,7 @@ impl Node {
     pub async fn stop(&self) {
         let delay = self.config().stop_delay;
         let is_first_request = self.readiness().begin_shutdown();
+        self.inner.stop_requested.cancel();
         if is_first_request && !delay.is_zero() {
             tracing::info!(node = %self.id(), ?delay, "node stops after the delay, /ready returns 503 until then");
             // A node that has ended by itself serves nothing, so there is no reason to wait.
@@ -430,6 +435,7 @@ impl Node {
         // The HTTP interface keeps running meanwhile. `GET /ready` reports that the node is not ready; workers on other
         // nodes answer all other requests.
         self.runtime().stop().await;
+        self.inner.stopped.cancel();
 
         let mut cut_connections = 0;
         if let Some(http) = self.inner.http.get() {
@@ -443,6 +449,22 @@ impl Node {
         if is_first_stop {
             stop_report::log(self.runtime(), &dropped_before, cut_connections);
         }
+    }
+
+    /// Waits until [`Self::stop`] is called, or the node ends by itself. Calls, watches and presence keep working during the stop.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(node: Node, work: impl Future) {
+    /// tokio::select! {
+    ///     () = node.stopping() => println!("continue on another node"),
+    ///     _ = work => {}
+    /// }
+    /// # }
+    /// ```
+    pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
+        let node = self.clone();
+        async move { drop(node.inner.stop_requested.run_until_cancelled(node.ended()).await) }
     }
 
     /// Waits until the node has ended. It ends because it was stopped, or because one of its actors failed repeatedly.
@@ -482,6 +504,7 @@ impl Node {
     /// Ends a simulated node as the end of its process would.
     pub(crate) fn kill(&self) -> impl Future<Output = ()> + Send + use<> {
         self.inner.stopping.cancel();
+        self.inner.stopped.cancel();
         let node = self.clone();
         async move { node.runtime().kill().await }
     }

@@ -56,7 +56,7 @@ pub async fn read_stream<T: DeserializeOwned>(
 /// Refuses a stream that this node could not read, before its handler changes anything.
 pub(crate) fn check_reader(node: &Node) -> Result<()> {
     check_members(node)?;
-    if node.stopping().is_cancelled() {
+    if node.handing_over().is_cancelled() {
         return Err(Error::Stopped);
     }
     if !node.reply_streams().admits() {

@@ -4,8 +4,8 @@ mod application;
 
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::sleep;
-use tumen::EventId;
 use tumen::testing::TestCluster;
+use tumen::{Error, EventId, Watched};
 use tumen_core::cluster::feature::Feature;
 
 use self::application::*;
@@ -78,6 +78,28 @@ async fn a_watch_continues_through_an_upgrade_from_nodes_without_lines() {
     ticker.call(Tick(1)).await.unwrap();
     assert_eq!(take(&mut events).await, [Some(2)]);
     assert_eq!(parked(&cluster).await, 1);
+}
+
+#[tokio::test]
+async fn a_watch_works_until_its_node_has_stopped() {
+    let cluster = TestCluster::new(3).seed(10).start(tickers::<5>).await;
+    let node = cluster.node(0);
+    let ticker = cluster.node(1).entity::<Short>("a");
+    let mut events = node.entity::<Short>("a").watch(EventId::START);
+    assert_eq!(take(&mut events).await, []);
+    assert!(node.stopping().now_or_never().is_none());
+
+    // A slow network makes the stop last.
+    cluster.set_latency(SECOND / 20);
+    let during_stop = async {
+        node.stopping().await;
+        ticker.call(Tick(1)).await.unwrap();
+        assert!(matches!(events.next().await, Some(Ok(Watched::Event { event: 1, .. }))));
+        assert!(matches!(events.next().await, Some(Err(Error::Stopped))));
+        assert!(node.ended().now_or_never().is_some());
+        assert!(events.next().await.is_none());
+    };
+    tokio::join!(biased; during_stop, cluster.stop(0));
 }
 
 #[tokio::test]
