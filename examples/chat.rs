@@ -13,14 +13,13 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use serde_json::{Value, json};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::sleep;
 use tumen::axum::Router;
-use tumen::axum::body::Bytes;
-use tumen::axum::extract::ws::{Message as Frame, WebSocket, WebSocketUpgrade};
 use tumen::axum::extract::{Path, Query};
 use tumen::axum::response::{Html, Response};
 use tumen::axum::routing::get;
 use tumen::config::LogFormat;
+use tumen::http::{Socket, SocketUpgrade};
 use tumen::prelude::*;
 use tumen::topics::{Presence, Tracked};
 use tumen::{EventId, IdempotencyKey, Watched};
@@ -91,20 +90,21 @@ async fn enter(
     node: Node,
     Path(room): Path<String>,
     Query(Resume { after }): Query<Resume>,
-    upgrade: WebSocketUpgrade,
+    upgrade: SocketUpgrade,
 ) -> Result<Response> {
     let online = node.presence::<Status>(&room)?;
     let room = node.entity::<Room>(room);
     let after = after.parse().map_err(Error::rejected)?;
 
-    Ok(upgrade.max_message_size(FRAME_LEN_MAX).on_upgrade(async move |socket| {
+    let upgrade = upgrade.ping_every(PING_EVERY).configure(|upgrade| upgrade.max_message_size(FRAME_LEN_MAX));
+    Ok(upgrade.on_upgrade(async move |socket| {
         talk(socket, room, online, after).await;
     }))
 }
 
 /// Passes lines and presence in both directions. Any error closes the socket, and the page continues on a new one.
 async fn talk(
-    mut socket: WebSocket,
+    mut socket: Socket,
     room: EntityRef<Room>,
     online: Presence<Status>,
     after: EventId,
@@ -113,10 +113,6 @@ async fn talk(
     let mut changes = online.watch();
     // The user leaves when this is dropped, however the function ends.
     let mut me = None;
-
-    let mut pings = interval(PING_EVERY);
-    pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut awaits_pong = false;
 
     loop {
         let reply = tokio::select! {
@@ -127,37 +123,19 @@ async fn talk(
                 Watched::Missed { id } => json!({ "id": id.to_string(), "missed": true }),
             },
             change = changes.next() => json!(change?),
-            frame = socket.recv() => match frame?.ok()? {
-                Frame::Text(json) => match serde_json::from_str(&json).ok()? {
-                    Request::Say(said) => answer(&room, said).await?,
-                    Request::Appear { name, status } => {
-                        appear(&online, &mut me, &name, status).ok()?;
-                        continue;
-                    }
-                },
-                Frame::Pong(_) => {
-                    awaits_pong = false;
-                    continue;
+            frame = socket.recv() => match serde_json::from_slice(&frame?.into_data()).ok()? {
+                Request::Say(said) => answer(&room, said).await?,
+                Request::Appear { name, status } => {
+                    appear(&online, &mut me, &name, status).ok()?;
+                    json!({})
                 }
-                _ => continue,
             },
-            _ = pings.tick() => {
-                if awaits_pong {
-                    return None;
-                }
-                awaits_pong = true;
-                send(&mut socket, Frame::Ping(Bytes::new())).await?;
-                // A script can't see pings, so this shows the page that its node still runs.
-                json!({})
-            }
+            // A script can't see pings, so this shows the page that its node still runs.
+            () = sleep(PING_EVERY) => json!({}),
         };
 
-        send(&mut socket, Frame::text(reply.to_string())).await?;
+        socket.send(reply.to_string()).await.ok()?;
     }
-}
-
-async fn send(socket: &mut WebSocket, frame: Frame) -> Option<()> {
-    timeout(PING_EVERY, socket.send(frame)).await.ok()?.ok()
 }
 
 /// Updates the socket's entry, or replaces it if the user has another name now.

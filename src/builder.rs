@@ -604,8 +604,8 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Lets pages of these origins, such as `https://shop.example`, send the application's HTTP messages and watch its events,
-    /// with their cookies. They still need a token if the node has one, or the consent of [`Self::authorize`]. All other routes
+    /// Lets pages of these origins, such as `https://shop.example`, send the application's HTTP messages, watch its events
+    /// and open the sockets of a `SocketUpgrade`, with their cookies. They still need a token if the node has one, or the consent of [`Self::authorize`]. All other routes
     /// stay closed to them.
     ///
     /// ```no_run
@@ -619,7 +619,8 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Sets the hook that admits clients without a token to the application's HTTP messages and events, and to nothing else.
+    /// Sets the hook that admits clients without a token to the application's HTTP messages, events and the sockets of a
+    /// `SocketUpgrade`, and to nothing else.
     /// A token keeps the permissions of its role. With a hook, every other route that needs a role needs a token, also on the
     /// node's machine. The hook admits `?send=true` only with [`Self::allow_sending`].
     ///

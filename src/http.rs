@@ -82,6 +82,8 @@ pub(crate) mod testing;
 mod transfers;
 mod upgrade;
 mod waits;
+#[cfg(feature = "ws")]
+mod web_socket;
 
 use std::io;
 use std::sync::Arc;
@@ -95,6 +97,8 @@ pub use self::{backup::lost_rows, backup::salvage, console::files::console_file,
 pub use crate::node::token_role::Role;
 pub use access::{Access, identity, with_identity};
 pub(crate) use options::HttpOptions;
+#[cfg(feature = "ws")]
+pub use web_socket::{Socket, SocketUpgrade};
 
 use crate::node::{HttpRouters, Node, Server};
 use server::Limits;

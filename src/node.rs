@@ -55,6 +55,7 @@ mod secrets;
 mod server;
 pub(crate) mod set_aside;
 pub(crate) mod shards;
+mod sockets;
 mod stop_report;
 mod storage;
 mod subscription;

@@ -1,7 +1,7 @@
 // Each new socket continues after the last line that the page has, and repeats the lines that have no answer yet.
 
 const RECONNECT_MS = 500;
-/** The node sends a frame every 5 s. */
+/** The node sends a frame at least every 5 s. */
 const SILENCE_MS = 12000;
 const TYPING_MS = 3000;
 const NAMES_SHOWN = 20;

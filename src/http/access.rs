@@ -27,7 +27,7 @@ const IDENTITY_LEN_MAX: usize = 4096;
 
 type Hook = Arc<dyn Fn(Access) -> BoxFuture<'static, Result<bool>> + Send + Sync>;
 
-/// A client's request to send a message, to watch events or to look entities up. The hook of [`Builder::authorize`](crate::Builder::authorize)
+/// A client's request to send a message, to watch events, to look entities up or to open a socket. The hook of [`Builder::authorize`](crate::Builder::authorize)
 /// decides on it.
 #[derive(Clone)]
 pub struct Access {
@@ -40,7 +40,8 @@ pub struct Access {
 }
 
 impl Access {
-    /// The receiver's role: [`Role::Entity`], [`Role::Worker`], or [`Role::Child`], which includes singletons.
+    /// The receiver's role: [`Role::Entity`], [`Role::Worker`], or [`Role::Child`], which includes singletons. It is
+    /// [`Role::Callback`] for a [socket](Self::socket).
     pub const fn role(&self) -> Role {
         self.target.role
     }
@@ -57,7 +58,7 @@ impl Access {
         self.target.kind
     }
 
-    /// The key, or the name of a child, without the escapes of a URL. Empty for a lookup.
+    /// The key, or the name of a child, without the escapes of a URL. Empty for a lookup and for a socket.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -69,7 +70,8 @@ impl Access {
         &self.target.key
     }
 
-    /// The name of the message in the path. `None`: the client wants to watch the events, or to use an [index](Self::index).
+    /// The name of the message in the path. `None`: the client wants to watch the events, to use an [index](Self::index), or to
+    /// open a [socket](Self::socket).
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -85,6 +87,18 @@ impl Access {
     /// calls or watches.
     pub const fn delay(&self) -> Option<Duration> {
         self.target.delay
+    }
+
+    /// The path as the client wrote it, if the request opens a WebSocket through a `SocketUpgrade`. Kind and key are then empty.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn f(access: tumen::http::Access) -> Result<()> {
+    /// let enters_lobby = access.socket() == Some("/rooms/lobby");
+    /// # Ok(()) }
+    /// ```
+    pub fn socket(&self) -> Option<&str> {
+        (self.target.role == Role::Callback).then(|| self.request.uri.path())
     }
 
     /// The name of the index, if the request is a [lookup](crate::Builder::allow_lookups).
@@ -293,6 +307,18 @@ struct LookupTarget {
 }
 
 impl Target {
+    /// The target of each WebSocket.
+    #[cfg(feature = "ws")]
+    pub(super) const SOCKET: Self = Self {
+        role: Role::Callback,
+        kind: "",
+        key: String::new(),
+        message: None,
+        delay: None,
+        lookup: None,
+        is_stream: false,
+    };
+
     /// Decodes the path as its handler does. `None`: the request is for anything else.
     pub(super) fn of(method: &Method, uri: &Uri, node: &Node) -> Option<Self> {
         let json = node.json();

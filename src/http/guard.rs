@@ -8,6 +8,8 @@
 
 mod browsers;
 mod found_entities;
+#[cfg(feature = "ws")]
+mod socket_login;
 mod web_sockets;
 mod wrong_tokens;
 
@@ -27,6 +29,8 @@ use tumen_actors::log_limit::LogLimit;
 
 pub(super) use self::browsers::cors;
 pub(super) use self::found_entities::AdmittedByHook;
+#[cfg(feature = "ws")]
+pub(super) use self::socket_login::SocketLogin;
 use self::wrong_tokens::{LONG_TOKEN_LEN, WINDOW, WRONG_MAX, WrongTokens};
 use super::audit_layer::{self, ClientIdentity, Encrypted};
 use super::console::files::console_file;

@@ -50,6 +50,7 @@ use super::secrets::Secrets;
 use super::set_aside::SetAsideData;
 use super::shard_keeper::keep_sets;
 use super::shards::{DeclaredSet, Sets, ShardClient};
+use super::sockets::Sockets;
 use super::subscription::{AssignmentsUpdated, Subscription};
 use super::supervision::restart::Restarts;
 use super::supervision::tree::Trees;
@@ -184,6 +185,7 @@ impl Node {
             stopped,
             listener: Mutex::new(listener),
             http: OnceLock::new(),
+            sockets: Sockets::default(),
             event_log: EventLog::new(),
             schedule_log: ScheduleLog::new(),
         };

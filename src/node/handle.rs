@@ -1,6 +1,6 @@
 //! The handle of a running node: its parts, its identity and its end. The folder `api` adds the rest of its public methods.
 
-use std::any::type_name;
+use std::any::{Any, type_name};
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -41,6 +41,7 @@ use super::round_trips::RoundTrips;
 use super::secrets::Secrets;
 use super::server::Server;
 use super::shards::ShardClient;
+use super::sockets::Sockets;
 use super::stop_report::{self, Dropped};
 use super::topic::ExchangeGate;
 use super::waiting_queries::WaitingQueries;
@@ -115,13 +116,14 @@ pub(super) struct Inner {
     /// The cluster port. It is opened first and closed last, so that a refused connection proves that the process has ended.
     pub(super) listener: Mutex<Option<std::net::TcpListener>>,
     pub(super) http: OnceLock<Server>,
+    pub(super) sockets: Sockets,
     /// The node's numbered events.
     pub(super) event_log: EventLog,
     pub(super) schedule_log: ScheduleLog,
 }
 
 /// Creates routers for a running node, under the application's rules for clients. The module `http` implements it.
-pub(crate) trait HttpRouters: Send + Sync {
+pub(crate) trait HttpRouters: Any + Send + Sync {
     /// Returns tumen's routes, for a server of the application.
     fn for_own_server(self: Arc<Self>, node: &Node) -> Router;
 
@@ -246,6 +248,10 @@ impl Node {
 
     pub(crate) fn http_routers(&self) -> Arc<dyn HttpRouters> {
         Arc::clone(&self.inner.http_routers)
+    }
+
+    pub(crate) fn sockets(&self) -> &Sockets {
+        &self.inner.sockets
     }
 
     /// Keeps the HTTP server, so that it stops with the node. A node has at most one.
@@ -421,11 +427,15 @@ impl Node {
     pub async fn stop(&self) {
         let delay = self.config().stop_delay;
         let is_first_request = self.readiness().begin_shutdown();
+        self.sockets().handle_stop(delay);
         self.inner.stop_requested.cancel();
         if is_first_request && !delay.is_zero() {
             tracing::info!(node = %self.id(), ?delay, "node stops after the delay, /ready returns 503 until then");
             // A node that has ended by itself serves nothing, so there is no reason to wait.
             drop(tokio::time::timeout(delay, self.ended()).await);
+        }
+        if is_first_request {
+            self.sockets().wait_after(delay).await;
         }
 
         let is_first_stop = !self.inner.stopping.is_cancelled();

@@ -22,6 +22,7 @@ mod names;
 mod old_names;
 mod one_node;
 mod pubsub;
+mod socket_upgrades;
 mod subscribing;
 mod topics;
 mod tree;

@@ -107,6 +107,24 @@ async fn permitted(client: &HttpClient, request: &str, body: &'static str) -> St
 }
 
 #[tokio::test]
+async fn a_node_that_hands_over_refuses_new_web_sockets() {
+    let routes = || Router::new().route("/socket", get(async || "open"));
+    let cluster = TestCluster::new(2).seed(1).start(move |node| node.routes(routes())).await;
+    let client = HttpClient::of(&cluster);
+    let status = async |headers| client.open("GET /socket", headers, "").await.status();
+    let upgrade = &[("upgrade", "websocket")][..];
+    assert_eq!(status(upgrade).await, 200);
+
+    let node = cluster.node(0);
+    let during_stop = async {
+        node.stopping().await;
+        assert_eq!(status(upgrade).await, 503);
+        assert_eq!(status(&[]).await, 200);
+    };
+    tokio::join!(biased; cluster.stop(0), during_stop);
+}
+
+#[tokio::test]
 async fn a_handler_takes_the_node_and_returns_its_errors() {
     let routes = Router::new().route("/api/{key}", post(add));
     let cluster =

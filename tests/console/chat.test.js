@@ -116,6 +116,46 @@ test("the page shows who is online and who types through a deploy, a crash and a
   assert.deepEqual(pages.flatMap((page) => page.faults), []);
 });
 
+test("in a deploy each page is told with 1012, leaves once, and loses no line", async (t) => {
+  const cluster = await startCluster(t, "chat");
+  const names = ["ann", "ben", "eve"];
+  const pages = await Promise.all(cluster.urls.map((url) => open(t, url)));
+  for (const [at, page] of pages.entries()) {
+    await page.addInitScript(() => {
+      window.closes = [];
+      window.WebSocket = class extends WebSocket {
+        constructor(url) {
+          super(url);
+          this.addEventListener("open", () => this.addEventListener("close", ({ code }) => window.closes.push(code)));
+        }
+      };
+    });
+    await page.reload();
+    await page.fill("#name", names[at]);
+    await shows(page, "status", /^connected$/);
+  }
+
+  const said = [];
+  for (const [at, page] of pages.entries()) {
+    const ended = cluster.end(at, "SIGTERM");
+    for (const text of ["during the stop", "without a node"]) {
+      await page.fill("#text", text);
+      await page.press("#text", "Enter");
+      said.push(`${names[at]}: ${text}`);
+      await ended;
+    }
+    cluster.launch(at);
+    await cluster.settle();
+    for (const reader of pages) await eventually(async () => assert.deepEqual(await reader.locator("#lines p").allTextContents(), said));
+  }
+
+  for (const page of pages) {
+    await shows(page, "online", /^Online: ann, ben, eve$/);
+    assert.deepEqual(await page.evaluate(() => window.closes), [1012]);
+    assert.deepEqual(page.faults, []);
+  }
+});
+
 test("each of 1,000 watchers sees every event once and in order through faults, and one is a browser's EventSource", async (t) => {
   const cluster = await startCluster(t, "chat");
   const page = await open(t, cluster.urls[await cluster.primary("lobby")]);

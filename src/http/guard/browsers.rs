@@ -33,7 +33,7 @@ use crate::node::token_role::Role;
 /// Time for which a browser keeps the answer to a preflight request.
 const PREFLIGHT_VALID_FOR: Duration = Duration::from_secs(600);
 /// Interval at which the hook decides again on an open stream, whose user may have logged out.
-const DECIDE_AGAIN_EVERY: Duration = Duration::from_secs(30);
+pub(super) const DECIDE_AGAIN_EVERY: Duration = Duration::from_secs(30);
 
 /// Middleware outside the guard, so that a page can also read its refusals.
 pub(in crate::http) async fn cors(
@@ -104,7 +104,7 @@ pub(super) async fn serve(
     }
 
     // A browser adds its cookies to the requests of any page, so the hook must never see those of a foreign one.
-    let is_trusted = rules.lists_origin(request.headers()) || !is_of_other_page(request.headers());
+    let is_trusted = is_from_trusted_page(rules, request.headers());
     let (head, body) = request.into_parts();
     let access =
         Access { node, hook, request: head.clone(), target, identity: Arc::default(), found_by: None };
@@ -136,16 +136,26 @@ pub(super) async fn serve(
         return run_checked(request, next).await;
     }
 
-    let rejection = match decision {
-        Ok(_) if is_trusted => forbidden(
+    refuse(decision.err(), is_trusted, is_watch, |rejection| guard.reject(&request, rejection))
+}
+
+/// Returns the response to a request that the hook has not admitted, with its error if it has failed. `reject` logs a refusal.
+pub(super) fn refuse(
+    error: Option<Error>,
+    is_trusted: bool,
+    is_watch: bool,
+    reject: impl FnOnce(ErrorResponse) -> Response,
+) -> Response {
+    let rejection = match error {
+        None if is_trusted => forbidden(
             "forbidden",
             "the application does not allow this request; log in, or use a token that permits it",
         ),
-        Ok(_) => forbidden(
+        None => forbidden(
             "foreign",
             "the request comes from a page of another origin; list it with Builder::allow_origins",
         ),
-        Err(why) => {
+        Some(why) => {
             let code = why.code().to_owned();
             let response = ErrorResponse::from(why).into_response();
             if response.status().is_client_error() {
@@ -159,7 +169,7 @@ pub(super) async fn serve(
             ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", message)
         }
     };
-    guard.reject(&request, rejection)
+    reject(rejection)
 }
 
 /// Runs the handler for an admitted client, unless the request's content is refused.
@@ -168,6 +178,11 @@ async fn run_checked(mut request: Request, next: Next) -> Response {
         return rejection.into_response();
     }
     next.run(request).await
+}
+
+/// Returns whether a request comes from a page that may use its user's cookies, or from none.
+pub(super) fn is_from_trusted_page(rules: &AccessRules, headers: &HeaderMap) -> bool {
+    rules.lists_origin(headers) || !is_of_other_page(headers)
 }
 
 /// The browser's own statement comes first, because a proxy may have replaced `Host`.

@@ -16,6 +16,9 @@ pub(super) fn put(page: &mut Page, node: &Node) {
     page.counter("tumen_streams_cut_total", "Streamed replies that this node has cut.", counts.cut);
     page.counter("tumen_streams_refused_total", "Streamed replies for which it had no room.", counts.refused);
 
+    let sockets = node.sockets().open.len() as u64;
+    page.gauge("tumen_web_sockets_open", "WebSockets that were opened with a SocketUpgrade.", sockets);
+
     let hosting = &node.entity_client().entity_kinds().hosting;
     page.gauge(
         "tumen_waits",

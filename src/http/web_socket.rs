@@ -1,0 +1,267 @@
+//! WebSockets that keep their client's identity, and end with its login, its silence or their node.
+//!
+//! ```text
+//!  client ◀─ frames, pings, close frame ─▶ connection ◀─ texts and bytes ─▶ `Socket` in the handler
+//! ```
+
+use std::fmt;
+use std::pin::pin;
+use std::time::Duration;
+
+use axum::extract::FromRequestParts;
+use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+use tumen_actors::call_chain;
+use tumen_actors::clock::random_u64;
+
+use super::error_response::ErrorResponse;
+use super::guard::SocketLogin;
+use crate::error::{Error, Result};
+use crate::node::Node;
+
+/// axum's default of 128 KiB would be most of an idle socket's memory.
+const READ_BUFFER_LEN: usize = 4 << 10;
+const MESSAGE_LEN_MAX: usize = 1 << 20;
+/// A third of the time after which nginx closes an idle connection.
+const PING_EVERY: Duration = Duration::from_secs(20);
+/// Time in which a client confirms a close frame.
+const CLOSE_WITHIN: Duration = Duration::from_secs(1);
+/// Time for which a handler may still run after its socket has closed.
+const FINISH_WITHIN: Duration = Duration::from_secs(5);
+
+/// Opens a WebSocket in one of your routes, in place of axum's `WebSocketUpgrade`. It needs the feature `ws`.
+///
+/// - It refuses pages of other origins, unless [`allow_origins`](crate::Builder::allow_origins) lists them.
+/// - The hook of [`authorize`](crate::Builder::authorize) decides on the socket, and again every 30 s. A logout closes it with 1008.
+/// - The handler has the client's [`identity`](super::identity), and its idempotency keys are that client's own.
+/// - It pings the client, and closes the socket of one that doesn't answer.
+/// - A stopping node refuses new sockets, and closes the open ones with 1012, one after the other.
+///
+/// ```no_run
+/// use tumen::axum::response::Response;
+/// use tumen::http::SocketUpgrade;
+///
+/// async fn echo(upgrade: SocketUpgrade) -> Response {
+///     upgrade.on_upgrade(async |mut socket| {
+///         while let Some(message) = socket.recv().await {
+///             drop(socket.send(message).await);
+///         }
+///     })
+/// }
+/// ```
+#[must_use = "the socket opens only if the route returns the response of `on_upgrade`"]
+pub struct SocketUpgrade {
+    upgrade: WebSocketUpgrade,
+    terms: Terms,
+}
+
+/// An open WebSocket. Dropping it closes the socket with 1000. See [`SocketUpgrade`].
+#[derive(Debug)]
+pub struct Socket {
+    received: mpsc::Receiver<Message>,
+    sending: mpsc::Sender<Message>,
+}
+
+struct Terms {
+    node: Node,
+    login: SocketLogin,
+    ping_every: Duration,
+    /// Counts the socket, so that a stop waits for it.
+    _counted: TaskTrackerToken,
+}
+
+/// The connection's ends of a [`Socket`].
+struct Channels {
+    to_handler: mpsc::Sender<Message>,
+    from_handler: mpsc::Receiver<Message>,
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for SocketUpgrade {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Response> {
+        let node = Node::from_request_parts(parts, state).await?;
+        let upgrade =
+            WebSocketUpgrade::from_request_parts(parts, state).await.map_err(IntoResponse::into_response)?;
+        let login = SocketLogin::check(&node, parts).await.map_err(|refusal| *refusal)?;
+
+        // The socket counts first, so a stop that begins now either waits for it or refuses it.
+        let counted = node.sockets().open.token();
+        if node.stopping().now_or_never().is_some() {
+            return Err(ErrorResponse::from(Error::Stopped).into_response());
+        }
+
+        let upgrade = upgrade.read_buffer_size(READ_BUFFER_LEN);
+        Ok(Self {
+            upgrade: upgrade.max_message_size(MESSAGE_LEN_MAX),
+            terms: Terms { node, login, ping_every: PING_EVERY, _counted: counted },
+        })
+    }
+}
+
+impl SocketUpgrade {
+    /// Returns the client's identity, as the hook or [`with_identity`](super::with_identity) has named it.
+    pub fn identity(&self) -> Option<&str> {
+        self.terms.login.identity.as_deref()
+    }
+
+    /// Sets the interval of pings. The client has as long to answer one, or to take a message. The default is
+    /// 20 s, and the range 10 ms to a day.
+    pub fn ping_every(mut self, interval: Duration) -> Self {
+        self.terms.ping_every = interval.clamp(Duration::from_millis(10), Duration::from_secs(86_400));
+        self
+    }
+
+    /// Changes axum's options, as in `.configure(|upgrade| upgrade.max_message_size(4096))`. By default a message from the
+    /// client has at most 1 MiB, and the buffer for reading 4 KiB.
+    pub fn configure(self, change: impl FnOnce(WebSocketUpgrade) -> WebSocketUpgrade) -> Self {
+        Self { upgrade: change(self.upgrade), ..self }
+    }
+
+    /// Returns the response that opens the socket, and then runs `handler`. The handler is dropped if it still runs 5 s after
+    /// its socket has closed.
+    pub fn on_upgrade<F: Future<Output = ()> + Send + 'static>(
+        self,
+        handler: impl FnOnce(Socket) -> F + Send + 'static,
+    ) -> Response {
+        let (to_handler, received) = mpsc::channel(1);
+        let (sending, from_handler) = mpsc::channel(1);
+        let handler = async move { handler(Socket { received, sending }).await };
+        self.accept(handler.boxed(), Channels { to_handler, from_handler })
+    }
+
+    fn accept(self, handler: BoxFuture<'static, ()>, channels: Channels) -> Response {
+        let Self { upgrade, terms } = self;
+        let finish = terms.login.finisher();
+        let handler = match terms.login.identity.clone() {
+            Some(identity) => call_chain::for_client_with_keys(identity, handler).boxed(),
+            None => handler,
+        };
+
+        let mut response = upgrade.on_upgrade(async move |socket| {
+            let mut handler = handler;
+            let mut connection = Box::pin(terms.serve(socket, channels));
+            tokio::select! {
+                biased;
+                () = &mut connection => drop(timeout(FINISH_WITHIN, handler).await),
+                () = &mut handler => connection.await,
+            }
+        });
+        finish(&mut response);
+        response
+    }
+}
+
+impl Socket {
+    /// Waits for the client's next text or binary message. `None`: the socket has closed. It can be a branch of `select!`.
+    pub async fn recv(&mut self) -> Option<Message> {
+        self.received.recv().await
+    }
+
+    /// Sends a message, and waits while the client is behind. `Message::Close` closes the socket with a code of your own.
+    ///
+    /// # Errors
+    /// [`Error::StreamClosed`]: the socket has closed.
+    pub async fn send(&self, message: impl Into<Message>) -> Result<()> {
+        self.sending.send(message.into()).await.map_err(|_| Error::StreamClosed)
+    }
+}
+
+impl Terms {
+    /// Runs the connection until it has closed.
+    async fn serve(self, mut socket: WebSocket, channels: Channels) {
+        let frame = tokio::select! {
+            biased;
+            () = self.turn_to_close() => closing(close_code::RESTART, "the node stops"),
+            ended = self.login.ended() => match ended {
+                Ok(()) => closing(close_code::POLICY, "the application no longer allows this socket"),
+                Err(_) => closing(close_code::AGAIN, "the application has not confirmed that it still allows this socket"),
+            },
+            frame = channels.pass_messages(&mut socket, self.ping_every) => frame,
+        };
+
+        let close = async {
+            drop(socket.send(Message::Close(frame)).await);
+            // A connection that closes with unread data is reset, and the client may then lose the frame.
+            while let Some(Ok(_)) = socket.recv().await {}
+        };
+        drop(Box::pin(timeout(CLOSE_WITHIN, close)).await);
+    }
+
+    /// Waits for a random moment of the node's stop, or for its end.
+    async fn turn_to_close(&self) {
+        self.node.stopping().await;
+        let turn = self.node.sockets().spread().mul_f64((random_u64() % 1024) as f64 / 1024.0);
+        drop(Box::pin(timeout(turn, self.node.ended())).await);
+    }
+}
+
+impl Channels {
+    /// Passes messages in both directions, and pings. Returns the close frame to send.
+    async fn pass_messages(mut self, socket: &mut WebSocket, ping_every: Duration) -> Option<CloseFrame> {
+        let mut next_ping = pin!(sleep(ping_every));
+        let mut is_answered = true;
+        // A message for which the handler has no room yet.
+        let mut held = None;
+
+        loop {
+            // Not biased, so that neither direction can starve the other.
+            let outgoing = tokio::select! {
+                room = self.to_handler.reserve(), if held.is_some() => {
+                    if let (Ok(room), Some(message)) = (room, held.take()) {
+                        room.send(message);
+                    }
+                    is_answered = true;
+                    continue;
+                }
+                frame = socket.recv(), if held.is_none() => {
+                    match frame? {
+                        Ok(message @ (Message::Text(_) | Message::Binary(_))) => held = Some(message),
+                        Ok(Message::Ping(_) | Message::Pong(_)) => {}
+                        Ok(Message::Close(frame)) => return frame,
+                        Err(_) => return closing(close_code::PROTOCOL, "a message is too long or malformed"),
+                    }
+                    is_answered = true;
+                    continue;
+                }
+                message = self.from_handler.recv() => match message {
+                    Some(Message::Close(frame)) => return frame,
+                    Some(message) => message,
+                    None => return closing(close_code::NORMAL, ""),
+                },
+                () = &mut next_ping => {
+                    // While the handler is behind, an answer may be waiting unread.
+                    if !is_answered && held.is_none() {
+                        return closing(close_code::AWAY, "the client has not answered a ping");
+                    }
+                    is_answered = false;
+                    next_ping.as_mut().reset(Instant::now() + ping_every);
+                    Message::Ping(Bytes::new())
+                }
+            };
+
+            let began_at = Instant::now();
+            timeout(ping_every, socket.send(outgoing)).await.ok()?.ok()?;
+            // Nothing was read meanwhile, so that time doesn't count against the client.
+            let later = next_ping.deadline() + began_at.elapsed();
+            next_ping.as_mut().reset(later);
+        }
+    }
+}
+
+fn closing(code: u16, reason: &'static str) -> Option<CloseFrame> {
+    Some(CloseFrame { code, reason: reason.into() })
+}
+
+impl fmt::Debug for SocketUpgrade {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SocketUpgrade").finish_non_exhaustive()
+    }
+}
