@@ -3,14 +3,16 @@
 //! ```sh
 //! export TUMEN_HTTP_TOKEN=a-token-for-the-login
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example web_shop
-//! # Your login stores a session under a random key, and sets that as a cookie.
-//! curl --oauth2-bearer $TUMEN_HTTP_TOKEN -d '{"user": "ann"}' http://127.0.0.1:8101/entities/session/s3cret/open
+//! # Your login sets a random cookie, and stores a session under its hash.
+//! KEY=$(printf s3cret | openssl sha256 -r | cut -c-64)
+//! curl --oauth2-bearer $TUMEN_HTTP_TOKEN -d '{"user": "ann"}' http://127.0.0.1:8101/entities/session/$KEY/open
 //! curl -b session=s3cret -d '{"item": "tea"}' http://127.0.0.1:8101/entities/cart/ann/add    # 1
 //! curl -b session=s3cret -d '{"item": "tea"}' http://127.0.0.1:8101/entities/cart/bob/add    # forbidden
 //! ```
 
 use std::time::Duration;
 
+use sha2::{Digest, Sha256};
 use tumen::StreamTo;
 use tumen::http::Access;
 use tumen::prelude::*;
@@ -91,9 +93,14 @@ impl Session {
     }
 }
 
+/// Keys appear in `tumen top`, logs and backups, so the cookie itself must not be one.
+fn session_key(cookie: &str) -> String {
+    Sha256::digest(cookie).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 async fn owns_cart(access: Access) -> Result<bool> {
     let Some(session) = access.cookie("session") else { return Ok(false) };
-    let user = access.node().entity::<Session>(session).user().await?;
+    let user = access.node().entity::<Session>(session_key(session)).user().await?;
     Ok(access.kind() == "cart" && user.as_deref() == Some(access.key()))
 }
 

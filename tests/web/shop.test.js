@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { randomUUID } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer, request as httpRequest } from "node:http";
@@ -38,7 +38,7 @@ function startShop(t) {
 
 async function logIn(user) {
   const session = randomUUID();
-  await asOperator(`/entities/session/${session}/open`, { user });
+  await asOperator(`/entities/session/${createHash("sha256").update(session).digest("hex")}/open`, { user });
   return `session=${session}`;
 }
 
