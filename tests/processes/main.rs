@@ -80,4 +80,5 @@ mod telemetry;
 mod trees;
 mod troubled_actors;
 mod views;
+mod waits;
 mod watched;

@@ -24,6 +24,7 @@ mod rest;
 mod rollout;
 mod steps;
 mod streams;
+mod waits;
 
 use std::cell::RefCell;
 use std::panic::catch_unwind;
@@ -134,6 +135,7 @@ impl Life {
         let former_loss = self.last_loss();
         let saved_before = model(|model| model.values());
         model(|model| model.events.hooks_send = terms.service == Service::Full);
+        let waits = self.begin_waits().await;
         let speaker = self.start_speaker(terms).await;
 
         let is_over = CancellationToken::new();
@@ -156,6 +158,9 @@ impl Life {
             panic!("after {step:?}: {why}");
         }
         if let Err(why) = self.check_transfers(unchanged).await {
+            panic!("after {step:?}: {why}");
+        }
+        if let Err(why) = self.check_waits(waits).await {
             panic!("after {step:?}: {why}");
         }
         if let Err(why) = self.check_presence().await {

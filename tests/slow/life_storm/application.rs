@@ -24,6 +24,7 @@ use super::clients::{Target, expect_cast};
 use super::long_effects::Speaker;
 use super::model::{Stamp, model};
 use super::optional_moves::Thinker;
+use super::waits::Gate;
 use crate::SECOND;
 
 pub(super) const SET: &str = "orders";
@@ -85,6 +86,7 @@ impl Release {
                 .register::<Speaker>()
                 .register::<Till>()
                 .register::<Thinker>()
+                .register::<Gate>()
                 .singleton::<Part>(self.office, (Role::Office, self.edition))
                 .singleton::<Part>("import", (Role::Import, self.edition))
                 .shards::<Part>(SET, self.shards, (Role::Shard, self.edition));

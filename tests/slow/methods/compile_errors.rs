@@ -79,6 +79,7 @@ fn wrong_types_are_reported_in_the_users_code() {
     check("types.rs");
     check("actor_types.rs");
     check("streams.rs");
+    check("waits.rs");
 }
 
 #[test]
