@@ -19,6 +19,7 @@
 //! streams  items of one streamed reply and of 1,000, compared with casts
 //! tables   a list at two lengths, a million idempotency keys, writes beyond the caches, a failover at two numbers of entities
 //! tls      calls and writes with and without TLS
+//! waits    CPU and memory with 10,000 and 100,000 queries that wait, and the time from a change to the end of one
 //! write    kv puts by mode and replicas, compared with a bare RPC over as many hops and with fsync; memory over millions
 //! ```
 //!
@@ -48,4 +49,5 @@ pub(crate) mod skew;
 pub(crate) mod streams;
 pub(crate) mod tables;
 pub(crate) mod tls;
+pub(crate) mod waits;
 pub(crate) mod write;

@@ -18,7 +18,7 @@ use crate::bench::measuring::default_threads;
 use crate::bench::protocol::{Contestant, Role};
 use crate::bench::{
     assign, calls, child, children, config, deploy, entities, failover, handover, indexes, names, presence,
-    projections, pubsub, route, skew, streams, tables, tls, write,
+    projections, pubsub, route, skew, streams, tables, tls, waits, write,
 };
 
 /// Writes an authority and one certificate for these nodes into a directory.
@@ -55,7 +55,10 @@ pub struct BenchArgs {
     /// For `projections`: number of events in each round. They go to one entity, and then to up to 100,000.
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(100..=10_000_000))]
     events: u64,
-    /// For `calls`, `deploy`, `entities`, `presence`, `projections` and `streams`: worker threads per process. Default: half of the cores, because two processes run at a time.
+    /// For `waits`: number of queries that wait. An earlier run has a tenth of them.
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(10..=400_000))]
+    waits: u64,
+    /// For `calls`, `deploy`, `entities`, `presence`, `projections`, `streams` and `waits`: worker threads per process. Default: half of the cores, because two processes run at a time.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_024))]
     threads: Option<u32>,
     /// For `deploy`: number of children whose start needs one of their node's 5 connections for 50 ms. 0 skips them.
@@ -204,6 +207,8 @@ enum Bench {
     Indexes,
     /// Items a second of one streamed reply and of 1,000, compared with casts between the same two processes.
     Streams,
+    /// CPU and memory while many queries wait, and the time from a change to the end of its wait.
+    Waits,
     /// Time from a node's death to the first reply for each of its keys; also start-up time, memory and elections.
     Failover,
     /// Write pauses while primaries move, throughput of state transfers compared with a bare socket, and delays on the topic
@@ -300,6 +305,7 @@ pub fn run_bench(args: &BenchArgs, allocations: fn() -> u64, issue: IssueCertifi
             run_rounds(args, |rounds, threads| projections::measure(args.events, rounds, threads))
         }
         Bench::Streams => run_rounds(args, streams::measure),
+        Bench::Waits => run_rounds(args, |_, threads| waits::measure(args.waits, threads)),
         Bench::Tables => run_rounds(args, tables::measure),
         Bench::Indexes => {
             run_rounds(args, |rounds, threads| indexes::measure(args.entities, rounds, threads))

@@ -9,7 +9,7 @@ use super::order_error::OrderError;
 use super::protocol::{BenchCommand, Contestant, Role};
 use super::{
     config, deploy, entities, handover, load, names, presence, projections, pubsub, skew, streams, tables,
-    write,
+    waits, write,
 };
 
 /// Runs one child process. It reports its address, then carries out orders until its input ends.
@@ -28,6 +28,7 @@ pub(crate) async fn run(contestant: Contestant, role: Role, to: Option<String>) 
             entities::methods::run_commands(to, commands).await
         }
         (Contestant::Streams, Role::Caller | Role::Echo, to) => streams::run_commands(to, commands).await,
+        (Contestant::Waits, Role::Caller | Role::Echo, to) => waits::run_commands(to, commands).await,
         (Contestant::Tables, Role::Caller | Role::Echo, to) => {
             tables::nodes::run_commands(to, commands).await
         }

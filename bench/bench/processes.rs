@@ -52,7 +52,8 @@ impl ProcessPair {
             | Contestant::Entities
             | Contestant::Tables
             | Contestant::Methods
-            | Contestant::Streams => (Role::Caller, Role::Echo),
+            | Contestant::Streams
+            | Contestant::Waits => (Role::Caller, Role::Echo),
             Contestant::Raw
             | Contestant::RactorCluster
             | Contestant::Kv

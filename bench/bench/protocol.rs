@@ -46,6 +46,8 @@ pub(crate) enum Contestant {
     Methods,
     /// Streamed replies and casts between two nodes.
     Streams,
+    /// Queries that wait on one node for the entities of two others.
+    Waits,
 }
 
 /// The receivers of calls.
@@ -100,6 +102,7 @@ impl fmt::Display for Contestant {
             Self::Tables => "tables",
             Self::Methods => "methods",
             Self::Streams => "streams",
+            Self::Waits => "waits",
         })
     }
 }
@@ -172,6 +175,12 @@ pub(super) enum BenchCommand {
     Confirm { count: u64 },
     /// Fill rooms, and return the times of joins. For presence only.
     JoinRooms { entries: usize, rooms: usize },
+    /// Begin to wait for `count` entities. This order and the next two are for waits only.
+    BeginWaits { count: u64 },
+    /// Return the number of waits that this node has parked.
+    CountWaits,
+    /// End some of the waits, and return their delays.
+    EndWaits,
     /// Found a cluster with `partitions` partitions and fill each with `partition_bytes`. This order and those below are for
     /// handover only.
     Fill { partitions: u32, partition_bytes: u64 },

@@ -1,5 +1,7 @@
 //! Collects how much this node uses of each limit that fills slowly.
 
+use std::sync::atomic::Ordering;
+
 use tumen_core::cluster::configuration::{KEYS_MAX, SIZE_MAX};
 use tumen_core::entities::mail::{DEAD_LEN_MAX, DELAYED_LEN_MAX, Tray};
 use tumen_core::names::running_children::INSTANCES_MAX;
@@ -58,6 +60,11 @@ impl Runtime {
         let usage = runtime.replication.usage();
         all.extend(usage.budgets.iter().map(|budget| (budget.resource.name(), budget.used_ratio())));
         all
+    }
+
+    /// Number of watches and queries that wait in the partitions that this node leads.
+    pub fn parked_waits(&self) -> u64 {
+        self.parts.runtime.entities.hosting.waits.load(Ordering::Relaxed)
     }
 }
 

@@ -1,7 +1,5 @@
 //! Metrics of streamed replies, and of other requests that last.
 
-use std::sync::atomic::Ordering;
-
 use super::page::Page;
 use crate::node::Node;
 
@@ -19,10 +17,9 @@ pub(super) fn put(page: &mut Page, node: &Node) {
     let sockets = node.sockets().open.len() as u64;
     page.gauge("tumen_web_sockets_open", "WebSockets that were opened with a SocketUpgrade.", sockets);
 
-    let hosting = &node.entity_client().entity_kinds().hosting;
     page.gauge(
         "tumen_waits",
         "Watches and queries that wait for the entities of this node.",
-        hosting.waits.load(Ordering::Relaxed),
+        node.runtime().parked_waits(),
     );
 }
