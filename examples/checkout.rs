@@ -1,4 +1,4 @@
-//! Effects: a checkout that charges each order once, or undoes it, whichever node fails.
+//! A saga of effects: a checkout that charges each order once, or undoes it, whichever node fails.
 //!
 //! ```text
 //!  place ─▶ reserve ─▶ charge ─▶ ship ─▶ Shipped
@@ -11,18 +11,36 @@
 //! curl -d '{"count": 10}' http://127.0.0.1:8101/entities/stock/tea/supply
 //! curl -d '{"item": "tea", "cents": 450}' http://127.0.0.1:8101/entities/order/1/place
 //! curl 'http://127.0.0.1:8101/indexes/order/open?from=400'      # the open orders of 400 cents or more
-//! curl -X POST http://127.0.0.1:8101/entities/order/1/status    # "Shipped"
+//! curl -X POST http://127.0.0.1:8101/entities/order/1/outcome   # waits, and returns "Shipped"
 //! curl -X POST http://127.0.0.1:8101/entities/order/1/cancel    # false: it is too late
 //! ```
 //!
 //! With `PROVIDER_URL` it posts to `/charge`, `/ship` and `/refund` there. Otherwise it only logs these requests.
+//!
+//! With `DATABASE_URL`, such as `postgres://shop@localhost/shop`, it projects its orders and its stock into these tables. A deleted
+//! entity keeps a row with only its key and its position.
+//!
+//! ```sql
+//! CREATE TABLE orders (key TEXT PRIMARY KEY, position BIGINT NOT NULL, item TEXT, cents BIGINT, status TEXT);
+//! CREATE TABLE stock (item TEXT PRIMARY KEY, position BIGINT NOT NULL, count BIGINT);
+//! ```
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio_postgres::{Client, NoTls};
 use tumen::config::LogFormat;
+use tumen::entity::{Change, Projected};
 use tumen::prelude::*;
 use tumen::{EffectContext, EffectId};
+
+// The comparisons of positions ignore a change that arrives twice or late.
+const SET_ORDER: &str = "INSERT INTO orders VALUES ($1, $2, $3, $4, $5) ON CONFLICT (key)
+    DO UPDATE SET position = $2, item = $3, cents = $4, status = $5 WHERE orders.position < $2";
+const ADD_STOCK: &str = "INSERT INTO stock VALUES ($1, $2, $3) ON CONFLICT (item)
+    DO UPDATE SET position = $2, count = coalesce(stock.count, 0) + $3 WHERE stock.position < $2";
+const SET_STOCK: &str = "INSERT INTO stock VALUES ($1, $2, $3) ON CONFLICT (item)
+    DO UPDATE SET position = $2, count = $3 WHERE stock.position < $2";
 
 #[derive(Default, Serialize, Deserialize)]
 struct Order {
@@ -31,7 +49,7 @@ struct Order {
     status: Status,
 }
 
-#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 enum Status {
     #[default]
     New,
@@ -44,6 +62,9 @@ enum Status {
 
 #[tumen::entity("order")]
 impl Order {
+    /// The order after each change of its status.
+    type Event = Self;
+
     /// Places the order. A second call changes nothing.
     #[http]
     fn place(&mut self, cx: &mut EntityContext<Self>, item: String, cents: u64) -> Result<()> {
@@ -51,7 +72,9 @@ impl Order {
             return Ok(());
         }
 
-        *self = Self { item, cents, status: Status::Open };
+        self.item = item;
+        self.cents = cents;
+        self.move_to(cx, Status::Open)?;
 
         let order = cx.key().to_owned();
         cx.send_to::<Stock>(&self.item).reserve(order)
@@ -61,7 +84,7 @@ impl Order {
     #[http]
     fn cancel(&mut self, cx: &mut EntityContext<Self>) -> Result<bool> {
         if self.status == Status::Open {
-            self.status = Status::Cancelling;
+            self.move_to(cx, Status::Cancelling)?;
             // `charged` still gets a result, which tells whether a refund is needed.
             cx.cancel_effects().charge()?;
         }
@@ -69,8 +92,8 @@ impl Order {
     }
 
     #[returned(Stock::reserve)]
-    fn sold_out(&mut self) {
-        self.status = Status::Cancelled;
+    fn sold_out(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        self.move_to(cx, Status::Cancelled)
     }
 
     fn reserved(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
@@ -88,7 +111,7 @@ impl Order {
     fn charged(&mut self, cx: &mut EntityContext<Self>, id: EffectId, result: Result<()>) -> Result<()> {
         match result {
             Ok(()) if self.status == Status::Open => {
-                self.status = Status::Shipping;
+                self.move_to(cx, Status::Shipping)?;
                 cx.effect().ship(self.item.clone(), id)
             }
             Err(declined) if declined.changed() == Some(false) => self.release(cx),
@@ -108,8 +131,7 @@ impl Order {
         if result.is_err() {
             return cx.effect().refund(charge);
         }
-        self.status = Status::Shipped;
-        Ok(())
+        self.move_to(cx, Status::Shipped)
     }
 
     #[effect(then = refunded, retry_for = Duration::MAX)]
@@ -128,6 +150,37 @@ impl Order {
         self.status
     }
 
+    /// Waits until the order is shipped or cancelled.
+    #[http]
+    #[waits]
+    fn outcome(&self) -> Option<Status> {
+        matches!(self.status, Status::Shipped | Status::Cancelled).then_some(self.status)
+    }
+
+    /// Deletes an order that has its outcome.
+    #[http]
+    fn erase(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        self.outcome().ok_or_else(|| Error::rejected("the order is not closed"))?;
+        cx.delete();
+        Ok(())
+    }
+
+    /// Each change has the whole row, so only the last one of a batch matters.
+    #[projection(enabled = database_url().is_ok(), concurrency = 8, longest_pause = Duration::from_secs(5))]
+    async fn rows(cx: &EffectContext, mut changes: Vec<Projected<Self>>) -> Result<()> {
+        let Some(Projected { position, change, .. }) = changes.pop() else { return Ok(()) };
+        let order = match change {
+            Change::Event(order) | Change::State(order) => Some(order),
+            _ => None,
+        };
+
+        let item = order.as_ref().map(|order| &order.item);
+        let cents = order.as_ref().map(|order| i64::try_from(order.cents)).transpose()?;
+        let status = order.as_ref().map(|order| format!("{:?}", order.status));
+        connect().await?.execute(SET_ORDER, &[&cx.key(), &position, &item, &cents, &status]).await?;
+        Ok(())
+    }
+
     /// The open orders, by price.
     #[index]
     #[http]
@@ -137,8 +190,13 @@ impl Order {
 }
 
 impl Order {
+    fn move_to(&mut self, cx: &mut EntityContext<Self>, status: Status) -> Result<()> {
+        self.status = status;
+        cx.emit(self)
+    }
+
     fn release(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
-        self.status = Status::Cancelled;
+        self.move_to(cx, Status::Cancelled)?;
         cx.send_to::<Stock>(&self.item).supply(1)
     }
 }
@@ -150,15 +208,48 @@ struct Stock {
 
 #[tumen::entity("stock")]
 impl Stock {
+    /// The number of items that have come or gone.
+    type Event = i64;
+
     #[http]
-    fn supply(&mut self, count: u32) {
+    fn supply(&mut self, cx: &mut EntityContext<Self>, count: u32) -> Result<()> {
         self.left += u64::from(count);
+        cx.emit(&count.into())
     }
 
     fn reserve(&mut self, cx: &mut EntityContext<Self>, order: String) -> Result<()> {
         self.left = self.left.checked_sub(1).ok_or_else(|| Error::rejected("sold out"))?;
+        cx.emit(&-1)?;
         cx.send_to::<Order>(order).reserved()
     }
+
+    #[projection(enabled = database_url().is_ok(), concurrency = 8, longest_pause = Duration::from_secs(5))]
+    async fn counts(cx: &EffectContext, changes: Vec<Projected<Self>>) -> Result<()> {
+        let mut database = connect().await?;
+        let transaction = database.transaction().await?;
+        for Projected { position, change, .. } in changes {
+            let (statement, count) = match change {
+                Change::Event(count) => (ADD_STOCK, Some(count)),
+                Change::State(stock) => (SET_STOCK, Some(i64::try_from(stock.left)?)),
+                _ => (SET_STOCK, None),
+            };
+            transaction.execute(statement, &[&cx.key(), &position, &count]).await?;
+        }
+        Ok(transaction.commit().await?)
+    }
+}
+
+fn database_url() -> Result<String> {
+    std::env::var("DATABASE_URL").map_err(Error::failed)
+}
+
+/// A larger program would provide a pool.
+async fn connect() -> Result<Client> {
+    let (client, connection) =
+        tokio_postgres::connect(&database_url()?, NoTls).await.map_err(Error::failed)?;
+    // It ends with its client, which also reports its errors.
+    tokio::spawn(connection);
+    Ok(client)
 }
 
 /// The service for payments and parcels. It carries out each idempotency key once.
