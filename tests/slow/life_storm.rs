@@ -19,6 +19,7 @@ mod model;
 mod optional_moves;
 mod plan;
 mod presence;
+mod projections;
 mod promises;
 mod rest;
 mod rollout;
@@ -112,7 +113,8 @@ impl Life {
             Platform::Disks => TestCluster::new(3).disks(),
             Platform::Pods => TestCluster::new(PODS[seed as usize / 2 % PODS.len()]).fleet().arbiter(),
         };
-        let release = Release { rebalances: !seed.is_multiple_of(3), ..Release::FIRST };
+        let projection = (seed % 5 != 4).then_some(1);
+        let release = Release { rebalances: !seed.is_multiple_of(3), projection, ..Release::FIRST };
         let life = Self {
             begun: Instant::now(),
             cluster: builder.seed(seed).start(release.setup(platform)).await,
@@ -145,8 +147,9 @@ impl Life {
         };
         let reading = self.run_readers(terms.service, &is_over);
         let visiting = self.run_visitors(&is_over);
+        let metering = self.run_meters(terms.service, &is_over);
         let transfers = self.run_transfers(terms.service, &is_over);
-        let (unchanged, ..) = tokio::join!(biased; transfers, self.run_clients(terms.service, &is_over), reading, visiting, taking);
+        let (unchanged, ..) = tokio::join!(biased; transfers, metering, self.run_clients(terms.service, &is_over), reading, visiting, taking);
         self.come_to_rest(&format!("{step:?}")).await;
 
         let events = model(|model| std::mem::take(&mut model.events));
@@ -161,6 +164,9 @@ impl Life {
             panic!("after {step:?}: {why}");
         }
         if let Err(why) = self.check_waits(waits).await {
+            panic!("after {step:?}: {why}");
+        }
+        if let Err(why) = self.check_meters(terms).await {
             panic!("after {step:?}: {why}");
         }
         if let Err(why) = self.check_presence().await {

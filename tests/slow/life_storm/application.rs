@@ -24,6 +24,7 @@ use super::clients::{Target, expect_cast};
 use super::long_effects::Speaker;
 use super::model::{Stamp, model};
 use super::optional_moves::Thinker;
+use super::projections::{Meter, VERSION};
 use super::waits::Gate;
 use crate::SECOND;
 
@@ -51,6 +52,8 @@ pub(super) struct Release {
     pub(super) broken: &'static [Role],
     /// True if it keeps the children even.
     pub(super) rebalances: bool,
+    /// The version of its projection, if it has one.
+    pub(super) projection: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,10 +68,11 @@ pub(super) enum Role {
 
 impl Release {
     pub(super) const FIRST: Self =
-        Self { edition: 1, shards: 2, office: "office", broken: &[], rebalances: false };
+        Self { edition: 1, shards: 2, office: "office", broken: &[], rebalances: false, projection: Some(1) };
 
     pub(super) fn setup(self, platform: Platform) -> impl Fn(Builder) -> Builder + Send + Sync + 'static {
         move |node| {
+            VERSION.set(self.projection);
             // Most faults outlast this grace, and some don't.
             let mut node = node.partitions(PARTITIONS).health_interval(SECOND).silence_grace(SECOND);
             if platform == Platform::Pods {
@@ -85,6 +89,7 @@ impl Release {
                 .register::<Cache>()
                 .register::<Speaker>()
                 .register::<Till>()
+                .register::<Meter>()
                 .register::<Thinker>()
                 .register::<Gate>()
                 .singleton::<Part>(self.office, (Role::Office, self.edition))

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use tumen::EffectId;
 
 use super::application::PERIOD;
+use super::projections::Table;
 use super::rollout::Absences;
 
 /// A number that is larger than all before it. Each message and each stored value is one. Zero: nothing is stored.
@@ -29,6 +30,7 @@ pub(super) fn model<T>(act: impl FnOnce(&mut Model) -> T) -> T {
 #[derive(Default)]
 pub(super) struct Model {
     pub(super) events: Events,
+    pub(super) table: Table,
     last_stamp: Stamp,
     actors: BTreeMap<String, Actor>,
     /// The highest fencing token for each duty.

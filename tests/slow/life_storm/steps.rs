@@ -62,6 +62,7 @@ impl Life {
             edition: self.pick(&[1, 2]),
             shards: self.pick(&[2, 3]),
             office: self.pick(&["office", "bureau"]),
+            projection: self.pick(&[None, Some(1), Some(2)]),
             ..former
         };
         eprintln!("{release:?}");
