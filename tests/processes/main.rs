@@ -58,6 +58,7 @@ mod partition_loss;
 mod partition_moves;
 mod pins;
 mod placement;
+mod projections;
 mod proxies;
 mod purge;
 mod random_restarts;
