@@ -82,6 +82,7 @@ mod trees;
 mod troubled_actors;
 mod unknown_changes;
 mod unreadable;
+mod waits;
 mod watching;
 mod worker_casts;
 mod year;
