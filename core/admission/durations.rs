@@ -8,6 +8,9 @@ use super::spare;
 /// Number of handlers that are remembered.
 pub(super) const SAMPLES: usize = 64;
 
+/// Fewer handlers are no evidence for the next one: two long polls would get a quick call refused.
+const SAMPLES_MIN: usize = 4;
+
 /// The durations of the last handlers.
 #[derive(Debug, Default)]
 pub struct Durations {
@@ -24,10 +27,13 @@ impl Durations {
         self.micros.push_back(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
     }
 
-    /// Their mean without the longest, which may be a stall. Zero until two have ended.
+    /// Their mean without the longest, which may be a stall. Zero until a few have ended.
     pub fn usual(&self) -> Duration {
+        if self.micros.len() < SAMPLES_MIN {
+            return Duration::ZERO;
+        }
         let sum = Duration::from_micros(self.micros.iter().copied().map(u64::from).sum());
-        (sum - self.longest()) / (self.micros.len().max(2) - 1) as u32
+        (sum - self.longest()) / (self.micros.len() - 1) as u32
     }
 
     /// Returns the wait after which a call with this time would be answered too late. It is at least a fifth of that time,

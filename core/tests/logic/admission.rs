@@ -54,7 +54,7 @@ fn burst(admission: &mut Admission, call: admission::Call) -> usize {
 
 #[test]
 fn a_burst_in_an_overload_is_admitted_as_far_as_it_fits() {
-    let mut admission = overloaded(&[100, 100]);
+    let mut admission = overloaded(&[100; 4]);
     assert_eq!(burst(&mut admission, call(SLOW, 5000, 5000)), 41);
     assert_eq!(burst(&mut admission, call(QUICK, 5000, 1000)), 100, "another method");
     assert_eq!(burst(&mut admission, call(SLOW, 5000, 15_000)), 100, "a patient caller");
@@ -65,13 +65,20 @@ fn a_burst_in_an_overload_is_admitted_as_far_as_it_fits() {
 #[test]
 fn one_stall_changes_no_cost() {
     assert_eq!(measured(&[60_000]).cost(SLOW), Duration::ZERO);
-    assert_eq!(measured(&[60_000, 0]).cost(SLOW), Duration::ZERO);
-    assert_eq!(measured(&[10, 10, 60_000]).cost(SLOW), Duration::from_millis(10));
+    assert_eq!(measured(&[60_000, 0, 0, 0]).cost(SLOW), Duration::ZERO);
+    assert_eq!(measured(&[10, 10, 10, 60_000]).cost(SLOW), Duration::from_millis(10));
+}
+
+#[test]
+fn two_slow_handlers_get_no_call_refused_that_has_time_to_spare() {
+    let waiting = call(SLOW, 2000, 5000);
+    assert!(overloaded(&[1900, 3000]).handle_turn(at(5000), waiting, || true));
+    assert!(!overloaded(&[1900, 3000, 1900, 3000]).handle_turn(at(5000), waiting, || true));
 }
 
 #[test]
 fn an_idle_actor_refuses_nothing() {
-    let mut admission = overloaded(&[9000, 9000]);
+    let mut admission = overloaded(&[9000; 4]);
     let call = call(SLOW, 5000, 10);
     assert!(admission.handle_arrived(call, || true));
     admission.handle_left(at(5001), call);
@@ -80,7 +87,7 @@ fn an_idle_actor_refuses_nothing() {
 
 #[test]
 fn an_actor_that_is_never_idle_tries_a_refused_method_again() {
-    let mut admission = overloaded(&[6000, 6000]);
+    let mut admission = overloaded(&[6000; 4]);
     admission.handle_waiting_casts(at(5000), Duration::from_secs(60), Duration::from_secs(600));
     let first = (5..60).find(|second| admission.handle_arrived(call(SLOW, second * 1000, 5000), || true));
     assert_eq!(first, Some(12));

@@ -97,9 +97,11 @@ fn each_depth_of_nested_calls_has_one_permit_beyond_the_size() {
 #[test]
 fn only_the_long_queue_has_a_long_wait() {
     let mut limit = limit(2, None);
-    push_all(&mut limit, &["busy"; 102]);
-    for tenant in granted(&mut limit) {
-        limit.release(at(0), &of(tenant), SECOND);
+    push_all(&mut limit, &["busy"; 104]);
+    for _ in 0..2 {
+        for tenant in granted(&mut limit) {
+            limit.release(at(0), &of(tenant), SECOND);
+        }
     }
 
     let busy = limit.push(at(0), &of("busy"), "busy");
