@@ -46,6 +46,7 @@ mod hosts;
 mod hot_keys;
 mod journal_end;
 mod lease;
+mod limits;
 mod mailboxes;
 mod margin;
 mod names_history;

@@ -168,6 +168,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     let long_lease =
         settings::lease(client)?.filter(|lease| matches!(&*lease.reason, "lengthened" | "inherited"));
     let in_memory = arbiter::memory_note(&cluster, &config);
+    let shedding = super::limits::shedding_off(client)?;
 
     if json {
         let mut report = serde_json::json!({ "findings": found });
@@ -182,6 +183,9 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         }
         if let Some(note) = in_memory {
             report["in_memory"] = serde_json::json!(note);
+        }
+        if let Some(state) = shedding {
+            report["shedding"] = serde_json::json!(state);
         }
         print_line(report)?;
     } else {
@@ -200,6 +204,9 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         }
         if let Some(note) = in_memory {
             print_line(format_args!("note: {note}"))?;
+        }
+        if let Some(state) = shedding {
+            print_line(format_args!("note: load shedding is {state}; `tumen limits shedding` changes that"))?;
         }
         for (name, why) in &survey.not_asked {
             print_line(format_args!("note: the view of {name} is missing: {why}"))?;

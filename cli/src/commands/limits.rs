@@ -85,21 +85,34 @@ impl LimitsArgs {
     }
 }
 
+/// Returns the state of shedding if an operator has turned any of it off. A node of an older version has no switch.
+pub(super) fn shedding_off(client: &Client) -> Result<Option<String>, CliError> {
+    let settings: LimitSettings = match client.get(PATH) {
+        Ok(response) => response.value,
+        Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => return Ok(None),
+        Err(why) => return Err(why),
+    };
+    let is_all_on = settings.shedding && settings.shedding_off_for.is_empty();
+    Ok((!is_all_on).then(|| shedding_text(&settings)))
+}
+
 fn text(settings: &LimitSettings) -> String {
     let limits = if settings.limits.is_empty() {
         "the application declares no limit".to_owned()
     } else {
         table(["LIMIT", "PERMITS", "PER TENANT", "SET BY"], settings.limits.iter().map(row))
     };
+    format!("{limits}\n\nshedding is {}", shedding_text(settings))
+}
 
-    let shedding = if !settings.shedding {
+fn shedding_text(settings: &LimitSettings) -> String {
+    if !settings.shedding {
         "off".to_owned()
     } else if settings.shedding_off_for.is_empty() {
         "on".to_owned()
     } else {
         format!("on, except for {}", settings.shedding_off_for.join(", "))
-    };
-    format!("{limits}\n\nshedding is {shedding}")
+    }
 }
 
 fn row(limit: &LimitSetting) -> [String; 4] {

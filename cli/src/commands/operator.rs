@@ -414,6 +414,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         lease: Option<tumen::http::shapes::ClusterLease>,
         #[serde(skip_serializing_if = "Option::is_none")]
         margin: Option<Margin>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        shedding: Option<String>,
     }
 
     let response = client.get::<Cluster>("/cluster")?;
@@ -428,6 +430,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let format = data_format(client)?;
     let lease = settings::lease(client)?;
     let margin = margin::of_cluster(client)?;
+    let shedding = limits::shedding_off(client)?;
     let arbiter = doctor::arbiter::reasons(client)?;
     let failback_paused = health::reasons(client, "failback_paused")?;
     let storage = storage::of_cluster(client)?;
@@ -457,6 +460,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             set_aside,
             lease,
             margin,
+            shedding,
             lost,
         };
         return Ok(print_line(serde_json::to_string(&status).map_err(io::Error::from)?)?);
@@ -494,6 +498,9 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     }
     if let Some(lease) = lease {
         print_line(format_args!("{:<12}{}", "lease", lease.message))?;
+    }
+    if let Some(state) = shedding {
+        print_line(format_args!("{:<12}{state}", "shedding"))?;
     }
     for (label, text) in storage::lines(&storage).into_iter().chain(set_aside::status_line(&set_aside)) {
         print_line(format_args!("{label:<12}{text}"))?;
