@@ -32,6 +32,8 @@ SECTIONS: dict[str, Callable[[Run], Section]] = {
     "skew": moves.skew,
     "memory": actors.memory,
 }
+HEADLINE_SECTIONS = ("messages", "writes", "failover")
+ORIGIN = "These are medians of "
 
 
 def write(options: Namespace, target: Path) -> None:
@@ -52,14 +54,19 @@ def write(options: Namespace, target: Path) -> None:
     root = copy_pages(target / "compare/trial") if options.trial else ROOT
 
     failed = []
+    headlines = {}
     for name in options.sections or SECTIONS:
         begun = time.monotonic()
         try:
-            write_section(name, run, root)
+            headlines[name] = write_section(name, run, root)
             print(f"{name}: written to {root / PAGE} after {time.monotonic() - begun:.0f} s", file=sys.stderr)
         except CompareError as error:
             print(f"{name}: FAILED: {error}", file=sys.stderr)
             failed.append(name)
+
+    # The README names one version and one machine, so its rows come from one run.
+    if all(name in headlines for name in HEADLINE_SECTIONS):
+        write_readme([cells for rows in headlines.values() for cells in rows], run, root)
     if failed:
         raise CompareError(f"these sections failed, and keep their former figures: {' '.join(failed)}")
 
@@ -76,7 +83,8 @@ def copy_pages(folder: Path) -> Path:
     return folder
 
 
-def write_section(name: str, run: Run, root: Path) -> None:
+def write_section(name: str, run: Run, root: Path) -> list[list[str]]:
+    """Returns the section's rows for the README."""
     version = run.programs.tumen.version()
     hardware = machine.describe()
     cores = f"{hardware['cores']} cores of {hardware['processor']}"
@@ -94,11 +102,23 @@ def write_section(name: str, run: Run, root: Path) -> None:
     print(f"{text}\n", flush=True)
 
     page = with_section((root / PAGE).read_text(), name, text)
-    readme = (root / README).read_text()
-    for cells in section.headlines:
-        readme = with_row(readme, [*cells, f"{version}, {cores}"])
-    for path, content in ({PAGE: page, README: readme} | section.plots).items():
+    for path, content in ({PAGE: page} | section.plots).items():
         (root / path).write_text(content)
+    return section.headlines
+
+
+def write_readme(rows: list[list[str]], run: Run, root: Path) -> None:
+    readme = (root / README).read_text()
+    for cells in rows:
+        readme = with_row(readme, cells)
+
+    before, _, rest = readme.partition(ORIGIN)
+    _, end, after = rest.partition(" Writes go to")
+    if not end:
+        raise CompareError(f"{README} has no sentence that begins with {ORIGIN!r}; it was not changed")
+    hardware = machine.describe()
+    origin = f"{run.programs.tumen.version()}, with all nodes on {hardware['cores']} cores of {hardware['processor']}."
+    (root / README).write_text(f"{before}{ORIGIN}{origin}{end}{after}")
 
 
 def with_section(page: str, name: str, text: str) -> str:
@@ -113,5 +133,5 @@ def with_section(page: str, name: str, text: str) -> str:
 def with_row(readme: str, cells: list[str]) -> str:
     before, found, rest = readme.partition(row(cells[:1]))
     if not found:
-        raise CompareError(f"{README} has no row that begins with {cells[0]!r}; nothing was written")
+        raise CompareError(f"{README} has no row that begins with {cells[0]!r}; it was not changed")
     return before + row(cells) + "\n" + rest.partition("\n")[2]

@@ -14,6 +14,7 @@ from messages import ACTORS, REFERENCE, Figures, Roles
 from page.section import Run, Section, median, median_and_range, table
 
 COMPARE = Path(__file__).resolve().parents[1]
+REMOTE_CASTS = "casts/s to a worker on another node: by default; with [`stream_casts`](docs/reference/casts.md)"
 OVERLOAD_SETTING = """\
 The plot and the first four tables show one actor whose handler takes 10 ms, and a second, quiet actor beside it.
 Their calls have 1 s. The other tables spread the calls over many actors, while probes request `/ready`.
@@ -42,6 +43,7 @@ def rates(run: Run) -> Section:
         conditions,
         [
             headline("calls/s to a worker on another node: one at a time; 64 at once", figures, "remote", calls),
+            headline(REMOTE_CASTS, figures, "remote", ["casts", "streamed-casts"]),
             headline("calls/s to a local worker: one at a time; 64 at once", figures, "local", calls),
             headline("casts/s to a local worker", figures, "local", ["casts"]),
         ],
@@ -98,5 +100,7 @@ def with_ratio(values: list[float], reference: list[float]) -> str:
 
 def headline(title: str, figures: Figures, place: str, loads: list[str]) -> list[str]:
     ours = "; ".join(median(figures.of(place, load, "worker")) for load in loads)
-    theirs = "; ".join(median(figures.of(place, load, REFERENCE)) for load in loads)
+    # Erlang has only one way to cast.
+    references = [figures.of(place, load, REFERENCE) for load in loads]
+    theirs = "; ".join(median(values) for values in references if values)
     return [title, ours, f"Erlang's `gen_server`: {theirs}"]
