@@ -218,6 +218,24 @@ async fn a_lost_zone_is_reported_after_its_removal_and_returns_to_its_partitions
 }
 
 #[tokio::test]
+async fn the_only_relay_of_a_cut_link_may_not_stop() {
+    let cluster = start(3, "abc", setup).await;
+    let relay = leader(&cluster);
+    let [one, other] = [1, 2].map(|offset| (relay + offset) % 3);
+    cluster.cut(one, other);
+    let margin = margin_within(&cluster, 30 * SECOND, |margin| margin.message.contains("the cut link")).await;
+    assert_eq!((margin.survives.nodes, margin.survives.zones), (0, 0));
+
+    let ask =
+        async |number| cluster.node(relay).admin().ok_to_stop(&names(&cluster, &[number])).await.unwrap();
+    assert_eq!(ask(relay).await.consequences[0].code, ConsequenceKind::LinksWithoutRelay);
+    assert!(ask(one).await.ok);
+
+    cluster.heal();
+    margin_within(&cluster, 30 * SECOND, |margin| margin.survives.zones == 1).await;
+}
+
+#[tokio::test]
 async fn draining_the_leader_ends_no_lease() {
     let cluster = TestCluster::new(6).seed(1).start(setup).await;
     // New voters report no contact with a leader yet (L21).

@@ -1,7 +1,10 @@
 //! Collects what this node knows for the [margin](tumen_core::cluster::margin).
 
+use std::collections::BTreeSet;
+
 use tumen_core::cluster::departures::Departures;
 use tumen_core::cluster::floor::Floor;
+use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::margin::Facts;
 use tumen_core::cluster::voters::Voters;
 use tumen_core::sorting::CollectOrdered;
@@ -29,11 +32,19 @@ impl Runtime {
         let lagging = parts.view.lagging.lock().clone();
         let view = self.configuration().view();
 
+        let mut cut_links = BTreeSet::new();
+        for reason in parts.view.link_reasons.borrow().iter() {
+            if let Reason::LinkCut { links } = reason {
+                cut_links.extend(links.iter().map(|link| link.nodes.clone()));
+            }
+        }
+
         Some(Facts {
             snapshot,
             voters,
             active_voters,
             reached,
+            cut_links,
             lagging,
             departures: Departures::of(view.configuration()),
             floor: Floor::of(view.configuration()),

@@ -27,6 +27,8 @@ pub struct Facts {
     pub active_voters: BTreeSet<NodeName>,
     /// The boots that this node has a session with, and its own.
     pub reached: BTreeSet<NodeBoot>,
+    /// The pairs of members that reach each other only through a third one, each sorted.
+    pub cut_links: BTreeSet<[NodeName; 2]>,
     /// The replicas that count, and still lack data.
     pub lagging: LaggingReplicas,
     /// The nodes that stop or leave on purpose.
@@ -45,6 +47,12 @@ impl Facts {
             && !self.snapshot.is_silent(member)
             && self.reached.contains(member.id())
             && !matches!(self.departures.get(member.id()), Some(Departure::Stop { .. }))
+    }
+
+    /// Returns whether two members have a connection of their own.
+    pub(super) fn are_linked(&self, one: &NodeName, other: &NodeName) -> bool {
+        let pair = [one.min(other).clone(), one.max(other).clone()];
+        one != other && !self.cut_links.contains(&pair)
     }
 
     /// Returns whether a member's counted replica has its data. One of a node that has returned without its disk doesn't.

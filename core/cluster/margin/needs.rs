@@ -40,6 +40,7 @@ enum Subject {
     Partition { id: PartitionId, seal_quorum: usize, primary: Option<usize> },
     Kind(String),
     Label(String),
+    Relay { between: [usize; 2] },
 }
 
 impl Needs {
@@ -53,6 +54,7 @@ impl Needs {
         needs.add_majority(facts, &is_present);
         needs.add_partitions(facts, &is_present);
         needs.add_kinds_and_labels(&is_present);
+        needs.add_relays(facts, &is_present);
         needs
     }
 
@@ -85,9 +87,11 @@ impl Needs {
         self.tolerance_of(|_| true)
     }
 
-    /// As [`Self::tolerance`], for votes and replicas only. The cluster places these, and the operator the kinds and labels.
+    /// As [`Self::tolerance`], for votes and replicas only. The cluster places these, and the operator answers for the rest.
     pub(super) fn tolerance_of_quorums(&self) -> Tolerance {
-        self.tolerance_of(|subject| !matches!(subject, Subject::Kind(_) | Subject::Label(_)))
+        self.tolerance_of(|subject| {
+            !matches!(subject, Subject::Kind(_) | Subject::Label(_) | Subject::Relay { .. })
+        })
     }
 
     /// Names the first need that survives less than `wanted`.
@@ -96,8 +100,8 @@ impl Needs {
         let need = needs.find(|need| self.tolerance_of_need(need).is_below(wanted))?;
 
         let nodes: Vec<String> = need.nodes.iter().map(|at| place(&self.snapshot.members[*at])).collect();
-        let nodes = if nodes.is_empty() { "no node".to_owned() } else { nodes.join(", ") };
-        Some(format!("{} needs {}, and has {nodes}", self.name(need), need.least))
+        let nodes = if nodes.is_empty() { "none is left".to_owned() } else { nodes.join(", ") };
+        Some(format!("{} needs {} of these nodes: {nodes}", self.name(need), need.least))
     }
 
     fn tolerance_of(&self, counts: fn(&Subject) -> bool) -> Tolerance {
@@ -180,6 +184,18 @@ impl Needs {
         }
     }
 
+    /// Two nodes with a cut link need one that reaches both, because a message passes one relay at most.
+    fn add_relays(&mut self, facts: &Facts, is_present: &[bool]) {
+        for [one, other] in &facts.cut_links {
+            let index_of = |name: &NodeName| self.snapshot.member_index(name.as_str());
+            let Some(between) = index_of(one).zip(index_of(other)) else { continue };
+
+            self.add_one_of(Subject::Relay { between: between.into() }, is_present, &|it| {
+                facts.are_linked(it.name(), one) && facts.are_linked(it.name(), other)
+            });
+        }
+    }
+
     /// Adds the need of one node that `fits`.
     fn add_one_of(&mut self, subject: Subject, is_present: &[bool], fits: &dyn Fn(&NodeInfo) -> bool) {
         let members = &self.snapshot.members;
@@ -190,10 +206,15 @@ impl Needs {
     fn name(&self, need: &Need) -> String {
         match &need.subject {
             Subject::AnyNode => "the cluster".to_owned(),
+            Subject::Majority { voters: 1 } => "the majority of 1 voter".to_owned(),
             Subject::Majority { voters } => format!("the majority of {voters} voters"),
             Subject::Partition { id, .. } => self.snapshot.name_of(*id),
             Subject::Kind(kind) => format!("the kind {kind}"),
             Subject::Label(label) => format!("the label {label}"),
+            Subject::Relay { between } => {
+                let [one, other] = between.map(|at| self.snapshot.members[at].name());
+                format!("the cut link between {one} and {other}")
+            }
         }
     }
 
@@ -220,6 +241,9 @@ impl Needs {
             ConsequenceKind::KindsWithoutNode | ConsequenceKind::LabelsWithoutNode => {
                 format!("{names} would have no node")
             }
+            ConsequenceKind::LinksWithoutRelay => {
+                format!("{names} would have no relay, so those nodes could not reach each other")
+            }
             ConsequenceKind::Takeover => {
                 "the cluster would pause until the remaining nodes take over, and the last changes of names, children and \
                  configuration could be lost"
@@ -240,6 +264,9 @@ impl Need {
         if remaining >= self.least {
             return None;
         }
+        if matches!(self.subject, Subject::Relay { between } if between.iter().any(|at| ends[*at])) {
+            return None;
+        }
         if self.has_takeover {
             return Some(ConsequenceKind::Takeover);
         }
@@ -249,6 +276,7 @@ impl Need {
             Subject::Majority { .. } => ConsequenceKind::NoMajority,
             Subject::Kind(_) => ConsequenceKind::KindsWithoutNode,
             Subject::Label(_) => ConsequenceKind::LabelsWithoutNode,
+            Subject::Relay { .. } => ConsequenceKind::LinksWithoutRelay,
             Subject::Partition { id, seal_quorum, primary } => {
                 // A primary that stays has all writes. A new one must seal S replicas (R2).
                 let keeps_primary = primary.is_some_and(|at| self.nodes.contains(&at) && !ends[at]);

@@ -65,7 +65,7 @@ pub struct StopCheck {
 pub struct Consequence {
     /// What would happen.
     pub code: ConsequenceKind,
-    /// Number of the partitions, name directories, kinds or labels to which it applies. Otherwise 1.
+    /// Number of the partitions, name directories, kinds, labels or links to which it applies. Otherwise 1.
     pub count: usize,
     /// The same for people.
     pub message: String,
@@ -92,6 +92,8 @@ pub enum ConsequenceKind {
     KindsWithoutNode,
     /// No node with a label is left.
     LabelsWithoutNode,
+    /// Two nodes whose link is cut lose the last one that relays their messages.
+    LinksWithoutRelay,
     /// The cluster pauses, and then continues by its arbiter, or as one side of a split. This alone is [ok](StopCheck::ok).
     Takeover,
 }

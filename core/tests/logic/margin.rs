@@ -27,6 +27,7 @@ fn cluster(zones: &str, voters: &[usize]) -> Facts {
         voters: voters.iter().map(|number| (Life(*number as u64), name(*number))).collect(),
         active_voters: voters.iter().copied().map(name).collect(),
         reached: snapshot.members.iter().map(|member| member.id().clone()).collect(),
+        cut_links: BTreeSet::new(),
         lagging: snapshot.members.iter().map(|member| (member.id().clone(), BTreeSet::new())).collect(),
         departures: Departures::default(),
         floor: Floor::of(&Configuration::default()),
@@ -163,7 +164,7 @@ fn a_kind_or_a_label_on_one_node_limits_the_margin_and_is_no_shortfall() {
     assert_eq!(without(&facts, &[2]), [LabelsWithoutNode]);
     assert_eq!(
         margin(&facts).message,
-        "survives no failure for certain: the kind render needs 1, and has n0001"
+        "survives no failure for certain: the kind render needs 1 of these nodes: n0001"
     );
     assert_eq!(margin(&facts).shortfall, None);
 }
@@ -239,4 +240,14 @@ fn the_margin_is_the_size_of_the_largest_sets_that_may_all_stop() {
         let survives = needs.tolerance();
         assert_eq!((survives.nodes, survives.zones), (smallest_nodes - 1, smallest_zones - 1), "seed {seed}");
     }
+}
+
+#[test]
+fn a_cut_link_needs_a_node_that_reaches_both_ends() {
+    let mut facts = one_partition(&[0, 1, 2, 3, 4]);
+    facts.cut_links = [[name(0), name(1)], [name(1), name(2)]].into();
+    assert_eq!(without(&facts, &[3]), []);
+    assert_eq!(without(&facts, &[3, 4]), [LinksWithoutRelay]);
+    assert_eq!(without(&facts, &[1, 3]), []);
+    assert_eq!(margin(&facts).survives.nodes, 1);
 }
