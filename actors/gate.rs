@@ -132,7 +132,9 @@ impl Gate {
         let mut begins_at = now;
         if self.sheds {
             let within = caller.deadline.saturating_duration_since(*asked_at);
-            late_at = *asked_at + method.durations.lock().longest_wait(within).min(overdue_after(within));
+            let own = permit.usually_held();
+            let longest_wait = method.durations.lock().longest_wait_of(own, within);
+            late_at = *asked_at + longest_wait.min(overdue_after(within));
             begins_at += if is_new { permit.expected_wait() } else { Duration::ZERO };
         }
 

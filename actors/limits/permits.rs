@@ -178,6 +178,11 @@ impl Permit {
         self.limit.state.lock().limit.expected_wait(&self.request.tenant, self.ticket)
     }
 
+    /// See [`Limit::usually_held_by`].
+    pub(crate) fn usually_held(&self) -> Duration {
+        self.limit.state.lock().limit.usually_held_by(&self.request.tenant)
+    }
+
     /// Lets a request that waits count as a nested call of this depth, if that is greater than its own.
     pub(crate) fn deepen(&mut self, depth: u8) {
         if depth <= self.request.depth {

@@ -39,8 +39,14 @@ impl Durations {
     /// Returns the wait after which a call with this time would be answered too late. It is at least a fifth of that time,
     /// so that a method that has turned quick is measured again.
     pub fn longest_wait(&self, within: Duration) -> Duration {
+        self.longest_wait_of(Duration::ZERO, within)
+    }
+
+    /// The same for a tenant whose own handlers usually take `own`. That may be the time of its other methods, so it counts
+    /// only as far as one of these has taken as long.
+    pub fn longest_wait_of(&self, own: Duration, within: Duration) -> Duration {
         // A quarter is added for the way of the reply.
-        let usual = self.usual() * 5 / 4;
+        let usual = self.usual().max(own.min(self.longest())) * 5 / 4;
         let longest = self.longest() * 5 / 4;
 
         let needed = usual.max(longest.min(spare(within)));

@@ -233,6 +233,11 @@ impl<T> Limit<T> {
         among_all.max(among_own)
     }
 
+    /// The time for which a tenant has usually held a permit, since it last had no work.
+    pub fn usually_held_by(&self, tenant: &Tenant) -> Duration {
+        self.tenants.get(tenant).map_or(Duration::ZERO, |share| share.permits.held.usual())
+    }
+
     /// The present size.
     pub const fn size(&self) -> Size {
         self.size

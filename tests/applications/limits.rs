@@ -59,6 +59,11 @@ impl Order {
         cx.node_handle().worker::<Pricer>("busy").look().await
     }
 
+    #[limit("db")]
+    async fn scan(&mut self, takes: Duration) {
+        sleep(takes).await;
+    }
+
     fn look(&mut self) {}
 
     fn plan(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
@@ -314,4 +319,23 @@ async fn the_start_reports_mistakes_in_limits() {
     assert_fails(builder().limit("db", one.per_tenant(0)).start().await, "at least one permit");
     assert_fails(builder().limit("d/b", one).start().await, "invalid name");
     assert_fails(builder().limit("db", one).register::<Shelf>().start().await, "a query waits for no permit");
+}
+
+#[tokio::test]
+async fn a_slow_tenant_spends_no_permits_on_calls_that_time_out() {
+    let cluster =
+        TestCluster::new(1).seed(1).start(|node| shop(node).limit("db", Limit::concurrent(4))).await;
+    let node = cluster.node(0);
+    let call = async |tenant: &str, takes: Duration, nth: u32| {
+        sleep(nth * SECOND / 5).await;
+        let order = node.entity::<Order>(format!("{tenant}-{nth}"));
+        with_identity(tenant, order.scan(takes)).unwrap().await.map_err(|why| why.code().to_owned())
+    };
+    let run = |tenant, takes| join_all((0..150).map(move |nth| call(tenant, takes, nth)));
+
+    let (slow, quick) = tokio::join!(biased; run("slow", 2 * SECOND), run("quick", SECOND / 100));
+    assert!(quick.iter().all(Result::is_ok));
+    let answers = slow.iter().filter(|result| result.is_ok()).count();
+    let timeouts = slow.iter().filter(|result| result.as_ref().is_err_and(|code| code == "timeout")).count();
+    assert!(answers >= 55 && timeouts == 0, "{answers} answers, {timeouts} timeouts");
 }
