@@ -50,6 +50,22 @@ impl LetterBudget {
         self.total.load(Ordering::Relaxed) as f64 / self.limit.load(Ordering::Relaxed) as f64
     }
 
+    /// Number of the senders and names whose next letter would be refused.
+    pub(crate) fn full_count(&self) -> usize {
+        let unused = self.use_by_nobody();
+        // No share exceeds the total.
+        if (BudgetUse { of_sender: unused.total, of_name: unused.total, ..unused }).has_room() {
+            return 0;
+        }
+
+        let [no_sender, _] = shares_of("", "");
+        let is_full = |share: &Share, len: usize| match share {
+            Share::Sender(_) => *share != no_sender && !BudgetUse { of_sender: len, ..unused }.has_room(),
+            Share::Name(_) => !BudgetUse { of_name: len, ..unused }.has_room(),
+        };
+        self.shares.lock().iter().filter(|(share, len)| is_full(share, **len)).count()
+    }
+
     /// Returns the same letter, which counts for as long as it exists.
     pub(super) fn charge(self: &Arc<Self>, letter: Bytes) -> Bytes {
         let size = letter.len() + LETTER_OVERHEAD;
@@ -71,15 +87,19 @@ impl LetterBudget {
 
     /// Returns the figures for a further letter with this sender and name. The sender is empty outside a handler.
     pub(super) fn use_by(&self, sender: &str, name: &str) -> BudgetUse {
-        let limit = self.limit.load(Ordering::Relaxed);
-        let total = self.total.load(Ordering::Relaxed);
-        if total < limit / ANONYMOUS_PART {
-            return BudgetUse { limit, total, of_sender: 0, of_name: 0 };
+        let unused = self.use_by_nobody();
+        if unused.total < unused.limit / ANONYMOUS_PART {
+            return unused;
         }
 
         let all = self.shares.lock();
         let [of_sender, of_name] = shares_of(sender, name).map(|share| all.get(&share).copied().unwrap_or(0));
-        BudgetUse { limit, total, of_sender: if sender.is_empty() { 0 } else { of_sender }, of_name }
+        BudgetUse { of_sender: if sender.is_empty() { 0 } else { of_sender }, of_name, ..unused }
+    }
+
+    fn use_by_nobody(&self) -> BudgetUse {
+        let limit = self.limit.load(Ordering::Relaxed);
+        BudgetUse { limit, total: self.total.load(Ordering::Relaxed), of_sender: 0, of_name: 0 }
     }
 }
 

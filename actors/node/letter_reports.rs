@@ -35,7 +35,9 @@ impl LetterReports {
     }
 
     fn publish(&self, now: UnixMillis) {
-        let all = self.kinds.hosting.backlogs.total();
+        let hosting = &self.kinds.hosting;
+        let mut all = hosting.backlogs.total();
+        all.full += hosting.letter_budget.full_count() as u64;
         let is_stuck = all.full > 0 || all.age(now) >= STUCK_AFTER;
         let own = if is_stuck { all } else { Backlog { dead: all.dead, ..Backlog::default() } };
         if let Err(error) = self.retained.publish(own) {

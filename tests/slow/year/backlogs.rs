@@ -123,6 +123,8 @@ async fn failing_effects_of_many_entities_leave_room_for_messages() {
     let node = cluster.node(0);
     let edits = until_refused(async |nth| node.entity::<User>(nth.to_string()).edit().await).await;
     assert!((0.45..0.6).contains(&used(&cluster, "waiting_messages").await));
+    sleep(11 * SECOND).await;
+    assert!(node.health().reasons.iter().any(|reason| reason.code() == "messages_stuck"));
     node.entity::<User>("other").post("fine".into(), FOLLOWERS).await.unwrap();
 
     repair(&cluster).await;
