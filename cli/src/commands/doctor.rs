@@ -206,7 +206,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
             print_line(format_args!("note: {note}"))?;
         }
         if let Some(state) = shedding {
-            print_line(format_args!("note: load shedding is {state}; `tumen limits shedding` changes that"))?;
+            print_line(format_args!("note: load shedding is {state}; see `tumen limits`"))?;
         }
         for (name, why) in &survey.not_asked {
             print_line(format_args!("note: the view of {name} is missing: {why}"))?;
