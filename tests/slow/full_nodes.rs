@@ -351,7 +351,7 @@ async fn stored_bytes_are_counted_by_kind_partition_and_node() {
     let cluster = TestCluster::new(3).seed(4).start(application).await;
     let shelf = cluster.node(0).entity::<Shelf>("a");
     for _ in 0..3 {
-        shelf.call(Store("x".repeat(LEN))).await.unwrap();
+        shelf.call(Store("x".repeat(LEN / 2))).await.unwrap();
     }
     shelf.call(Take).await.unwrap();
     assert_eq!(put(&cluster, "a", &[]).await.0, 201);

@@ -6,7 +6,6 @@ mod kept_states;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 use tumen::ReplyTo;
-use tumen::prelude::*;
 use tumen::testing::TestCluster;
 
 use crate::SECOND;
