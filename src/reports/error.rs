@@ -38,7 +38,7 @@ impl fmt::Display for Error {
         };
         let prefix = format!("{}: ", self.code);
         let message = self.message.strip_prefix(&prefix).unwrap_or(&self.message);
-        if message.replace("; nothing changed", "; nothing was changed").contains(&format!("; {changed}")) {
+        if message.contains(&format!("; {changed}")) {
             return write!(f, "{prefix}{message}");
         }
         write!(f, "{prefix}{message} ({changed})")
