@@ -142,11 +142,19 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// Nothing changed if the kind is invalid, a member has an older version, or a restore is unfinished. If a directory does not
+    /// Nothing changed if the kind is invalid or unknown, a member has an older version, or a restore is unfinished. If a directory does not
     /// answer, some states may be deleted: repeat the call.
     pub async fn delete_kept_states(self, kind: &str, older_than: Duration) -> Result<usize> {
         let kind =
             Kind::new(kind).map_err(|why| Error::invalid(format!("the kind {kind:?} is invalid: {why}")))?;
+        // A program may have dropped the kind whose states are left.
+        let has_states = self.kept_states().iter().any(|state| state.kind.as_deref() == Some(kind.as_str()));
+        if !has_states && !self.node.names().child_kinds().contains(&kind) {
+            return Err(Error::NotFound(format!(
+                "no member has a kind of child {kind}, and no kept state either; nothing was changed"
+            )));
+        }
+
         let deleted = child_states::delete_kept(self.node, &kind, older_than).await;
         let what = format!("delete the kept states of {kind} that are older than {older_than:?}");
         audit::record_program_call(self.node.name(), &what, &deleted);

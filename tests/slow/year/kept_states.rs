@@ -67,6 +67,7 @@ async fn an_operator_deletes_by_kind_and_age() {
 
     let delete = async |body| http(&cluster, 1, "POST /cluster/child-states/delete", &[], body).await;
     assert_eq!(delete(r#"{"kind":"job"}"#).await.0, 400);
+    assert_eq!(delete(r#"{"kind":"jobb","older_than_ms":0}"#).await.0, 404);
     assert_eq!(delete(r#"{"kind":"import","older_than_ms":0}"#).await.1, r#"{"deleted":0}"#);
     assert_eq!(delete(r#"{"kind":"job","older_than_ms":86400000}"#).await.1, r#"{"deleted":1}"#);
     assert_eq!(kept(&node).await, ["new"]);
