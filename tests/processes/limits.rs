@@ -8,7 +8,7 @@ use tumen::http::with_identity;
 use tumen::limits::Limit;
 use tumen::prelude::*;
 use tumen_harness::node::bare;
-use tumen_harness::{PATIENCE, check, ports, wait_until};
+use tumen_harness::{PATIENCE, check, own_process, ports, wait_until};
 
 /// Each permit that the test adds ends one export.
 static ENDS: Semaphore = Semaphore::const_new(0);
@@ -29,6 +29,9 @@ impl Customer {
 
 #[test]
 fn a_tenant_gets_only_its_permits_and_an_operator_changes_them() {
+    if own_process::has_passed() {
+        return;
+    }
     let dir = TempDir::new().unwrap();
     let [listen, http] = [(); 2].map(|()| ports::take());
     let builder = Node::builder("shop", "node-1").partitions(2).register::<Customer>();
