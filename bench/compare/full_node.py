@@ -1,5 +1,6 @@
 """Overload that is spread over many actors, which share a pool or the threads of their nodes."""
 
+import math
 import statistics
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -33,12 +34,14 @@ class Case:
     nodes: int
     deadline: int
     first_port: int
+    # Number of deadlines for which calls continue after the peak.
+    rest: int = 3
 
 
 POOLS = [
     Case("declared", "2,000 entities share a declared pool; calls have 5 s", nodes=1, deadline=5, first_port=21000),
     Case("tenants", "The same, as one tenant beside 100 quiet ones", nodes=1, deadline=5, first_port=22000),
-    Case("pool", "The pool is not declared", nodes=1, deadline=5, first_port=23000),
+    Case("pool", "The pool is not declared", nodes=1, deadline=5, first_port=23000, rest=18),
 ]
 THREADS = Case("threads", "The threads of three nodes are full; calls have 1 s", nodes=3, deadline=1, first_port=26000)
 
@@ -62,22 +65,23 @@ def tables(program: Path, loads: list[float], rounds: int, deadlines: int) -> st
 
 def measure_together(program: Path, case: Case, deadlines: int, loads: list[float]) -> list[tuple[float, Figures]]:
     seconds = deadlines * case.deadline
-    start = partial(run, seconds=90 + seconds)
+    after = case.rest * case.deadline
+    start = partial(run, seconds=90 + seconds + after)
     with ThreadPoolExecutor(case.nodes * len(loads)) as pool:
         clusters = []
         for number, load in enumerate(loads):
             seed = case.first_port + number * case.nodes
             clusters.append(
                 [
-                    pool.submit(start, [program, "full", case.shared, load, seconds, case.deadline, port, seed])
+                    pool.submit(start, [program, "full", case.shared, load, seconds, after, case.deadline, port, seed])
                     for port in range(seed, seed + case.nodes)
                 ]
             )
-    figures = [evaluate([node.result() for node in nodes], seconds, case.deadline) for nodes in clusters]
+    figures = [evaluate([node.result() for node in nodes], seconds, after, case.deadline) for nodes in clusters]
     return list(zip(loads, figures, strict=True))
 
 
-def evaluate(outputs: list[str], seconds: int, deadline: int) -> Figures:
+def evaluate(outputs: list[str], seconds: int, after: int, deadline: int) -> Figures:
     """Counts the calls of the peak's second half. A node has recovered once no later call fails."""
     capacity = sum(float(output.split(maxsplit=1)[0]) for output in outputs)
     answers = 0
@@ -104,6 +108,10 @@ def evaluate(outputs: list[str], seconds: int, deadline: int) -> Figures:
             if is_counted:
                 failures.append(float(took))
 
+    # Otherwise the end of the run would look like a recovery.
+    if recovery > after - deadline:
+        recovery = math.inf
+
     figures = {IN_TIME: 100 * answers / (capacity * seconds / 2), RECOVERY: 1000 * recovery, PROBES: failed_probes}
     figures[AT_ONCE] = 100 * answers_in_peak / (capacity * seconds)
     if quiet:
@@ -121,11 +129,19 @@ def as_markdown(case: Case, loads: list[float], results: list[tuple[float, Figur
         cells = []
         for load in loads:
             values = [figures[title] for at, figures in results if at == load and title in figures]
-            if values:
-                # A median would hide a single failure.
-                is_count = title in (PROBES, QUIET_FAILURES)
-                cells.append(f"{sum(values) if is_count else statistics.median(values):,.0f}")
-            else:
-                cells.append("")
+            cells.append(as_cell(case, title, values))
         rows.append([title, *cells])
     return "\n".join(map(row, rows))
+
+
+def as_cell(case: Case, title: str, values: list[float]) -> str:
+    if not values:
+        return ""
+    # A median would hide a single failure.
+    if title in (PROBES, QUIET_FAILURES):
+        return f"{sum(values):,.0f}"
+
+    median = statistics.median(values)
+    if math.isinf(median):
+        return f"over {1000 * (case.rest - 1) * case.deadline:,}"
+    return f"{median:,.0f}"

@@ -1,7 +1,7 @@
 //! One node of `python3 bench/compare overload` whose actors share something that is full: a pool, or the node's only thread.
 //! The pool is undeclared or declared. With `tenants`, 100 quiet tenants also use a fifth of the declared one.
 //!
-//! Calls arrive at half of the capacity for one deadline, then at the given load, and then at half again for three deadlines.
+//! Calls arrive at half of the capacity for one deadline, then at the given load, and then at half again.
 //! The output is that of `overload.rs`, with starts counted from the peak's. Probes of `/ready` are among its calls.
 
 use std::io::{Read, Write};
@@ -32,10 +32,11 @@ const QUIET_LOAD: f64 = 0.2;
 
 static POOL: Semaphore = Semaphore::const_new(CONNECTIONS);
 
-/// The arguments are `pool|declared|tenants|threads LOAD SECONDS DEADLINE PORT SEED`.
+/// The arguments are `pool|declared|tenants|threads LOAD SECONDS AFTER DEADLINE PORT SEED`.
 pub(crate) async fn run(arguments: &[&str]) -> Result {
-    let usage = "the arguments are `full pool|declared|tenants|threads LOAD SECONDS DEADLINE PORT SEED`";
-    let [case, load, seconds, deadline, port, seed] = *arguments else { return Err(usage.into()) };
+    let usage =
+        "the arguments are `full pool|declared|tenants|threads LOAD SECONDS AFTER DEADLINE PORT SEED`";
+    let [case, load, seconds, after, deadline, port, seed] = *arguments else { return Err(usage.into()) };
     let case = match case {
         "pool" => Case::UndeclaredPool,
         "declared" => Case::DeclaredPool,
@@ -44,7 +45,13 @@ pub(crate) async fn run(arguments: &[&str]) -> Result {
         _ => return Err(usage.into()),
     };
     let has_pool = case != Case::Threads;
-    let peak = Peak { case, load: load.parse()?, seconds: seconds.parse()?, deadline: deadline.parse()? };
+    let peak = Peak {
+        case,
+        load: load.parse()?,
+        seconds: seconds.parse()?,
+        seconds_after: after.parse()?,
+        deadline: deadline.parse()?,
+    };
     let deadline = Duration::from_secs_f64(peak.deadline);
 
     let builder = Node::builder("bench", format!("node-{port}"))
@@ -90,6 +97,8 @@ struct Peak {
     case: Case,
     load: f64,
     seconds: f64,
+    /// Time for which calls continue after the peak.
+    seconds_after: f64,
     deadline: f64,
 }
 
@@ -114,7 +123,7 @@ async fn arrive(node: Node, peak: Peak, capacity: f64, port: usize) -> String {
     let begun = Instant::now();
     let mut calls = JoinSet::new();
     let mut start = -peak.deadline;
-    while start < peak.seconds + 3.0 * peak.deadline {
+    while start < peak.seconds + peak.seconds_after {
         let planned = begun + Duration::from_secs_f64(start + peak.deadline);
         if planned > Instant::now() {
             sleep_until(planned).await;
