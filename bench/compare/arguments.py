@@ -42,8 +42,9 @@ def parse(description: str) -> Namespace:
     add_path(run, "--node", "Node.js, for Restate's handler")
     add_path(run, "--node-modules", "folder with @restatedev/restate-sdk")
 
-    messages.add_argument("--rounds", type=positive, default=5, help="turns of each system (default: %(default)s)")
-    messages.add_argument("--millis", type=positive, default=500, help="time for each rate (default: %(default)s)")
+    messages.add_argument("--rounds", type=positive, default=5, help="figures of each rate (default: %(default)s)")
+    messages.add_argument("--turns", type=positive, default=1, help="turns in a round (default: %(default)s)")
+    messages.add_argument("--millis", type=positive, default=500, help="time of a turn (default: %(default)s)")
     messages.add_argument("--idle", type=positive, default=10_000, help="idle actors to measure (default: %(default)s)")
 
     overload.add_argument("--rounds", type=positive, default=3, help="runs of each load (default: %(default)s)")

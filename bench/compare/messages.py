@@ -66,6 +66,20 @@ class Figures:
             actor, load, figure = line.split()
             self._values[place, load, actor].append(float(figure))
 
+    def add_means(self, turns: "Figures") -> None:
+        for key, values in turns._values.items():
+            self._values[key].append(statistics.mean(values))
+
+    def deviations(self) -> list[float]:
+        """Returns how far each round is from its median, as a share of it. The middle round itself doesn't count."""
+        shares: list[float] = []
+        for values in self._values.values():
+            others = sorted(values)
+            if len(others) % 2 == 1:
+                del others[len(others) // 2]
+            shares.extend(abs(value / statistics.median(values) - 1) for value in others)
+        return shares
+
     def of(self, place: str, load: str, actor: str) -> list[float]:
         return self._values[place, load, actor]
 
@@ -95,7 +109,9 @@ def compare(options: Namespace) -> None:
         measure_idle(languages, options, figures)
 
     print("- Machine: " + ", ".join(f"{name} {value}" for name, value in machine.describe().items()))
-    print(f"- Erlang/OTP {erlang_release(erl)}; {options.millis} ms for each rate; rounds: {options.rounds}")
+    print(
+        f"- Erlang/OTP {erlang_release(erl)}; {options.rounds} rounds of {options.turns} turns of {options.millis} ms"
+    )
     print(f"- Median of the messages a second (ratio to {REFERENCE}); in the last row less is better\n")
     print(figures.as_markdown())
 
@@ -153,11 +169,14 @@ def measure_rates(languages: list[Roles], options: Namespace, figures: Figures) 
     # No program measures more than 20 rates.
     seconds = 60 + 20 * options.millis / 1000
 
-    # The systems take turns, so that a slow phase of the machine affects all of them.
-    for roles in languages:
-        figures.add("local", run(roles.local, seconds))
-    for roles in languages:
-        figures.add("remote", run_beside_server(roles, seconds))
+    # The systems take many short turns, so that a slow phase of the machine affects all of them.
+    turns = Figures()
+    for _ in range(options.turns):
+        for roles in languages:
+            turns.add("local", run(roles.local, seconds))
+        for roles in languages:
+            turns.add("remote", run_beside_server(roles, seconds))
+    figures.add_means(turns)
 
 
 def measure_idle(languages: list[Roles], options: Namespace, figures: Figures) -> None:

@@ -14,6 +14,7 @@ from messages import ACTORS, REFERENCE, Figures, Roles
 from page.section import Run, Section, median, median_and_range, table
 
 COMPARE = Path(__file__).resolve().parents[1]
+STEADY_PERCENT = 15
 REMOTE_CASTS = "casts/s to a worker on another node: by default; with [`stream_casts`](docs/reference/casts.md)"
 OVERLOAD_SETTING = """\
 The plot and the first four tables show one actor whose handler takes 10 ms, and a second, quiet actor beside it.
@@ -25,17 +26,18 @@ def rates(run: Run) -> Section:
     figures = measure(run, messages.measure_rates)
 
     rows = []
-    deviations: list[float] = []
     for row in messages.RATES:
         reference = figures.of(row.place, row.reference_load or row.load, REFERENCE)
         others = [figures.of(row.place, row.load, actor) for actor in ACTORS[1:]]
         rows.append([row.title, median(reference), *(with_ratio(values, reference) for values in others)])
-        for values in (reference, *others):
-            deviations.extend(abs(value / statistics.median(values) - 1) for value in values)
 
     conditions = peers(run)
-    if run.size.rounds > 1:
-        conditions += f" A single round differed from its median by up to {100 * max(deviations):.0f} %."
+    if deviations := figures.deviations():
+        steady = sum(100 * deviation <= STEADY_PERCENT for deviation in deviations)
+        conditions += (
+            f" Of the {len(deviations)} rounds above or below a median, {steady} were within {STEADY_PERCENT} % of it,"
+            f" and the farthest differed by {100 * max(deviations):.0f} %."
+        )
 
     calls = ["calls-1", "calls-64"]
     return Section(
@@ -76,7 +78,10 @@ def overload(run: Run) -> Section:
 
 
 def measure(run: Run, one_round: Callable[[list[Roles], Namespace, Figures], None]) -> Figures:
-    options = Namespace(**vars(run.options), millis=run.size.message_millis, idle=run.size.idle_actors)
+    size = run.size
+    options = Namespace(
+        **vars(run.options), turns=size.message_turns, millis=size.message_millis, idle=size.idle_actors
+    )
     figures = Figures()
     with messages.both_languages(options) as languages:
         for _ in run.rounds():

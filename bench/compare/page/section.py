@@ -13,6 +13,7 @@ from report import row
 @dataclass(frozen=True)
 class Size:
     rounds: int
+    message_turns: int
     message_millis: int
     write_seconds: int
     keys: int
@@ -22,9 +23,18 @@ class Size:
     skew_flags: Sequence[object] = ()
 
 
-FULL = Size(rounds=3, message_millis=500, write_seconds=3, keys=10_000, deployed_children=2_000, idle_actors=10_000)
+FULL = Size(
+    rounds=3,
+    message_turns=8,
+    message_millis=500,
+    write_seconds=3,
+    keys=10_000,
+    deployed_children=2_000,
+    idle_actors=10_000,
+)
 TRIAL = Size(
     rounds=1,
+    message_turns=1,
     message_millis=20,
     write_seconds=1,
     keys=100,
