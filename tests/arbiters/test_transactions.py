@@ -44,6 +44,8 @@ class Pooler(Process):
         server_tls_sslmode = disable
         pool_mode = transaction
         default_pool_size = {POOL_SIZE}
+        ; A login that a pause interrupts counts as failed. The default of 15 s would then outlast the pause.
+        server_login_retry = 1
     """
 
     def __init__(self):
