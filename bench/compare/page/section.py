@@ -25,7 +25,7 @@ class Size:
 
 FULL = Size(
     rounds=3,
-    message_turns=8,
+    message_turns=6,
     message_millis=500,
     write_seconds=3,
     keys=10_000,
