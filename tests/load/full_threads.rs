@@ -20,8 +20,10 @@ const SETUP: &str = "FULL_THREADS_SETUP";
 const MILLI: Duration = Duration::from_millis(1);
 /// A handler keeps its thread for this long. With less, an unoptimised node would mostly measure itself.
 const WORK: Duration = Duration::from_millis(20);
-/// Calls a second that one node can answer.
-const CAPACITY: u32 = 50;
+/// Calls a second that one node would answer if only its handlers took time.
+const CAPACITY_MAX: u32 = 50;
+/// So many callers on each node keep the threads busy, and get their replies in time.
+const CALLERS: usize = 16;
 const DEADLINE: Duration = Duration::from_secs(2);
 
 static LEASE_LAPSES: AtomicU32 = AtomicU32::new(0);
@@ -94,6 +96,8 @@ enum Sort {
 
 #[derive(Serialize, Deserialize)]
 enum Order {
+    /// Answered by the number of replies within one deadline, to callers that wait for each.
+    KeepBusy { sorts: Vec<Sort> },
     /// Answered by a [`Tally`].
     Offer { sorts: Vec<Sort>, capacity: u32 },
     /// Answered by the time that a call has left after it has waited in a socket.
@@ -148,6 +152,7 @@ fn run_node(setup: &str) {
 
 async fn obey(node: Node, order: Order) -> serde_json::Value {
     match order {
+        Order::KeepBusy { sorts } => keep_busy(&node, &sorts).await.into(),
         Order::Offer { sorts, capacity } => serde_json::json!(offer(&node, &sorts, capacity).await),
         Order::CallBlockedNode => {
             let is_remote = |key: &String| {
@@ -169,8 +174,31 @@ async fn obey(node: Node, order: Order) -> serde_json::Value {
     }
 }
 
+async fn keep_busy(node: &Node, sorts: &[Sort]) -> u32 {
+    // The first replies don't count: the other nodes may not have begun.
+    let counted_from = Instant::now() + DEADLINE / 2;
+    let counted = counted_from..counted_from + DEADLINE;
+    let mut calls = JoinSet::new();
+    let mut made = 0;
+    let mut answered = 0;
+
+    while Instant::now() < counted.end {
+        while calls.len() < CALLERS {
+            let node = node.clone();
+            let sort = sorts[made as usize % sorts.len()];
+            calls.spawn(async move { call(&node, sort, std::process::id() * 700 + made).await });
+            made += 1;
+        }
+
+        let result = calls.join_next().await.unwrap().unwrap();
+        if result.is_ok() && counted.contains(&Instant::now()) {
+            answered += 1;
+        }
+    }
+    answered
+}
+
 /// Makes calls whether or not replies come: three times the capacity for four deadlines, and then a third of it for two.
-/// That is about half of what an unoptimised node answers.
 async fn offer(node: &Node, sorts: &[Sort], capacity: u32) -> Tally {
     let begun = Instant::now();
     let gap = Duration::from_secs(1) / capacity;
@@ -292,8 +320,19 @@ fn throttle(process: Pid, until: Instant) {
     }
 }
 
-fn overload(nodes: &mut [Process], sorts: &[Sort], is_throttled: bool) {
-    let capacity = if is_throttled { CAPACITY / 4 } else { CAPACITY };
+/// Returns the calls a second that a node answers without overload. That depends on the machine's present speed.
+///
+/// It starts nodes of its own, so that those of the test meet their peak without knowing what a handler costs.
+fn measure_capacity(sorts: &[Sort]) -> u32 {
+    let answered: Vec<u32> = ask(&mut start(), &Order::KeepBusy { sorts: sorts.to_vec() });
+    let capacity = answered.iter().sum::<u32>().div_ceil(3 * DEADLINE.as_secs() as u32);
+
+    // Otherwise a node that is always slow would pass.
+    assert!(capacity >= CAPACITY_MAX / 2, "without overload, a node answers only {capacity} calls a second");
+    capacity
+}
+
+fn overload(nodes: &mut [Process], sorts: &[Sort], capacity: u32, is_throttled: bool) {
     let before: Vec<String> = ask(nodes, &Order::Describe);
     let until = Instant::now() + 6 * DEADLINE;
     let tallies: Vec<Tally> = thread::scope(|scope| {
@@ -316,31 +355,33 @@ fn overload(nodes: &mut [Process], sorts: &[Sort], is_throttled: bool) {
     let percent = 100 * sum(|it| it.answered) / (3 * capacity * 2 * DEADLINE.as_secs() as u32);
     eprintln!("{sorts:?}, capacity {capacity}: {percent} %, {tallies:?}");
     assert_eq!(ask::<String>(nodes, &Order::Describe), before);
-    // An unoptimised node spends up to a third of its thread on making, replicating and refusing these calls.
-    assert!(percent >= 50, "{percent}");
+    // An unoptimised node spends up to a third of its thread on making and refusing the further calls.
+    assert!(percent >= 60, "it answers only {percent} % of its capacity");
     assert!(sum(|it| it.refused_quickly) > sum(|it| it.others));
-    assert_eq!(sum(|it| it.failed_later), 0);
+    assert_eq!(sum(|it| it.failed_later), 0, "calls still fail a deadline after the peak");
 }
 
 #[test]
 fn a_full_node_keeps_answering() {
     own_process::play_role(SETUP, run_node);
     let _alone = crate::alone();
+    let sorts = [Sort::Http, Sort::Worker, Sort::Shard];
+    let capacity = measure_capacity(&sorts);
     let mut nodes = start();
 
     let left: Vec<Duration> = ask(&mut nodes[..1], &Order::CallBlockedNode);
     assert!(left[0] < DEADLINE * 3 / 4, "a deadline has started anew: {left:?}");
-    overload(&mut nodes, &[Sort::Http, Sort::Worker, Sort::Shard], false);
+    overload(&mut nodes, &sorts, capacity, false);
 }
 
 #[test]
-#[ignore = "it takes a minute and a half: .ci/full runs it"]
+#[ignore = "it takes two minutes: .ci/full runs it"]
 fn each_sort_of_call_keeps_its_rate() {
     own_process::play_role(SETUP, run_node);
     let _alone = crate::alone();
     let mut nodes = start();
     for sort in [Sort::Entity, Sort::AfterAwait, Sort::Query, Sort::Worker, Sort::Shard, Sort::Http] {
-        overload(&mut nodes, &[sort], false);
+        overload(&mut nodes, &[sort], measure_capacity(&[sort]), false);
     }
 }
 
@@ -348,5 +389,5 @@ fn each_sort_of_call_keeps_its_rate() {
 fn a_cpu_limit_costs_no_lease() {
     own_process::play_role(SETUP, run_node);
     let _alone = crate::alone();
-    overload(&mut start(), &[Sort::Entity], true);
+    overload(&mut start(), &[Sort::Entity], CAPACITY_MAX / 4, true);
 }
