@@ -63,16 +63,22 @@ fn of_node(report: &Report, typical: &ByKind<'_, Typical>, quickest: &ByKind<'_,
         let mut seconds = quickest.get(work.kind.as_str()).copied().unwrap_or(0.0);
         // Without a time, all its calls were refused, or one handler has run all the time.
         let mut needed = work.busy;
+        // An actor runs one handler at a time on any node, however many calls it refuses. A partition has many actors.
+        let mut cost_max = work.busy.max(1.0);
         if let Some(measured) = seconds_of(work) {
             // A handler can only have waited for those that ran beside it.
             let crowding_max = 1.0 + (busy - work.busy.min(1.0)).max(0.0);
             let crowding = (typical[work.kind.as_str()].seconds / seconds).max(1.0).min(crowding_max);
-            seconds *= without_chance(measured / crowding / seconds);
+            let own_seconds = measured / crowding;
+            seconds *= without_chance(own_seconds / seconds);
             needed = work.handled * seconds;
+
+            // While all nodes are busy, the kind's time includes waits, and all costs are too high by one factor. The limit
+            // needs that factor too, or the hottest actor would look lighter than it is, and keep its neighbours.
+            cost_max *= (seconds / own_seconds).max(1.0);
         }
 
-        // An actor runs one handler at a time on any node, however many calls it refuses. A partition has many actors.
-        let cost = (needed + work.refused * seconds).min(work.busy.max(1.0));
+        let cost = (needed + work.refused * seconds).min(cost_max);
         actors.push(work.reported.unwrap_or(cost));
 
         // The busiest actor may only wait for a slow service. The others show whether the node is at fault.
@@ -143,4 +149,38 @@ fn quickest_times<'a>(nodes: &[ByKind<'a, Typical>]) -> ByKind<'a, f64> {
         }
     }
     quickest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn work(handled: f64, refused: f64, seconds: f64) -> Work {
+        Work { handled, refused, busy: handled * seconds, ..Work::default() }
+    }
+
+    /// Returns the costs on a node with this actor and three light ones. The handlers of another node take 20 ms.
+    fn costs_with(hot: Work, light_seconds: f64) -> Vec<f64> {
+        let light = work(5.0, 0.0, light_seconds);
+        let own = Report { actors: vec![hot, light.clone(), light.clone(), light], ..Report::default() };
+        let other = Report { actors: vec![work(5.0, 0.0, 0.02); 12], ..Report::default() };
+        of(&[&own, &other]).remove(0).actors
+    }
+
+    #[test]
+    fn on_busy_nodes_a_hot_actor_weighs_as_much_as_its_calls() {
+        // Its handlers are the quickest, because only the others wait for it at the pool.
+        for hot in [work(70.0, 0.0, 0.014), work(65.0, 5.0, 0.015)] {
+            let costs = costs_with(hot, 0.022);
+            assert!((13.0..14.1).contains(&(costs[0] / costs[1])), "{costs:?}");
+        }
+    }
+
+    #[test]
+    fn refused_calls_add_nothing_to_an_actor_that_is_always_busy() {
+        for seconds in [0.001, 0.02, 0.5] {
+            let costs = costs_with(work(1.0 / seconds, 8.0 / seconds, seconds), 0.02);
+            assert!((0.99..1.01).contains(&costs[0]), "{seconds} s: {costs:?}");
+        }
+    }
 }
