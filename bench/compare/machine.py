@@ -4,9 +4,19 @@ import os
 import platform
 import re
 import time
+from dataclasses import dataclass
 from pathlib import Path
 
 import tools
+
+
+@dataclass(frozen=True)
+class Ticks:
+    """The time of this process's cores since the machine's start."""
+
+    idle: int
+    stolen: int
+    total: int
 
 
 def describe() -> dict[str, str]:
@@ -33,16 +43,25 @@ def describe_with_disk(data: Path) -> dict[str, str]:
 
 def busy_percent() -> float:
     """Waits for a second, and returns how much of this process's cores other programs have used meanwhile."""
-    idle_before, all_before = ticks()
+    before = ticks()
     time.sleep(1)
-    idle_after, all_after = ticks()
-    return 100 - 100 * (idle_after - idle_before) / max(1, all_after - all_before)
+    after = ticks()
+    return 100 - 100 * (after.idle - before.idle) / max(1, after.total - before.total)
 
 
-def ticks() -> tuple[int, int]:
-    """Returns the idle time and the total time of this process's cores."""
+def stolen_percent(before: Ticks) -> float:
+    """Returns the share of the time since then in which the cores of a virtual machine have waited for its host."""
+    after = ticks()
+    return 100 * (after.stolen - before.stolen) / max(1, after.total - before.total)
+
+
+def ticks() -> Ticks:
     names = {f"cpu{number}" for number in os.sched_getaffinity(0)}
     lines = map(str.split, Path("/proc/stat").read_text().splitlines())
     # user, nice, system, idle, iowait, irq, softirq, steal
     cores = [[int(word) for word in words[1:9]] for words in lines if words[0] in names]
-    return sum(core[3] + core[4] for core in cores), sum(map(sum, cores))
+    return Ticks(
+        idle=sum(core[3] + core[4] for core in cores),
+        stolen=sum(core[7] for core in cores),
+        total=sum(map(sum, cores)),
+    )

@@ -95,7 +95,12 @@ def write_section(name: str, run: Run, root: Path) -> list[list[str]]:
         f"Just before the run, other programs used {machine.busy_percent():.0f} % of these cores."
     )
 
+    before = machine.ticks()
     section = SECTIONS[name](run)
+    stolen = machine.stolen_percent(before)
+    if stolen >= 1:
+        origin += f" During the run, the host of this virtual machine withheld {stolen:.0f} % of their time."
+
     conditions = textwrap.fill(f"{origin} {section.conditions}", 160, break_on_hyphens=False)
     text = f"{section.tables}\n\n{conditions}"
     # Printed first, so that the figures survive a page that can't be changed.
