@@ -1,5 +1,6 @@
 //! A node whose route `/round/{work}/{len}` does one kind of work with all three nodes, in messages of `len` bytes.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
@@ -19,6 +20,9 @@ use tumen_actors::transport::{BulkStream, LaneError, Service};
 pub(super) const HAS_GROUP: &str = "DEAD_CONNECTIONS_HAS_GROUP";
 
 const LOG_FILTER: &str = "warn,tumen=info,tumen_actors::transport::connections=debug,openraft=error";
+
+/// No transfer ends while this is set.
+static PROLONGS_TRANSFERS: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub(super) enum Work {
@@ -79,6 +83,7 @@ pub(super) fn run(name: &str) {
     let routes = Router::new()
         .route("/round/{work}/{len}", get(round))
         .route("/instances", get(instances))
+        .route("/prolong-transfers/{is_on}", get(prolong_transfers))
         .route("/block/{millis}", get(block));
     let builder = Node::builder("links", name).partitions(6).env().routes(routes);
     let builder = builder.register::<Tally>().register::<Desk>().shards::<Desk>("desks", 3, ());
@@ -104,6 +109,10 @@ async fn instances(node: Node) -> Result<axum::Json<Vec<(String, u64)>>> {
         instances.push(desk.instance().await?);
     }
     Ok(axum::Json(instances))
+}
+
+async fn prolong_transfers(Path(is_on): Path<bool>) {
+    PROLONGS_TRANSFERS.store(is_on, Ordering::SeqCst);
 }
 
 async fn block(Path(millis): Path<u64>) {
@@ -172,12 +181,16 @@ async fn answer_pings(node: Node) {
     }
 }
 
-/// Sends chunks to each peer, for long enough that a test can find the connection.
+/// Sends chunks to each peer for as long as transfers are prolonged, and then four more.
 async fn transfer(node: &Node, len: usize) -> std::result::Result<(), LaneError> {
     let transport = node.runtime().transport();
     let transfers = transport.sessions().into_iter().map(|session| async move {
         let mut sink = transport.open_bulk(&session.peer.node, Service::Application, Bytes::new()).await?;
-        for _ in 0..4 {
+        let mut chunks_left = 4;
+        while chunks_left > 0 {
+            if !PROLONGS_TRANSFERS.load(Ordering::SeqCst) {
+                chunks_left -= 1;
+            }
             sleep(Duration::from_millis(150)).await;
             sink.send(vec![0; len].into()).await?;
         }

@@ -90,7 +90,7 @@ impl Outcome {
 }
 
 /// A connection, as the node that dialled it has logged it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 struct Connection {
     dialler: usize,
     local: SocketAddr,
@@ -181,6 +181,8 @@ impl Trial {
         let mut works = vec![Work::Calls, Work::Writes, Work::Casts, Work::Streams, Work::Topics];
         works.extend((fault.lane == Lane::Bulk).then_some(Work::Transfers));
 
+        // Otherwise a transfer could end before the fault reaches it.
+        self.prolong_transfers(pair, true);
         let clients = &Clients::default();
         let (closed_after, is_healthy, recoveries) = thread::scope(|scope| {
             let all = works.iter().flat_map(|work| pair.map(|node| (node, *work)));
@@ -229,14 +231,18 @@ impl Trial {
         self.cluster.try_get(node, "/health/cluster").is_ok_and(|health| health["status"] == "healthy")
     }
 
+    fn prolong_transfers(&self, pair: [usize; 2], is_on: bool) {
+        for node in pair {
+            self.request(node, &format!("/prolong-transfers/{is_on}")).unwrap();
+        }
+    }
+
     /// Returns the time until the dialler has closed the connection.
     fn break_connection(&self, clients: &Clients, fault: Fault, pair: [usize; 2]) -> Option<Duration> {
         thread::sleep(Duration::from_millis(300));
-        // An older transfer could end before the fault.
-        let too_old = if fault.lane == Lane::Bulk { self.connections(fault.lane, pair) } else { Vec::new() };
         let connection = wait_until("the connection is open", PATIENCE, || {
             let all = self.connections(fault.lane, pair);
-            all.into_iter().rfind(|it| !too_old.contains(it) && self.is_open(*it)).ok_or("there is none")
+            all.into_iter().rfind(|it| self.is_open(*it)).ok_or("there is none")
         });
 
         let passing = match (fault.moment, fault.lane, fault.direction) {
@@ -246,6 +252,7 @@ impl Trial {
         };
         self.cluster.stall(connection.local, fault.direction, passing);
         let fault_at = clients.fault_at.get_or_init(Instant::now);
+        self.prolong_transfers(pair, false);
 
         while self.is_open(connection) {
             if fault_at.elapsed() > GIVEN_UP_AFTER {
