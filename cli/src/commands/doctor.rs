@@ -126,7 +126,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     let load = super::load_balance::read(client)?;
     for what in super::load_balance::hot_keys(&load) {
         let advice = "More nodes won't help. Spread its work over several keys, or shorten its handlers; `tumen top` shows both. \
-                      With --rebalance-by-load its neighbours move away.";
+                      With --rebalance-by-load its neighbours move away if it delays them.";
         found.push(Finding::new("key_too_hot", what, advice));
     }
     if !load.pinned_primaries.is_empty() || found.iter().any(|finding| finding.code == "disk_stalled") {
