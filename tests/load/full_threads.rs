@@ -22,7 +22,7 @@ const MILLI: Duration = Duration::from_millis(1);
 const WORK: Duration = Duration::from_millis(20);
 /// Calls a second that one node would answer if only its handlers took time.
 const CAPACITY_MAX: u32 = 50;
-/// So many callers on each node keep the threads busy, and get their replies in time.
+/// Number of callers on each node: enough to keep the threads busy, and too few to overload them.
 const CALLERS: usize = 16;
 const DEADLINE: Duration = Duration::from_secs(2);
 
