@@ -2,7 +2,7 @@
 
 use clap::Args;
 use tumen::limits::TopLimit;
-use tumen::supervision::{ClusterTop, TopEntry, TopNode};
+use tumen::supervision::{ClusterTop, Role, TopEntry, TopNode};
 
 use super::client::{CliError, Client, CommonArgs, encoded};
 use super::output::{show, table};
@@ -81,9 +81,11 @@ fn node_row(node: &TopNode) -> [String; 4] {
 
 fn entry_row(entry: &TopEntry) -> [String; 8] {
     let owner = entry.actor.as_ref().map(|actor| format!(" ({actor})")).unwrap_or_default();
+    // Each permanent child has the role of a singleton.
+    let role = if entry.role == Role::Singleton { Role::Child } else { entry.role };
     [
         shortened(printable(&entry.name)) + &shortened(printable(&owner)),
-        entry.role.to_string(),
+        role.to_string(),
         printable(&entry.kind),
         or_dash(entry.node.as_ref().map(ToString::to_string)),
         rounded(entry.per_second),
@@ -159,5 +161,15 @@ mod tests {
         });
         let [name, ..] = entry_row(&serde_json::from_value(entry).unwrap());
         assert_eq!(name, format!("users/{}…{}/7 (partition-3)", "ü".repeat(14), "ü".repeat(17)));
+    }
+
+    #[test]
+    fn a_permanent_child_is_called_a_child() {
+        let entry = serde_json::json!({
+            "role": "singleton", "kind": "room", "name": "room-7", "actor": null,
+            "node": "node-1", "per_second": 1.0, "busy": 0.5, "wait_ms": null, "refused_per_second": 0.0,
+        });
+        let [_, role, ..] = entry_row(&serde_json::from_value(entry).unwrap());
+        assert_eq!(role, "child");
     }
 }
