@@ -136,11 +136,13 @@ fn backups_under_load_restore_the_exact_total_in_place_and_into_other_partitions
     let during_kills: Vec<String> =
         (0..quick_or_long(2, 10)).map(|nth| folder(&format!("kill-{nth}"))).collect();
     transfer_during(&mut cluster, |cluster| {
-        // These deposits are certainly under way in the backup.
+        // These deposits are certainly under way in the backup. The first one of each sender fails.
         block(cluster, 0, true);
         wait_until("deposits wait", PATIENCE, || {
             let backlog = cluster.try_get(0, "/cluster/messages")?;
-            check(backlog["failing"] == 1 && backlog["waiting"].as_u64() > Some(9), || backlog.to_string())
+            check(backlog["failing"] == ACCOUNTS && backlog["waiting"].as_u64() > Some(ACCOUNTS), || {
+                backlog.to_string()
+            })
         });
         tumen(cluster, &["backup", &blocked]);
         block(cluster, 0, false);
