@@ -111,6 +111,11 @@ impl Gate {
         self.caller.is_some()
     }
 
+    /// The deadline of its call.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.caller.map(|caller| caller.deadline)
+    }
+
     /// Waits for the handler's permit, if it needs one. `false`: the call is refused.
     pub(crate) fn poll_permit(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         let Some(claim) = &self.claim else { return Poll::Ready(true) };
@@ -181,7 +186,12 @@ impl Gate {
         line: Line,
     ) -> Poll<bool> {
         let now = Instant::now();
-        let deadline = self.caller.filter(|_| self.sheds).map(|caller| caller.deadline);
+        let deadline = self.deadline().filter(|_| self.sheds);
+        // This is asked before and after the wait, which uses up some of the call's time.
+        if deadline.is_some_and(|deadline| threads.refuses_to_begin(line, deadline - now)) {
+            return Poll::Ready(false);
+        }
+
         let (turn, since) = match &mut self.thread {
             Some(waiting) => waiting,
             None => match threads.enter(line, deadline.map(|deadline| deadline - now)) {

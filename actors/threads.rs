@@ -8,6 +8,9 @@
 //!                                                       └─ those of long methods wait ─▶ slice ─▶ sockets ─▶ slice ─▶ …
 //! ```
 
+mod handlers;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,9 +20,10 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tumen_core::Moment;
-use tumen_core::admission::Slices;
+use tumen_core::admission::{Begun, Slices};
 use tumen_core::partitions::request::{CallError, MessageId};
 
+pub(crate) use self::handlers::Handler;
 use crate::{task, upkeep};
 
 /// The control threads wake at this interval anyway.
@@ -47,6 +51,8 @@ pub(crate) struct Threads {
     /// Microseconds in long steps since the last check.
     used: AtomicU64,
     waiting: Mutex<Waiting>,
+    /// By the lines of their later steps.
+    begun: Mutex<BTreeMap<usize, Begun>>,
 }
 
 #[derive(Debug, Default)]
@@ -65,6 +71,11 @@ impl Line {
     pub(crate) const fn of(method: MessageId, has_begun: bool) -> Self {
         Self(method.0 as usize % (LINES / 2) * 2 + has_begun as usize)
     }
+
+    /// The line of the same method's later steps.
+    const fn later(self) -> Self {
+        Self(self.0 | 1)
+    }
 }
 
 impl Threads {
@@ -75,6 +86,7 @@ impl Threads {
             costs: [const { AtomicU32::new(0) }; LINES],
             used: AtomicU64::new(0),
             waiting: Mutex::default(),
+            begun: Mutex::default(),
         }
     }
 

@@ -4,11 +4,12 @@
 //!
 //! ```text
 //!  mailbox of its actor ─▶ concurrency limit, if one is declared ─▶ threads, if they are full ─▶ handler
-//!  `Admission`             `Limit`                                  `Slices`
+//!  `Admission`             `Limit`                                  `Slices`, `Begun`
 //! ```
 //!
-//! A wait inside a handler is invisible. For that there is only the [`LastResort`].
+//! Any other wait inside a handler is invisible. For that there is only the [`LastResort`].
 
+mod begun;
 mod cast_pace;
 mod durations;
 mod last_resort;
@@ -18,6 +19,7 @@ mod slices;
 
 use std::time::Duration;
 
+pub use self::begun::{Begun, Progress};
 pub use self::cast_pace::CastPace;
 pub use self::durations::Durations;
 pub use self::last_resort::LastResort;

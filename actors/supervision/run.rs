@@ -29,7 +29,7 @@ use super::ledger::Count;
 use super::overseer::{Fault, Injector};
 use super::watched::{Order, Waiter, Watched};
 use crate::gate::{Gate, Held};
-use crate::threads::Line;
+use crate::threads::{Handler, Line};
 use crate::usage::{COUNTED_FROM, Receiver, Sample};
 
 /// Why a handler or hook did not return.
@@ -116,7 +116,9 @@ struct Guard<'a> {
     gate: Option<Box<Gate>>,
     /// Set if its method names a concurrency limit.
     held: Option<Box<Held>>,
-    /// Set if that poll is timed.
+    /// Set if its later polls may wait for full threads.
+    handler: Option<Box<Handler>>,
+    /// Set if its next poll is timed.
     line: Option<Line>,
     content: u64,
     /// Its key among the instance's waiters.
@@ -148,6 +150,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             sample: None,
             gate: None,
             held: None,
+            handler: None,
             line: None,
             content: 0,
             waiter: None,
@@ -327,7 +330,9 @@ impl Guard<'_> {
         };
 
         let line = Line::of(method, self.has_begun);
-        match self.poll_gate(cx, line) {
+        let turn = self.poll_gate(cx, line);
+        self.record_turn(line, turn);
+        match turn {
             Poll::Pending => Ok(false),
             Poll::Ready(false) => {
                 // It must not count as a handler too.
@@ -349,6 +354,20 @@ impl Guard<'_> {
                 }
                 Ok(true)
             }
+        }
+    }
+
+    /// Tells the threads that the handler begins, or that one of its later steps waits or runs.
+    fn record_turn(&mut self, line: Line, turn: Poll<bool>) {
+        // It may have begun before the threads were full.
+        if self.handler.is_none() && (self.has_begun || turn == Poll::Ready(true)) {
+            let deadline = self.gate.as_ref().and_then(|gate| gate.deadline());
+            self.handler = self.watched.overseer().threads().count_handler(line, deadline);
+        }
+        if self.has_begun
+            && let Some(handler) = &mut self.handler
+        {
+            handler.record(turn);
         }
     }
 
@@ -526,6 +545,7 @@ impl Guard<'_> {
         if let Some(held) = self.held.take() {
             held.record();
         }
+        self.handler = None;
     }
 
     #[cold]

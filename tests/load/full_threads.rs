@@ -375,6 +375,14 @@ fn a_full_node_keeps_answering() {
 }
 
 #[test]
+fn a_method_that_computes_after_an_await_keeps_answering() {
+    own_process::play_role(SETUP, run_node);
+    let _alone = crate::alone();
+    let capacity = measure_capacity(&[Sort::AfterAwait]);
+    overload(&mut start(), &[Sort::AfterAwait], capacity, false);
+}
+
+#[test]
 #[ignore = "it takes two minutes: .ci/full runs it"]
 fn each_sort_of_call_keeps_its_rate() {
     own_process::play_role(SETUP, run_node);

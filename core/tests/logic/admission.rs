@@ -1,5 +1,6 @@
 //! The calls that a mailbox, a concurrency limit, full threads and the last resort refuse.
 
+mod begun;
 mod limits;
 mod queue;
 
