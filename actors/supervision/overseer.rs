@@ -236,7 +236,7 @@ impl Overseer {
 
     /// Records that a full mailbox refused a message, or that a call expired in it. Health reports it if it repeats.
     pub fn record_overload(&self, actor: &ActorName) {
-        let why = "its mailbox is full, or calls expire in it or are refused as too late, as at a full concurrency limit";
+        let why = "its mailbox is full, or calls expire in it or are refused as too late, as at a full concurrency limit or on full threads";
         self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, why);
     }
 

@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::overdue_after;
+use super::{overdue_after, spare};
 use crate::time::Moment;
 
 /// Shortest period in which the steps of a queue are counted.
@@ -24,8 +24,8 @@ pub struct Begun {
     handlers: u32,
     /// The sum of their later steps so far.
     steps_taken: u64,
-    /// The numbers of later steps of the last handlers that had any.
-    steps: VecDeque<u64>,
+    /// The last handlers that had later steps, without their waits.
+    ended: VecDeque<Period>,
     /// Set while a step waits. So all evidence ends when the threads have caught up.
     queue: Option<Queue>,
 }
@@ -33,6 +33,7 @@ pub struct Begun {
 /// What one of those handlers has needed since its first step.
 #[derive(Debug, Default)]
 pub struct Progress {
+    since: Moment,
     /// The time that its call had left.
     within: Option<Duration>,
     steps: u64,
@@ -47,41 +48,55 @@ struct Queue {
     longest_wait: Duration,
     /// The most time that a call had which would have timed out.
     too_short: Duration,
+    sheds_until: Moment,
     periods: VecDeque<Period>,
     /// The start of the present period, and its steps so far.
     since: Moment,
-    steps: u32,
+    steps: u64,
 }
 
 #[derive(Debug)]
 struct Period {
     length: Duration,
-    steps: u32,
+    steps: u64,
 }
 
 impl Begun {
     /// Returns whether a call with this time is refused. That begins when a handler has waited for most of that time, and
-    /// the call would time out. From then on calls keep a third of their time, for uneven handlers and for the reply.
-    pub fn refuses(&mut self, within: Duration) -> bool {
+    /// the call would time out.
+    pub fn refuses(&mut self, now: Moment, within: Duration) -> bool {
         let Some(queue) = &mut self.queue else { return false };
         if queue.longest_wait <= within / 2 {
             return false;
         }
 
-        let mean = self.steps.iter().sum::<u64>() as f64 / self.steps.len().max(1) as f64;
+        let ended = self.ended.len().max(1) as u32;
+        let ended_steps: u64 = self.ended.iter().map(|it| it.steps).sum();
         // Handlers with many steps take turns, so in a peak none of them may end.
-        let steps = (f64::from(self.handlers) * mean).max(self.steps_taken as f64);
-        let needed = steps * queue.time_between_steps().as_secs_f64();
-        if needed > within.as_secs_f64() {
+        let steps = (u64::from(self.handlers) * ended_steps / u64::from(ended)).max(self.steps_taken);
+        let needed = queue.time_between_steps() * u32::try_from(steps).unwrap_or(u32::MAX);
+        if needed > within {
             queue.too_short = queue.too_short.max(within);
         }
-        queue.too_short > overdue_after(within) && needed > (within - within / 3).as_secs_f64()
+        if queue.too_short <= overdue_after(within) {
+            return false;
+        }
+
+        // A handler needs its own time anyway. If that counted as a wait, long awaits would leave the threads idle.
+        let own = self.ended.iter().map(|it| it.length).sum::<Duration>() / ended;
+        let room = within.saturating_sub(own);
+        if needed > within - spare(room) / 2 {
+            queue.sheds_until = queue.sheds_until.max(now + within);
+        }
+
+        // A third is left for uneven handlers and for the reply, but only for a while: the load may have fallen.
+        now < queue.sheds_until && needed > within - room / 3
     }
 
     /// A handler begins. If it has a caller, that waits for `within`.
-    pub fn begin(&mut self, within: Option<Duration>) -> Progress {
+    pub fn begin(&mut self, now: Moment, within: Option<Duration>) -> Progress {
         self.handlers += 1;
-        Progress { within, ..Progress::default() }
+        Progress { since: now, within, ..Progress::default() }
     }
 
     /// A later step of the handler waits, or still waits.
@@ -109,13 +124,19 @@ impl Begun {
     }
 
     /// The handler has returned, or was interrupted.
-    pub fn end(&mut self, mut handler: Progress) {
+    pub fn end(&mut self, now: Moment, mut handler: Progress) {
         self.leave_queue(&mut handler);
         self.handlers -= 1;
         self.steps_taken -= handler.steps;
         if handler.steps > 0 {
-            remember(&mut self.steps, handler.steps);
+            let length = now.since(handler.since).saturating_sub(handler.waited);
+            remember(&mut self.ended, Period { length, steps: handler.steps });
         }
+    }
+
+    /// The longest wait since the threads have last caught up.
+    pub fn longest_wait(&self) -> Duration {
+        self.queue.as_ref().map_or(Duration::ZERO, |queue| queue.longest_wait)
     }
 
     /// Returns whether all handlers have ended.
@@ -148,12 +169,12 @@ impl Queue {
     fn time_between_steps(&self) -> Duration {
         let Some(longest) = self.periods.iter().max_by_key(|it| it.length) else { return Duration::ZERO };
         let length: Duration = self.periods.iter().map(|it| it.length).sum();
-        let steps: u32 = self.periods.iter().map(|it| it.steps).sum();
-        (length - longest.length) / (steps - longest.steps).max(1)
+        let steps: u64 = self.periods.iter().map(|it| it.steps).sum();
+        (length - longest.length).div_f64((steps - longest.steps).max(1) as f64)
     }
 }
 
-fn remember<T>(last: &mut VecDeque<T>, next: T) {
+fn remember(last: &mut VecDeque<Period>, next: Period) {
     if last.len() == REMEMBERED {
         last.pop_front();
     }

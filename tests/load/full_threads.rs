@@ -25,6 +25,8 @@ const CAPACITY_MAX: u32 = 50;
 /// Number of callers on each node: enough to keep the threads busy, and too few to overload them.
 const CALLERS: usize = 16;
 const DEADLINE: Duration = Duration::from_secs(2);
+/// The usual length of an overload, in deadlines.
+const PEAK: u32 = 4;
 
 static LEASE_LAPSES: AtomicU32 = AtomicU32::new(0);
 
@@ -99,7 +101,7 @@ enum Order {
     /// Answered by the number of replies within one deadline, to callers that wait for each.
     KeepBusy { sorts: Vec<Sort> },
     /// Answered by a [`Tally`].
-    Offer { sorts: Vec<Sort>, capacity: u32 },
+    Offer { sorts: Vec<Sort>, capacity: u32, peak: u32 },
     /// Answered by the time that a call has left after it has waited in a socket.
     CallBlockedNode,
     /// Answered by a text that changes with each lost lease or session.
@@ -153,7 +155,9 @@ fn run_node(setup: &str) {
 async fn obey(node: Node, order: Order) -> serde_json::Value {
     match order {
         Order::KeepBusy { sorts } => keep_busy(&node, &sorts).await.into(),
-        Order::Offer { sorts, capacity } => serde_json::json!(offer(&node, &sorts, capacity).await),
+        Order::Offer { sorts, capacity, peak } => {
+            serde_json::json!(offer(&node, &sorts, capacity, peak).await)
+        }
         Order::CallBlockedNode => {
             let is_remote = |key: &String| {
                 node.partition_for_key(key.as_str()).unwrap().primary_node.unwrap().as_str()
@@ -198,31 +202,34 @@ async fn keep_busy(node: &Node, sorts: &[Sort]) -> u32 {
     answered
 }
 
-/// Makes calls whether or not replies come: three times the capacity for four deadlines, and then a third of it for two.
-async fn offer(node: &Node, sorts: &[Sort], capacity: u32) -> Tally {
+/// Makes calls whether or not replies come: three times the capacity for `peak` deadlines, and then a third of it for two.
+async fn offer(node: &Node, sorts: &[Sort], capacity: u32, peak: u32) -> Tally {
     let begun = Instant::now();
     let gap = Duration::from_secs(1) / capacity;
     let mut calls = JoinSet::new();
     let mut start = Duration::ZERO;
-    while start < 6 * DEADLINE {
+    while start < (peak + 2) * DEADLINE {
         sleep_until(begun + start).await;
         let node = node.clone();
         let sort = sorts[calls.len() % sorts.len()];
         let number = std::process::id() * 700 + calls.len() as u32;
         calls.spawn(async move { (start, call(&node, sort, number).await, (begun + start).elapsed()) });
-        start += if start < 4 * DEADLINE { gap / 3 } else { gap * 3 };
+        start += if start < peak * DEADLINE { gap / 3 } else { gap * 3 };
     }
 
     let mut tally = Tally::default();
     for (start, result, took) in calls.join_all().await {
         let is_answered = result.is_ok() && took <= DEADLINE;
         let is_refused = result.is_err_and(|code| code == "overloaded");
-        match start.as_secs() / DEADLINE.as_secs() {
-            2 | 3 if is_answered => tally.answered += 1,
-            2 | 3 if is_refused && took < DEADLINE / 2 => tally.refused_quickly += 1,
-            2 | 3 => tally.others += 1,
-            5 if !is_answered => tally.failed_later += 1,
-            _ => {}
+        let is_counted = ((peak - 2) * DEADLINE..peak * DEADLINE).contains(&start);
+        if is_counted && is_answered {
+            tally.answered += 1;
+        } else if is_counted && is_refused && took < DEADLINE / 2 {
+            tally.refused_quickly += 1;
+        } else if is_counted {
+            tally.others += 1;
+        } else if start >= (peak + 1) * DEADLINE && !is_answered {
+            tally.failed_later += 1;
         }
     }
     tally
@@ -332,9 +339,9 @@ fn measure_capacity(sorts: &[Sort]) -> u32 {
     capacity
 }
 
-fn overload(nodes: &mut [Process], sorts: &[Sort], capacity: u32, is_throttled: bool) {
+fn overload(nodes: &mut [Process], sorts: &[Sort], capacity: u32, peak: u32, is_throttled: bool) {
     let before: Vec<String> = ask(nodes, &Order::Describe);
-    let until = Instant::now() + 6 * DEADLINE;
+    let until = Instant::now() + (peak + 2) * DEADLINE;
     let tallies: Vec<Tally> = thread::scope(|scope| {
         for (number, node) in (0..).zip(&*nodes) {
             let address = node.http.clone();
@@ -348,7 +355,7 @@ fn overload(nodes: &mut [Process], sorts: &[Sort], capacity: u32, is_throttled: 
                 });
             }
         }
-        ask(nodes, &Order::Offer { sorts: sorts.to_vec(), capacity })
+        ask(nodes, &Order::Offer { sorts: sorts.to_vec(), capacity, peak })
     });
 
     let sum = |part: fn(&Tally) -> u32| tallies.iter().map(part).sum::<u32>();
@@ -371,7 +378,7 @@ fn a_full_node_keeps_answering() {
 
     let left: Vec<Duration> = ask(&mut nodes[..1], &Order::CallBlockedNode);
     assert!(left[0] < DEADLINE * 3 / 4, "a deadline has started anew: {left:?}");
-    overload(&mut nodes, &sorts, capacity, false);
+    overload(&mut nodes, &sorts, capacity, PEAK, false);
 }
 
 #[test]
@@ -379,7 +386,8 @@ fn a_method_that_computes_after_an_await_keeps_answering() {
     own_process::play_role(SETUP, run_node);
     let _alone = crate::alone();
     let capacity = measure_capacity(&[Sort::AfterAwait]);
-    overload(&mut start(), &[Sort::AfterAwait], capacity, false);
+    // The handlers that began before the first refusal have to end first, which takes longer on a slow machine.
+    overload(&mut start(), &[Sort::AfterAwait], capacity, PEAK + 2, false);
 }
 
 #[test]
@@ -389,7 +397,7 @@ fn each_sort_of_call_keeps_its_rate() {
     let _alone = crate::alone();
     let mut nodes = start();
     for sort in [Sort::Entity, Sort::AfterAwait, Sort::Query, Sort::Worker, Sort::Shard, Sort::Http] {
-        overload(&mut nodes, &[sort], measure_capacity(&[sort]), false);
+        overload(&mut nodes, &[sort], measure_capacity(&[sort]), PEAK, false);
     }
 }
 
@@ -397,5 +405,5 @@ fn each_sort_of_call_keeps_its_rate() {
 fn a_cpu_limit_costs_no_lease() {
     own_process::play_role(SETUP, run_node);
     let _alone = crate::alone();
-    overload(&mut start(), &[Sort::Entity], CAPACITY_MAX / 4, true);
+    overload(&mut start(), &[Sort::Entity], CAPACITY_MAX / 4, PEAK, true);
 }

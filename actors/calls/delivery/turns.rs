@@ -242,7 +242,8 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Tells the last resort whether a handler has ended in time. It leaves alone what is declared, and tumen's own methods.
+    /// Tells the last resort whether a handler has ended in time. It leaves alone what is declared, tumen's own methods,
+    /// and what full threads already shed.
     fn record_outcome(self, watch: Option<&Watch>, took: Duration, deadline: Instant) {
         let overseer = self.watched.overseer();
         let limits = overseer.limits();
@@ -251,6 +252,7 @@ impl<'a> Turn<'a> {
             && limits.of_method(self.method).is_none()
             && overseer.is_application_method(self.method)
             && self.sheds()
+            && !overseer.threads().explain_delay(self.method, late_by)
         {
             limits.last_resorts().record(self.kind(), self.method, watch, took, late_by);
         }

@@ -23,7 +23,7 @@ const ADVICE: [(Trouble, &str); 11] = [
     ),
     (
         Trouble::Overloaded,
-        "Send less to this actor, or make its handlers faster. If many actors are overloaded, check a pool or service that they share, and declare a limit for it if it has none. `tumen top` shows their load.",
+        "Send less to this actor, or make its handlers faster. If many actors are overloaded, their node may be full. Otherwise check a pool or service that they share, and declare a limit for it if it has none. `tumen top` shows their load.",
     ),
     (
         Trouble::FailsToStart,

@@ -11,11 +11,12 @@ use super::at;
 
 const DEADLINE: u64 = 2000;
 const RUN_FOR: u64 = 100_000;
-const METHODS: [Method; 7] = [
+const METHODS: [Method; 8] = [
     Method { steps: 1, awaits: 5, computes: 20 },
     Method { steps: 1, awaits: 0, computes: 1 },
     Method { steps: 1, awaits: 5, computes: 100 },
     Method { steps: 1, awaits: 800, computes: 10 },
+    Method { steps: 1, awaits: 1400, computes: 10 },
     Method { steps: 3, awaits: 100, computes: 5 },
     Method { steps: 10, awaits: 1, computes: 2 },
     Method { steps: 40, awaits: 0, computes: 1 },
@@ -74,7 +75,7 @@ impl Thread {
     }
 
     fn call(&mut self) {
-        if self.sheds && self.begun.refuses(Duration::from_millis(DEADLINE)) {
+        if self.sheds && self.begun.refuses(at(self.now), Duration::from_millis(DEADLINE)) {
             self.refused += 1;
             return;
         }
@@ -83,7 +84,7 @@ impl Thread {
     }
 
     fn begin(&mut self, steps: u64, within: Option<u64>) {
-        let progress = self.begun.begin(within.map(Duration::from_millis));
+        let progress = self.begun.begin(at(self.now), within.map(Duration::from_millis));
         self.handlers += 1;
         self.end_step(Handler { arrival: self.now, steps_left: steps, progress });
     }
@@ -98,7 +99,7 @@ impl Thread {
             self.answered.push(handler.arrival);
         }
         self.handlers -= 1;
-        self.begun.end(handler.progress);
+        self.begun.end(at(self.now), handler.progress);
     }
 
     fn tick(&mut self) {
@@ -193,6 +194,20 @@ fn callers_with_a_fifth_of_their_time_to_spare_are_not_refused() {
 }
 
 #[test]
+fn after_a_burst_callers_with_time_to_spare_are_served_again() {
+    let callers = DEADLINE * 3 / 4 / METHODS[0].cost();
+    let mut thread = Thread::new(METHODS[0], true);
+    thread.keep_busy(callers, 5 * DEADLINE);
+    thread.keep_busy(2 * callers, DEADLINE);
+    assert!(thread.refused > 0);
+
+    thread.keep_busy(callers, 2 * DEADLINE);
+    thread.refused = 0;
+    thread.keep_busy(callers, 10 * DEADLINE);
+    assert_eq!(thread.refused, 0);
+}
+
+#[test]
 fn one_pause_of_the_process_refuses_no_call() {
     for method in METHODS {
         let callers = DEADLINE / 2 / method.cost();
@@ -211,7 +226,7 @@ fn a_hasty_caller_costs_the_others_no_call() {
     let mut thread = Thread::new(METHODS[0], true);
     thread.keep_busy(callers, 5 * DEADLINE);
 
-    assert!(thread.begun.refuses(Duration::from_millis(DEADLINE / 2)));
+    assert!(thread.begun.refuses(at(thread.now), Duration::from_millis(DEADLINE / 2)));
     thread.keep_busy(callers, 5 * DEADLINE);
     assert_eq!(thread.refused, 0);
 }
@@ -230,10 +245,10 @@ fn long_jobs_of_the_same_method_cost_short_calls_nothing() {
 fn the_evidence_ends_when_the_waiting_handlers_are_interrupted() {
     let mut thread = Thread::new(METHODS[3], false);
     thread.offer(1000, 2 * DEADLINE);
-    assert!(thread.begun.refuses(Duration::from_millis(DEADLINE)));
+    assert!(thread.begun.refuses(at(thread.now), Duration::from_millis(DEADLINE)));
 
     for handler in thread.waiting.drain(..) {
-        thread.begun.end(handler.progress);
+        thread.begun.end(at(thread.now), handler.progress);
     }
-    assert!(!thread.begun.refuses(Duration::from_millis(DEADLINE)), "the others only await");
+    assert!(!thread.begun.refuses(at(thread.now), Duration::from_millis(DEADLINE)), "the others only await");
 }
