@@ -260,7 +260,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         let poll = || catch_panic(attributed);
         let polled = guard.watched.instance().polls.record(guard.activity, guard.entity, poll);
         if let Some((line, begun_at)) = timed {
-            guard.watched.overseer().threads().record(line, begun_at.elapsed());
+            guard.record_step(line, begun_at.elapsed());
         }
         match polled {
             Ok(polled) => polled.map(Ok),
@@ -357,7 +357,7 @@ impl Guard<'_> {
         }
     }
 
-    /// Tells the threads that the handler begins, or that one of its later steps waits or runs.
+    /// Tells the threads that the handler begins, or that one of its later steps waits.
     fn record_turn(&mut self, line: Line, turn: Poll<bool>) {
         // It may have begun before the threads were full.
         if self.handler.is_none() && (self.has_begun || turn == Poll::Ready(true)) {
@@ -365,9 +365,18 @@ impl Guard<'_> {
             self.handler = self.watched.overseer().threads().count_handler(line, deadline);
         }
         if self.has_begun
+            && turn.is_pending()
             && let Some(handler) = &mut self.handler
         {
-            handler.record(turn);
+            handler.wait();
+        }
+    }
+
+    #[cold]
+    fn record_step(&mut self, line: Line, took: Duration) {
+        self.watched.overseer().threads().record(line, took);
+        if let Some(handler) = &mut self.handler {
+            handler.record(line, took);
         }
     }
 

@@ -1,16 +1,16 @@
 //! Counts the handlers that compute after an `.await` on full threads, so that their waits can refuse new calls.
 
 use std::sync::Arc;
-use std::task::Poll;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::admission::{Begun, Progress};
+use tumen_core::admission::Progress;
 use tumen_core::ids::MessageId;
 
 use super::{Line, Threads};
 
-/// A handler that counts as [`Begun`] until it is dropped.
+/// A handler that counts as [begun](tumen_core::admission::Begun) until it is dropped.
 pub(crate) struct Handler {
     threads: Arc<Threads>,
     /// That of its later steps.
@@ -29,7 +29,8 @@ impl Threads {
     /// Returns whether a handler of this method may be late only because its later steps have waited.
     pub(crate) fn explain_delay(&self, method: MessageId, late_by: Duration) -> bool {
         let line = Line::of(method, true);
-        !late_by.is_zero() && self.begun.lock().get(&line.0).map(Begun::longest_wait) >= Some(late_by)
+        !late_by.is_zero()
+            && self.begun.lock().get(&line.0).is_some_and(|begun| begun.longest_wait(self.now()) >= late_by)
     }
 
     /// Counts the handler of a step in this line. `None`: the later steps of its method never wait.
@@ -50,32 +51,38 @@ impl Threads {
 }
 
 impl Handler {
-    /// A later step has asked for its `turn`.
-    pub(crate) fn record(&mut self, turn: Poll<bool>) {
-        let mut methods = self.threads.begun.lock();
-        let Some(begun) = methods.get_mut(&self.line.0) else { return };
-        match turn {
-            Poll::Pending => begun.wait(self.threads.now(), &mut self.progress),
-            Poll::Ready(_) => begun.step(self.threads.now(), &mut self.progress),
+    /// A later step waits, or still waits.
+    pub(crate) fn wait(&mut self) {
+        if let Some(begun) = self.threads.begun.lock().get_mut(&self.line.0) {
+            begun.wait(self.threads.now(), &mut self.progress);
         }
+    }
+
+    /// A step in this line has taken this long.
+    pub(crate) fn record(&mut self, line: Line, took: Duration) {
+        if line.0 != self.line.0 {
+            return;
+        }
+        let mut methods = self.threads.begun.lock();
+        let Some(begun) = methods.get_mut(&line.0) else { return };
+        begun.step(self.threads.now(), &mut self.progress, took);
+
+        // Handlers that began together take their short steps together. The line must still count as long afterwards.
+        let micros = u32::try_from(begun.work_of_step().as_micros()).unwrap_or(u32::MAX);
+        self.threads.costs[line.0].fetch_max(micros, Ordering::Relaxed);
     }
 }
 
 impl Drop for Handler {
     fn drop(&mut self) {
-        let mut methods = self.threads.begun.lock();
-        let Some(begun) = methods.get_mut(&self.line.0) else { return };
-        begun.end(self.threads.now(), std::mem::take(&mut self.progress));
-        if begun.is_empty() {
-            methods.remove(&self.line.0);
+        if let Some(begun) = self.threads.begun.lock().get_mut(&self.line.0) {
+            begun.end(self.threads.now(), &self.progress);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -89,10 +96,10 @@ mod tests {
 
         let mut handlers = [(); 2].map(|()| threads.count_handler(line, None).unwrap());
         for handler in &mut handlers {
-            handler.record(Poll::Pending);
+            handler.wait();
         }
         tokio::time::advance(2 * second).await;
-        handlers[0].record(Poll::Ready(true));
+        handlers[0].record(line, Duration::ZERO);
 
         assert!(threads.explain_delay(method, second));
         assert!(!threads.explain_delay(method, 3 * second), "it has waited for something else too");
@@ -101,6 +108,23 @@ mod tests {
 
         drop(handlers);
         assert!(!threads.explain_delay(method, second));
-        assert!(threads.begun.lock().is_empty());
+    }
+
+    #[test]
+    fn a_run_of_short_steps_leaves_their_line_long() {
+        let line = Line::of(MessageId(7), true);
+        let threads = Arc::new(Threads::new());
+        threads.are_full.store(true, Ordering::Relaxed);
+        threads.record(line, Duration::from_millis(10));
+        for _ in 0..10 {
+            threads.count_handler(line, None).unwrap().record(line, Duration::from_millis(10));
+        }
+
+        let mut handler = threads.count_handler(line, None).unwrap();
+        for _ in 0..100 {
+            threads.record(line, Duration::ZERO);
+            handler.record(line, Duration::ZERO);
+        }
+        assert!(threads.is_long(line));
     }
 }

@@ -1,33 +1,33 @@
 //! Refuses the new calls of a method whose handlers wait for full threads after an `.await`.
 //!
-//! A handler that has begun can't be refused, and may wait many times. But the queue shows how quickly it serves steps, so
-//! Little's law gives the time that a new handler would need:
+//! A handler that has begun can't be refused, and may wait many times. But its *work*, the time for which its later steps keep
+//! a thread, is measured. So Little's law gives the time that a new handler would need:
 //!
 //! ```text
-//!  handlers that have begun × steps of a handler × time between two steps
+//!  handlers that have begun × work of a handler ÷ threads that the method gets
 //! ```
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::{overdue_after, spare};
+use super::{Durations, overdue_after, spare};
 use crate::time::Moment;
 
-/// Shortest period in which the steps of a queue are counted.
+/// Shortest period in which a method's share of the threads is measured.
 const PERIOD: Duration = Duration::from_millis(50);
-/// Number of periods, and of handlers, that a mean covers.
-const REMEMBERED: usize = 32;
+/// Number of periods that count.
+const PERIODS: usize = 32;
 
 /// The handlers of one method that have begun on full threads, and have not ended.
 #[derive(Debug, Default)]
 pub struct Begun {
     handlers: u32,
-    /// The sum of their later steps so far.
-    steps_taken: u64,
-    /// The last handlers that had later steps, without their waits.
-    ended: VecDeque<Period>,
-    /// Set while a step waits. So all evidence ends when the threads have caught up.
-    queue: Option<Queue>,
+    /// Number of those that wait for a thread.
+    waiting: u32,
+    /// The sum of their work so far.
+    work: Duration,
+    ended: Ended,
+    evidence: Evidence,
 }
 
 /// What one of those handlers has needed since its first step.
@@ -36,61 +36,72 @@ pub struct Progress {
     since: Moment,
     /// The time that its call had left.
     within: Option<Duration>,
-    steps: u64,
+    steps: u32,
+    work: Duration,
     waited: Duration,
     waits_since: Option<Moment>,
 }
 
+/// The last handlers that had later steps.
 #[derive(Debug, Default)]
-struct Queue {
-    waiting: u32,
+struct Ended {
+    work: Durations,
+    work_of_step: Durations,
+    time_without_waits: Durations,
+}
+
+/// What the waits have shown since the threads have last caught up.
+#[derive(Debug, Default)]
+struct Evidence {
     /// That of one step, or of all steps of a call that has waited for most of its time.
     longest_wait: Duration,
     /// The most time that a call had which would have timed out.
     too_short: Duration,
     sheds_until: Moment,
-    periods: VecDeque<Period>,
-    /// The start of the present period, and its steps so far.
-    since: Moment,
-    steps: u64,
+    share: Share,
 }
 
-#[derive(Debug)]
+/// The work that a method gets done while its steps wait.
+#[derive(Debug, Default)]
+struct Share {
+    periods: VecDeque<Period>,
+    present: Period,
+    counted_until: Moment,
+}
+
+#[derive(Debug, Default)]
 struct Period {
     length: Duration,
-    steps: u64,
+    work: Duration,
 }
 
 impl Begun {
     /// Returns whether a call with this time is refused. That begins when a handler has waited for most of that time, and
     /// the call would time out.
     pub fn refuses(&mut self, now: Moment, within: Duration) -> bool {
-        let Some(queue) = &mut self.queue else { return false };
-        if queue.longest_wait <= within / 2 {
+        if self.longest_wait(now) <= within / 2 {
             return false;
         }
 
-        let ended = self.ended.len().max(1) as u32;
-        let ended_steps: u64 = self.ended.iter().map(|it| it.steps).sum();
         // Handlers with many steps take turns, so in a peak none of them may end.
-        let steps = (u64::from(self.handlers) * ended_steps / u64::from(ended)).max(self.steps_taken);
-        let needed = queue.time_between_steps() * u32::try_from(steps).unwrap_or(u32::MAX);
+        let work = (self.ended.work.usual() * self.handlers).max(self.work);
+        let evidence = &mut self.evidence;
+        let needed = evidence.share.time_for(work);
         if needed > within {
-            queue.too_short = queue.too_short.max(within);
+            evidence.too_short = evidence.too_short.max(within);
         }
-        if queue.too_short <= overdue_after(within) {
+        if evidence.too_short <= overdue_after(within) {
             return false;
         }
 
         // A handler needs its own time anyway. If that counted as a wait, long awaits would leave the threads idle.
-        let own = self.ended.iter().map(|it| it.length).sum::<Duration>() / ended;
-        let room = within.saturating_sub(own);
+        let room = within.saturating_sub(self.ended.time_without_waits.usual());
         if needed > within - spare(room) / 2 {
-            queue.sheds_until = queue.sheds_until.max(now + within);
+            evidence.sheds_until = evidence.sheds_until.max(now + within);
         }
 
         // A third is left for uneven handlers and for the reply, but only for a while: the load may have fallen.
-        now < queue.sheds_until && needed > within - room / 3
+        now < evidence.sheds_until && needed > within - room / 3
     }
 
     /// A handler begins. If it has a caller, that waits for `within`.
@@ -101,82 +112,86 @@ impl Begun {
 
     /// A later step of the handler waits, or still waits.
     pub fn wait(&mut self, now: Moment, handler: &mut Progress) {
-        if handler.waits_since.is_none() {
-            handler.waits_since = Some(now);
-            self.queue.get_or_insert_with(|| Queue { since: now, ..Queue::default() }).waiting += 1;
+        if handler.waits_since.is_some() {
+            return;
         }
+
+        if self.has_caught_up(now) {
+            self.evidence = Evidence::default();
+        }
+        if self.waiting == 0 {
+            self.evidence.share.counted_until = now;
+        }
+        self.waiting += 1;
+        handler.waits_since = Some(now);
     }
 
-    /// A later step of the handler runs, after a wait or without one.
-    pub fn step(&mut self, now: Moment, handler: &mut Progress) {
-        let wait = handler.waits_since.map_or(Duration::ZERO, |since| now.since(since));
-        handler.waited += wait;
-        handler.steps += 1;
-        self.steps_taken += 1;
-
-        if let Some(queue) = &mut self.queue {
-            // The many short waits of a long job say nothing about a short call.
-            let is_delayed = handler.within.is_some_and(|within| handler.waited > within / 2);
-            queue.longest_wait = queue.longest_wait.max(if is_delayed { handler.waited } else { wait });
-            queue.count_step(now);
+    /// A later step of the handler has done this work, after a wait or without one.
+    pub fn step(&mut self, now: Moment, handler: &mut Progress, work: Duration) {
+        handler.steps = handler.steps.saturating_add(1);
+        handler.work += work;
+        self.work += work;
+        if self.waiting > 0 {
+            self.evidence.share.add(now, work);
         }
-        self.leave_queue(handler);
+
+        let Some(since) = handler.waits_since.take() else { return };
+        let wait = now.since(since).saturating_sub(work);
+        handler.waited += wait;
+        self.waiting -= 1;
+
+        // The many short waits of a long job say nothing about a short call.
+        let is_delayed = handler.within.is_some_and(|within| handler.waited > within / 2);
+        let counted = if is_delayed { handler.waited } else { wait };
+        self.evidence.longest_wait = self.evidence.longest_wait.max(counted);
     }
 
     /// The handler has returned, or was interrupted.
-    pub fn end(&mut self, now: Moment, mut handler: Progress) {
-        self.leave_queue(&mut handler);
+    pub fn end(&mut self, now: Moment, handler: &Progress) {
         self.handlers -= 1;
-        self.steps_taken -= handler.steps;
+        self.waiting -= u32::from(handler.waits_since.is_some());
+        self.work -= handler.work;
+
         if handler.steps > 0 {
-            let length = now.since(handler.since).saturating_sub(handler.waited);
-            remember(&mut self.ended, Period { length, steps: handler.steps });
+            self.ended.work.add(handler.work);
+            self.ended.work_of_step.add(handler.work / handler.steps);
+            self.ended.time_without_waits.add(now.since(handler.since).saturating_sub(handler.waited));
         }
     }
 
     /// The longest wait since the threads have last caught up.
-    pub fn longest_wait(&self) -> Duration {
-        self.queue.as_ref().map_or(Duration::ZERO, |queue| queue.longest_wait)
+    pub fn longest_wait(&self, now: Moment) -> Duration {
+        if self.has_caught_up(now) { Duration::ZERO } else { self.evidence.longest_wait }
     }
 
-    /// Returns whether all handlers have ended.
-    pub const fn is_empty(&self) -> bool {
-        self.handlers == 0
+    /// The mean work of a step, over whole handlers.
+    pub fn work_of_step(&self) -> Duration {
+        self.ended.work_of_step.usual()
     }
 
-    fn leave_queue(&mut self, handler: &mut Progress) {
-        if handler.waits_since.take().is_some()
-            && let Some(queue) = &mut self.queue
-        {
-            queue.waiting -= 1;
-            self.queue.take_if(|queue| queue.waiting == 0);
-        }
+    /// An empty queue alone proves nothing soon after a refusal, because all handlers may be at their awaits.
+    fn has_caught_up(&self, now: Moment) -> bool {
+        self.waiting == 0 && now >= self.evidence.sheds_until + self.evidence.too_short
     }
 }
 
-impl Queue {
-    fn count_step(&mut self, now: Moment) {
-        self.steps += 1;
-        let length = now.since(self.since);
-        if length >= PERIOD {
-            remember(&mut self.periods, Period { length, steps: self.steps });
-            self.since = now;
-            self.steps = 0;
+impl Share {
+    fn add(&mut self, now: Moment, work: Duration) {
+        self.present.length += now.since(self.counted_until);
+        self.present.work += work;
+        self.counted_until = now;
+
+        if self.present.length >= PERIOD {
+            self.periods.truncate(PERIODS - 1);
+            self.periods.push_front(std::mem::take(&mut self.present));
         }
     }
 
     /// The longest period doesn't count, because one pause of the process says nothing about later calls.
-    fn time_between_steps(&self) -> Duration {
+    fn time_for(&self, work: Duration) -> Duration {
         let Some(longest) = self.periods.iter().max_by_key(|it| it.length) else { return Duration::ZERO };
-        let length: Duration = self.periods.iter().map(|it| it.length).sum();
-        let steps: u64 = self.periods.iter().map(|it| it.steps).sum();
-        (length - longest.length).div_f64((steps - longest.steps).max(1) as f64)
+        let length = self.periods.iter().map(|it| it.length).sum::<Duration>() - longest.length;
+        let done = self.periods.iter().map(|it| it.work).sum::<Duration>() - longest.work;
+        Duration::try_from_secs_f64(work.as_secs_f64() * length.div_duration_f64(done)).unwrap_or_default()
     }
-}
-
-fn remember(last: &mut VecDeque<Period>, next: Period) {
-    if last.len() == REMEMBERED {
-        last.pop_front();
-    }
-    last.push_back(next);
 }

@@ -11,28 +11,36 @@ use super::at;
 
 const DEADLINE: u64 = 2000;
 const RUN_FOR: u64 = 100_000;
-const METHODS: [Method; 8] = [
-    Method { steps: 1, awaits: 5, computes: 20 },
-    Method { steps: 1, awaits: 0, computes: 1 },
-    Method { steps: 1, awaits: 5, computes: 100 },
-    Method { steps: 1, awaits: 800, computes: 10 },
-    Method { steps: 1, awaits: 1400, computes: 10 },
-    Method { steps: 3, awaits: 100, computes: 5 },
-    Method { steps: 10, awaits: 1, computes: 2 },
-    Method { steps: 40, awaits: 0, computes: 1 },
+/// Methods whose steps all compute.
+const EVEN: [Method; 8] = [
+    Method(&[(5, 20)]),
+    Method(&[(0, 1)]),
+    Method(&[(5, 100)]),
+    Method(&[(800, 10)]),
+    Method(&[(1400, 10)]),
+    Method(&[(100, 5); 3]),
+    Method(&[(1, 2); 10]),
+    Method(&[(0, 1); 40]),
 ];
+/// Their handlers pass the short steps together, and then leave the thread idle while they all await.
+const IN_WAVES: [Method; 5] = [
+    Method(&[(5, 0), (5, 0), (5, 0), (5, 40)]),
+    Method(&[(200, 0), (200, 0), (200, 40)]),
+    Method(&[(100, 0), (100, 0), (100, 0), (100, 0), (100, 40)]),
+    Method(&[(50, 40), (50, 0), (50, 0), (50, 0)]),
+    Method(&[(5, 40), (600, 0)]),
+];
+/// Its waves are too long for the deadline, so refusals don't save its calls in an overload. They must still do no harm.
+const IN_LONG_WAVES: Method = Method(&[(0, 0), (1200, 40)]);
 
-/// Each of its later steps follows an await. A step computes for between half and one and a half times the given time.
+/// The await before each later step, and its work. A step takes between half and one and a half times that.
 #[derive(Clone, Copy, Debug)]
-struct Method {
-    steps: u64,
-    awaits: u64,
-    computes: u64,
-}
+struct Method(&'static [(u64, u64)]);
 
 struct Handler {
     arrival: u64,
-    steps_left: u64,
+    /// Those that are left.
+    steps: &'static [(u64, u64)],
     progress: Progress,
 }
 
@@ -44,8 +52,8 @@ struct Thread {
     /// By the end of their awaits.
     awaiting: BTreeMap<u64, Vec<Handler>>,
     waiting: VecDeque<Handler>,
-    /// With the end of its step.
-    running: Option<(u64, Handler)>,
+    /// The step of the first waiting handler.
+    running: Option<Range<u64>>,
     handlers: u64,
     /// The arrivals of the calls that were answered in time.
     answered: Vec<u64>,
@@ -53,8 +61,8 @@ struct Thread {
 }
 
 impl Method {
-    const fn cost(self) -> u64 {
-        self.steps * self.computes
+    fn cost(self) -> u64 {
+        self.0.iter().map(|(_, work)| work).sum()
     }
 }
 
@@ -80,18 +88,18 @@ impl Thread {
             return;
         }
 
-        self.begin(self.method.steps, Some(DEADLINE));
+        self.begin(self.method.0, Some(DEADLINE));
     }
 
-    fn begin(&mut self, steps: u64, within: Option<u64>) {
+    fn begin(&mut self, steps: &'static [(u64, u64)], within: Option<u64>) {
         let progress = self.begun.begin(at(self.now), within.map(Duration::from_millis));
         self.handlers += 1;
-        self.end_step(Handler { arrival: self.now, steps_left: steps, progress });
+        self.end_step(Handler { arrival: self.now, steps, progress });
     }
 
     fn end_step(&mut self, handler: Handler) {
-        if handler.steps_left > 0 {
-            self.awaiting.entry(self.now + self.method.awaits).or_default().push(handler);
+        if let Some((awaits, _)) = handler.steps.first() {
+            self.awaiting.entry(self.now + awaits).or_default().push(handler);
             return;
         }
 
@@ -99,30 +107,34 @@ impl Thread {
             self.answered.push(handler.arrival);
         }
         self.handlers -= 1;
-        self.begun.end(at(self.now), handler.progress);
+        self.begun.end(at(self.now), &handler.progress);
     }
 
     fn tick(&mut self) {
-        if let Some((_, handler)) = self.running.take_if(|(end, _)| *end <= self.now) {
-            self.end_step(handler);
-        }
-
-        while let Some(woken) = self.awaiting.first_entry().filter(|it| *it.key() <= self.now) {
-            for mut handler in woken.remove() {
-                self.begun.wait(at(self.now), &mut handler.progress);
-                self.waiting.push_back(handler);
+        loop {
+            while let Some(woken) = self.awaiting.first_entry().filter(|it| *it.key() <= self.now) {
+                for mut handler in woken.remove() {
+                    self.begun.wait(at(self.now), &mut handler.progress);
+                    self.waiting.push_back(handler);
+                }
             }
-        }
 
-        if self.running.is_none()
-            && let Some(mut handler) = self.waiting.pop_front()
-        {
-            self.begun.step(at(self.now), &mut handler.progress);
-            handler.steps_left -= 1;
-            let spread = self.method.computes / 2;
-            let took =
-                self.method.computes - spread + stable_hash(&self.now.to_le_bytes()) % (2 * spread + 1);
-            self.running = Some((self.now + took, handler));
+            let Some(first) = self.waiting.front() else { break };
+            let step = self.running.get_or_insert_with(|| {
+                let (_, work) = first.steps[0];
+                let spread = work / 2;
+                self.now..self.now + work - spread + stable_hash(&self.now.to_le_bytes()) % (2 * spread + 1)
+            });
+            if step.end > self.now {
+                break;
+            }
+
+            let work = Duration::from_millis(step.end - step.start);
+            let mut handler = self.waiting.pop_front().unwrap();
+            self.running = None;
+            self.begun.step(at(self.now), &mut handler.progress, work);
+            handler.steps = &handler.steps[1..];
+            self.end_step(handler);
         }
         self.now += 1;
     }
@@ -151,26 +163,41 @@ impl Thread {
     }
 }
 
+fn all_methods() -> impl Iterator<Item = Method> {
+    EVEN.into_iter().chain(IN_WAVES).chain([IN_LONG_WAVES])
+}
+
+fn assert_keeps(method: Method, percent_min: u64) {
+    for load in [120, 300, 1000] {
+        let answered = |sheds| {
+            let mut thread = Thread::new(method, sheds);
+            thread.offer(load, RUN_FOR + DEADLINE);
+            thread.percent_of_capacity(RUN_FOR / 4..RUN_FOR)
+        };
+
+        assert_eq!(answered(false), 0, "{method:?} at {load} %");
+        let percent = answered(true);
+        assert!(percent >= percent_min, "{method:?} at {load} %: {percent} %");
+    }
+}
+
 #[test]
 fn a_method_that_computes_after_awaits_keeps_its_capacity() {
-    for method in METHODS {
-        for load in [120, 300, 1000] {
-            let answered = |sheds| {
-                let mut thread = Thread::new(method, sheds);
-                thread.offer(load, RUN_FOR + DEADLINE);
-                thread.percent_of_capacity(RUN_FOR / 4..RUN_FOR)
-            };
+    for method in EVEN {
+        assert_keeps(method, 95);
+    }
+}
 
-            assert_eq!(answered(false), 0, "{method:?} at {load} %");
-            let percent = answered(true);
-            assert!(percent >= 95, "{method:?} at {load} %: {percent} %");
-        }
+#[test]
+fn a_method_with_uneven_steps_keeps_most_of_its_capacity() {
+    for method in IN_WAVES {
+        assert_keeps(method, 60);
     }
 }
 
 #[test]
 fn refusals_end_with_the_peak() {
-    for method in METHODS {
+    for method in all_methods() {
         let mut thread = Thread::new(method, true);
         thread.offer(300, 10 * DEADLINE);
         thread.offer(50, DEADLINE);
@@ -180,13 +207,13 @@ fn refusals_end_with_the_peak() {
         assert_eq!(thread.refused, 0, "{method:?}");
 
         thread.offer(0, DEADLINE);
-        assert!(thread.begun.is_empty(), "{method:?}");
+        assert_eq!(thread.begun.longest_wait(at(thread.now)), Duration::ZERO, "{method:?}");
     }
 }
 
 #[test]
 fn callers_with_a_fifth_of_their_time_to_spare_are_not_refused() {
-    for method in METHODS {
+    for method in all_methods() {
         let mut thread = Thread::new(method, true);
         thread.keep_busy(DEADLINE * 4 / 5 / method.cost(), RUN_FOR);
         assert_eq!(thread.refused, 0, "{method:?}");
@@ -195,8 +222,8 @@ fn callers_with_a_fifth_of_their_time_to_spare_are_not_refused() {
 
 #[test]
 fn after_a_burst_callers_with_time_to_spare_are_served_again() {
-    let callers = DEADLINE * 3 / 4 / METHODS[0].cost();
-    let mut thread = Thread::new(METHODS[0], true);
+    let callers = DEADLINE * 3 / 4 / EVEN[0].cost();
+    let mut thread = Thread::new(EVEN[0], true);
     thread.keep_busy(callers, 5 * DEADLINE);
     thread.keep_busy(2 * callers, DEADLINE);
     assert!(thread.refused > 0);
@@ -209,7 +236,7 @@ fn after_a_burst_callers_with_time_to_spare_are_served_again() {
 
 #[test]
 fn one_pause_of_the_process_refuses_no_call() {
-    for method in METHODS {
+    for method in all_methods() {
         let callers = DEADLINE / 2 / method.cost();
         let mut thread = Thread::new(method, true);
         thread.keep_busy(callers, 5 * DEADLINE);
@@ -222,8 +249,8 @@ fn one_pause_of_the_process_refuses_no_call() {
 
 #[test]
 fn a_hasty_caller_costs_the_others_no_call() {
-    let callers = DEADLINE * 3 / 4 / METHODS[0].cost();
-    let mut thread = Thread::new(METHODS[0], true);
+    let callers = DEADLINE * 3 / 4 / EVEN[0].cost();
+    let mut thread = Thread::new(EVEN[0], true);
     thread.keep_busy(callers, 5 * DEADLINE);
 
     assert!(thread.begun.refuses(at(thread.now), Duration::from_millis(DEADLINE / 2)));
@@ -234,8 +261,8 @@ fn a_hasty_caller_costs_the_others_no_call() {
 #[test]
 fn long_jobs_of_the_same_method_cost_short_calls_nothing() {
     for within in [None, Some(2 * RUN_FOR)] {
-        let mut thread = Thread::new(METHODS[0], true);
-        (1..=10).for_each(|job| thread.begin(job * 50, within));
+        let mut thread = Thread::new(EVEN[0], true);
+        (1..=10).for_each(|job| thread.begin(&[(5, 20); 500][..job * 50], within));
         thread.offer(10, RUN_FOR);
         assert_eq!(thread.refused, 0, "{within:?}");
     }
@@ -243,12 +270,13 @@ fn long_jobs_of_the_same_method_cost_short_calls_nothing() {
 
 #[test]
 fn the_evidence_ends_when_the_waiting_handlers_are_interrupted() {
-    let mut thread = Thread::new(METHODS[3], false);
+    let mut thread = Thread::new(EVEN[3], false);
     thread.offer(1000, 2 * DEADLINE);
     assert!(thread.begun.refuses(at(thread.now), Duration::from_millis(DEADLINE)));
 
     for handler in thread.waiting.drain(..) {
-        thread.begun.end(at(thread.now), handler.progress);
+        thread.begun.end(at(thread.now), &handler.progress);
     }
+    thread.now += 2 * DEADLINE;
     assert!(!thread.begun.refuses(at(thread.now), Duration::from_millis(DEADLINE)), "the others only await");
 }
