@@ -267,15 +267,12 @@ test("the page lists the busiest actors, keys and methods, and how full each nod
 });
 
 test("a failover has its arrow although a frame has shown the primary as lost", async (t) => {
-  const steps = [["node-1", "primary"], ["node-1", "lost"], ["node-2", "primary"], ["node-2", "lost"]];
+  const steps = [["node-1", "primary"], ["node-1", "lost"], ["node-2", "primary"]];
   const page = await openMadeUp(t, (response) => {
-    // The steps repeat, because an arrow stays for only a few seconds.
-    let seconds = 0;
-    const timer = setInterval(() => {
-      const step = steps[seconds % steps.length];
-      sendFrame(response, { ...frameOf100Nodes(seconds++), map: [["partition-0", 1, [step]]] });
-    }, 200);
-    response.on("close", () => clearInterval(timer));
+    // A steady flow of frames would keep a slow browser busy. The page reconnects after a silence, so the steps still repeat.
+    for (const [seconds, step] of steps.entries()) {
+      sendFrame(response, { ...frameOf100Nodes(seconds), map: [["partition-0", 1, [step]]] });
+    }
   });
   await page.locator('#moves path[d^="M0.5 0.5V"]').first().waitFor({ state: "attached" });
   assert.deepEqual(page.faults, []);
