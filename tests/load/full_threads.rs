@@ -14,6 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use tumen::prelude::*;
+use tumen::supervision::ClusterTop;
 use tumen_harness::{Http, PATIENCE, check, own_process, ports, wait_until};
 
 const SETUP: &str = "FULL_THREADS_SETUP";
@@ -106,6 +107,8 @@ enum Order {
     CallBlockedNode,
     /// Answered by a text that changes with each lost lease or session.
     Describe,
+    /// Fills all CPUs from `spawn_blocking` until the process ends.
+    Spin,
 }
 
 /// The calls of the last two deadlines of a peak, and those that failed more than one deadline after it.
@@ -175,6 +178,18 @@ async fn obey(node: Node, order: Order) -> serde_json::Value {
             sessions.sort_unstable();
             format!("{LEASE_LAPSES:?} lapses, sessions {sessions:?}").into()
         }
+        Order::Spin => {
+            for _ in 0..2 * thread::available_parallelism().unwrap().get() {
+                tokio::task::spawn_blocking(spin);
+            }
+            serde_json::Value::Null
+        }
+    }
+}
+
+fn spin() {
+    loop {
+        std::hint::spin_loop();
     }
 }
 
@@ -406,4 +421,26 @@ fn a_cpu_limit_costs_no_lease() {
     own_process::play_role(SETUP, run_node);
     let _alone = crate::alone();
     overload(&mut start(), &[Sort::Entity], CAPACITY_MAX / 4, PEAK, true);
+}
+
+#[test]
+fn work_in_spawn_blocking_fills_its_node() {
+    own_process::play_role(SETUP, run_node);
+    let _alone = crate::alone();
+    let mut nodes = start();
+    ask::<()>(&mut nodes[..1], &Order::Spin);
+
+    wait_until("the node is fuller than an idle one", PATIENCE, || {
+        let answer = Http::new().get(&nodes[1].http, "/cluster/top")?;
+        let top: ClusterTop = serde_json::from_value(answer.json()).unwrap();
+        let fullness = |process: &Process| {
+            let name = format!("node-{}", process.child.id());
+            let node = top.nodes.iter().find(|it| it.node.as_str() == name);
+            node.and_then(|it| it.fullness).ok_or_else(|| format!("{name} has not answered"))
+        };
+
+        let busy = fullness(&nodes[0])?;
+        let idle = fullness(&nodes[2])?;
+        check(busy > idle + 0.25, || format!("{busy} beside {idle}"))
+    });
 }

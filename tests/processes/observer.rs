@@ -37,18 +37,6 @@ async fn start_batch(node: Node, Path(batch): Path<u64>) -> Result<Json<()>> {
     started.into_iter().try_for_each(|it| it.map(drop)).map(Json)
 }
 
-/// Fills all CPUs until the process ends.
-async fn compute() -> Json<()> {
-    for _ in 0..2 * std::thread::available_parallelism().unwrap().get() {
-        tokio::task::spawn_blocking(|| {
-            loop {
-                std::hint::spin_loop();
-            }
-        });
-    }
-    Json(())
-}
-
 fn run_node(_: &str) {
     std::thread::spawn(|| {
         // The end of stdin means that the test is over.
@@ -61,7 +49,6 @@ fn run_node(_: &str) {
     };
     let routes = Router::new()
         .route("/start/{batch}", routing::get(start_batch))
-        .route("/compute", routing::get(compute))
         .route("/hang", routing::get(hang))
         .route("/grind", routing::get(grind));
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(
@@ -126,23 +113,6 @@ fn top_shows_a_child_that_fills_one_of_two_threads() {
     for start in ["NODE ", "job-7 ", "job.grind "] {
         assert!(text.lines().any(|line| line.starts_with(start)), "{start}: {output:?}");
     }
-}
-
-#[test]
-fn work_in_spawn_blocking_fills_its_node() {
-    let cluster = start_application(run_node);
-    let fullness = |number: usize| {
-        let top: ClusterTop = serde_json::from_value(cluster.get(1, "/cluster/top")).unwrap();
-        top.nodes[number].fullness.unwrap_or_default()
-    };
-    cluster.get(0, "/compute");
-
-    // Other tests take their share of the CPUs.
-    wait_until("the node is fuller than an idle one", PATIENCE, || {
-        let busy = fullness(0);
-        let idle = fullness(2);
-        check(busy > idle + 0.25, || format!("{busy} beside {idle}"))
-    });
 }
 
 #[test]
