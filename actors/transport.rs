@@ -139,6 +139,8 @@ pub trait Backend: Send + Sync + 'static {
     fn disconnect(&self, peer: &NodeBoot);
     /// See [`Transport::abandon_requests`]. Default: the requests wait for their deadlines.
     fn abandon_requests(&self, _peer: &NodeBoot, _services: &[Service]) {}
+    /// See [`Transport::before_replacing`]. Default: no connection is found dead.
+    fn before_replacing(&self, _listener: Arc<dyn Fn() + Send + Sync>) {}
     /// See [`Transport::cut_off`].
     fn cut_off(&self, _is_cut_off: bool) {}
     /// See [`Transport::set_lease`].
@@ -407,6 +409,12 @@ impl Transport {
             link.abandon_requests(|session, service| session.peer == *peer && services.contains(&service));
         }
         self.backend.abandon_requests(peer, services);
+    }
+
+    /// Sets the listener that is called before this node closes a session to replace it. [`Event::SessionDown`] comes only after
+    /// the session's requests have failed. The listener must not block, and may be called several times for one session.
+    pub fn before_replacing(&self, listener: Arc<dyn Fn() + Send + Sync>) {
+        self.backend.before_replacing(listener);
     }
 
     /// Ends all sessions on the real network and allows no new ones, or allows them again. It serves demonstrations; the

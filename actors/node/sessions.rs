@@ -40,6 +40,14 @@ pub(super) fn register_handlers(parts: &Arc<Opaque<NodeParts>>) {
     parts.members.sessions().subscribe("node", listener);
     parts.members.sessions().follow(transport);
 
+    // The calls that fail with a session ask the guard whether to try again, so it has to know first.
+    let weak_parts = Arc::downgrade(parts);
+    transport.before_replacing(Arc::new(move || {
+        if let Some(parts) = weak_parts.upgrade() {
+            parts.runtime.lease_guard.handle_session_replaced();
+        }
+    }));
+
     let ports = parts.runtime.ports.clone();
     let weak_parts = Arc::downgrade(parts);
     transport.on_control(

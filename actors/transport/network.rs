@@ -95,6 +95,7 @@ fn open_with(
             settings,
             lease: Mutex::default(),
             replacements: Mutex::default(),
+            before_replacing: Mutex::default(),
             origin: Instant::now(),
             handlers: RwLock::default(),
             links: Mutex::default(),
@@ -129,6 +130,7 @@ pub(super) struct Network {
     /// The cluster's lease. Zero until it is known.
     lease: Mutex<Duration>,
     pub(super) replacements: Mutex<Replacements>,
+    before_replacing: Mutex<Option<Arc<dyn Fn() + Send + Sync>>>,
     origin: Instant,
     handlers: RwLock<Handlers>,
     links: Mutex<Links>,
@@ -222,6 +224,14 @@ impl Network {
         self.control().notify(event);
     }
 
+    /// Tells the node that a session will be replaced. It must precede whatever closes that session.
+    pub(super) fn announce_replacement(&self) {
+        let listener = self.before_replacing.lock().clone();
+        if let Some(listener) = listener {
+            listener();
+        }
+    }
+
     /// Returns a number for a connection that this node dials. It is greater than the former ones, and differs from those of
     /// other nodes.
     pub(super) fn new_connection_id(&self) -> u64 {
@@ -280,6 +290,7 @@ impl Network {
         drop(links);
 
         if let Some(held) = held {
+            self.announce_replacement();
             held.close(DownReason::Replaced);
         }
         Some((link, predecessor))

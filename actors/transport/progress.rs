@@ -143,6 +143,9 @@ fn handle_dead(network: &Arc<Network>, link: &Arc<Link>, number: u64) {
         "connection delivers nothing while others do, replacing it; check firewalls and proxies if this repeats"
     );
 
+    if lane != Lane::Bulk {
+        network.announce_replacement();
+    }
     link.send(&SystemMessage::Dead { connection: number });
     request_report(network, link, Some(number));
     if lane == Lane::Bulk {
@@ -163,6 +166,7 @@ pub(super) fn handle_verdict(network: &Network, link: &Link, number: u64) {
     mark_dead(network, link, number);
     let lane = link.connections.lock().lane(number);
     if lane.is_some_and(|lane| lane != Lane::Bulk) {
+        network.announce_replacement();
         link.close(DownReason::Replaced);
     }
 }

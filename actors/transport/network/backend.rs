@@ -186,6 +186,10 @@ impl Backend for Arc<Network> {
         self.replacements.lock().counts(self.now())
     }
 
+    fn before_replacing(&self, listener: Arc<dyn Fn() + Send + Sync>) {
+        *self.before_replacing.lock() = Some(listener);
+    }
+
     fn cut_off(&self, is_cut_off: bool) {
         self.links().is_cut_off = is_cut_off;
         if is_cut_off {

@@ -28,6 +28,8 @@ static PROLONGS_TRANSFERS: AtomicBool = AtomicBool::new(false);
 pub(super) enum Work {
     Calls,
     Writes,
+    /// Writes to other nodes, of which some are likely to be under way when a session ends.
+    SlowWrites,
     Casts,
     Streams,
     Topics,
@@ -73,6 +75,11 @@ struct Tally {
 
 #[tumen::entity("tally")]
 impl Tally {
+    async fn raise_slowly(&mut self) {
+        sleep(Duration::from_millis(400)).await;
+        self.count += 1;
+    }
+
     fn raise(&mut self) {
         self.count += 1;
     }
@@ -133,6 +140,7 @@ async fn round(node: Node, Path((work, len)): Path<(Work, usize)>) -> Result<()>
                 node.entity::<Tally>(key.to_string()).raise().await?;
             }
         }
+        Work::SlowWrites => write_slowly(&node).await?,
         Work::Casts => {
             for desk in desks {
                 desk.cast().note(number)?;
@@ -155,6 +163,18 @@ async fn round(node: Node, Path((work, len)): Path<(Work, usize)>) -> Result<()>
 
 fn ensure(holds: bool, otherwise: &str) -> Result<()> {
     if holds { Ok(()) } else { Err(Error::failed(otherwise)) }
+}
+
+async fn write_slowly(node: &Node) -> Result<()> {
+    // Without a lease, only the snapshot still names the primaries.
+    let snapshot = node.snapshot().unwrap();
+    let is_remote = |key: &String| {
+        let partition = node.partition_for_key(key).unwrap();
+        snapshot.primary_of(partition.id).is_some_and(|(primary, _)| primary.node != *node.name())
+    };
+    let keys = (0..12).map(|number| format!("{}-{number}", node.name())).filter(is_remote);
+    try_join_all(keys.map(|key| async move { node.entity::<Tally>(key).raise_slowly().await })).await?;
+    Ok(())
 }
 
 async fn ping(node: &Node, number: u64) -> Result<()> {

@@ -79,7 +79,10 @@ impl Outcome {
         if !self.has_kept_children {
             problems.push("a child has restarted".to_owned());
         }
-        let repeatable = self.failures.iter().filter(|(work, _)| matches!(work, Work::Calls | Work::Writes));
+        let repeatable = self
+            .failures
+            .iter()
+            .filter(|(work, _)| matches!(work, Work::Calls | Work::Writes | Work::SlowWrites));
         // A lease ends before its connection is replaced.
         let may_carry_lease = matches!(self.lane, Lane::Control | Lane::Bypass);
         let unexpected = repeatable.filter(|(_, why)| !(may_carry_lease && why.contains(r#""no_quorum""#)));
@@ -180,6 +183,7 @@ impl Trial {
         let pair = [leader, (leader + offset) % 3];
         let mut works = vec![Work::Calls, Work::Writes, Work::Casts, Work::Streams, Work::Topics];
         works.extend((fault.lane == Lane::Bulk).then_some(Work::Transfers));
+        works.extend((fault.lane == Lane::Control).then_some(Work::SlowWrites));
 
         // Otherwise a transfer could end before the fault reaches it.
         self.prolong_transfers(pair, true);
