@@ -29,46 +29,38 @@
 //! | `unreadable` | which stored entities this program can't read |
 //! | `deadlock` | cycles between handlers that different callers started |
 
-mod backlogs;
-mod deadlock;
-mod effect_kind;
-mod events;
-mod exports;
-mod handler;
+mod backup;
+mod effects;
+mod handlers;
 mod host;
-mod in_place;
-pub(crate) mod index;
+mod hosting;
+pub(crate) mod indexes;
 mod kind;
-mod letter_budget;
-mod object;
-mod oversight;
-mod post;
-mod quorum;
-mod records;
-mod state_errors;
-mod store;
-mod timers;
-mod unread;
-mod unreadable;
+mod messages;
+mod partition;
+mod projections;
+mod schedules;
+mod scope;
+mod watches;
 mod worker;
 
-pub use backlogs::Backlogs;
-pub use effect_kind::{AttemptInfo, EffectError, EffectKind, EffectType};
-pub use in_place::InPlace;
-pub use index::changes::{IndexError, IndexValues};
-pub use index::comparison::{Compared, IndexRow, IndexSource, RoundError};
-pub use index::{Index, SharedIndexes};
+pub use self::handlers::timers::EntityTimers;
+pub use self::hosting::backlogs::Backlogs;
+pub use self::hosting::in_place::InPlace;
+pub use self::hosting::message_budget::LetterBudget;
+pub use self::indexes::changes::{IndexError, IndexValues};
+pub use self::indexes::comparison::{Compared, IndexRow, IndexSource, RoundError};
+pub use self::indexes::index::{Index, SharedIndexes};
+pub use self::kind::effect::{AttemptInfo, EffectError, EffectKind, EffectType};
+pub use self::kind::state_errors::{ReadStateError, WriteStateError};
+pub(crate) use self::partition::records::PARTITION_LEN_MAX;
+pub(crate) use self::partition::store::kinds_in;
+pub use self::partition::store::worker_kind;
+pub use self::projections::reader::Batch;
+pub use self::scope::outgoing::{CancelledEffect, Post};
 pub use kind::{
     EncodedState, EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, Hosting, LiveEntity,
     Trigger,
 };
-pub use letter_budget::LetterBudget;
-pub use post::{CancelledEffect, Post};
-pub(crate) use records::PARTITION_LEN_MAX;
-pub use state_errors::{ReadStateError, WriteStateError};
-pub(crate) use store::kinds_in;
-pub use store::worker_kind;
-pub use timers::EntityTimers;
-pub use tumen_core::entities::index::IndexInfo;
-pub use unread::Batch;
+pub use tumen_core::entities::indexes::IndexInfo;
 pub(crate) use worker::EntityWorker;

@@ -24,25 +24,21 @@
 //! compile the whole runtime again.
 
 pub mod actor_port;
+pub mod admission;
 mod alarm;
-mod backlog;
 pub mod call_chain;
 pub mod caller;
 pub mod calls;
-pub mod capacity;
 pub mod cluster;
 pub mod compat;
 pub mod crashes;
 pub mod entities;
 pub mod exchange;
-mod gate;
-pub mod limits;
 pub mod log_limit;
 pub mod names;
 pub mod node;
 pub mod node_supervisor;
 pub mod partitions;
-pub mod queue_budget;
 pub mod replication;
 pub mod restore_pause;
 pub mod streams;
@@ -50,7 +46,6 @@ mod striped;
 pub mod subscription;
 pub mod supervision;
 pub mod tasks;
-mod threads;
 pub mod trace;
 pub mod transport;
 pub mod upkeep;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::restore::{Clear, Restore, Stage};
-use tumen_core::entities::mail::effect::HOLD_KEY;
+use tumen_core::entities::effects::HOLD_KEY;
 use tumen_core::ids::ConfigVersion;
 
 use crate::watch;

@@ -6,16 +6,16 @@
 //!
 //! Replicas never decode a state. So they need no code of the application, and they keep entities of any kind and version.
 
-pub mod condition;
-pub mod events;
-pub mod export;
-pub mod index;
-pub mod mail;
-pub mod projection;
+pub mod backup;
+pub mod effects;
+pub mod handlers;
+pub mod indexes;
+pub mod messages;
+pub mod projections;
 pub mod requests;
 #[cfg(test)]
 mod tests;
-pub mod waits;
+pub mod watches;
 
 pub use crate::table::entities::{
     COLLECTIONS_MAX, EntityRecord, KEY_LEN_MAX, REMINDERS_MAX, Reminder, ReminderError, Reminders,

@@ -4,10 +4,10 @@ pub use bytes::Bytes;
 pub use serde;
 pub use tumen_actors::caller::changes::note_async;
 pub use tumen_actors::streams::Ticket as StreamTicket;
-pub use tumen_core::entities::index::PartType;
-pub use tumen_core::entities::index::requests::RowRange;
-pub use tumen_core::entities::mail::effect::EffectPolicy;
-pub use tumen_core::entities::projection::ProjectionInfo;
+pub use tumen_core::entities::effects::EffectPolicy;
+pub use tumen_core::entities::indexes::PartType;
+pub use tumen_core::entities::indexes::requests::RowRange;
+pub use tumen_core::entities::projections::ProjectionInfo;
 
 pub use crate::contexts::timers::Timed;
 pub use crate::entity::effects::projections::Projection;

@@ -63,5 +63,5 @@ pub use listing::Entities;
 pub use methods::EntityMethods;
 pub use sending::{MessageFor, Returned};
 pub use traits::{Entity, EntityAsyncQuery, EntityHandler, EntityQuery};
-pub use tumen_core::entities::events::{EventId, EventIdError};
+pub use tumen_core::entities::watches::events::{EventId, EventIdError};
 pub use tumen_core::entities::{KEY_LEN_MAX, REMINDERS_MAX, STATE_LEN_MAX};

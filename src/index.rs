@@ -66,8 +66,8 @@ pub(crate) use json::JsonLookup;
 pub use lookup::{Found, Lookup, PAGE_LEN_DEFAULT, Page};
 pub use matching::{Equals, Match, Prefix};
 pub use query::{Queried, QueryLookup, QueryPage};
-pub use tumen_core::entities::index::requests::PAGE_LEN_MAX;
-pub use tumen_core::entities::index::{INDEXES_MAX, VALUE_LEN_MAX, VALUES_MAX};
-pub(crate) use tumen_core::entities::index::{IndexInfo, PartType};
+pub use tumen_core::entities::indexes::requests::PAGE_LEN_MAX;
+pub use tumen_core::entities::indexes::{INDEXES_MAX, VALUE_LEN_MAX, VALUES_MAX};
+pub(crate) use tumen_core::entities::indexes::{IndexInfo, PartType};
 #[doc = include_str!("index/enum.md")]
 pub use tumen_macros::IndexEnum;

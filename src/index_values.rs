@@ -12,7 +12,7 @@ pub(crate) mod time;
 use std::collections::{BTreeSet, HashSet};
 use std::time::SystemTime;
 
-use tumen_core::entities::index::PartType;
+use tumen_core::entities::indexes::PartType;
 
 use self::time::Time;
 use crate::collections::{AsKey, Key};

@@ -23,7 +23,7 @@
 //!
 //! The [reference](crate::manual::reference::deadlines) has the rules.
 
-use tumen_actors::limits::DeclaredLimit;
+use tumen_actors::admission::limits::DeclaredLimit;
 use tumen_core::Kind;
 use tumen_core::admission::Size;
 

@@ -65,7 +65,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tumen_base::codec::STATE_LEN_MAX;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::mail::Tray;
+use tumen_core::entities::messages::Tray;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::{CollectionId, History, Part, TableChange, Write};
 

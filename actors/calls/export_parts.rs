@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::export::{ExportPart, encode_gap};
-use tumen_core::entities::mail::{Number, Tray};
+use tumen_core::entities::backup::{ExportPart, encode_gap};
+use tumen_core::entities::messages::{Number, Tray};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use crate::clock;

@@ -1,5 +1,9 @@
 //! The runtime's view of a kind of entity: bytes in, bytes out.
 
+pub(crate) mod effect;
+pub(crate) mod index_functions;
+pub(crate) mod state_errors;
+
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -8,9 +12,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_core::crashes::fingerprint;
-use tumen_core::entities::index::IndexInfo;
-use tumen_core::entities::mail::Letter;
-use tumen_core::entities::projection::ProjectionInfo;
+use tumen_core::entities::indexes::IndexInfo;
+use tumen_core::entities::messages::Letter;
+use tumen_core::entities::projections::ProjectionInfo;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::entities::{EntityRecord, Reminders};
 use tumen_core::partitions::fence::Fence;
@@ -20,15 +24,15 @@ use tumen_core::supervision::{Activity, Supervision};
 use tumen_core::table::CollectionId;
 use tumen_core::table::collections::ItemChanges;
 
-use super::backlogs::Backlogs;
-use super::effect_kind::EffectKind;
-use super::in_place::InPlace;
-use super::index::SharedIndexes;
-use super::index::changes::IndexValues;
-use super::letter_budget::LetterBudget;
-use super::post::Post;
-use super::state_errors::{ReadStateError, WriteStateError};
-use super::timers::EntityTimers;
+use self::effect::EffectKind;
+use self::state_errors::{ReadStateError, WriteStateError};
+use super::handlers::timers::EntityTimers;
+use super::hosting::backlogs::Backlogs;
+use super::hosting::in_place::InPlace;
+use super::hosting::message_budget::LetterBudget;
+use super::indexes::changes::IndexValues;
+use super::indexes::index::SharedIndexes;
+use super::scope::outgoing::Post;
 use crate::calls::state_machine::DurableLog;
 use crate::clock::Clock;
 use crate::supervision::{Overseer, StopSignal};

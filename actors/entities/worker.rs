@@ -8,8 +8,8 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tumen_core::partitions::entry::KindIndex;
 
 use super::host::{EntityHost, Now, Partition};
-use super::records::Records;
-use super::store::EntityStore;
+use super::partition::records::Records;
+use super::partition::store::EntityStore;
 use crate::alarm::Alarm;
 use crate::calls::WorkerInfo;
 use crate::cluster::LeaseGuard;

@@ -23,10 +23,10 @@ use tumen_core::supervision::ActorName;
 
 use super::child::{Arrival, ChildInbox};
 use super::conflicts::NameLost;
+use crate::admission::queue_budget::Entry;
 use crate::calls::delivery::Delivery;
 use crate::calls::mailbox::{Mailbox, MailboxPlace};
 use crate::cluster::LeaseGuard;
-use crate::queue_budget::Entry;
 use crate::supervision::{Overseer, Watched};
 use crate::watch;
 

@@ -56,6 +56,7 @@ use super::queue::{
 };
 use super::supervision_link::SupervisionLink;
 use super::table::NameTable;
+use crate::admission::queue_budget::{Entry, QueueLoad};
 use crate::caller::CallId;
 use crate::caller::changes;
 use crate::calls::call_ids::CallIds;
@@ -66,7 +67,6 @@ use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::opaque::Opaque;
 use crate::partitions::router::{CallOptions, call_error_of};
-use crate::queue_budget::{Entry, QueueLoad};
 use crate::task;
 use crate::transport::{Deadline, IncomingRequest, LaneError, Serve, ServeError, Service, Transport};
 use crate::watch;

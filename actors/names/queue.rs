@@ -27,9 +27,9 @@ use tumen_core::supervision::ActorName;
 
 use super::failure::{NameFailure, WAITING_ON_NODE_MAX};
 use super::messenger::dropped::{CastReceipt, DropReason};
+use crate::admission::queue_budget::{Charge, Entry, QueueBudget, QueueLoad, queued_size};
 use crate::caller::CallId;
 use crate::partitions::router::CallOptions;
-use crate::queue_budget::{Charge, Entry, QueueBudget, QueueLoad, queued_size};
 
 /// Reason why a queue is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -78,7 +78,7 @@ fn open_store(settings: &Settings, has_arbiter: bool) -> Result<Store, StartErro
         if expects_other_nodes { DamagedStorePolicy::StartEmpty } else { DamagedStorePolicy::Refuse };
 
     if let Some(data_dir) = &settings.data_dir {
-        crate::capacity::ballast::release_for_start(data_dir);
+        crate::admission::capacity::ballast::release_for_start(data_dir);
     }
 
     let Settings { name, clock, .. } = settings;

@@ -9,14 +9,14 @@ use tumen_core::cluster::capacity::{
     Budget, ByteSize, CHECK_EVERY, Level, Remedies, Report, Resource, Shortages, TableLens,
 };
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::entities::mail::BudgetUse;
+use tumen_core::entities::messages::BudgetUse;
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::sorting::{CollectOrdered, SharedSort};
 
 use super::cluster_view::ClusterView;
 use super::retained_report::RetainedReport;
 use crate::actor_port::ActorPort;
-use crate::capacity::{Meter, Usage};
+use crate::admission::capacity::{Meter, Usage};
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::pubsub::Hub;
 use crate::entities::LetterBudget;

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tumen_core::UnixMillis;
 use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::entities::mail::requests::Backlog;
+use tumen_core::entities::messages::requests::Backlog;
 
 use super::retained_report::RetainedReport;
 use crate::cluster::pubsub::Hub;

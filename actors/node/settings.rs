@@ -121,7 +121,7 @@ pub struct Settings {
     /// Minimum time for which an idempotency key is kept.
     pub key_retention: Duration,
     /// Limits of disk and memory.
-    pub capacity: crate::capacity::Settings,
+    pub capacity: crate::admission::capacity::Settings,
     /// Limits for the transfer of replicas: how many at a time, and how fast.
     pub pace: Pace,
     /// Creates the user's own assignment strategies.

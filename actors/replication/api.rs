@@ -25,8 +25,8 @@ use super::store::purging;
 use super::transfer::compress::CompressionStats;
 use super::transfer::schedule::TransferEvent;
 use super::{RepairStats, ReplicaStatus, Replication, Status};
+use crate::admission::capacity::Usage;
 use crate::calls::ClusterKinds;
-use crate::capacity::Usage;
 use crate::table::Table;
 
 impl Replication {

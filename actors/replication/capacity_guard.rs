@@ -11,7 +11,7 @@ use tumen_core::ids::GroupId;
 use tumen_core::partitions::replication::wire::Request;
 use tumen_core::storage::MemoryBudget;
 
-use crate::capacity::{Usage, WriteGate};
+use crate::admission::capacity::{Usage, WriteGate};
 
 /// Bounds of the write buffer of an arriving table, in bytes.
 const BUFFER_LEN_MIN: u64 = 256 << 10;

@@ -27,12 +27,12 @@ use super::run::catch_panic;
 use super::stop_signal::StopSignal;
 use super::tree::{TreeEntry, TreeRole};
 use super::watched::{Instance, Watched};
+use crate::admission::limits::Limits;
+use crate::admission::queue_budget::QueueBudget;
+use crate::admission::threads::Threads;
 use crate::caller::Callers;
 use crate::clock::Clock;
 use crate::crashes::Crashes;
-use crate::limits::Limits;
-use crate::queue_budget::QueueBudget;
-use crate::threads::Threads;
 use crate::usage::{Limit, Rates, Receiver, Row, Usage, View};
 
 /// Chooses the fault, if any, that a test injects into a handler or hook.

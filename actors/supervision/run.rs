@@ -28,8 +28,8 @@ use super::failure::{Failure, Panic};
 use super::ledger::Count;
 use super::overseer::{Fault, Injector};
 use super::watched::{Order, Waiter, Watched};
-use crate::gate::{Gate, Held};
-use crate::threads::{Handler, Line};
+use crate::admission::gate::{Gate, Held};
+use crate::admission::threads::{Handler, Line};
 use crate::usage::{COUNTED_FROM, Receiver, Sample};
 
 /// Why a handler or hook did not return.

@@ -91,9 +91,9 @@ pub enum Feature {
     Presence,
     /// The node reports the work of its actors, and obeys [pins](super::pins).
     Pins,
-    /// The node parks [waits](crate::entities::waits) for events and queries on lines.
+    /// The node parks [waits](crate::entities::watches::waits) for events and queries on lines.
     Waits,
-    /// The node keeps the unread events of [projections](crate::entities::projection).
+    /// The node keeps the unread events of [projections](crate::entities::projections).
     Projections,
 }
 

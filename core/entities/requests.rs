@@ -16,11 +16,11 @@ pub const GET: MessageId = MessageId(0x656e_7469_7479_0003);
 pub const SCAN: MessageId = MessageId(0x656e_7469_7479_0004);
 /// A prefix of ids. The reply is their number, a `u64`.
 pub const COUNT: MessageId = MessageId(0x656e_7469_7479_0005);
-/// A list of [`ExportPart`](super::export::ExportPart)s to store. The reply is empty.
+/// A list of [`ExportPart`](super::backup::ExportPart)s to store. The reply is empty.
 pub const RESTORE: MessageId = MessageId(0x656e_7469_7479_0006);
 /// An id. The reply lists the call chains of the messages that wait for this entity.
 pub const WAITERS: MessageId = MessageId(0x656e_7469_7479_0007);
-/// An [`Export`](super::export::Export). The reply is an [`ExportPage`](super::export::ExportPage).
+/// An [`Export`](super::backup::Export). The reply is an [`ExportPage`](super::backup::ExportPage).
 pub const EXPORT: MessageId = MessageId(0x656e_7469_7479_0008);
 
 /// A message of the application for one entity.

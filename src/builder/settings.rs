@@ -183,7 +183,7 @@ pub(super) fn settings(
         rebalance_children_after: config.rebalance_children_after,
         simulated_disk: None,
         stop_within: config.stop_deadline,
-        capacity: tumen_actors::capacity::Settings {
+        capacity: tumen_actors::admission::capacity::Settings {
             disk_limit: config.disk_limit.map(|size| size.0),
             memory_limit: config.memory_limit.map(|size| size.0),
             memory_budget: config.memory_budget.map(|size| size.0),

@@ -1,7 +1,8 @@
 //! An entity with the items of its collections.
 
-use tumen_core::entities::events::{EventId, StoredEvent};
-use tumen_core::entities::{EntityRecord, events};
+use tumen_core::entities::EntityRecord;
+use tumen_core::entities::watches::events;
+use tumen_core::entities::watches::events::{EventId, StoredEvent};
 
 use super::binding::CopiedItems;
 

@@ -2,7 +2,7 @@
 
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::export::{Cursor, ExportPage};
+use tumen_core::entities::backup::{Cursor, ExportPage};
 use tumen_core::entities::requests::{Page, SCAN, Scan};
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tumen_core::entities::condition::Condition;
+use tumen_core::entities::handlers::condition::Condition;
 
 use crate::entity::context::check_not_reserved;
 use crate::entity::{self, Entity, EntityContext, EntityHandler, MessageFor};

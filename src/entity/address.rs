@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::condition::Condition;
+use tumen_core::entities::handlers::condition::Condition;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::refusal::Refusal;

@@ -25,9 +25,9 @@ use serde::{Deserialize, Serialize};
 use tumen_actors::entities::{AttemptInfo, EffectError, EffectKind, EffectType};
 use tumen_core::compat::failure;
 use tumen_core::encoding::{self, Encoding};
-use tumen_core::entities::mail::effect::{self, EffectPolicy, History};
-use tumen_core::entities::mail::requests::Posted;
-use tumen_core::entities::mail::{Letter, MESSAGE_LEN_MAX};
+use tumen_core::entities::effects::{self, EffectPolicy, History};
+use tumen_core::entities::messages::requests::Posted;
+use tumen_core::entities::messages::{Letter, MESSAGE_LEN_MAX};
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, MessageId};
 
@@ -79,7 +79,7 @@ impl<E: Entity> Effects<'_, E> {
             Error::invalid(format!("the effect {} cannot be encoded: {why}; nothing changed", P::NAME))
         })?;
         let posted = Posted {
-            to: &effect::receiver(P::NAME, id.as_u128(), cx.key()),
+            to: &effects::receiver(P::NAME, id.as_u128(), cx.key()),
             message: MessageId::of(P::NAME).in_encoding(Encoding::Named),
             name: P::NAME,
             delay: Duration::ZERO,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use tumen_actors::partitions::router::CallOptions;
-use tumen_core::entities::condition::Condition;
+use tumen_core::entities::handlers::condition::Condition;
 use tumen_core::entities::requests::{CALL, QUERY};
 use tumen_core::partitions::request::MessageId;
 

@@ -5,7 +5,7 @@ use futures_util::{Stream, StreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_core::encoding::{self, Encoding};
-use tumen_core::entities::events::{EventId, QUERY_FOR_WATCH};
+use tumen_core::entities::watches::events::{EventId, QUERY_FOR_WATCH};
 
 use super::context::EntityContext;
 use super::entity_ref::EntityRef;

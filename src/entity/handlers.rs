@@ -18,8 +18,8 @@ use tumen_actors::entities::{
 use tumen_actors::table::Table;
 use tumen_core::Kind;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::mail::effect::EMIT;
-use tumen_core::entities::projection::{BATCH_MAX, ProjectionInfo};
+use tumen_core::entities::effects::EMIT;
+use tumen_core::entities::projections::{BATCH_MAX, ProjectionInfo};
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::refusal::{Refusal, refused};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};

@@ -2,7 +2,7 @@
 
 use tumen_actors::entities;
 use tumen_core::Kind;
-use tumen_core::entities::index::{INDEXES_MAX, IndexInfo};
+use tumen_core::entities::indexes::{INDEXES_MAX, IndexInfo};
 use tumen_core::ids::NameError;
 
 /// An index without the type of its values.

@@ -10,7 +10,7 @@ use tumen_actors::entities::{EncodedState, EntityScope, ReadStateError, WriteSta
 use tumen_actors::table::Table;
 use tumen_core::encoding::{self, Container, Encoding, Outcome, Place, Rewrite, rewrite};
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::events::holds_events;
+use tumen_core::entities::watches::events::holds_events;
 use tumen_core::partitions::refusal;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::CollectionId;

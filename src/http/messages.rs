@@ -11,10 +11,10 @@ use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use tumen_actors::partitions::router::Target;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::condition::Condition;
-use tumen_core::entities::events::{EventId, QUERY_FOR_WATCH};
-use tumen_core::entities::mail::requests::Posted;
+use tumen_core::entities::handlers::condition::Condition;
+use tumen_core::entities::messages::requests::Posted;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
+use tumen_core::entities::watches::events::{EventId, QUERY_FOR_WATCH};
 use tumen_core::partitions::request::{BODY_LEN_MAX, Reply};
 use tumen_core::supervision::{ActorName, Role};
 

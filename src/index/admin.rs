@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tumen_actors::task;
 use tumen_core::PartitionId;
-use tumen_core::entities::index::requests::{
+use tumen_core::entities::indexes::requests::{
     Check, CheckCursor, Checked, Find, Findings, NAMED_MAX, RowRange, Wanted,
 };
 

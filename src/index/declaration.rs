@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 
 use tumen_actors::entities::IndexError;
 use tumen_actors::supervision::{Panic, catch_panic};
-use tumen_core::entities::index::fingerprint;
+use tumen_core::entities::indexes::fingerprint;
 
 use super::{IndexInfo, IndexValue, IndexValues, Lookup, Match};
 use crate::entity::indexes::Declared;

@@ -1,7 +1,7 @@
 //! Lookups by the names of a kind and an index. They take values as texts, and return them as JSON.
 
 use serde_json::Value;
-use tumen_core::entities::index::requests::RowRange;
+use tumen_core::entities::indexes::requests::RowRange;
 
 use super::matching::{beginning_with, extended, prefix_rows};
 use super::{IndexInfo, Lookup, PartType};

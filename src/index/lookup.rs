@@ -8,7 +8,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use tumen_core::entities::KEY_LEN_MAX;
-use tumen_core::entities::index::requests::{Find, Findings, RowRange, Wanted};
+use tumen_core::entities::indexes::requests::{Find, Findings, RowRange, Wanted};
 
 use super::{Cursor, IndexInfo, PAGE_LEN_MAX, PartType, VALUE_LEN_MAX};
 use crate::entity::EntityMethods;

@@ -3,7 +3,7 @@
 use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, RangeTo, RangeToInclusive};
 use std::time::SystemTime;
 
-use tumen_core::entities::index::requests::RowRange;
+use tumen_core::entities::indexes::requests::RowRange;
 
 use crate::index_values::{IndexPart, IndexValue, ORDERED};
 

@@ -1,7 +1,7 @@
 //! Reads the rows of an index without the types of its values.
 
 use serde_json::Value;
-use tumen_core::entities::index::PartType;
+use tumen_core::entities::indexes::PartType;
 
 use super::time::Time;
 use super::{IndexValue, read_none};

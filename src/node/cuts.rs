@@ -9,7 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tumen_actors::clock::random_u64;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::WORKER_KIND;
-use tumen_core::entities::mail::requests::{BACKLOG, Backlog, CUT, CutPage, CutStep, DROP_ALL, Held};
+use tumen_core::entities::messages::requests::{BACKLOG, Backlog, CUT, CutPage, CutStep, DROP_ALL, Held};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::{Kind, PartitionId};
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::export::{Cursor, Export, ExportPage, ExportPart, decode_gap};
+use tumen_core::entities::backup::{Cursor, Export, ExportPage, ExportPart, decode_gap};
 use tumen_core::entities::requests::EXPORT;
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::table::collections;

@@ -18,9 +18,9 @@ use tokio_util::sync::CancellationToken;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::events::{EventId, EventPage, WATCH, Watch};
 use tumen_core::entities::split_id;
-use tumen_core::entities::waits::Question;
+use tumen_core::entities::watches::events::{EventId, EventPage, WATCH, Watch};
+use tumen_core::entities::watches::waits::Question;
 use tumen_core::partitions::request::CallError;
 
 use super::entity_records::EntityClient;

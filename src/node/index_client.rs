@@ -19,7 +19,7 @@ use tumen_actors::entities::EntityKinds;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::index::requests::{
+use tumen_core::entities::indexes::requests::{
     CHECK, Check, Checked, FIND, Find, Findings, OTHER_PROGRAM, Wanted,
 };
 use tumen_core::partitions::request::MessageId;

@@ -13,11 +13,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::mail::requests::{
+use tumen_core::entities::handlers::condition;
+use tumen_core::entities::messages::requests::{
     BACKLOG, Backlog, DROP_DELAYED, LIST, LIST_DELAYED, List, Listed, ORDER, Order, Posted, SEND, Search,
 };
-use tumen_core::entities::mail::{Letter, Number};
-use tumen_core::entities::{condition, split_id};
+use tumen_core::entities::messages::{Letter, Number};
+use tumen_core::entities::split_id;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::MessageId;
 use tumen_core::{PartitionId, UnixMillis};

@@ -2,7 +2,7 @@
 //! configuration store them, and each node applies them to itself.
 
 use serde::{Deserialize, Serialize};
-use tumen_actors::limits::DeclaredLimit;
+use tumen_actors::admission::limits::DeclaredLimit;
 use tumen_actors::node::Runtime;
 use tumen_core::admission::Size;
 use tumen_core::cluster::configuration::{Configuration, Invalid, Json, Key};

@@ -1,4 +1,4 @@
-//! This node's ends of the [lines](tumen_core::entities::waits) on which its readers wait for entities.
+//! This node's ends of the [lines](tumen_core::entities::watches::waits) on which its readers wait for entities.
 //!
 //! A partition's line opens with its first wait. A task collects the answers, and ends the line when it has no waits left.
 
@@ -17,7 +17,7 @@ use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::{call_chain, codec, task};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::split_id;
-use tumen_core::entities::waits::{Accepted, COLLECT, Collect, Collected, Question, WAIT, Wait};
+use tumen_core::entities::watches::waits::{Accepted, COLLECT, Collect, Collected, Question, WAIT, Wait};
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::routing::RouteError;

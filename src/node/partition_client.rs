@@ -12,7 +12,7 @@ use tumen_core::cluster::release::Release;
 use tumen_core::cluster::restore::{CONFIRM, Clear, Confirm};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::mail::requests::DROP_ALL;
+use tumen_core::entities::messages::requests::DROP_ALL;
 use tumen_core::entities::requests::RESTORE;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::refusal::Refusal;

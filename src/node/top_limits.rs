@@ -1,6 +1,6 @@
 //! The load of this node's concurrency limits, for `tumen top`.
 
-use tumen_actors::limits::ConcurrencyLimit;
+use tumen_actors::admission::limits::ConcurrencyLimit;
 use tumen_actors::node::Runtime;
 use tumen_core::admission::{Tenant, TenantLoad};
 use tumen_core::sorting::SharedSort;

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding;
-use tumen_core::entities::waits::Question;
+use tumen_core::entities::watches::waits::Question;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::lines::{Lines, Progress};

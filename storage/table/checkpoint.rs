@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Buf;
 use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::index::is_index;
+use tumen_core::entities::indexes::is_index;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::{CollectionId, History, Row, Write};
 

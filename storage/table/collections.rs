@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tumen_core::entities::mail::{MARKS, Tray};
+use tumen_core::entities::messages::{MARKS, Tray};
 use tumen_core::table::{CollectionId, Row, collections};
 
 use super::space::{AnyRow, Deletions, ROW_OVERHEAD};

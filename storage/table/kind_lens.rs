@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::index::is_index;
+use tumen_core::entities::indexes::is_index;
 use tumen_core::table::CollectionId;
 
 use super::space::AnyRow;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::index::is_index;
+use tumen_core::entities::indexes::is_index;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::{CollectionId, Row, Write};
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tumen_core::entities::mail::Tray;
+use tumen_core::entities::messages::Tray;
 use tumen_core::partitions::session::key_rows::{self, ErasableReply};
 use tumen_core::table::values::ValueRow;
 use tumen_core::table::{History, Part, Row, Write, put_sized, take_sized};

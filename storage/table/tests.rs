@@ -9,7 +9,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tumen_core::entities::Reminders;
-use tumen_core::entities::export::ExportPart;
+use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::storage::MemoryBudget;
 use tumen_core::table::values::ValueRow;

@@ -21,11 +21,11 @@ use tumen_core::partitions::request::{CallError, MessageId};
 
 pub(crate) use self::running::{Handlers, Permission};
 use super::Delivery;
-use crate::backlog::{Backlog, LONG_FROM};
+use crate::admission::backlog::{Backlog, LONG_FROM};
+use crate::admission::gate::{Claim, Gate};
+use crate::admission::limits::{LimitedMethod, Watch};
 use crate::caller::Caller;
 use crate::calls::inbox::release_receiver;
-use crate::gate::{Claim, Gate};
-use crate::limits::{LimitedMethod, Watch};
 use crate::supervision::Watched;
 use crate::usage::Limit;
 

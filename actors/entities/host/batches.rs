@@ -12,24 +12,24 @@ use std::task::Poll;
 use bytes::Buf;
 use futures_util::FutureExt;
 use tumen_core::call_chain::CallChain;
-use tumen_core::entities::mail::Letter;
+use tumen_core::entities::messages::Letter;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::entities::{EntityRecord, split_id};
 use tumen_core::partitions::request::CallError;
 
 use super::EntityHost;
-use super::activations::{Activation, ActivationPlace, Cause};
-use super::handler_batch::{Admitted, Ended, Running};
-use super::lanes::Lane;
+use crate::admission::gate::{Claim, Gate};
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::Turn;
 use crate::crashes::Noting;
-use crate::entities::handler::{HandlerRun, Instance};
+use crate::entities::handlers::activations::{Activation, ActivationPlace, Cause};
+use crate::entities::handlers::batch::{Admitted, Ended, Running};
+use crate::entities::handlers::concurrency::Lane;
+use crate::entities::handlers::run::{HandlerRun, Instance};
 use crate::entities::kind::{EntityScope, Trigger};
-use crate::entities::oversight::Oversight;
-use crate::entities::post::Post;
-use crate::entities::store::malformed;
-use crate::gate::{Claim, Gate};
+use crate::entities::partition::oversight::Oversight;
+use crate::entities::partition::store::malformed;
+use crate::entities::scope::outgoing::Post;
 
 impl EntityHost {
     /// Adds a call for a free entity to the batch, or answers it.
@@ -91,7 +91,7 @@ impl EntityHost {
     }
 
     /// Begins a handler of a free entity.
-    pub(super) fn begin(&mut self, place: ActivationPlace, cause: Cause, trigger: Trigger) {
+    pub(crate) fn begin(&mut self, place: ActivationPlace, cause: Cause, trigger: Trigger) {
         let activation = &self.active[place];
         let kind = Arc::clone(&activation.kind);
         let stored = activation.stored.clone();

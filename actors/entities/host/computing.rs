@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use tumen_core::entities::requests::Envelope;
 
 use super::EntityHost;
-use crate::backlog::LONG_FROM;
+use crate::admission::backlog::LONG_FROM;
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::{Turn, TurnEntity};
 

@@ -3,24 +3,25 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tumen_core::entities::mail::{Moves, Tray};
+use tumen_core::entities::messages::{Moves, Tray};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::ActorName;
 
-use super::activations::{ActivationPlace, Cause, InboxLetter};
-use super::handler_batch::{Ended, EndedCall};
-use super::projections::Additions;
-use super::verdicts::Verdict;
-use super::{EntityHost, verdicts};
+use super::EntityHost;
 use crate::calls::delivery::turns::Turn;
-use crate::entities::handler::{HandlerResult, Update};
-use crate::entities::object::Object;
-use crate::entities::oversight::Ending;
+use crate::entities::handlers::activations::{ActivationPlace, Cause, InboxLetter};
+use crate::entities::handlers::batch::{Ended, EndedCall};
+use crate::entities::handlers::object::Object;
+use crate::entities::handlers::run::{HandlerResult, Update};
+use crate::entities::messages::retries;
+use crate::entities::messages::retries::Verdict;
+use crate::entities::partition::oversight::Ending;
+use crate::entities::projections::writes::Additions;
 
 impl EntityHost {
     /// Prepares the log entry of a handler. The steps fill in one [`Ended`] in place, because it is large.
-    pub(super) fn handle_ended(
+    pub(crate) fn handle_ended(
         &mut self,
         place: ActivationPlace,
         result: HandlerResult,
@@ -143,7 +144,7 @@ impl EntityHost {
     fn conclude_letter(&mut self, ended: &mut Ended, letter: &InboxLetter, reply: &Reply, ending: Ending) {
         if let Err(why) = reply {
             let verdict = Verdict::of(why, ending, self.active[ended.place].kind.retry_messages_for);
-            ended.moves = verdicts::judge(&self.partition, &mut self.mail, letter, verdict).map(Box::new);
+            ended.moves = retries::judge(&self.partition, &mut self.mail, letter, verdict).map(Box::new);
         }
 
         let is_rejected = ending == Ending::Rejected;

@@ -3,32 +3,35 @@
 use std::sync::Arc;
 
 use tumen_core::cluster::restore::Clear;
-use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
-use tumen_core::entities::export::Export;
-use tumen_core::entities::index::requests::{CHECK, FIND};
-use tumen_core::entities::mail::effect::REPORT;
-use tumen_core::entities::mail::requests::{
+use tumen_core::entities::backup::Export;
+use tumen_core::entities::effects::REPORT;
+use tumen_core::entities::indexes::requests::{CHECK, FIND};
+use tumen_core::entities::messages::requests::{
     BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
     LIST_EFFECTS, ORDER, SEND,
 };
-use tumen_core::entities::projection::LAGS;
+use tumen_core::entities::projections::LAGS;
 use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
-use tumen_core::entities::waits::{COLLECT, WAIT};
+use tumen_core::entities::watches::events::{QUERY_FOR_WATCH, WATCH};
+use tumen_core::entities::watches::waits::{COLLECT, WAIT};
 use tumen_core::partitions::refusal::{NEEDS_CUT, Refusal};
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::handler_batch::BATCH_LEN;
-use super::reads::Finished;
-use super::{EntityHost, arrivals, delayed, orders, queues, restores, waits, watches};
+use super::{EntityHost, restores};
 use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::request_counters::BatchCounters;
 use crate::codec;
-use crate::entities::store::{encode_reply, malformed};
+use crate::entities::handlers::batch::BATCH_LEN;
+use crate::entities::handlers::mailboxes;
+use crate::entities::messages::{dead_letters, delayed, inbox};
+use crate::entities::partition::reads::Finished;
+use crate::entities::partition::store::{encode_reply, malformed};
+use crate::entities::watches::{long_polls, waits};
 use crate::table::{Table, from_caches};
 
 impl EntityHost {
     /// Handles messages that arrived together.
-    pub(in crate::entities) fn handle_batch(&mut self, batch: Vec<Delivery>) {
+    pub(crate) fn handle_batch(&mut self, batch: Vec<Delivery>) {
         self.read_clocks();
         self.queues.handle_received(batch.len());
         let mut counters = BatchCounters::accept(Arc::clone(self.partition.slot.counters()), batch.len());
@@ -85,11 +88,11 @@ impl EntityHost {
                 (Ok(()), DELIVER) => self.arrivals.push(&mut self.mail, delivery),
                 (Ok(()), REPORT) => self.effects.handle_report(&self.partition, &mut self.mail, delivery),
                 (Ok(()), SEND) => {
-                    let is_new = arrivals::handle_posted(&self.partition, &mut self.mail, delivery);
+                    let is_new = inbox::handle_posted(&self.partition, &mut self.mail, delivery);
                     self.letters_left += usize::from(is_new);
                 }
                 (Ok(()), WATCH | QUERY_FOR_WATCH) if self.partition.records.read().has_files() => {
-                    let job = watches::prefetch(&self.partition, &delivery);
+                    let job = long_polls::prefetch(&self.partition, &delivery);
                     self.reads.prefetch(delivery, job);
                 }
                 (Ok(()), WAIT) if self.partition.records.read().has_files() => {
@@ -103,8 +106,10 @@ impl EntityHost {
                 }
                 (Ok(()), CHECK) => reads.extend(self.indexes.handle_check(&self.partition, delivery)),
                 (Ok(()), CUT) => self.cuts.handle(&self.partition, &mut self.mail, &self.reads, delivery),
-                (Ok(()), ORDER) => self.prefetch(delivery, orders::prefetch),
-                (Ok(()), LIST) => orders::handle_list(&self.partition, &self.mail, &self.reads, delivery),
+                (Ok(()), ORDER) => self.prefetch(delivery, dead_letters::prefetch),
+                (Ok(()), LIST) => {
+                    dead_letters::handle_list(&self.partition, &self.mail, &self.reads, delivery)
+                }
                 (Ok(()), LIST_DELAYED) => {
                     let body = delivery.body.clone();
                     self.reads.answer_later(delivery, move |table| delayed::list(table, &body));
@@ -115,7 +120,7 @@ impl EntityHost {
                     self.prefetch(delivery, restores::prefetch_cleared);
                 }
                 (Ok(()), WAITERS) => {
-                    let reply = queues::waiters(&self.active, self.partition.now.instant, &delivery.body);
+                    let reply = mailboxes::waiters(&self.active, self.partition.now.instant, &delivery.body);
                     delivery.reply(reply);
                 }
                 (Ok(()), _) if delivery.is_session_request() => {
@@ -144,9 +149,9 @@ impl EntityHost {
         let message = delivery.message;
         let body = &delivery.body;
         match message {
-            BACKLOG => Some(orders::backlog(&self.partition, &self.mail, body)),
-            LIST_EFFECTS => Some(orders::list_effects(&self.mail, body)),
-            COUNT_RECEIVED => Some(arrivals::count_received(&self.mail)),
+            BACKLOG => Some(dead_letters::backlog(&self.partition, &self.mail, body)),
+            LIST_EFFECTS => Some(dead_letters::list_effects(&self.mail, body)),
+            COUNT_RECEIVED => Some(inbox::count_received(&self.mail)),
             LAGS => Some(encode_reply(&self.projections.lags(&self.mail))),
             COUNT_SENT => Some(self.couriers.count_sent(&self.mail, body)),
             EXPORT if self.needs_cut(body) => Some(Err(Refusal::NeedsCut.error(NEEDS_CUT))),
@@ -208,9 +213,15 @@ impl EntityHost {
         match delivery.message {
             WAIT => self.waits.handle_wait(&self.partition, &mut self.mail, delivery),
             WATCH => self.watches.handle_watch(&self.partition, &mut self.mail, delivery),
-            QUERY_FOR_WATCH => watches::handle_query(&self.partition, &mut self.mail, delivery),
+            QUERY_FOR_WATCH => long_polls::handle_query(&self.partition, &mut self.mail, delivery),
             ORDER => {
-                orders::carry_out(&self.partition, &mut self.mail, &self.active, &self.suspects, delivery);
+                dead_letters::carry_out(
+                    &self.partition,
+                    &mut self.mail,
+                    &self.active,
+                    &self.suspects,
+                    delivery,
+                );
             }
             DROP_DELAYED => delayed::handle_drop(&self.partition, &mut self.mail, delivery),
             RESTORE => self.write_parts(delivery),

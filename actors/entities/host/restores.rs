@@ -1,30 +1,30 @@
-//! Replaces entities by the [parts](tumen_core::entities::export) of a backup.
+//! Replaces entities by the [parts](tumen_core::entities::backup) of a backup.
 
 use bytes::Bytes;
 use tumen_core::SortedMap;
 use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::cluster::restore::{Clear, Stage};
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::export::ExportPart;
-use tumen_core::entities::mail::effect::PREFIX;
-use tumen_core::entities::mail::requests::stamp;
-use tumen_core::entities::mail::{Moves, Tray};
+use tumen_core::entities::backup::ExportPart;
+use tumen_core::entities::effects::PREFIX;
+use tumen_core::entities::messages::requests::stamp;
+use tumen_core::entities::messages::{Moves, Tray};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::{Payload, collections};
 
 use super::EntityHost;
-use super::activations::Activations;
-use super::handler_batch::HandlerBatch;
-use super::mail::{Mail, MailEntry};
-use super::partition::Partition;
-use super::projections::{self, Additions, Projections};
 use crate::calls::delivery::{Answer, Delivery};
 use crate::calls::state_machine::DurableLog;
 use crate::codec;
-use crate::entities::index::changes::IndexChanges;
-use crate::entities::index::functions;
-use crate::entities::store::malformed;
+use crate::entities::handlers::activations::Activations;
+use crate::entities::handlers::batch::HandlerBatch;
+use crate::entities::indexes::changes::IndexChanges;
+use crate::entities::kind::index_functions;
+use crate::entities::messages::store::{Mail, MailEntry};
+use crate::entities::partition::Partition;
+use crate::entities::partition::store::malformed;
+use crate::entities::projections::writes::{self, Additions, Projections};
 use crate::table::Table;
 
 const ONLY_IN_RESTORE: &str = "messages are replaced only by a restore that has paused the application and dropped the \
@@ -55,7 +55,7 @@ impl EntityHost {
         let read = if Clear::is_id(delivery.message) { cleared_records } else { replaced_records };
         self.reads.prefetch_with(delivery, async move {
             let records = table.run(move |table| read(table, &body)).await;
-            functions::try_all(&kinds, &records).await;
+            index_functions::try_all(&kinds, &records).await;
         });
     }
 
@@ -250,7 +250,7 @@ fn restoring(
                 if !has_dropped_letters(partition, mail) {
                     return Err(CallError::Rejected(ONLY_IN_RESTORE.into()));
                 }
-                if !projections::restore_cursor(partition, mail, change, &mut moves) {
+                if !writes::restore_cursor(partition, mail, change, &mut moves) {
                     changes.write_items(Payload::Encoded(bytes.slice_ref(change)), change.len())?;
                 }
             }

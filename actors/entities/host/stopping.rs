@@ -14,9 +14,9 @@ use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::ActorName;
 
 use super::EntityHost;
-use super::activations::{ActivationPlace, Cause};
 use crate::alarm::Alarm;
 use crate::calls::delivery::Delivery;
+use crate::entities::handlers::activations::{ActivationPlace, Cause};
 use crate::entities::kind::Trigger;
 use crate::supervision::{Count, Watched};
 
@@ -43,7 +43,7 @@ pub(super) fn subscribe_restarts(watched: &Watched, alarm: &Alarm) -> UnboundedR
 
 impl EntityHost {
     /// Drops `done` when the handlers and effects that run now are logged.
-    pub(in crate::entities) fn handle_finish(&mut self, done: oneshot::Sender<()>) {
+    pub(crate) fn handle_finish(&mut self, done: oneshot::Sender<()>) {
         self.read_clocks();
         let done = Arc::new(done);
         self.effects.finish(&done);
@@ -68,7 +68,7 @@ impl EntityHost {
     }
 
     /// The node stops. Deactivates each active entity once it is free, and then drops `done`. Messages are still handled.
-    pub(in crate::entities) fn handle_node_stopping(&mut self, done: oneshot::Sender<()>) {
+    pub(crate) fn handle_node_stopping(&mut self, done: oneshot::Sender<()>) {
         self.read_clocks();
         self.phase = Phase::Deactivating;
         let done = Arc::new(done);
@@ -80,7 +80,7 @@ impl EntityHost {
     }
 
     /// The partition moves or the node stops, and the slot is closed. Waits for the running handlers and deactivates all entities.
-    pub(in crate::entities) async fn hand_over(&mut self) {
+    pub(crate) async fn hand_over(&mut self) {
         self.read_clocks();
         for place in self.active.places() {
             self.deactivate(place);

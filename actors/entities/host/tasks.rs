@@ -15,11 +15,11 @@ use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::supervision::{ActorName, Supervision};
 
 use super::EntityHost;
-use super::activations::{Activation, ActivationPlace, Cause};
-use super::partition::SLEEP_MAX;
 use crate::calls::delivery::Delivery;
 use crate::clock::random_u64;
+use crate::entities::handlers::activations::{Activation, ActivationPlace, Cause};
 use crate::entities::kind::Trigger;
+use crate::entities::partition::SLEEP_MAX;
 use crate::supervision::{Count, Interrupted};
 use crate::tasks::{NEWS_AT_ONCE, News, Owner, Spawner, Tasks};
 
@@ -30,7 +30,7 @@ const CHECK_AFTER_MIN: Duration = Duration::from_secs(1);
 pub(super) type Woken = Arc<Mutex<Vec<Arc<str>>>>;
 
 /// The tasks of an active entity. They end when this is dropped.
-pub(super) struct EntityTasks {
+pub(crate) struct EntityTasks {
     tasks: Tasks,
     waker: Waker,
     /// Number of their messages since other messages had a turn.
@@ -165,7 +165,7 @@ impl EntityHost {
 
 impl Activation {
     /// The spawner for a new object.
-    pub(super) fn spawner(&self) -> Spawner {
+    pub(crate) fn spawner(&self) -> Spawner {
         self.tasks.as_ref().map(|linked| Spawner::of(linked.tasks.clone())).unwrap_or_default()
     }
 

@@ -17,13 +17,13 @@ use super::cast_batch::{CastBatch, Source, Stub};
 use super::direct_casts::DirectCast;
 use super::dropped::DropReason;
 use super::frames::{Ended, EndedRange, HOLD_MAX, LinkRequest, Offered, REPEAT_FOR, Step};
+use crate::admission::queue_budget::Entry;
 use crate::calls::delivery::{AttemptOutcome, Delivery, has_fields};
 use crate::calls::mailbox::Mailbox;
 use crate::cluster::LeaseGuard;
 use crate::names::child::Arrival;
 use crate::names::local_actors::{LocalActors, MailboxPermit};
 use crate::names::table::NameTable;
-use crate::queue_budget::Entry;
 use crate::transport::{DATA_LEN_MAX, Deadline, IncomingRequest, Responder, ServeError};
 use crate::{codec, task};
 

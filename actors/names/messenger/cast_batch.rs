@@ -11,9 +11,9 @@ use tumen_core::partitions::request::{CallError, MessageId};
 use super::Ending;
 use super::arrivals::Inbound;
 use super::direct_casts::{DirectCast, Origin};
+use crate::admission::queue_budget::{SHORT_QUEUE, queued_size};
 use crate::calls::mailbox::Mailbox;
 use crate::names::queue::NameQueue;
-use crate::queue_budget::{SHORT_QUEUE, queued_size};
 
 /// Number of places in the mailbox that are freed at once. A sender on another thread writes the same counter.
 const FREED_TOGETHER: usize = 32;

@@ -14,11 +14,11 @@ use tumen_core::partitions::request::{BODY_LEN_MAX, MessageId};
 use super::cast_batch::{CastBatch, Source, Stub};
 use super::dropped::CastReceipt;
 use super::{Ending, Messenger, MessengerParts, Recipient};
+use crate::admission::queue_budget::queued_size;
 use crate::calls::inbox::{Refused, release_in_long_burst};
 use crate::names::child::{Arrival, ChildMsg};
 use crate::names::queue::{InFlight, NameMessage, NameQueue, Sender, ShardChoice};
 use crate::partitions::router::CallOptions;
-use crate::queue_budget::queued_size;
 use crate::transport::Deadline;
 
 /// One such cast.

@@ -31,8 +31,8 @@ use super::direct_casts::{DirectCast, Origin};
 use super::dropped::DropReason;
 use super::frames::{Ended, EndedRange, LINK_ACTOR, LinkRequest, Offered, REPEAT_FOR, Step};
 use super::{ActorHeader, Ending, OnEnd, Parcel};
+use crate::admission::queue_budget::{Entry, QueueBudget};
 use crate::clock::Clock;
-use crate::queue_budget::{Entry, QueueBudget};
 use crate::transport::{DATA_LEN_MAX, Deadline, LaneError, Service, Transport};
 use crate::{codec, task};
 

@@ -8,8 +8,8 @@ use tokio::runtime::Handle;
 use tumen_core::cluster::founding::members_file::KnownMember;
 
 use super::reports;
+use crate::admission::capacity::Meter;
 use crate::calls::KindsByGroup;
-use crate::capacity::Meter;
 use crate::node::lifecycle::StartError;
 use crate::node::partition_reports::PartitionReports;
 use crate::node::parts::NodeParts;

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tumen_core::cluster::configuration::{ExpectedVersion, Json, Key};
 use tumen_core::cluster::power_cuts;
 use tumen_core::cluster::restore::Restore;
-use tumen_core::entities::mail::effect::HOLD_KEY;
+use tumen_core::entities::effects::HOLD_KEY;
 use tumen_core::ids::{ConfigVersion, PartitionId};
 
 use super::Runtime;

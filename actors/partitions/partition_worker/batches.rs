@@ -18,7 +18,7 @@ use tumen_core::partitions::request_stats::Ending;
 
 use super::life::Life;
 use super::{PartitionWorker, PartitionWorkerState};
-use crate::backlog::LONG_FROM;
+use crate::admission::backlog::LONG_FROM;
 use crate::call_chain;
 use crate::calls::cast_order::{BATCH_WITHIN, CastOrder};
 use crate::calls::delivery::Delivery;

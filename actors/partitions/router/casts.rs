@@ -39,11 +39,11 @@ use self::batch::{BATCH_LEN_MAX, BATCHES_KIB_MAX};
 use self::line::Line;
 use self::run::{FailedTry, RUN_LEN_MAX};
 use super::{Call, CallOptions, Router, Target};
+use crate::admission::queue_budget::{Entry, QueueBudget, queued_size};
 use crate::call_chain;
 use crate::caller::changes;
 use crate::calls::drop_reason::DropReason;
 use crate::calls::inbox::release_in_long_burst;
-use crate::queue_budget::{Entry, QueueBudget, queued_size};
 use crate::transport::Deadline;
 use crate::usage::Limit;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tumen_core::entities::mail::requests::{Posted, SEND};
+use tumen_core::entities::messages::requests::{Posted, SEND};
 use tumen_core::entities::requests::{CALL, Envelope};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::content::Digest;

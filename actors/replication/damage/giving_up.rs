@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::entities::index::STAMP;
-use tumen_core::entities::mail::MARKS;
+use tumen_core::entities::indexes::STAMP;
+use tumen_core::entities::messages::MARKS;
 use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::damage::{LostRows, RowsNotGivenUp};
 use tumen_core::partitions::identity::LogPosition;

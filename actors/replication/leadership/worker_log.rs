@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::{MappedMutexGuard, Mutex};
 use tokio::sync::oneshot;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::mail::Tray;
+use tumen_core::entities::messages::Tray;
 use tumen_core::ids::{ConfigVersion, Epoch, PartitionId};
 use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
 use tumen_core::partitions::failure::Cause;

@@ -4,7 +4,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::time::Moment;
 
 use super::{DiskState, Inner, LocalReplica, ReplicaActions, TableUsage};
-use crate::capacity::Stored;
+use crate::admission::capacity::Stored;
 use crate::table::Table;
 
 impl LocalReplica {

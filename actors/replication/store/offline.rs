@@ -23,7 +23,7 @@ use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::control::ControlState;
 use tumen_core::cluster::kinds::Numbering;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::entities::mail::{MARKS, Marks, Number, Tray};
+use tumen_core::entities::messages::{MARKS, Marks, Number, Tray};
 use tumen_core::ids::{GroupId, Kind, PartitionId};
 use tumen_core::names::Directory;
 use tumen_core::partitions::replication::Body;

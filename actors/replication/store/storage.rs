@@ -11,7 +11,7 @@ use tumen_core::ids::PartitionId;
 use tumen_core::storage::{StoreMark, Writes};
 
 use super::{Disk, records, snapshot, with_records};
-use crate::capacity::Stored;
+use crate::admission::capacity::Stored;
 use crate::replication::local_node::LocalNode;
 use crate::replication::replica::LocalReplica;
 use crate::replication::replica_table::ReplicaTable;

@@ -167,7 +167,7 @@ impl EntityRecord {
         self.collection_ids().binary_search(&collection.0).is_ok()
     }
 
-    /// Identity of the [copy](crate::entities::export) from which the entity was restored. 0 after its next handler.
+    /// Identity of the [copy](crate::entities::backup) from which the entity was restored. 0 after its next handler.
     pub fn mark(&self) -> u64 {
         if !self.has_collections() {
             return 0;

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_actors::entities::{AttemptInfo, Batch, EffectError, EffectKind, EffectType};
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::mail::Letter;
-use tumen_core::entities::mail::effect::EffectPolicy;
-use tumen_core::entities::projection::{self, ProjectionInfo, Unread};
+use tumen_core::entities::effects::EffectPolicy;
+use tumen_core::entities::messages::Letter;
+use tumen_core::entities::projections::{self, ProjectionInfo, Unread};
 
 use super::{EffectContext, EffectId, classify};
 use crate::entity::{EntityEvents, state};
@@ -168,7 +168,7 @@ async fn context(node: &NodeCell, letter: Letter<'_>, info: Arc<AttemptInfo>) ->
 
 fn read<E: EntityEvents>(batch: &Batch, unread: &Unread) -> Result<Projected<E>> {
     let change = match (&unread.change, &batch.state) {
-        (projection::Change::Event(event), _) => {
+        (projections::Change::Event(event), _) => {
             Change::Event(decode(event, Encoding::Named).map_err(|why| {
                 Error::refused(format!(
                     "event {} cannot be read: {why}; deploy a version that can, or skip it",
@@ -176,13 +176,13 @@ fn read<E: EntityEvents>(batch: &Batch, unread: &Unread) -> Result<Projected<E>>
                 ))
             })?)
         }
-        (projection::Change::State, Some((record, table))) => Change::State(state::read(record, table)?),
-        (projection::Change::State, None) => return Err(Error::refused("the state is missing")),
-        (projection::Change::Reset, _) => Change::Reset,
-        (projection::Change::Deleted | projection::Change::DeletedAfterGap, _) => Change::Deleted,
+        (projections::Change::State, Some((record, table))) => Change::State(state::read(record, table)?),
+        (projections::Change::State, None) => return Err(Error::refused("the state is missing")),
+        (projections::Change::Reset, _) => Change::Reset,
+        (projections::Change::Deleted | projections::Change::DeletedAfterGap, _) => Change::Deleted,
     };
     let follows_gap =
-        matches!(unread.change, projection::Change::State | projection::Change::DeletedAfterGap);
+        matches!(unread.change, projections::Change::State | projections::Change::DeletedAfterGap);
     Ok(Projected { position: i64::try_from(unread.position).unwrap_or(i64::MAX), change, follows_gap })
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::partitions::router::CallOptions;
-use tumen_core::entities::condition::Condition;
+use tumen_core::entities::handlers::condition::Condition;
 
 use super::EntityMethods;
 use crate::entity::{Entity, EntityContext, EntityHandler, EntityRef, Returned};

@@ -1,7 +1,7 @@
 //! Metrics of the application's actors on this node, by role and kind.
 
-use tumen_actors::limits::LimitReport;
-use tumen_actors::queue_budget::QueueBudget;
+use tumen_actors::admission::limits::LimitReport;
+use tumen_actors::admission::queue_budget::QueueBudget;
 use tumen_actors::supervision::{Count, KindCount, KindMailboxes, Overseer};
 use tumen_actors::usage::{Row, Tally};
 use tumen_core::SortedMap;

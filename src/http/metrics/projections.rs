@@ -1,6 +1,6 @@
 //! Metrics of the projections in the partitions that this node leads.
 
-use tumen_core::entities::projection::{Lag, short_name};
+use tumen_core::entities::projections::{Lag, short_name};
 
 use super::page::{Kind, Page, Seconds};
 use crate::node::Node;

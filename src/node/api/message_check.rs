@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::mail::requests::{COUNT_RECEIVED, COUNT_SENT};
-use tumen_core::entities::mail::{Gap, Number, Received, Sent};
+use tumen_core::entities::messages::requests::{COUNT_RECEIVED, COUNT_SENT};
+use tumen_core::entities::messages::{Gap, Number, Received, Sent};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::sorting::CollectOrdered;
 

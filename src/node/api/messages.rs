@@ -1,7 +1,7 @@
 //! Lets operators look after sent messages that fail, wait or are dead, and list, hold and release effects.
 
 use tumen_core::cluster::feature::Feature;
-use tumen_core::entities::mail::requests::{Backlog, Order};
+use tumen_core::entities::messages::requests::{Backlog, Order};
 
 use super::admin::Admin;
 use crate::error::{Error, Result};

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 use tumen_core::UnixMillis;
-use tumen_core::entities::mail::Letter;
-use tumen_core::entities::mail::effect::{Progress, id_of};
-use tumen_core::entities::mail::requests::{LIST_EFFECTS, Listed};
+use tumen_core::entities::effects::{Progress, id_of};
+use tumen_core::entities::messages::Letter;
+use tumen_core::entities::messages::requests::{LIST_EFFECTS, Listed};
 
 use super::effect_id::EffectId;
 use super::{Letters, key_of, parse_id};

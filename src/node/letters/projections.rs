@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::requirements::Requirement;
-use tumen_core::entities::projection::{LAGS, Lag, short_name};
+use tumen_core::entities::projections::{LAGS, Lag, short_name};
 
 use super::Letters;
 use crate::error::Result;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tumen_core::cluster::accepted_losses::AcceptedLosses;
 use tumen_core::cluster::kinds::Numbering;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::entities::export::ExportPart;
+use tumen_core::entities::backup::ExportPart;
 use tumen_core::ids::{Epoch, PartitionId};
 use tumen_core::partitions::replication::Body;
 use tumen_core::partitions::request::Reply;

@@ -131,7 +131,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         runtime_dir: None,
         rejoin_grace: Duration::from_secs(60),
         stop_within: Duration::from_secs(5),
-        capacity: tumen_actors::capacity::Settings::default(),
+        capacity: tumen_actors::admission::capacity::Settings::default(),
         key_retention: Duration::from_secs(3600),
         pace: Pace::default(),
         strategies: Arc::new(Vec::new),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tumen::MessageBacklog;
 use tumen::http::shapes::UndeliveredMessages;
-use tumen_core::entities::mail::effect::is_effect;
+use tumen_core::entities::effects::is_effect;
 
 use super::Finding;
 use crate::commands::client::{CliError, Client};

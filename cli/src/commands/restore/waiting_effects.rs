@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
-use tumen_core::entities::mail::{Tray, effect};
+use tumen_core::entities::effects;
+use tumen_core::entities::messages::Tray;
 
 use super::{has_entities, piece_len};
 use crate::commands::archive::{Archive, FileInfo};
@@ -28,7 +29,7 @@ pub(super) fn count(archive: &Archive, files: &[&FileInfo]) -> Result<BTreeMap<S
             for record in serde_json::Deserializer::from_slice(&lines).into_iter() {
                 let Record { key, change } = record.map_err(std::io::Error::from)?;
                 // Dead letters are in another collection.
-                if let Some(name) = effect::name_of(&key)
+                if let Some(name) = effects::name_of(&key)
                     && change.contains(&inbox)
                 {
                     *counts.entry(name.to_owned()).or_default() += 1;

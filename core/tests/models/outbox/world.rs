@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use stateright::{Model, Property};
-use tumen_core::entities::mail::requests::{Batch, Receipt};
-use tumen_core::entities::mail::{MARKS, Marks, Moves, Number, Outbox, Tray};
+use tumen_core::entities::messages::requests::{Batch, Receipt};
+use tumen_core::entities::messages::{MARKS, Marks, Moves, Number, Outbox, Tray};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::collections::decode_items;
 use tumen_core::table::{CollectionId, Payload, Row};

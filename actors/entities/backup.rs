@@ -1,0 +1,3 @@
+//! Backups.
+
+pub(crate) mod cuts;

@@ -1,0 +1,152 @@
+//! One partition's share of a [cut](CutStep): it stops accepting letters for a moment, and keeps a copy of its entities and
+//! letters until a backup has read it. The copy shares its bytes with the table.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tumen_core::SortedMap;
+use tumen_core::entities::messages::requests::{CutPage, CutStep, Held};
+use tumen_core::partitions::refusal::{CUT_LOST, Refusal};
+use tumen_core::partitions::request::{CallError, Reply};
+
+use crate::calls::delivery::{Answer, Delivery};
+use crate::calls::export_parts::{PART_LEN, all_parts};
+use crate::clock::random_u64;
+use crate::codec;
+use crate::entities::messages::store::Mail;
+use crate::entities::partition::Partition;
+use crate::entities::partition::exports::{KEPT_FOR, Pages};
+use crate::entities::partition::reads::Reads;
+use crate::entities::partition::store::{encode_reply, malformed};
+
+/// Number of cuts that a partition keeps. One more replaces the one that would expire first. Each keeps a copy of the table
+/// from being freed.
+const CUTS_MAX: usize = 4;
+/// Time after which a partition accepts letters again without having been released. Otherwise a backup that dies would stop all
+/// letters.
+const HELD_FOR: Duration = Duration::from_secs(10);
+
+/// The cuts of a partition, by their ids.
+#[derive(Default)]
+pub(crate) struct Cuts {
+    by_id: SortedMap<u64, Cut>,
+}
+
+struct Cut {
+    token: u64,
+    stage: Stage,
+    parts: Option<Arc<Mutex<Pages>>>,
+    expires_at: Instant,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Held,
+    Released,
+}
+
+enum Outcome {
+    Reply(Bytes),
+    /// The page from this part on is still to be read.
+    Page(Arc<Mutex<Pages>>, u64),
+}
+
+impl Cuts {
+    pub(crate) fn is_holding(&self, now: Instant) -> bool {
+        self.by_id.values().any(|cut| cut.stage == Stage::Held && now < cut.expires_at)
+    }
+
+    /// Drops the cuts that nobody uses. Returns the time at which the next one expires.
+    pub(crate) fn expire(&mut self, now: Instant) -> Option<Instant> {
+        self.by_id.retain(|_, cut| now < cut.expires_at);
+        self.by_id.values().map(|cut| cut.expires_at).min()
+    }
+
+    fn hold(&mut self, now: Instant, id: u64) -> u64 {
+        let first = self.by_id.iter().min_by_key(|(_, cut)| cut.expires_at).map(|(id, _)| *id);
+        if let Some(first) = first
+            && self.by_id.len() >= CUTS_MAX
+            && !self.by_id.contains_key(&id)
+        {
+            self.by_id.remove(&first);
+        }
+        let new = || Cut { token: random_u64(), stage: Stage::Held, parts: None, expires_at: now + HELD_FOR };
+        self.by_id.entry(id).or_insert_with(new).token
+    }
+
+    /// Answers a [`CutStep`].
+    pub(crate) fn handle(
+        &mut self,
+        partition: &Partition,
+        mail: &mut Mail,
+        reads: &Reads,
+        delivery: Delivery,
+    ) {
+        match self.take_step(partition, mail, &delivery.body) {
+            Ok(Outcome::Page(pages, from)) => reads.answer_later(delivery, move |_| page(&pages, from)),
+            Ok(Outcome::Reply(reply)) => {
+                partition.log.finish_reads(vec![Answer { delivery, reply: Ok(reply) }]);
+            }
+            Err(why) => partition.log.finish_reads(vec![Answer { delivery, reply: Err(why) }]),
+        }
+    }
+
+    fn take_step(
+        &mut self,
+        partition: &Partition,
+        mail: &mut Mail,
+        body: &[u8],
+    ) -> Result<Outcome, CallError> {
+        let (id, step): (u64, CutStep) = codec::decode_body(body).map_err(|_| malformed())?;
+        let now = partition.now.instant;
+
+        // This comes first, because letters may have passed an expired hold. Its later steps must fail (O9).
+        self.expire(now);
+        // Otherwise the host may skip `send_letters`, which frees the copies of expired cuts.
+        mail.activate();
+
+        match (step, self.by_id.get_mut(&id)) {
+            (CutStep::Hold, _) => {
+                let token = self.hold(now, id);
+                return encode_reply(&Held { token, accepted: mail.marks().accepted.clone() })
+                    .map(Outcome::Reply);
+            }
+            (CutStep::Copy { token, accepted }, Some(cut)) if cut.token == token => {
+                let index = partition.slot.fence().partition.index;
+                cut.parts.get_or_insert_with(|| {
+                    Arc::new(Mutex::new(Pages::new(all_parts(
+                        partition.records.table().copy(),
+                        index,
+                        accepted,
+                    ))))
+                });
+            }
+            (CutStep::Release { token }, Some(cut)) if cut.token == token && cut.parts.is_some() => {
+                cut.stage = Stage::Released;
+                cut.expires_at = now + KEPT_FOR;
+            }
+            (CutStep::Keep, Some(cut)) if cut.stage == Stage::Released => cut.expires_at = now + KEPT_FOR,
+            // Only a release confirms that the hold has lasted, so no page leaves before it (O9).
+            (
+                CutStep::Read { from },
+                Some(Cut { stage: Stage::Released, parts: Some(parts), expires_at, .. }),
+            ) => {
+                *expires_at = now + KEPT_FOR;
+                return Ok(Outcome::Page(Arc::clone(parts), from));
+            }
+            (CutStep::End, _) => drop(self.by_id.remove(&id)),
+            _ => return Err(Refusal::CutLost.error(CUT_LOST)),
+        }
+        Ok(Outcome::Reply(Bytes::new()))
+    }
+}
+
+/// Answers a [`CutStep::Read`]. It may wait for the disk.
+fn page(pages: &Mutex<Pages>, from: u64) -> Reply {
+    let page = pages.lock().read(from, PART_LEN)?;
+    let (parts, more) = page.ok_or_else(|| Refusal::CutLost.error(CUT_LOST))?;
+    encode_reply(&CutPage { parts, more })
+}

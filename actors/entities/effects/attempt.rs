@@ -1,0 +1,220 @@
+//! One attempt of an effect, under the overseer. Log, health and injected faults name its entity.
+
+use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use tumen_core::call_chain::CallChain;
+use tumen_core::crashes::Suspension;
+use tumen_core::entities::effects::{AttemptId, Effect, id_of};
+use tumen_core::entities::messages::Letter;
+use tumen_core::entities::projections::{Cursor, Delivered};
+
+use super::queue::Turn;
+use crate::admission::limits::Permit;
+use crate::call_chain;
+use crate::cluster::LeaseGuard;
+use crate::crashes::Noting;
+use crate::entities::partition::Partition;
+use crate::entities::partition::oversight::Oversight;
+use crate::entities::partition::suspects::work_of;
+use crate::entities::projections::reader::{Batch, Reader};
+use crate::entities::scope::outgoing::SharedMail;
+use crate::entities::{AttemptInfo, EffectError};
+use crate::supervision::{Interrupted, StopSignal, Watched};
+use crate::trace::{self, Outcome, Step};
+
+pub(super) struct Attempt {
+    pub(crate) turn: Turn,
+    /// The effect before this attempt.
+    pub(crate) effect: Effect,
+    pub(crate) cancelled: StopSignal,
+}
+
+pub(crate) struct Ended {
+    pub(super) attempt: Attempt,
+    pub(crate) end: End,
+}
+
+/// It travels between nodes.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum End {
+    /// The application's code has not run, because this node may no longer be the primary.
+    FalseStart,
+    /// It was dropped, because its partition leaves this node or the lease has ended.
+    Dropped,
+    Returned {
+        result: Result<Option<Bytes>, EffectError>,
+        next_pause: Option<Duration>,
+        /// See [`AttemptInfo::details`].
+        #[serde(skip)]
+        details: Option<String>,
+    },
+    /// A projection has taken its batch.
+    Delivered(Delivered),
+}
+
+impl Attempt {
+    pub(crate) fn id(&self) -> AttemptId {
+        AttemptId {
+            number: self.effect.number,
+            effect: id_of(self.effect.letter().to).unwrap_or_default(),
+            attempt: self.effect.progress.attempts + 1,
+        }
+    }
+
+    /// Runs it once a write quorum has the present log, so that every later primary knows of it (O17).
+    pub(crate) fn run(
+        self,
+        partition: &Partition,
+        watched: Watched,
+    ) -> impl Future<Output = Ended> + Send + use<> {
+        let quorum = partition.log.wait_for_quorum(None).ok().flatten();
+        let lease_guard = partition.lease_guard.clone();
+
+        async move {
+            let may_run = may_run(quorum, &lease_guard).await;
+            let end =
+                if may_run { self.run_traced(watched, Batch::default()).await } else { End::FalseStart };
+            Ended { attempt: self, end }
+        }
+    }
+
+    /// As [`Self::run`], for a projection. Its host must poll it.
+    pub(super) fn project(
+        self,
+        reader: Reader,
+        partition: &Partition,
+        mail: SharedMail,
+    ) -> impl Future<Output = Ended> + Send + use<> {
+        let table = partition.records.table().clone();
+        let log = Arc::clone(&partition.log);
+        let lease_guard = partition.lease_guard.clone();
+        let watched = partition.watched.clone();
+
+        async move {
+            let attempt = self.id().attempt;
+            let limit = reader.cursor.limit_of(attempt, reader.info.batch);
+            let position = reader.cursor.position;
+            let read = table.fetch(move |table| reader.read_batch(table, attempt)).await;
+
+            // After a deletion or a restore, the reader thread may have found the events of another entity with this key.
+            let present = mail.effects().get(self.effect.number).map(|it| Cursor::of(&it.letter()).position);
+            // This follows the read, so that no failover can undo an event of the batch.
+            let quorum = log.wait_for_quorum(None).ok().flatten();
+            let may_run = present == Some(position) && may_run(quorum, &lease_guard).await;
+            let end = match read {
+                _ if !may_run => End::FalseStart,
+                Ok(batch) => self.deliver(watched, batch, limit).await,
+                Err(why) => End::Returned {
+                    result: Err(EffectError::Failed(why.to_string())),
+                    next_pause: None,
+                    details: None,
+                },
+            };
+            Ended { attempt: self, end }
+        }
+    }
+
+    async fn deliver(&self, watched: Watched, batch: Batch, limit: u32) -> End {
+        let delivered = End::Delivered(batch.delivered(limit));
+        if batch.changes.is_empty() {
+            return delivered;
+        }
+        match self.run_traced(watched, batch).await {
+            End::Returned { result: Ok(_), .. } => delivered,
+            other => other,
+        }
+    }
+
+    async fn run_traced(&self, watched: Watched, batch: Batch) -> End {
+        let info = Arc::new(AttemptInfo {
+            id: self.id(),
+            cancelled: self.cancelled.clone(),
+            stop_signal: watched.stop_signal(),
+            next_pause: Mutex::new(None),
+            details: Mutex::new(None),
+            batch,
+        });
+
+        let letter = self.effect.letter();
+        let callers =
+            letter.trace_context().map_or(CallChain::EMPTY, |trace| CallChain::EMPTY.with_trace(trace));
+        // The label is not the entity's, because a call to that entity is no cycle.
+        let label = format!("effect {}", letter.name);
+        let scoped =
+            call_chain::scope(label.into(), callers, self.run_watched(letter, watched, Arc::clone(&info)));
+        let span = scoped.span().clone();
+        // The overseer catches the panics of polls. This is for the destructors of a dropped attempt.
+        let result = AssertUnwindSafe(scoped).catch_unwind().await.ok().flatten();
+        let outcome = if matches!(result, Some(Ok(_))) { Outcome::Ok } else { Outcome::Failed };
+        trace::end(&span, Step::Handle, outcome);
+
+        let next_pause = *info.next_pause.lock();
+        let details = info.details.lock().take();
+        result.map_or(End::Dropped, |result| End::Returned { result, next_pause, details })
+    }
+
+    async fn run_watched(
+        &self,
+        letter: Letter<'_>,
+        watched: Watched,
+        info: Arc<AttemptInfo>,
+    ) -> Option<Result<Option<Bytes>, EffectError>> {
+        let Turn { entity, kind, permits } = &self.turn;
+        let crashes = watched.overseer().crashes();
+        let noting = crashes.is_alert().then_some(Noting::Always);
+        let work = work_of(&letter);
+        match noting.and_then(|_| crashes.check(&work).err()) {
+            Some(why @ Suspension::Culprit(_)) => return Some(Err(EffectError::Fatal(why.to_string()))),
+            Some(why) => return Some(Err(EffectError::Refused(why.to_string()))),
+            None => {}
+        }
+
+        kind.attempts.fetch_add(1, Ordering::Relaxed);
+        let mut code = kind.code.run(letter, info);
+        let activity = work.activity;
+        let noted = poll_fn(move |cx| {
+            let _holding = permits.declared.as_ref().map(Permit::hold);
+            match noting {
+                None => code.poll_unpin(cx),
+                Some(noting) => crashes.note(&work, noting, || code.poll_unpin(cx)),
+            }
+        });
+
+        let oversight = Oversight {
+            watched: watched.clone(),
+            kind: Arc::clone(entity),
+            id: letter.from.into(),
+            arrived_at: None,
+            gate: None,
+            noting,
+        };
+        // Nothing waits behind an effect, so it isn't stuck within its limit.
+        let policy = entity.supervision.stuck_after(Duration::MAX).restart_after(kind.policy.within);
+        let ended = tokio::select! {
+            biased;
+            ended = watched.run(activity, noted).of_entity(&oversight.id, &policy) => ended,
+            () = oversight.wait_for_kill() => Err(Interrupted::Killed),
+        };
+
+        match ended {
+            Ok(result) => Some(result),
+            Err(Interrupted::Replaced | Interrupted::Killed | Interrupted::LeaseLost) => None,
+            Err(why) => Some(Err(EffectError::Failed(why.to_string()))),
+        }
+    }
+}
+
+/// Waits for a write quorum, and returns whether the application's code may then run.
+async fn may_run(quorum: Option<(u64, oneshot::Receiver<()>)>, lease_guard: &LeaseGuard) -> bool {
+    let Some((_, reached)) = quorum else { return false };
+    reached.await.is_ok() && lease_guard.is_open() && lease_guard.restore_pause().effects_hold().is_none()
+}

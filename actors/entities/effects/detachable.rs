@@ -1,0 +1,177 @@
+//! An attempt that finishes in place. Its host runs it as any other, until the partition leaves in good order. It then
+//! continues as a task of the node, and reports to each later primary.
+//!
+//! ```text
+//!  runs in its host ─ stop signal ─▶ mark in its letter ─▶ task ─ reports ─▶ `Detached` of the present primary
+//! ```
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+use tumen_core::PartitionId;
+use tumen_core::entities::effects::{AttemptId, REPORT};
+use tumen_core::partitions::request::CallError;
+
+use super::attempt::{Attempt, End, Ended};
+use super::detached::{Instruction, News, Report, SILENT_MAX};
+use crate::codec;
+use crate::entities::Hosting;
+use crate::entities::partition::Partition;
+use crate::entities::partition::store::encode_reply;
+use crate::partitions::Router;
+use crate::partitions::router::CallOptions;
+use crate::supervision::{Part, StopSignal, Watched};
+
+/// Time for which an answered report lets the attempt run, from when it was sent. The margin covers the drift of clocks (O21).
+const CONFIRMED_FOR: Duration = SILENT_MAX.saturating_sub(Duration::from_secs(1));
+/// Deadline of one report. It is longer than a primary lets one wait.
+const REPORT_WITHIN: Duration = Duration::from_secs(5);
+/// Pause after a report that failed.
+const PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) struct Detachable {
+    pub(crate) id: AttemptId,
+    future: BoxFuture<'static, Ended>,
+    /// Its own, so that the stop of the partition doesn't reach it.
+    watched: Watched,
+    cancelled: StopSignal,
+    counted: TaskTrackerToken,
+}
+
+impl Detachable {
+    pub(crate) fn new(attempt: Attempt, partition: &Partition) -> Self {
+        let hosting = Arc::clone(&partition.records.kinds().hosting);
+        let letter = attempt.effect.letter();
+        let part = Part::Task { name: letter.name.into(), entity: Some(letter.from.into()) };
+        let watched = partition.watched.watch_part(part, StopSignal::default());
+
+        let id = attempt.id();
+        let cancelled = attempt.cancelled.clone();
+        let counted = hosting.in_place.enter();
+        let stop = stop_with_node(hosting, watched.clone(), attempt.turn.entity.supervision.stop_limit());
+        let run = attempt.run(partition, watched.clone());
+        let future = async move {
+            tokio::select! {
+                biased;
+                ended = run => ended,
+                never = stop => never,
+            }
+        };
+        Self { id, future: future.boxed(), watched, cancelled, counted }
+    }
+
+    /// Lets it end with its partition, as an ordinary attempt does.
+    pub(super) fn into_stopping(self) -> BoxFuture<'static, Ended> {
+        self.watched.request_stop();
+        self.future
+    }
+
+    /// Lets it continue without its host. Its letter has the mark.
+    pub(super) fn detach(self, partition: &Partition) {
+        self.watched.detach();
+        let primary = Primary {
+            router: partition.router.clone(),
+            partition: partition.slot.fence().partition,
+            attempt: self.id,
+        };
+        partition.records.kinds().hosting.in_place.spawn(self.run_detached(primary, Instant::now()));
+    }
+
+    async fn run_detached(self, primary: Primary, since: Instant) {
+        let Self { id, future, watched, cancelled, counted } = self;
+        tracing::debug!(?id, partition = %primary.partition, "attempt of an effect continues without its partition");
+
+        let end = tokio::select! {
+            biased;
+            why = primary.follow(&cancelled, since) => {
+                watched.record_kill(why);
+                End::Dropped
+            }
+            ended = future => ended.end,
+        };
+
+        if timeout(SILENT_MAX, primary.report(News::Ended(end))).await.is_err() {
+            tracing::warn!(partition = %primary.partition, "outcome of an effect not delivered, it may run again");
+        }
+        drop(counted);
+    }
+}
+
+impl Future for Detachable {
+    type Output = Ended;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
+        self.future.poll_unpin(cx)
+    }
+}
+
+/// Raises an attempt's stop signal when it has only its kind's stop time left, and then drops it. Never returns.
+async fn stop_with_node(hosting: Arc<Hosting>, watched: Watched, stop_limit: Duration) -> Ended {
+    let deadline = hosting.in_place.deadline().await;
+    sleep(deadline.saturating_duration_since(Instant::now()).saturating_sub(stop_limit)).await;
+    watched.kill_at(deadline);
+    std::future::pending().await
+}
+
+/// The primary of a detached attempt's partition, on whichever node it is.
+struct Primary {
+    router: Router,
+    partition: PartitionId,
+    attempt: AttemptId,
+}
+
+impl Primary {
+    /// Reports that the attempt runs, and passes a cancellation on. Returns the reason once it may no longer run.
+    async fn follow(&self, cancelled: &StopSignal, mut confirmed_at: Instant) -> &'static str {
+        loop {
+            let (instruction, sent_at) = tokio::select! {
+                biased;
+                () = sleep_until(confirmed_at + CONFIRMED_FOR) => return "an effect did not reach its partition",
+                () = self.wait_until_lost() => return "the node of an effect was lost",
+                answered = self.report(News::Running { is_cancelled: cancelled.is_stopping() }) => answered,
+            };
+
+            confirmed_at = sent_at;
+            match instruction {
+                Instruction::Continue => {}
+                Instruction::Cancel => cancelled.request(),
+                Instruction::End => return "the attempt of an effect was replaced",
+            }
+        }
+    }
+
+    /// A node learns that it was lost before it gets another lease. Without a lease its attempt is paused, so it never resumes.
+    async fn wait_until_lost(&self) {
+        let mut versions = self.router.versions();
+        let is_serving = || self.router.routing_table().serving_nodes().contains(self.router.own_node());
+        while is_serving() && versions.changed().await.is_ok() {}
+    }
+
+    /// Repeats a report until it is answered. Also returns the time at which the answered one was sent.
+    async fn report(&self, news: News) -> (Instruction, Instant) {
+        // A primary rejects an empty report.
+        let body = encode_reply(&Report { from: self.attempt, news }).unwrap_or_default();
+        let options = CallOptions { within: REPORT_WITHIN, ..CallOptions::default() };
+        loop {
+            let sent_at = Instant::now();
+            match self.router.call_partition(self.partition, REPORT, body.clone(), options).await {
+                Ok(reply) => return (codec::decode_body(&reply).unwrap_or(Instruction::End), sent_at),
+                // An older release has taken the partition over, and repeats the effect.
+                Err(CallError::Rejected(error)) => {
+                    tracing::debug!(partition = %self.partition, %error, "report of an attempt rejected");
+                    return (Instruction::End, sent_at);
+                }
+                Err(error) => {
+                    tracing::debug!(partition = %self.partition, %error, "report of an attempt failed, retrying");
+                }
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! A primary's view of the attempts that run [outside its host](super::detachable). Each keeps one report waiting here, so a
+//! cancellation reaches it at once. Its effect counts as running until it reports its end, falls silent, or its node is gone (O21).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use tumen_core::entities::effects::{AttemptId, Effect};
+use tumen_core::entities::messages::Number;
+use tumen_core::partitions::request::CallError;
+
+use super::attempt::End;
+use super::outcome::{self, Step};
+use super::queue::Queue;
+use crate::calls::delivery::Delivery;
+use crate::codec;
+use crate::entities::messages::store::Mail;
+use crate::entities::partition::Partition;
+use crate::entities::partition::store::{encode_reply, malformed};
+
+/// Time without a report after which an attempt counts as interrupted. A busy cluster must not reach it.
+pub(super) const SILENT_MAX: Duration = Duration::from_secs(30);
+/// Interval at which the waiting reports are answered.
+const ANSWER_EVERY: Duration = Duration::from_secs(1);
+
+/// The body of [`REPORT`](tumen_core::entities::effects::REPORT).
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) from: AttemptId,
+    pub(crate) news: News,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum News {
+    Running { is_cancelled: bool },
+    Ended(End),
+}
+
+/// The reply to a [`Report`].
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Instruction {
+    Continue,
+    /// It may continue, but its effect was cancelled.
+    Cancel,
+    /// Its outcome is logged, or it was replaced.
+    End,
+}
+
+#[derive(Default)]
+pub(super) struct Detached {
+    attempts: BTreeMap<Number, Contact>,
+    answer_at: Option<Instant>,
+}
+
+struct Contact {
+    reported_at: Instant,
+    waiting: Option<Delivery>,
+}
+
+impl Detached {
+    /// Expects reports from the attempts that earlier primaries have marked.
+    pub(crate) fn inherit(mail: &Mail) -> Self {
+        let mut detached = Self::default();
+        for effect in mail.shared.effects().after(None, None).filter(|effect| effect.is_running()) {
+            detached.add(effect.number);
+        }
+        detached
+    }
+
+    pub(crate) fn add(&mut self, number: Number) {
+        self.attempts.insert(number, Contact { reported_at: Instant::now(), waiting: None });
+    }
+
+    pub(crate) fn handle_report(&mut self, partition: &Partition, mail: &mut Mail, mut delivery: Delivery) {
+        let Ok(Report { from, news }) = codec::decode_body(&delivery.take_body()) else {
+            return delivery.reply(Err(malformed()));
+        };
+        let effect = mail.shared.effects().running(from).cloned();
+        let Some((mut effect, contact)) = effect.zip(self.attempts.get_mut(&from.number)) else {
+            return answer(mail, delivery, Instruction::End);
+        };
+
+        contact.reported_at = Instant::now();
+        if let Some(former) = contact.waiting.take() {
+            answer(mail, former, Instruction::Continue);
+        }
+        let end = match news {
+            News::Running { is_cancelled: false } if effect.is_cancelled() => {
+                return answer(mail, delivery, Instruction::Cancel);
+            }
+            News::Running { .. } => {
+                contact.waiting = Some(delivery);
+                return;
+            }
+            News::Ended(end) => end,
+        };
+
+        // The outcome follows from the effect as it was before the attempt.
+        effect.progress.attempts = from.attempt.saturating_sub(1);
+        let queue = Queue::of(partition.records.kinds(), &effect.letter());
+        let step = outcome::of_attempt(partition, mail, queue.kind(), &effect, end);
+        if step.is_some_and(|step| !step.log(partition, mail)) {
+            // The attempt's node keeps the outcome, so that a further move can't lose it.
+            return delivery.reply(Err(CallError::NotReady));
+        }
+        self.attempts.remove(&from.number);
+        answer(mail, delivery, Instruction::End);
+    }
+
+    pub(super) fn cancel(&mut self, mail: &mut Mail, number: Number) {
+        if let Some(report) = self.attempts.get_mut(&number).and_then(|contact| contact.waiting.take()) {
+            answer(mail, report, Instruction::Cancel);
+        }
+    }
+
+    /// Answers the waiting reports, and gives up the lost attempts. Returns the time at which to call this again.
+    pub(crate) fn handle_time(
+        &mut self,
+        partition: &Partition,
+        mail: &mut Mail,
+        steps: &mut VecDeque<Step>,
+    ) -> Option<Instant> {
+        let now = partition.now.instant;
+        if self.answer_at.take_if(|at| *at <= now).is_some() {
+            self.attempts.retain(|number, contact| {
+                if let Some(report) = contact.waiting.take() {
+                    answer(mail, report, Instruction::Continue);
+                }
+
+                let ledger = mail.shared.effects();
+                let Some(effect) = ledger.get(*number) else { return false };
+                if now < contact.reported_at + SILENT_MAX && !has_lost_its_node(partition, effect) {
+                    return true;
+                }
+
+                let letter = effect.letter();
+                tracing::warn!(entity = ?letter.from, effect = letter.name, "attempt given up, its node is gone or silent");
+                steps.push_back(outcome::of_interruption(effect));
+                false
+            });
+        }
+        (!self.attempts.is_empty()).then(|| *self.answer_at.get_or_insert(now + ANSWER_EVERY))
+    }
+}
+
+fn has_lost_its_node(partition: &Partition, effect: &Effect) -> bool {
+    let routes = partition.router.routing_table();
+    let fence = partition.slot.fence();
+    // A table from before this epoch may lack a node that has joined since.
+    routes.fence_of(fence.partition).is_ok_and(|known| known == fence)
+        && routes.serving_nodes().iter().all(|node| Some(node.to_string()) != effect.progress.detached_on)
+}
+
+/// An instruction that follows from the log waits for a write quorum, so that every later primary agrees.
+fn answer(mail: &mut Mail, report: Delivery, instruction: Instruction) {
+    if matches!(instruction, Instruction::Continue) {
+        return report.reply(encode_reply(&instruction));
+    }
+    mail.activate();
+    mail.quorum.hold(report, encode_reply(&instruction));
+}

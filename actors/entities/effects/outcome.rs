@@ -1,0 +1,286 @@
+//! Decides what the log records about an effect: further progress, or its end.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tumen_core::UnixMillis;
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::effects::{Effect, EffectPolicy, PREFIX, Progress, RESULT_SUFFIX};
+use tumen_core::entities::messages::{Letter, Moves, Number, Tray};
+use tumen_core::entities::projections::{Delivered, is_projection};
+use tumen_core::partitions::failure::with_details;
+use tumen_core::partitions::request::MessageId;
+
+use super::attempt::End;
+use crate::alarm::LEASE_CHECK_EVERY;
+use crate::clock::random_u64;
+use crate::entities::messages::retries::{self, RETRY_REFUSED_FOR};
+use crate::entities::messages::store::Mail;
+use crate::entities::partition::Partition;
+use crate::entities::projections::cursors;
+use crate::entities::scope::outgoing::after;
+use crate::entities::{EffectError, EffectKind};
+use crate::supervision::catch_panic;
+
+/// One log entry about an effect.
+pub(crate) struct Step {
+    number: Number,
+    plan: Plan,
+    /// End of its pause. `None`: it has ended.
+    resume_at: Option<UnixMillis>,
+}
+
+/// A step may wait for the log while handlers change the cursor of a projection. So those moves are planned when they are logged.
+enum Plan {
+    Moves(Box<Moves>),
+    /// A projection has taken a batch.
+    Advance(Delivered),
+    /// This program lacks the projection.
+    Abandon,
+}
+
+impl Step {
+    pub(super) fn removing(number: Number) -> Self {
+        Self::ending(number, Moves { removed: [(Tray::Inbox, number)].into(), ..Moves::default() })
+    }
+
+    fn ending(number: Number, moves: Moves) -> Self {
+        Self { number, plan: Plan::Moves(Box::new(moves)), resume_at: None }
+    }
+
+    fn pausing(effect: &Effect, progress: &Progress, until: UnixMillis) -> Self {
+        let progress = Progress { detached_on: None, ..progress.clone() };
+        Self { resume_at: Some(until), ..Self::ending(effect.number, rewriting(effect, &progress)) }
+    }
+
+    /// Returns whether the log has taken it.
+    pub(crate) fn log(&self, partition: &Partition, mail: &mut Mail) -> bool {
+        let effect = || mail.shared.effects().get(self.number).cloned();
+        let logged = match &self.plan {
+            Plan::Moves(moves) => {
+                let mut moves = (**moves).clone();
+                cursors::refresh(mail, &mut moves);
+                mail.log_moves(partition, moves, PREFIX)
+            }
+            Plan::Advance(delivered) => {
+                let moves = effect().map(|effect| cursors::advancing(partition, mail, &effect, *delivered));
+                mail.log_moves(partition, moves.unwrap_or_default(), PREFIX)
+            }
+            Plan::Abandon => {
+                let effect = effect();
+                cursors::log_abandoned(partition, mail, effect.as_slice())
+            }
+        };
+        if logged.is_err() {
+            return false;
+        }
+        if let Some(until) = self.resume_at {
+            mail.shared.effects().pause(self.number, until);
+        }
+        true
+    }
+}
+
+fn rewriting(effect: &Effect, progress: &Progress) -> Moves {
+    let letter = Letter { cause: &progress.encode(), ..effect.letter() }.encode();
+    Moves { rewritten: vec![(Tray::Inbox, effect.number, letter)], ..Moves::default() }
+}
+
+/// Counts an attempt before it runs. Its pause applies if no outcome is ever logged.
+pub(super) fn of_beginning(partition: &Partition, kind: &EffectKind, effect: &Effect) -> Moves {
+    let attempts = effect.progress.attempts + 1;
+    let pause = kind.policy.pause(attempts, Duration::ZERO, None, random_u64()).unwrap_or_default();
+    let not_before = after(partition.unix(), pause);
+    rewriting(effect, &Progress { attempts, not_before, ..effect.progress.clone() })
+}
+
+/// Takes back the count of an attempt that has not run.
+pub(super) fn of_false_start(partition: &Partition, before: &Effect) -> Step {
+    Step::pausing(before, &before.progress, after(partition.unix(), LEASE_CHECK_EVERY))
+}
+
+/// Tells later primaries that the attempt continues.
+pub(super) fn of_detachment(partition: &Partition, effect: &Effect) -> Moves {
+    let detached_on = Some(partition.router.own_node().to_string());
+    rewriting(effect, &Progress { detached_on, ..effect.progress.clone() })
+}
+
+pub(super) fn of_interruption(effect: &Effect) -> Step {
+    Step::pausing(effect, &effect.progress, effect.progress.not_before)
+}
+
+/// `kind` is `None` if only the program of a detached attempt has it.
+pub(super) fn of_attempt(
+    partition: &Partition,
+    mail: &Mail,
+    kind: Option<&EffectKind>,
+    before: &Effect,
+    end: End,
+) -> Option<Step> {
+    let effect = mail.shared.effects().get(before.number)?.clone();
+    let (result, next_pause, details) = match end {
+        End::FalseStart => return Some(of_false_start(partition, before)),
+        End::Dropped => return Some(of_interruption(&effect)),
+        End::Delivered(delivered) => {
+            mail.shared.effects().handle_attempt(effect.number, false);
+            let resume_at = Some(UnixMillis(0));
+            return Some(Step { number: effect.number, plan: Plan::Advance(delivered), resume_at });
+        }
+        End::Returned { result: Err(EffectError::Refused(why)), .. } => {
+            return Some(of_refusal(partition, mail, before, why));
+        }
+        End::Returned { result, next_pause, details } => (result, next_pause, details),
+    };
+
+    mail.shared.effects().handle_attempt(effect.number, matches!(result, Err(EffectError::Failed(_))));
+    Some(match (result, kind) {
+        (Ok(answer), _) => answering(partition, &effect, answer.as_ref()),
+        (Err(_), None) => of_interruption(&effect),
+        (Err(EffectError::Failed(error)), Some(kind)) => {
+            of_failure(partition, mail, kind, &effect, &error, details.as_deref(), next_pause)
+        }
+        // A rejection describes only this attempt (O18).
+        (Err(EffectError::Rejected(why)), Some(kind)) if before.progress.may_have_run() => {
+            giving_up(partition, mail, kind, &effect, &EffectError::RejectedInDoubt(why), None)
+        }
+        (Err(error), Some(kind)) => giving_up(partition, mail, kind, &effect, &error, None),
+    })
+}
+
+fn of_failure(
+    partition: &Partition,
+    mail: &Mail,
+    kind: &EffectKind,
+    effect: &Effect,
+    text: &str,
+    details: Option<&str>,
+    named_pause: Option<Duration>,
+) -> Step {
+    let now = partition.unix();
+    let since = effect.progress.failing_since.unwrap_or(now);
+    let attempts = effect.progress.attempts;
+    let Letter { from: entity, name, .. } = effect.letter();
+    let error = with_details(text, details);
+    let Some(pause) = kind.policy.pause(attempts, between(since, now), named_pause, random_u64()) else {
+        tracing::warn!(?entity, effect = name, attempts, error, "effect failed, no further attempt follows");
+        let why = format!("the effect {name} was given up after attempt {attempts}: {text}");
+        return giving_up(partition, mail, kind, effect, &EffectError::Fatal(why), details);
+    };
+
+    tracing::warn!(?entity, effect = name, attempts, error, "effect failed, it runs again later");
+    let not_before = after(now, pause);
+    Step::pausing(
+        effect,
+        &Progress { failing_since: Some(since), not_before, error, ..effect.progress.clone() },
+        not_before,
+    )
+}
+
+/// The last attempt was interrupted, or a deploy has lowered the limit.
+pub(super) fn of_exhaustion(partition: &Partition, mail: &Mail, kind: &EffectKind, effect: &Effect) -> Step {
+    let attempts = effect.progress.attempts;
+    let why = format!("the effect {} was given up after attempt {attempts}, which may have acted", kind.name);
+    giving_up(partition, mail, kind, effect, &EffectError::Fatal(why), None)
+}
+
+pub(super) fn of_cancellation(
+    partition: &Partition,
+    mail: &Mail,
+    kind: Option<&EffectKind>,
+    effect: &Effect,
+) -> Step {
+    if effect.drops_result {
+        return Step::removing(effect.number);
+    }
+    let Some(kind) = kind else { return of_unknown_kind(partition, mail, effect) };
+
+    let error = if effect.progress.may_have_run() {
+        EffectError::Fatal(format!("the effect {} was cancelled, but an attempt may have acted", kind.name))
+    } else {
+        EffectError::Rejected(format!("the effect {} was cancelled before its first attempt", kind.name))
+    };
+    giving_up(partition, mail, kind, effect, &error, None)
+}
+
+pub(super) fn of_unknown_kind(partition: &Partition, mail: &Mail, effect: &Effect) -> Step {
+    let name = effect.letter().name;
+    if is_projection(name) {
+        return Step { number: effect.number, plan: Plan::Abandon, resume_at: None };
+    }
+    let why =
+        format!("this program has no effect {name}; deploy one that has it, with #[was] if it was renamed");
+    of_refusal(partition, mail, effect, why)
+}
+
+/// An effect that this program cannot run waits for a deploy, as an unknown message does. That is no attempt.
+fn of_refusal(partition: &Partition, mail: &Mail, effect: &Effect, error: String) -> Step {
+    let now = partition.unix();
+    let waited = between(mail.shared.effects().handle_refused(now, effect.number), now);
+    if waited >= RETRY_REFUSED_FOR {
+        return burying(partition, effect, error);
+    }
+
+    let Letter { from: entity, name, .. } = effect.letter();
+    tracing::warn!(?entity, effect = name, error, "effect cannot run, it waits for a deploy");
+    // This pause is not stored, because the next primary may have the deploy.
+    let pause = waited.clamp(EffectPolicy::DEFAULT.first_pause, EffectPolicy::DEFAULT.longest_pause);
+    Step::pausing(effect, &Progress { error, ..effect.progress.clone() }, after(now, pause))
+}
+
+fn giving_up(
+    partition: &Partition,
+    mail: &Mail,
+    kind: &EffectKind,
+    effect: &Effect,
+    error: &EffectError,
+    details: Option<&str>,
+) -> Step {
+    let answer = match catch_panic(|| kind.code.give_up(effect.letter(), error)) {
+        Ok(Ok(answer)) => answer,
+        Ok(Err(why)) => return of_refusal(partition, mail, effect, why.to_string()),
+        Err(panic) => return of_refusal(partition, mail, effect, format!("it panicked: {panic}")),
+    };
+
+    if !effect.is_cancelled() {
+        kind.failures.fetch_add(1, Ordering::Relaxed);
+        if answer.is_none() {
+            return burying(partition, effect, with_details(&error.to_string(), details));
+        }
+    }
+    answering(partition, effect, answer.as_ref())
+}
+
+/// One entry replaces the effect by its result. Otherwise a failover leaves no result, or two (O14).
+fn answering(partition: &Partition, effect: &Effect, answer: Option<&Bytes>) -> Step {
+    let mut moves = Moves { removed: [(Tray::Inbox, effect.number)].into(), ..Moves::default() };
+    if !effect.drops_result
+        && let Some(body) = answer
+    {
+        let letter = effect.letter();
+        let name = &format!("{}{RESULT_SUFFIX}", letter.name);
+        let message = MessageId::of(name).in_encoding(Encoding::Named);
+        // It has no sender, so it becomes a dead letter if the entity rejects it.
+        let result =
+            Letter { to: letter.from, from: "", message, name, since: partition.unix(), body, ..letter };
+        moves.added.push((Tray::Inbox, result.encode()));
+    }
+    Step::ending(effect.number, moves)
+}
+
+/// Without room for a dead letter, it stays a failing effect. So does a projection, whose later changes would be lost with it.
+fn burying(partition: &Partition, effect: &Effect, error: String) -> Step {
+    if !is_projection(effect.letter().name)
+        && let Some(moves) = retries::burying(partition, effect.number, &effect.letter(), &error)
+    {
+        return Step::ending(effect.number, moves);
+    }
+    let now = partition.unix();
+    let failing_since = effect.progress.failing_since.or(Some(now));
+    let until = after(now, EffectPolicy::DEFAULT.longest_pause);
+    Step::pausing(effect, &Progress { failing_since, error, ..effect.progress.clone() }, until)
+}
+
+const fn between(earlier: UnixMillis, later: UnixMillis) -> Duration {
+    Duration::from_millis(later.0.saturating_sub(earlier.0))
+}

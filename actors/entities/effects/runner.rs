@@ -1,0 +1,266 @@
+//! Runs the [effects](tumen_core::entities::effects) of a partition. They need no activation and no place of a handler.
+//!
+//! ```text
+//!  its turn ─ permits ─▶ logged ─ quorum ─▶ attempt ─┬─ result or final error ─▶ one entry replaces it by a letter to its entity
+//!    ▲                                               └─ fails ─▶ logged ─▶ pause ─┐
+//!    └────────────────────────────────────────────────────────────────────────────┘
+//! ```
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::sync::oneshot;
+use tumen_core::entities::effects::{Effect, PREFIX, Rank};
+use tumen_core::entities::messages::Number;
+
+use super::attempt::{Attempt, Ended};
+use super::detachable::Detachable;
+use super::detached::Detached;
+use super::outcome::{self, Step};
+use super::queue::{Queue, Turn};
+use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
+use crate::calls::delivery::Delivery;
+use crate::entities::messages::store::Mail;
+use crate::entities::partition::Partition;
+use crate::entities::partition::suspects::{HELD_CHECK_EVERY, Suspects};
+use crate::entities::projections::cursors;
+use crate::entities::scope::outgoing::after;
+use crate::supervision::StopSignal;
+use crate::task;
+
+/// Number of effects that begin or are cancelled before the worker handles messages again.
+const STEPS_AT_ONCE: usize = 256;
+/// Interval at which waiting effects check whether an operator has released them.
+const RELEASE_CHECK_EVERY: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(crate) struct Effects {
+    /// One for each kind of the ledger, at the same index.
+    queues: Vec<Queue>,
+    running: FuturesUnordered<BoxFuture<'static, Ended>>,
+    /// The running attempts that finish in place.
+    detachable: FuturesUnordered<Detachable>,
+    /// For each attempt in these two sets, the signal of its cancellation.
+    cancel_signals: BTreeMap<Number, StopSignal>,
+    detached: Detached,
+    /// An outcome waits here while the log refuses it. Its effect counts as running, so that it gets no second one.
+    unlogged: VecDeque<Step>,
+    /// True if effects are ready, and the host or the log keeps them from beginning.
+    is_blocked: bool,
+    /// Stops that wait until no effect runs.
+    awaited_by: Vec<Arc<oneshot::Sender<()>>>,
+}
+
+impl Effects {
+    /// `mail` has just loaded its letters.
+    pub(crate) fn new(mail: &Mail) -> Self {
+        Self { detached: Detached::inherit(mail), ..Self::default() }
+    }
+
+    pub(crate) fn handle_report(&mut self, partition: &Partition, mail: &mut Mail, delivery: Delivery) {
+        self.detached.handle_report(partition, mail, delivery);
+    }
+
+    /// Begins the effects that get a permit, or else leaves the permits to other partitions.
+    pub(crate) fn begin(
+        &mut self,
+        partition: &Partition,
+        mail: &mut Mail,
+        suspects: &Suspects,
+        alarm: &mut Alarm,
+        may_begin: bool,
+    ) {
+        let has_work = self.follow_ledger(partition, mail);
+        // While the log refuses results, further effects would only add results that a failover loses.
+        self.is_blocked = has_work && (!may_begin || !self.unlogged.is_empty());
+        if self.is_blocked || !has_work {
+            return self.queues.iter_mut().for_each(Queue::stop_asking);
+        }
+
+        self.end_cancelled(partition, mail);
+        if partition.lease_guard.restore_pause().effects_hold().is_some() {
+            alarm.set_for_upkeep(RELEASE_CHECK_EVERY);
+            return self.queues.iter_mut().for_each(Queue::stop_asking);
+        }
+
+        for kind in 0..self.queues.len() {
+            for rank in Rank::ALL {
+                self.take_turns(partition, mail, suspects, alarm, kind, rank);
+            }
+        }
+    }
+
+    /// Ends pauses, and adds the queues of new kinds. Returns whether an effect may be ready.
+    fn follow_ledger(&mut self, partition: &Partition, mail: &Mail) -> bool {
+        let mut ledger = mail.shared.effects();
+        if ledger.next_at().is_some() {
+            ledger.handle_time(partition.unix());
+        }
+        while let Some((entity_kind, name)) = ledger.kind(self.queues.len()) {
+            let queue = Queue::new(partition.records.kinds(), entity_kind, name);
+            ledger.set_policy(self.queues.len(), &queue.policy());
+            self.queues.push(queue);
+        }
+        ledger.has_work()
+    }
+
+    fn end_cancelled(&mut self, partition: &Partition, mail: &Mail) {
+        for _ in 0..STEPS_AT_ONCE {
+            let Some(effect) = mail.shared.effects().next_cancelled().cloned() else { break };
+            mail.shared.effects().set_running(effect.number);
+            let kind = self.queues[effect.kind].kind();
+            self.unlogged.push_back(outcome::of_cancellation(partition, mail, kind, &effect));
+        }
+        self.unlogged.extend(mail.shared.effects().spent().take(STEPS_AT_ONCE).map(Step::removing));
+    }
+
+    fn take_turns(
+        &mut self,
+        partition: &Partition,
+        mail: &mut Mail,
+        suspects: &Suspects,
+        alarm: &Alarm,
+        kind: usize,
+        rank: Rank,
+    ) {
+        for _ in 0..STEPS_AT_ONCE {
+            let queue = &mut self.queues[kind];
+            let Some(effect) = mail.shared.effects().next_turn(kind, rank, &queue.policy()).cloned() else {
+                return queue.stop_asking_for(rank);
+            };
+            let limits = partition.watched.overseer().limits();
+            let Poll::Ready(turn) = queue.poll_turn(rank, &effect.letter(), limits, &alarm.context()) else {
+                return;
+            };
+            // Such an attempt would prolong the node's stop, or be cut off by it.
+            let is_too_late =
+                queue.policy().finishes_in_place && partition.records.kinds().hosting.in_place.is_stopping();
+            if is_too_late || effect.is_claimed() || suspects.holds_letter(&effect.letter()) {
+                mail.shared.effects().pause(effect.number, after(partition.unix(), HELD_CHECK_EVERY));
+                continue;
+            }
+
+            mail.shared.effects().set_running(effect.number);
+            match turn {
+                Some(turn) => self.begin_attempt(partition, mail, turn, effect),
+                None => self.unlogged.push_back(outcome::of_unknown_kind(partition, mail, &effect)),
+            }
+        }
+        alarm.wake();
+    }
+
+    fn begin_attempt(&mut self, partition: &Partition, mail: &mut Mail, turn: Turn, effect: Effect) {
+        if effect.progress.attempts >= turn.kind.policy.attempts {
+            return self.unlogged.push_back(outcome::of_exhaustion(partition, mail, &turn.kind, &effect));
+        }
+
+        let mut moves = outcome::of_beginning(partition, &turn.kind, &effect);
+        // With this mark a restore asks before it drops letters, even if none waits at that moment.
+        moves.marks.has_sent = !mail.marks().has_sent;
+        if mail.log_moves(partition, moves, PREFIX).is_err() {
+            return self.unlogged.push_back(outcome::of_false_start(partition, &effect));
+        }
+
+        let attempt = Attempt { turn, effect, cancelled: StopSignal::default() };
+        self.cancel_signals.insert(attempt.effect.number, attempt.cancelled.clone());
+        if let Some(reader) = cursors::reader_of(partition, &attempt.effect) {
+            self.running.push(attempt.project(reader, partition, mail.shared.clone()).boxed());
+        } else if attempt.turn.kind.policy.finishes_in_place {
+            self.detachable.push(Detachable::new(attempt, partition));
+        } else {
+            self.running.push(attempt.run(partition, partition.watched.clone()).boxed());
+        }
+    }
+
+    /// Continues the attempts, and logs the outcomes.
+    pub(crate) fn advance(&mut self, partition: &Partition, mail: &mut Mail, alarm: &mut Alarm) {
+        self.signal_cancellations(partition, mail);
+        while let Poll::Ready(Some(ended)) = self.detachable.poll_next_unpin(&mut alarm.context()) {
+            self.handle_ended(partition, mail, ended);
+        }
+        if !self.detachable.is_empty() && partition.watched.stop_signal().is_stopping() {
+            self.detach(partition, mail);
+        }
+        while let Poll::Ready(Some(ended)) = self.running.poll_next_unpin(&mut alarm.context()) {
+            self.handle_ended(partition, mail, ended);
+        }
+        alarm.set(self.detached.handle_time(partition, mail, &mut self.unlogged));
+
+        while let Some(step) = self.unlogged.front() {
+            if !step.log(partition, mail) {
+                return alarm.set_for_upkeep(LEASE_CHECK_EVERY);
+            }
+            self.unlogged.pop_front();
+            // The entity's next effect may have its turn now.
+            alarm.wake();
+        }
+
+        // A result that is not logged returns above, so a stop waits for it too (O16).
+        if !self.are_running() {
+            self.awaited_by.clear();
+        }
+    }
+
+    /// Tells attempts of their cancellation once a write quorum has it, because they may act on it outside the cluster.
+    fn signal_cancellations(&mut self, partition: &Partition, mail: &mut Mail) {
+        let cancelled = mail.shared.effects().take_cancelled_attempts();
+        for number in cancelled {
+            self.detached.cancel(mail, number);
+            if let Some(signal) = self.cancel_signals.remove(&number)
+                && let Ok(Some((_, reached))) = partition.log.wait_for_quorum(None)
+            {
+                task::spawn(async move {
+                    if reached.await.is_ok() {
+                        signal.request();
+                    }
+                });
+            }
+        }
+    }
+
+    fn handle_ended(&mut self, partition: &Partition, mail: &Mail, ended: Ended) {
+        let Ended { attempt: Attempt { turn, effect, .. }, end } = ended;
+        self.cancel_signals.remove(&effect.number);
+        self.unlogged.extend(outcome::of_attempt(partition, mail, Some(&*turn.kind), &effect, end));
+    }
+
+    /// The partition leaves. Its attempts that finish in place continue, if every later primary will wait for them (O21).
+    fn detach(&mut self, partition: &Partition, mail: &mut Mail) {
+        let may_detach =
+            !partition.watched.is_replaced() && partition.router.routing_table().all_know_detached_attempts();
+        for attempt in std::mem::take(&mut self.detachable) {
+            let number = attempt.id.number;
+            let mark =
+                mail.shared.effects().get(number).map(|effect| outcome::of_detachment(partition, effect));
+            if may_detach && mark.is_some_and(|mark| mail.log_moves(partition, mark, PREFIX).is_ok()) {
+                self.cancel_signals.remove(&number);
+                self.detached.add(number);
+                attempt.detach(partition);
+            } else {
+                tracing::debug!(%number, may_detach, "attempt of an effect stops with its partition");
+                self.running.push(attempt.into_stopping());
+            }
+        }
+    }
+
+    /// Keeps `done` until the running effects have ended and are logged.
+    pub(crate) fn finish(&mut self, done: &Arc<oneshot::Sender<()>>) {
+        if self.are_running() {
+            self.awaited_by.push(Arc::clone(done));
+        }
+    }
+
+    pub(crate) fn are_running(&self) -> bool {
+        !self.running.is_empty() || !self.detachable.is_empty() || !self.unlogged.is_empty()
+    }
+
+    /// True if effects only wait for the host's permission, so that nothing else raises the alarm for them.
+    pub(crate) fn are_due(&self) -> bool {
+        self.is_blocked && self.unlogged.is_empty()
+    }
+}

@@ -1,0 +1,279 @@
+//! The active entities of a partition. A message looks its entity up once, and then knows its place.
+
+use std::collections::VecDeque;
+use std::hash::BuildHasher;
+use std::ops::{Index, IndexMut};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hashbrown::HashTable;
+use slab::Slab;
+use smallvec::SmallVec;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tumen_base::cache_hint::will_use;
+use tumen_core::entities::EntityRecord;
+use tumen_core::entities::messages::Number;
+use tumen_core::partitions::request::MessageId;
+
+use super::batch::BATCH_LEN;
+use super::concurrency::Work;
+use super::object::Object;
+use super::time_slices::Shares;
+use super::timers::TimerCheckpoint;
+use crate::admission::backlog::Backlog;
+use crate::calls::delivery::Delivery;
+use crate::calls::delivery::turns::TurnEntity;
+use crate::entities::host::tasks::EntityTasks;
+use crate::entities::kind::{EntityKind, Hosting};
+
+/// Memory of an active entity besides its state, in bytes.
+const ACTIVATION_LEN: u64 = 400;
+
+/// The place of an entity while it is active. Another one may get it afterwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ActivationPlace(usize);
+
+#[derive(Default)]
+pub(crate) struct Activations {
+    all: Slab<Activation>,
+    /// The places by the hashes of their entities' ids.
+    by_id: HashTable<Indexed>,
+    hasher: foldhash::fast::RandomState,
+}
+
+struct Indexed {
+    /// With it, the index is resized without a look at the entities.
+    hash: u64,
+    place: ActivationPlace,
+}
+
+/// An active entity.
+pub(crate) struct Activation {
+    pub(crate) id: Arc<str>,
+    pub(crate) kind: Arc<EntityKind>,
+    /// Estimate of its memory, as the node's counter has it, in bytes.
+    len: u64,
+    hosting: Arc<Hosting>,
+    /// Its record at the end of the log. Only [`Self::set_stored`] changes it.
+    pub(crate) stored: Option<EntityRecord>,
+    /// `None` while a handler has the object, and before it is loaded.
+    pub(crate) entity: Option<Object>,
+    /// The cause of the handler that is about to begin, runs, or is not logged yet.
+    pub(crate) running: Option<Cause>,
+    /// Waiting calls, in order.
+    pub(crate) queue: VecDeque<QueuedCall>,
+    /// Empty until one of its calls was slow, or a permit was involved.
+    pub(crate) backlog: OnceLock<Arc<Backlog>>,
+    /// The method of its last call.
+    pub(crate) method: MessageId,
+    /// Time of the last message.
+    pub(crate) used_at: Instant,
+    pub(crate) shares: Shares,
+    /// Time at which the host looks at it again.
+    pub(crate) check_at: Option<Instant>,
+    pub(crate) timers: TimerCheckpoint,
+    pub(crate) tasks: Option<Box<EntityTasks>>,
+    /// Set if the node stops. The node waits until all entities have dropped this channel after their deactivation.
+    pub(crate) stop: Option<Arc<oneshot::Sender<()>>>,
+    /// The same for those who wait only until the running handler is logged.
+    pub(crate) awaited_by: Vec<Arc<oneshot::Sender<()>>>,
+}
+
+pub(crate) struct QueuedCall {
+    /// It rises within the partition.
+    pub(crate) number: u64,
+    pub(crate) delivery: Delivery,
+}
+
+/// An encoded letter, and its number in the inbox.
+#[derive(Clone)]
+pub(crate) struct InboxLetter {
+    pub(crate) number: Number,
+    pub(crate) bytes: Bytes,
+}
+
+pub(crate) enum Cause {
+    Call(Box<Delivery>),
+    /// Its record is being read from files.
+    Loading,
+    /// A call whose handler has ended, or any handler that was abandoned.
+    Logging,
+    /// A letter of its inbox.
+    Letter(Box<InboxLetter>),
+    Reminder,
+    Timer,
+    /// The activation after the failure of a task.
+    Restart,
+    Deactivation,
+}
+
+impl Cause {
+    pub(crate) const fn work(&self) -> Work {
+        match self {
+            Self::Call(_) => Work::Call,
+            Self::Letter(_) => Work::Letter,
+            Self::Reminder => Work::Reminder,
+            Self::Loading | Self::Logging | Self::Timer | Self::Restart | Self::Deactivation => Work::Timer,
+        }
+    }
+}
+
+impl Activations {
+    pub(crate) fn insert(
+        &mut self,
+        id: &str,
+        kind: Arc<EntityKind>,
+        hosting: Arc<Hosting>,
+        stored: Option<EntityRecord>,
+        now: Instant,
+    ) -> ActivationPlace {
+        kind.counters.active.fetch_add(1, Ordering::Relaxed);
+        let place = ActivationPlace(self.all.insert(Activation {
+            id: id.into(),
+            kind,
+            len: 0,
+            hosting,
+            stored: None,
+            entity: None,
+            running: None,
+            queue: VecDeque::new(),
+            backlog: OnceLock::new(),
+            method: MessageId(0),
+            used_at: now,
+            shares: Shares::new(now),
+            check_at: None,
+            timers: TimerCheckpoint::default(),
+            tasks: None,
+            stop: None,
+            awaited_by: Vec::new(),
+        }));
+
+        let hash = self.hasher.hash_one(id.as_bytes());
+        self.by_id.insert_unique(hash, Indexed { hash, place }, |it| it.hash);
+        self[place].set_stored(stored);
+        place
+    }
+
+    pub(crate) fn remove(&mut self, place: ActivationPlace) {
+        let hash = self.hasher.hash_one(self.all.remove(place.0).id.as_bytes());
+        if let Ok(entry) = self.by_id.find_entry(hash, |it| it.place == place) {
+            entry.remove();
+        }
+        // This frees the memory of a burst. The distance between the two factors keeps the map from resizing all the time.
+        if self.by_id.capacity() > 8 * self.by_id.len().max(16) {
+            self.by_id.shrink_to(2 * self.by_id.len(), |it| it.hash);
+            self.all.shrink_to_fit();
+        }
+    }
+
+    #[inline]
+    pub(crate) fn find(&self, id: &str) -> Option<ActivationPlace> {
+        let hash = self.hasher.hash_one(id.as_bytes());
+        self.by_id.find(hash, |it| it.hash == hash && *self[it.place].id == *id).map(|it| it.place)
+    }
+
+    /// Lets the processor load what the handlers of these entities will read.
+    pub(crate) fn warm_up(&self, ids: &[&[u8]]) {
+        let place_of = |id: &&[u8]| {
+            let hash = self.hasher.hash_one(id);
+            self.by_id.find(hash, |it| it.hash == hash).map(|it| it.place)
+        };
+        // Each pass needs what the former one loads. Within a pass the loads overlap.
+        let places: SmallVec<[ActivationPlace; BATCH_LEN]> = ids.iter().filter_map(place_of).collect();
+        places.iter().for_each(|place| will_use(&self[*place]));
+        places.iter().for_each(|place| self[*place].warm_up());
+    }
+
+    pub(crate) fn get(&self, id: &str) -> Option<&Activation> {
+        Some(&self[self.find(id)?])
+    }
+
+    /// The entity at a place that may have become free.
+    pub(crate) fn at(&self, place: ActivationPlace) -> Option<&Activation> {
+        self.all.get(place.0)
+    }
+
+    pub(crate) fn is_busy(&self, id: &str) -> bool {
+        self.get(id).is_some_and(|activation| activation.running.is_some())
+    }
+
+    pub(crate) fn is_handling_letter(&self, id: &str) -> bool {
+        self.get(id).is_some_and(|activation| matches!(activation.running, Some(Cause::Letter(_))))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(crate) fn places(&self) -> Vec<ActivationPlace> {
+        self.all.iter().map(|(place, _)| ActivationPlace(place)).collect()
+    }
+}
+
+impl Index<ActivationPlace> for Activations {
+    type Output = Activation;
+
+    fn index(&self, place: ActivationPlace) -> &Activation {
+        &self.all[place.0]
+    }
+}
+
+impl IndexMut<ActivationPlace> for Activations {
+    fn index_mut(&mut self, place: ActivationPlace) -> &mut Activation {
+        &mut self.all[place.0]
+    }
+}
+
+impl Activation {
+    /// Lets the processor load what it points to.
+    #[inline]
+    fn warm_up(&self) {
+        will_use(&*self.id);
+        if let Some(entity) = self.entity.as_deref() {
+            will_use(entity);
+        }
+        if let Some(stored) = &self.stored {
+            will_use(stored.as_bytes());
+        }
+    }
+
+    pub(crate) fn set_stored(&mut self, stored: Option<EntityRecord>) {
+        // The object takes about as much as its record. Rounding spares most writes the shared counter.
+        let len = (ACTIVATION_LEN + 2 * stored.as_ref().map_or(0, |it| it.as_bytes().len()) as u64)
+            .next_multiple_of(128);
+        if len != self.len {
+            self.hosting.active_len.fetch_add(len.wrapping_sub(self.len), Ordering::Relaxed);
+        }
+        self.stored = stored;
+        self.len = len;
+    }
+
+    #[inline]
+    pub(crate) fn for_turn(&self) -> TurnEntity<'_> {
+        TurnEntity { id: &self.id, kind: self.kind.name, backlog: Some(&self.backlog) }
+    }
+
+    pub(crate) fn next_timer(&self) -> Option<Instant> {
+        let next = self.entity.as_ref().map_or_else(|| self.timers.next_due(), |entity| entity.next_timer());
+        if self.stop.is_none() { next } else { None }
+    }
+
+    /// Time until the entity is deactivated, unless it has timers.
+    pub(crate) fn idle_in(&self, now: Instant) -> Duration {
+        if self.stop.is_some() {
+            Duration::ZERO
+        } else {
+            self.kind.idle_after.saturating_sub(now - self.used_at)
+        }
+    }
+}
+
+impl Drop for Activation {
+    fn drop(&mut self) {
+        self.hosting.active_len.fetch_sub(self.len, Ordering::Relaxed);
+        self.kind.counters.active.fetch_sub(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,216 @@
+//! The handlers of a partition between their admission and the log.
+
+use std::task::{Context, Poll, ready};
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tumen_core::entities::EntityRecord;
+use tumen_core::entities::messages::Moves;
+use tumen_core::partitions::entry::Changes;
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::transaction::Transaction;
+
+use super::activations::{Activation, ActivationPlace, Activations, Cause};
+use super::concurrency::{Lane, Lanes};
+use super::object::Object;
+use super::run::HandlerResult;
+use crate::calls::delivery::{Answer, Delivery};
+use crate::entities::kind::Trigger;
+use crate::entities::messages::store::{Mail, MailEntry};
+use crate::entities::partition::Partition;
+use crate::entities::partition::records::Records;
+
+/// Number of messages whose handlers share a lock of the replica. The limits of log and sessions can be exceeded by as many.
+pub(crate) const BATCH_LEN: usize = 64;
+
+pub(crate) struct HandlerBatch {
+    /// Calls whose handlers have not begun.
+    admitted: Vec<Admitted>,
+    running: FuturesUnordered<Handler>,
+    ended: Vec<Ended>,
+    /// Number of bytes by which the partition may grow in the present batch.
+    room: usize,
+}
+
+type Handler = BoxFuture<'static, (Running, HandlerResult)>;
+
+/// Identifies a handler when it ends.
+pub(crate) struct Running {
+    pub(crate) place: ActivationPlace,
+    pub(crate) lane: Lane,
+}
+
+pub(crate) struct Admitted {
+    pub(crate) place: ActivationPlace,
+    pub(crate) trigger: Trigger,
+}
+
+/// A handler that has ended and is not logged yet.
+pub(crate) struct Ended {
+    pub(crate) place: ActivationPlace,
+    pub(crate) request: Option<EndedCall>,
+    pub(crate) changes: Changes,
+    pub(crate) record: Option<EntityRecord>,
+    /// The letters that the handler adds and removes.
+    pub(crate) moves: Option<Box<Moves>>,
+    pub(crate) entity: Option<Object>,
+    pub(crate) has_failed: bool,
+    /// The reason if its changes, or those of a reminder that failed, are not in the log.
+    pub(crate) refusal: Option<CallError>,
+    /// False if the entity's next timer has to wait for the alarm. A timer that always sets the next one would never end.
+    pub(crate) allows_timers: bool,
+}
+
+/// A call and its reply. The delivery stays in its box, because it is as large as all the rest of [`Ended`].
+pub(crate) struct EndedCall {
+    pub(crate) delivery: Box<Delivery>,
+    pub(crate) reply: Reply,
+}
+
+impl HandlerBatch {
+    pub(crate) fn new(records: &Records) -> Self {
+        Self {
+            admitted: Vec::new(),
+            running: FuturesUnordered::new(),
+            ended: Vec::new(),
+            room: records.room(),
+        }
+    }
+
+    /// Number of handlers that wait.
+    pub(crate) fn running_len(&self) -> usize {
+        self.running.len()
+    }
+
+    pub(crate) const fn has_ended(&self) -> bool {
+        !self.ended.is_empty()
+    }
+
+    pub(crate) fn admit(&mut self, place: ActivationPlace, trigger: Trigger) {
+        self.admitted.push(Admitted { place, trigger });
+    }
+
+    pub(crate) fn push_running(&mut self, lanes: &mut Lanes, lane: Lane, handler: Handler) {
+        lanes.enter(lane);
+        self.running.push(handler);
+    }
+
+    pub(crate) fn poll_running(
+        &mut self,
+        lanes: &mut Lanes,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<(ActivationPlace, HandlerResult)>> {
+        let ended = ready!(self.running.poll_next_unpin(cx));
+        Poll::Ready(ended.map(|(Running { place, lane }, result)| {
+            lanes.leave(lane);
+            (place, result)
+        }))
+    }
+
+    pub(crate) fn push_ended(&mut self, ended: Ended) {
+        self.ended.push(ended);
+    }
+
+    /// Begins the next batch. `false`: there is nothing to begin or to log.
+    pub(crate) fn open(&mut self, records: &Records) -> bool {
+        let has_work = !self.admitted.is_empty() || self.has_ended();
+        if has_work {
+            self.room = records.room();
+        }
+        has_work
+    }
+
+    /// Begins a log entry. The table doesn't have the batch's earlier entries yet, so they share one count of its room.
+    pub(crate) fn begin_entry<'a>(&'a mut self, records: &'a Records) -> Transaction<'a> {
+        records.begin_entry(&mut self.room)
+    }
+
+    /// Takes out the admitted calls. Those that the log answers, such as repetitions, leave their entities free.
+    pub(crate) fn take_admitted(&mut self, partition: &Partition, active: &mut Activations) -> Vec<Admitted> {
+        if self.admitted.is_empty() {
+            return Vec::new();
+        }
+
+        let admitted = std::mem::take(&mut self.admitted);
+        // One lock covers the batch, so no handler may run until it is released.
+        let mut log = partition.lock_log();
+        for Admitted { place, .. } in &admitted {
+            let running = &mut active[*place].running;
+            if let Some(Cause::Call(delivery)) = running
+                && let Err(outcome) = log.begin(delivery)
+                && let Some(Cause::Call(delivery)) = running.take()
+            {
+                delivery.send_outcome(outcome);
+            }
+        }
+        admitted
+    }
+
+    /// Logs the handlers that have ended, and takes them out.
+    pub(crate) fn log_ended(
+        &mut self,
+        partition: &Partition,
+        active: &Activations,
+        mail: &mut Mail,
+    ) -> Vec<Ended> {
+        if self.ended.is_empty() {
+            return Vec::new();
+        }
+
+        let mut all = std::mem::take(&mut self.ended);
+        // One lock covers the batch, so no handler may run until it is released.
+        let mut log = partition.lock_log();
+        for ended in &mut all {
+            let answer = ended
+                .request
+                .take()
+                .map(|EndedCall { delivery, reply }| Answer { delivery: *delivery, reply });
+            let changes = std::mem::take(&mut ended.changes);
+            let logged = match ended.moves.take() {
+                None => log.finish(answer, changes),
+                Some(moves) => {
+                    let Activation { id, running, .. } = &active[ended.place];
+
+                    let entry = MailEntry { answer, changes, moves: *moves, receiver: id };
+                    let logged = mail.log(&mut log, entry);
+                    if let (Err(why), Some(Cause::Letter(letter))) = (&logged, running) {
+                        // Without this pause the letter would begin again at once, and the log would refuse it again.
+                        mail.inboxes.handle_failed(
+                            partition.now.mail,
+                            id,
+                            letter.number,
+                            why.to_string(),
+                            false,
+                            |_| None,
+                        );
+                    }
+                    logged
+                }
+            };
+            ended.refusal = ended.refusal.take().or(logged.err());
+        }
+        all
+    }
+
+    /// Takes the emptied lists back, so that the next batch allocates nothing.
+    pub(crate) fn recycle(&mut self, admitted: Vec<Admitted>, ended: Vec<Ended>) {
+        if self.admitted.capacity() == 0 {
+            self.admitted = admitted;
+        }
+        if self.ended.capacity() == 0 {
+            self.ended = ended;
+        }
+    }
+
+    /// Gives up the calls that are not logged, so that the next worker of this epoch runs them again.
+    pub(crate) fn abandon(&self, partition: &Partition, active: &Activations) {
+        let mut log = partition.lock_log();
+        for place in active.places() {
+            if let Some(Cause::Call(delivery)) = &active[place].running {
+                log.abandon(delivery);
+            }
+        }
+        self.ended.iter().flat_map(|ended| &ended.request).for_each(|it| log.abandon(&it.delivery));
+    }
+}

@@ -1,0 +1,338 @@
+//! One run of an entity's handler. It changes the stored entity completely or not at all.
+//!
+//! ```text
+//!  load, activate ─▶ handler ─┬─ Ok ───────────────────▶ encode ─▶ new record, if it differs
+//!                             └─ Err, panic, too slow ─▶ no record; a changed object is dropped
+//! ```
+
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::{Buf, Bytes};
+use futures_util::FutureExt;
+use tumen_core::call_chain::CallChain;
+use tumen_core::entities::handlers::condition;
+use tumen_core::entities::messages::Tray;
+use tumen_core::entities::watches::events::collection_of;
+use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
+use tumen_core::partitions::entry::Changes;
+use tumen_core::partitions::refusal::{invalid, refused};
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::supervision::Activity;
+use tumen_core::table::collections::ItemChanges;
+
+use super::object::Object;
+use crate::call_chain;
+use crate::caller::changes::{HandlerChanges, Outside};
+use crate::caller::{self, Caller};
+use crate::calls::call_durations::Outcome;
+use crate::calls::worker::panic_text;
+use crate::entities::indexes::changes::IndexChanges;
+use crate::entities::kind::{EncodedState, EntityKind, EntityScope, LiveEntity, Trigger};
+use crate::entities::partition::oversight::{Ending, Failure, Oversight};
+use crate::entities::projections::reader;
+use crate::entities::scope::outgoing::{Produced, drop_cancelled_results};
+use crate::table::Table;
+use crate::trace::{self, Step};
+
+/// The entity for which a handler runs.
+pub(crate) enum Instance {
+    Live(Object),
+    /// Boxed, because each handler's future would otherwise have room for it.
+    NotLoaded(Box<EntityScope>),
+}
+
+impl Instance {
+    pub(crate) fn scope(&mut self) -> &mut EntityScope {
+        match self {
+            Self::Live(entity) => entity.scope(),
+            Self::NotLoaded(scope) => scope,
+        }
+    }
+}
+
+/// A handler that is about to run.
+pub(crate) struct HandlerRun {
+    pub(crate) instance: Instance,
+    pub(crate) stored: Option<EntityRecord>,
+    pub(crate) trigger: Trigger,
+    /// See [`Hosting::runs_twice`](crate::entities::Hosting::runs_twice).
+    pub(crate) runs_twice: bool,
+}
+
+/// Result of a handler.
+pub(crate) struct HandlerResult {
+    pub(crate) reply: Reply,
+    /// `None`: the entity is unchanged.
+    pub(crate) update: Option<Update>,
+    /// The object, unless it must be loaded again.
+    pub(crate) entity: Option<Object>,
+    pub(crate) ending: Ending,
+    pub(crate) outside: Outside,
+}
+
+/// The changes of one handler.
+pub(crate) struct Update {
+    pub(crate) record: EntityRecord,
+    /// See [`EncodedState::items`].
+    pub(crate) items: Vec<ItemChanges>,
+    /// The messages that it has sent.
+    pub(crate) letters: Vec<(Tray, Bytes)>,
+    pub(crate) indexes: Option<Box<IndexChanges>>,
+}
+
+impl HandlerRun {
+    /// Runs the handler, after the activation if there is no object. Returns `tag` with the result.
+    pub(crate) async fn run<T>(
+        self,
+        tag: T,
+        oversight: Oversight,
+        callers: CallChain,
+        caller: Option<Caller>,
+    ) -> (T, HandlerResult) {
+        let mut changes = HandlerChanges::default();
+        let handler = pin!(self.activate_and_handle(&oversight));
+        let handler = call_chain::scope(
+            Arc::clone(&oversight.id),
+            callers,
+            caller::scope(caller, &mut changes, handler),
+        );
+        let span = handler.span().clone();
+
+        // The overseer catches the panics of polls. This is for the destructors of an interrupted handler.
+        let ended = AssertUnwindSafe(handler).catch_unwind().await;
+        let mut result = ended
+            .unwrap_or_else(|panic| {
+                Err(Failure::rolled_back(&format!("it panicked: {}", panic_text(&*panic))))
+            })
+            .unwrap_or_else(|Failure { error, ending }| HandlerResult {
+                reply: Err(error),
+                update: None,
+                entity: None,
+                ending,
+                outside: Outside::Nothing,
+            });
+        result.outside = changes.outside();
+
+        trace::end(&span, Step::Handle, Outcome::of(result.reply.as_ref().err()));
+        (tag, result)
+    }
+
+    async fn activate_and_handle(self, oversight: &Oversight) -> Result<HandlerResult, Failure> {
+        let Self { mut instance, stored, mut trigger, runs_twice } = self;
+        instance.scope().post.incarnation = stored.as_ref().and_then(collection_of);
+        let kind = &*oversight.kind;
+        let activity = trigger.activity();
+        let content = oversight.noting.map_or(0, |_| trigger.fingerprint());
+
+        // This comes before the activation, so that none of the application's code runs for a missing entity.
+        if let Trigger::Message(_, body) = &mut trigger {
+            let start = body.len() - condition::check(body, stored.is_some())?.len();
+            body.advance(start);
+        }
+
+        if runs_twice && matches!(trigger, Trigger::Message(..) | Trigger::Returned(_) | Trigger::Reminder(_))
+        {
+            let copy = run_in_vain(kind, instance.scope().for_copy(), stored.clone(), trigger.clone());
+            oversight.run(activity, content, copy.boxed()).await?;
+        }
+
+        let entity = match instance {
+            Instance::Live(entity) => entity,
+            Instance::NotLoaded(scope) => {
+                oversight
+                    .run(Activity::Start, 0, activate(oversight, scope, stored.clone()).boxed())
+                    .await??
+            }
+        };
+
+        // The handler takes the object only at its first poll, so a call that is refused before that costs no activation.
+        let mut unused = Some(entity);
+        let ended = {
+            let handler = pin!(handle(oversight, &mut unused, stored, trigger));
+            oversight.run(activity, content, handler).await
+        };
+        match ended {
+            Err(Failure {
+                error: error @ (CallError::Overloaded | CallError::Fenced { changed: false }),
+                ending,
+            }) => {
+                let entity = unused.take_if(|entity| !entity.scope().spawner.has_staged());
+                Ok(HandlerResult {
+                    reply: Err(error),
+                    update: None,
+                    entity,
+                    ending,
+                    outside: Outside::Nothing,
+                })
+            }
+            ended => Ok(ended??),
+        }
+    }
+}
+
+async fn activate(
+    oversight: &Oversight,
+    scope: Box<EntityScope>,
+    stored: Option<EntityRecord>,
+) -> Result<Object, CallError> {
+    oversight.kind.counters.activations.fetch_add(1, Ordering::Relaxed);
+    let mut entity = Object::new(oversight.kind.code.load(scope, stored).await?);
+    entity.handle(Trigger::Activate).await.inspect_err(|why| oversight.record_failed_start(why))?;
+    Ok(entity)
+}
+
+async fn handle(
+    oversight: &Oversight,
+    object: &mut Option<Object>,
+    stored: Option<EntityRecord>,
+    trigger: Trigger,
+) -> Result<HandlerResult, CallError> {
+    let mut entity = object.take().expect("each handler gets its object");
+    if matches!(trigger, Trigger::Reminder(_)) {
+        // A reminder may act outside the cluster, so a failover must not be able to undo the change that set it.
+        entity.scope().log.make_durable(Changes::default()).await?;
+    }
+
+    let is_last = matches!(trigger, Trigger::Deactivate);
+    entity.scope().has_handler_begun = false;
+    entity.scope().has_rejected = false;
+    // Without the tasks of its `on_activate` an object is incomplete, so a failure drops it.
+    let needs_success = entity.scope().spawner.has_staged();
+
+    let reply = entity.handle(trigger).await;
+    let scope = entity.scope();
+    let ending = match &reply {
+        Err(_) if !scope.has_handler_begun => Ending::Refused,
+        Err(_) if scope.has_rejected => Ending::Rejected,
+        _ => Ending::Handled,
+    };
+
+    // Appending may read files, so it can't be part of `next_update`, which doesn't wait.
+    let mut appended = None;
+    if let Some(produced) =
+        scope.post.produced.as_ref().filter(|it| !it.events.is_empty() && !scope.is_deleted)
+    {
+        let table = scope.table.clone();
+        let stored = stored.clone();
+        let events = produced.events.clone();
+        let mut kept = produced.events_kept;
+        if reply.is_ok() && !oversight.kind.projections.is_empty() {
+            kept = Box::pin(reader::count_kept(&oversight.kind, scope, stored.as_ref(), events.len(), kept))
+                .await?;
+        }
+        let collection = scope.post.incarnate();
+        let append = move |table: &Table| {
+            crate::entities::watches::events::append(table, stored.as_ref(), collection, &events, kept)
+        };
+        appended = Some(Box::pin(table.fetch(append)).await?);
+    } else if scope.is_deleted && !oversight.kind.projections.is_empty() {
+        Box::pin(reader::prefetch(&oversight.kind, scope)).await;
+    }
+
+    // A failed handler is encoded too, because its object may stay only if it still equals the stored entity.
+    let mut update = match (next_update(&oversight.kind, &mut *entity, stored.as_ref(), appended), &reply) {
+        (Ok(update), Ok(_)) | (Ok(update @ None), Err(_)) => update,
+        (_, Err(_)) => {
+            return Ok(HandlerResult {
+                reply,
+                update: None,
+                entity: None,
+                ending,
+                outside: Outside::Nothing,
+            });
+        }
+        (Err(why), Ok(_)) => return Err(why),
+    };
+
+    if let Some(Update { record, indexes, .. }) = &mut update
+        && !oversight.kind.indexes.is_empty()
+    {
+        // Boxed, because the future of a handler without indexes would otherwise have room for it.
+        *indexes =
+            Box::pin(IndexChanges::of_handler(oversight, entity.scope(), stored.as_ref(), record)).await?;
+    }
+
+    let stays = !is_last && (reply.is_ok() || !needs_success) && !entity.scope().is_deleted;
+    Ok(HandlerResult { reply, update, entity: stays.then_some(entity), ending, outside: Outside::Nothing })
+}
+
+/// Runs a handler on another object and drops the result, as a primary does that fails before its entry is replicated.
+async fn run_in_vain(kind: &EntityKind, scope: EntityScope, stored: Option<EntityRecord>, trigger: Trigger) {
+    if let Ok(mut entity) = kind.code.load(Box::new(scope), stored).await
+        && entity.handle(Trigger::Activate).await.is_ok()
+    {
+        drop(entity.handle(trigger).await);
+    }
+}
+
+/// Returns the changes of a live entity, unless it equals the stored one. `appended` has its events.
+fn next_update(
+    kind: &EntityKind,
+    entity: &mut dyn LiveEntity,
+    stored: Option<&EntityRecord>,
+    appended: Option<ItemChanges>,
+) -> Result<Option<Update>, CallError> {
+    let unchanged = |why: &str| format!("{why}; the entity is unchanged");
+    let Produced { mut letters, events, awaits_result, .. } =
+        entity.scope().post.produced.take().map(|it| *it).unwrap_or_default();
+
+    if entity.scope().is_deleted {
+        if !events.is_empty() {
+            return Err(refused(unchanged(
+                "a handler that deletes its entity can't emit events, because they would be deleted too; \
+                 delete it in a later handler",
+            )));
+        }
+        if awaits_result {
+            return Err(refused(unchanged(
+                "a handler that deletes its entity can't get the result of an effect; delete it in the method that `then` names",
+            )));
+        }
+
+        drop_cancelled_results(&mut letters);
+        let record = EntityRecord::deletion(&entity.scope().id);
+        return Ok((stored.is_some() || !letters.is_empty()).then_some(Update {
+            record,
+            items: Vec::new(),
+            letters,
+            indexes: None,
+        }));
+    }
+
+    let EncodedState { bytes, mut collections, mut items, .. } = entity
+        .encode(stored)
+        .map_err(|why| refused(unchanged(&format!("the state cannot be encoded: {why}"))))?;
+    // Every change logs the whole state, but only the changed items of a collection.
+    if bytes.len() > STATE_LEN_MAX {
+        let len = bytes.len();
+        return Err(invalid(unchanged(&format!(
+            "the state would have {len} bytes, and an entity has at most {STATE_LEN_MAX} outside of its collections"
+        ))));
+    }
+    if collections.len() > COLLECTIONS_MAX {
+        return Err(invalid(unchanged(&format!(
+            "an entity has at most {COLLECTIONS_MAX} collections with items"
+        ))));
+    }
+
+    let EntityScope { id, reminders, post, .. } = entity.scope();
+    if let Some(change) = appended {
+        kind.counters.events.fetch_add(events.len() as u64, Ordering::Relaxed);
+        items.push(change);
+    }
+    // The state has no handle for its events, and the log entry deletes each collection that the record lacks.
+    if let Some(collection) = post.incarnation
+        && let Err(at) = collections.binary_search(&collection)
+    {
+        collections.insert(at, collection);
+    }
+
+    let record = EntityRecord::owning(id, kind.state_version, &bytes, reminders, &collections);
+    let has_changed = !items.is_empty()
+        || !letters.is_empty()
+        || stored.is_none_or(|stored| stored.as_bytes() != record.as_bytes());
+    Ok(has_changed.then_some(Update { record, items, letters, indexes: None }))
+}

@@ -1,0 +1,72 @@
+//! Rolls the timers of an entity back with a handler that fails. They outlive the object, which a rollback may drop.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::object::Object;
+use crate::entities::kind::LiveEntity;
+
+/// The timers of an entity at one moment. There is at least one.
+pub trait EntityTimers: Any + Send + Sync {
+    /// Time at which the first timer is due.
+    fn next_due(&self) -> Option<Instant>;
+
+    /// The concurrency limit that the method of the first timer names.
+    fn limit_of_next(&self) -> Option<&'static str>;
+
+    /// The timers that remain after the first one has fired.
+    fn after_firing(self: Arc<Self>) -> Option<Arc<dyn EntityTimers>>;
+}
+
+/// The timers with which the running handler began, or those of an object that a rollback has dropped.
+#[derive(Default)]
+pub(crate) struct TimerCheckpoint {
+    timers: Option<Arc<dyn EntityTimers>>,
+    /// True if the running handler's transaction includes `on_activate`.
+    is_activating: bool,
+    /// True if the running handler is that of the first timer.
+    is_firing: bool,
+}
+
+impl TimerCheckpoint {
+    /// The timers that a newly loaded object continues.
+    pub(crate) fn timers(&self) -> Option<Arc<dyn EntityTimers>> {
+        self.timers.clone()
+    }
+
+    pub(super) fn next_due(&self) -> Option<Instant> {
+        self.timers.as_ref()?.next_due()
+    }
+
+    /// A handler begins, with this object or with one that it loads.
+    pub(crate) fn begin(&mut self, entity: Option<&dyn LiveEntity>, is_firing: bool) {
+        if let Some(entity) = entity {
+            self.timers = entity.timers();
+        }
+        self.is_activating = entity.is_none();
+        self.is_firing = is_firing;
+    }
+
+    /// The runtime has dropped the handler, so its timer stays due.
+    pub(crate) const fn abandon(&mut self) {
+        self.is_firing = false;
+    }
+
+    /// The handler's changes are stored.
+    pub(crate) fn commit(&mut self) {
+        self.timers = None;
+    }
+
+    /// The handler failed, or its changes were refused. A timer that fired counts as fired. Returns the object if it stays.
+    pub(crate) fn roll_back(&mut self, entity: Option<Object>) -> Option<Object> {
+        if self.is_firing {
+            self.timers = self.timers.take().and_then(EntityTimers::after_firing);
+        }
+        // Without the timers of its `on_activate` an object is incomplete, so it is activated again.
+        let mut entity = entity.filter(|entity| !self.is_activating || entity.next_timer().is_none())?;
+        entity.replace_timers(self.timers.take());
+        Some(entity)
+    }
+}

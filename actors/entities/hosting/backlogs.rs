@@ -1,0 +1,56 @@
+//! Figures about the letters of the partitions that a node leads, for metrics and health.
+
+use parking_lot::Mutex;
+use tumen_core::SortedMap;
+use tumen_core::entities::messages::requests::Backlog;
+use tumen_core::entities::projections::Lag;
+
+/// The last report of each running entity worker that has to do with letters, by a number of its own.
+#[derive(Debug, Default)]
+pub struct Backlogs(Mutex<Reports>);
+
+#[derive(Debug, Default)]
+struct Reports {
+    last_worker: u64,
+    by_worker: SortedMap<u64, Report>,
+}
+
+#[derive(Debug)]
+struct Report {
+    backlog: Backlog,
+    /// The used part of the limit of its fullest kind of effect.
+    effects_ratio: f64,
+    lags: Vec<Lag>,
+}
+
+impl Backlogs {
+    /// The sum over all partitions. It is up to a quarter of a second old.
+    pub fn total(&self) -> Backlog {
+        self.0.lock().by_worker.values().map(|report| report.backlog).sum()
+    }
+
+    /// The same for the projection with this name.
+    pub fn lag_of(&self, name: &str) -> Lag {
+        Lag::total(name, self.0.lock().by_worker.values().flat_map(|report| &report.lags))
+    }
+
+    /// The used part of the limit of the fullest kind of effect in any partition.
+    pub(crate) fn effects_ratio(&self) -> f64 {
+        self.0.lock().by_worker.values().map(|report| report.effects_ratio).fold(0.0, f64::max)
+    }
+
+    /// Returns a number for a worker's reports.
+    pub(crate) fn register(&self) -> u64 {
+        let mut reports = self.0.lock();
+        reports.last_worker += 1;
+        reports.last_worker
+    }
+
+    pub(crate) fn report(&self, worker: u64, backlog: Backlog, effects_ratio: f64, lags: Vec<Lag>) {
+        self.0.lock().by_worker.insert(worker, Report { backlog, effects_ratio, lags });
+    }
+
+    pub(crate) fn remove(&self, worker: u64) {
+        self.0.lock().by_worker.remove(&worker);
+    }
+}

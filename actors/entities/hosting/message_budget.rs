@@ -1,0 +1,130 @@
+//! Counts the memory of the letters that wait in the partitions which a node leads. [`BudgetUse`] decides who may add one.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tumen_core::entities::messages::{BudgetUse, LETTER_OVERHEAD, Letter};
+use tumen_core::wire::stable_hash;
+
+/// While less than the limit divided by this is used, a letter counts only in the total, which takes no lock.
+const ANONYMOUS_PART: usize = 16;
+
+/// The bytes of the waiting messages and effects, and their limit.
+#[derive(Debug)]
+pub struct LetterBudget {
+    limit: AtomicUsize,
+    total: AtomicUsize,
+    /// The bytes of each sender and name that has letters.
+    shares: Mutex<foldhash::HashMap<Share, usize>>,
+}
+
+/// The hash of a sender's id, or of a letter's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Share {
+    Sender(u64),
+    Name(u64),
+}
+
+/// A letter that counts until its last copy is dropped.
+struct Charged {
+    letter: Bytes,
+    budget: Arc<LetterBudget>,
+    shares: Option<[Share; 2]>,
+}
+
+impl Default for LetterBudget {
+    fn default() -> Self {
+        Self { limit: AtomicUsize::new(usize::MAX), total: AtomicUsize::new(0), shares: Mutex::default() }
+    }
+}
+
+impl LetterBudget {
+    pub(crate) fn set_limit(&self, limit: usize) {
+        self.limit.store(limit, Ordering::Relaxed);
+    }
+
+    /// The used part of the limit.
+    pub(crate) fn used_ratio(&self) -> f64 {
+        self.total.load(Ordering::Relaxed) as f64 / self.limit.load(Ordering::Relaxed) as f64
+    }
+
+    /// Number of the senders and names whose next letter would be refused.
+    pub(crate) fn full_count(&self) -> usize {
+        let unused = self.use_by_nobody();
+        // No share exceeds the total.
+        if (BudgetUse { of_sender: unused.total, of_name: unused.total, ..unused }).has_room() {
+            return 0;
+        }
+
+        let [no_sender, _] = shares_of("", "");
+        let is_full = |share: &Share, len: usize| match share {
+            Share::Sender(_) => *share != no_sender && !BudgetUse { of_sender: len, ..unused }.has_room(),
+            Share::Name(_) => !BudgetUse { of_name: len, ..unused }.has_room(),
+        };
+        self.shares.lock().iter().filter(|(share, len)| is_full(share, **len)).count()
+    }
+
+    /// Returns the same letter, which counts for as long as it exists.
+    pub(crate) fn charge(self: &Arc<Self>, letter: Bytes) -> Bytes {
+        let size = letter.len() + LETTER_OVERHEAD;
+        let mut shares = None;
+        if self.total.fetch_add(size, Ordering::Relaxed)
+            >= self.limit.load(Ordering::Relaxed) / ANONYMOUS_PART
+        {
+            // Letters that wait for an entity itself must not keep its handlers from sending.
+            shares = Letter::decode(&letter)
+                .map(|Letter { from, to, name, .. }| shares_of(if from == to { "" } else { from }, name));
+        }
+
+        if let Some(shares) = shares {
+            let mut all = self.shares.lock();
+            shares.into_iter().for_each(|share| *all.entry(share).or_default() += size);
+        }
+        Bytes::from_owner(Charged { letter, budget: Arc::clone(self), shares })
+    }
+
+    /// Returns the figures for a further letter with this sender and name. The sender is empty outside a handler.
+    pub(crate) fn use_by(&self, sender: &str, name: &str) -> BudgetUse {
+        let unused = self.use_by_nobody();
+        if unused.total < unused.limit / ANONYMOUS_PART {
+            return unused;
+        }
+
+        let all = self.shares.lock();
+        let [of_sender, of_name] = shares_of(sender, name).map(|share| all.get(&share).copied().unwrap_or(0));
+        BudgetUse { of_sender: if sender.is_empty() { 0 } else { of_sender }, of_name, ..unused }
+    }
+
+    fn use_by_nobody(&self) -> BudgetUse {
+        let limit = self.limit.load(Ordering::Relaxed);
+        BudgetUse { limit, total: self.total.load(Ordering::Relaxed), of_sender: 0, of_name: 0 }
+    }
+}
+
+fn shares_of(sender: &str, name: &str) -> [Share; 2] {
+    [Share::Sender(stable_hash(sender.as_bytes())), Share::Name(stable_hash(name.as_bytes()))]
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.letter
+    }
+}
+
+impl Drop for Charged {
+    fn drop(&mut self) {
+        let size = self.letter.len() + LETTER_OVERHEAD;
+        self.budget.total.fetch_sub(size, Ordering::Relaxed);
+
+        let Some(shares) = self.shares else { return };
+        let mut all = self.budget.shares.lock();
+        for share in shares {
+            let left = all.remove(&share).unwrap_or(size) - size;
+            if left > 0 {
+                all.insert(share, left);
+            }
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Derives the changes of a kind's indexes from an entity's former and next state. It reads no row.
+
+use tumen_core::entities::EntityRecord;
+use tumen_core::entities::indexes::{Progress, UNSAMPLED, VALUE_LEN_MAX, VALUES_MAX, row_of};
+use tumen_core::entities::messages::MARKS;
+use tumen_core::partitions::refusal::{invalid, refused};
+use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::transaction::Transaction;
+use tumen_core::table::collections::ItemChanges;
+use tumen_core::table::{CollectionId, Row};
+
+use super::index::Index;
+use crate::entities::kind::index_functions::{self, HANGS_AFTER, Lane};
+use crate::entities::kind::{EntityKind, EntityScope};
+use crate::entities::partition::oversight::Oversight;
+use crate::supervision::{Panic, catch_panic};
+
+/// Length of the rows in one entry of a restore, in bytes. Beyond it they might not fit, so their index is rebuilt.
+const RESTORED_LEN_MAX: usize = 2 << 20;
+
+/// The encoded values of one entity in one index.
+pub type IndexValues = Result<Vec<Vec<u8>>, IndexError>;
+
+/// Reason why an entity can't be indexed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum IndexError {
+    /// This program can't decode or migrate its state.
+    #[error("its state cannot be read: {0}")]
+    Unreadable(String),
+    /// The application's code panicked.
+    #[error("its function panicked: {0}")]
+    Panicked(String),
+    /// The application's code has not returned, for this entity or for too many others.
+    #[error("its function does not return within {HANGS_AFTER:?}")]
+    Hangs,
+    /// A value has this many bytes.
+    #[error("a value has {0} bytes, and at most {VALUE_LEN_MAX} are allowed")]
+    TooLong(usize),
+    /// It has this many values.
+    #[error("it has {0} values, and at most {VALUES_MAX} are allowed")]
+    TooMany(usize),
+}
+
+/// The changes of indexes in one log entry.
+#[derive(Default)]
+pub(crate) struct IndexChanges {
+    /// Each with the number of bytes by which its index grows.
+    rows: Vec<(ItemChanges, usize)>,
+    /// Length of all those rows in bytes.
+    len: usize,
+    /// The indexes whose builds begin again.
+    rebuilt: Vec<CollectionId>,
+    /// True if the rows of the former primary may have another meaning than these.
+    pub(super) is_unsampled: bool,
+}
+
+impl IndexChanges {
+    /// Returns the changes of a handler, or the reason why it fails.
+    pub(crate) async fn of_handler(
+        oversight: &Oversight,
+        scope: &mut EntityScope,
+        former: Option<&EntityRecord>,
+        record: &EntityRecord,
+    ) -> Result<Option<Box<Self>>, CallError> {
+        let kind = &*oversight.kind;
+        if has_same_state(former, record) {
+            return Ok(None);
+        }
+
+        let next = values_in_write(oversight, Some(record)).await;
+        for (index, values) in kind.indexes.iter().zip(&next) {
+            let Err(error) = values else { continue };
+            let why =
+                format!("the index {:?} refuses the new state: {error}; the entity is unchanged", index.name);
+            return Err(match error {
+                IndexError::TooLong(_) | IndexError::TooMany(_) => invalid(why),
+                IndexError::Unreadable(_) | IndexError::Panicked(_) | IndexError::Hangs => refused(why),
+            });
+        }
+
+        let known = match scope.index_values.take() {
+            Some(known) => known,
+            None => values_in_write(oversight, former).await,
+        };
+        let mut changes = Self::default();
+        if scope.log.has_tables() {
+            changes.add(kind, record, &known, &next);
+        }
+        scope.index_values = Some(next);
+        Ok((changes.len > 0 || changes.rebuilds()).then(|| Box::new(changes)))
+    }
+
+    /// Adds the changes for a record that a restore or an operator writes. No index refuses it.
+    pub(crate) fn add_restored(
+        &mut self,
+        kind: &EntityKind,
+        former: Option<&EntityRecord>,
+        record: &EntityRecord,
+    ) {
+        if kind.indexes.is_empty() || has_same_state(former, record) {
+            return;
+        }
+        // These records have been tried on another thread, unless the function has hung there.
+        if self.len > RESTORED_LEN_MAX || index_functions::hangs_in(kind) {
+            self.rebuild_all(kind);
+        } else {
+            self.add(kind, record, &values_of(kind, former), &values_of(kind, Some(record)));
+        }
+    }
+
+    fn add(
+        &mut self,
+        kind: &EntityKind,
+        record: &EntityRecord,
+        former: &[IndexValues],
+        next: &[IndexValues],
+    ) {
+        let key = record.kind_and_key().1;
+        for (index, values) in kind.indexes.iter().zip(former.iter().zip(next)) {
+            let collection = index.collection();
+            match values {
+                (Ok(former), Ok(next)) if former == next => {}
+                (Ok(former), Ok(next)) => {
+                    let deleted = absent_from(next, former)
+                        .map(|value| Row::deletion(&[value, key.as_bytes()].concat()));
+                    let added = absent_from(former, next).map(|value| row_of(value, key));
+                    let len_of =
+                        |values: &[Vec<u8>]| values.iter().map(|it| it.len() + key.len()).sum::<usize>();
+
+                    let growth = len_of(next).saturating_sub(len_of(former));
+                    self.rows.push((ItemChanges::of(collection, deleted.chain(added)), growth));
+                    self.len += len_of(next) + len_of(former);
+                }
+                // Either the rows to delete or those to write are unknown.
+                _ => self.rebuild(collection),
+            }
+        }
+    }
+
+    /// Deletes all rows of an index, so that its build begins again.
+    fn rebuild(&mut self, index: CollectionId) {
+        if !self.rebuilt.contains(&index) {
+            self.rebuilt.push(index);
+        }
+    }
+
+    pub(super) fn rebuild_all(&mut self, kind: &EntityKind) {
+        kind.indexes.iter().for_each(|index| self.rebuild(index.collection()));
+    }
+
+    pub(super) fn has_rows_of(&self, index: &Index) -> bool {
+        self.rows.iter().any(|(rows, _)| rows.id() == index.collection())
+    }
+
+    pub(super) const fn rebuilds(&self) -> bool {
+        !self.rebuilt.is_empty()
+    }
+
+    pub(crate) fn write(self, entry: &mut Transaction<'_>) -> Result<(), CallError> {
+        for (rows, growth) in self.rows {
+            entry.write_items(rows.into(), growth)?;
+        }
+        if self.is_unsampled {
+            entry.write_items(ItemChanges::of(MARKS, [Row::put(UNSAMPLED, &[])]).into(), 0)?;
+        }
+        for index in self.rebuilt {
+            entry.clear([index])?;
+            entry.write_items(ItemChanges::of(MARKS, [Progress::NONE.to_row(index)]).into(), 0)?;
+        }
+        Ok(())
+    }
+}
+
+/// As [`values_of`], on this thread only if the node can spare it.
+async fn values_in_write(oversight: &Oversight, record: Option<&EntityRecord>) -> Vec<IndexValues> {
+    let kind = &oversight.kind;
+    let Some(record) = record.filter(|record| !record.is_deletion()) else { return values_of(kind, None) };
+    if let Some(_claim) = index_functions::claim_thread() {
+        return values_of(kind, Some(record));
+    }
+
+    let overseer = Some(oversight.watched.overseer());
+    let values = index_functions::run(Lane::Writes, overseer, kind, vec![record.clone()]).await;
+    let values = values.ok().and_then(|mut all| all.pop());
+    values.unwrap_or_else(|| vec![Err(IndexError::Hangs); kind.indexes.len()])
+}
+
+/// The sorted values of an entity in each index of its kind. It runs the application's code.
+pub(crate) fn values_of(kind: &EntityKind, record: Option<&EntityRecord>) -> Vec<IndexValues> {
+    let Some(record) = record.filter(|record| !record.is_deletion()) else {
+        return vec![Ok(Vec::new()); kind.indexes.len()];
+    };
+    if index_functions::hangs_for(record) {
+        return vec![Err(IndexError::Hangs); kind.indexes.len()];
+    }
+    let why = match catch_panic(|| kind.code.index_values(record)) {
+        Ok(Ok(all)) => return all.into_iter().map(|values| within_limits(values?)).collect(),
+        Ok(Err(why)) => why.to_string(),
+        Err(Panic(why)) => why,
+    };
+    vec![Err(IndexError::Unreadable(why)); kind.indexes.len()]
+}
+
+fn within_limits(mut values: Vec<Vec<u8>>) -> IndexValues {
+    values.sort_unstable();
+    values.dedup();
+    match values.iter().map(Vec::len).max() {
+        Some(len) if len > VALUE_LEN_MAX => Err(IndexError::TooLong(len)),
+        _ if values.len() > VALUES_MAX => Err(IndexError::TooMany(values.len())),
+        _ => Ok(values),
+    }
+}
+
+pub(crate) fn has_same_state(former: Option<&EntityRecord>, record: &EntityRecord) -> bool {
+    let is_same =
+        |former: &EntityRecord| former.version() == record.version() && former.state() == record.state();
+    !record.is_deletion() && former.is_some_and(is_same)
+}
+
+fn absent_from<'a>(sorted: &'a [Vec<u8>], values: &'a [Vec<u8>]) -> impl Iterator<Item = &'a [u8]> {
+    values.iter().filter(move |value| sorted.binary_search(value).is_err()).map(Vec::as_slice)
+}

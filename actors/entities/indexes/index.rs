@@ -1,0 +1,160 @@
+//! One index in a partition's table. `docs/internals/indexes.md` has the rules.
+//!
+//! | File | Job |
+//! |---|---|
+//! | `changes` | the rows of a write |
+//! | `rounds` | one round of a build or a check |
+//! | `sample` | chooses the rows and entities of a sample |
+//! | `comparison` | compares them with this program's function |
+//! | `found` | the query of an entity that a lookup has found |
+//! | `functions` | the threads on which that function runs |
+//!
+//! `host/indexes.rs` decides when they run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Included};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::{Mutex, Semaphore};
+use tumen_core::entities::indexes::requests::{Find, Findings, PAGE_LEN_MAX, Wanted};
+use tumen_core::entities::indexes::{IndexInfo, Progress, STAMP, Stamp};
+use tumen_core::entities::messages::MARKS;
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::table::CollectionId;
+
+use crate::entities::kind::{EntityKind, EntityKinds, Hosting};
+use crate::entities::partition::store::encode_reply;
+use crate::table::Table;
+use crate::watch;
+
+/// Number of rows that one request counts. Calls get their turn before the next one.
+const COUNTED_AT_ONCE: usize = 8192;
+/// Number of samples that the new primaries of a node take concurrently.
+const SAMPLED_TOGETHER: usize = 8;
+
+/// An index of this program. Cheap to clone.
+#[derive(Clone)]
+pub struct Index {
+    /// Its kind of entity.
+    pub kind: Arc<EntityKind>,
+    /// Its place among those of its kind.
+    pub(super) place: usize,
+    pub(super) hosting: Arc<Hosting>,
+}
+
+/// What the indexes of a node's partitions share.
+#[derive(Debug)]
+pub struct SharedIndexes {
+    /// Locked during each round of a build, so that the partitions take turns.
+    pub(crate) builds: Arc<Mutex<()>>,
+    /// The same for the checks of new primaries.
+    pub(crate) checks: Arc<Mutex<()>>,
+    pub(super) samples: Semaphore,
+    pub(super) distrusted: watch::Sender<Distrusted>,
+}
+
+/// For each index, the [meanings](Stamp::meanings) of the rows in which a node has found a difference.
+pub(super) type Distrusted = BTreeMap<u64, BTreeSet<u32>>;
+
+impl Default for SharedIndexes {
+    fn default() -> Self {
+        Self {
+            builds: Arc::default(),
+            checks: Arc::default(),
+            samples: Semaphore::new(SAMPLED_TOGETHER),
+            distrusted: watch::Sender::default(),
+        }
+    }
+}
+
+impl Index {
+    /// Returns the indexes of all kinds.
+    pub fn all(kinds: &EntityKinds) -> impl Iterator<Item = Self> {
+        kinds.all.iter().flat_map(move |kind| {
+            let at = move |place| Self { kind: Arc::clone(kind), place, hosting: Arc::clone(&kinds.hosting) };
+            (0..kind.indexes.len()).map(at)
+        })
+    }
+
+    /// Its declaration.
+    pub fn info(&self) -> &IndexInfo {
+        &self.kind.indexes[self.place]
+    }
+
+    pub(crate) fn collection(&self) -> CollectionId {
+        self.info().collection()
+    }
+
+    /// Its meaning in the table with this stamp.
+    pub(crate) fn meaning_in(&self, stamp: &Stamp) -> u32 {
+        stamp.meanings.get(&self.info().unversioned()).copied().unwrap_or(0)
+    }
+
+    /// Makes all partitions of the node rebuild it, and later ones if their rows have this meaning.
+    pub(super) fn distrust(&self, meaning: u32) {
+        self.hosting.indexes.distrusted.send_modify(|all| {
+            all.entry(self.info().fingerprint).or_default().insert(meaning);
+        });
+    }
+
+    /// Number of the meanings that the node distrusts.
+    pub(super) fn differences(&self) -> usize {
+        self.hosting.indexes.distrusted.borrow().get(&self.info().fingerprint).map_or(0, BTreeSet::len)
+    }
+
+    /// Returns a higher meaning if rows with this one must be rebuilt. Their partition began after this many differences.
+    pub(super) fn required_meaning(&self, stored: u32, differences: usize) -> u32 {
+        let all = self.hosting.indexes.distrusted.borrow();
+        match all.get(&self.info().fingerprint) {
+            Some(meanings) if meanings.len() > differences || meanings.contains(&stored) => {
+                meanings.last().map_or(stored, |last| last.saturating_add(1).max(stored))
+            }
+            _ => stored,
+        }
+    }
+
+    /// It counts only in a table with the present epoch's stamp.
+    pub(crate) fn progress(&self, table: &Table) -> Option<Progress> {
+        Progress::decode(&table.item(MARKS, &Progress::key_of(self.collection())).ok()??)
+    }
+
+    pub(crate) fn is_ready(&self, table: &Table) -> bool {
+        matches!(self.progress(table), Some(Progress::Ready { .. }))
+    }
+
+    /// Answers a lookup that was admitted when the index had the progress `ready`. It may wait for the disk.
+    pub(crate) fn find(&self, table: &Table, find: &Find, ready: &Progress) -> Reply {
+        let bounds = (Included(&find.range.start[..]), Excluded(&find.range.end[..]));
+        let mut findings = Findings::default();
+        match find.wanted {
+            Wanted::Status => {}
+            Wanted::Rows { limit, is_descending } => {
+                // The row behind a page shows that another page follows.
+                let limit = (limit as usize).min(PAGE_LEN_MAX + 1);
+                for row in table.first_items(self.collection(), bounds, is_descending, limit)? {
+                    findings.rows.push(Bytes::copy_from_slice(row.key()));
+                }
+            }
+            Wanted::Count => {
+                for row in table.items(self.collection(), bounds, false).take(COUNTED_AT_ONCE) {
+                    let row = row?;
+                    findings.count += 1;
+                    if findings.count == COUNTED_AT_ONCE as u64 {
+                        findings.rows.push(Bytes::copy_from_slice(row.key()));
+                    }
+                }
+            }
+        }
+
+        // A rebuild may have deleted the rows while a reader thread scanned them.
+        if stamp_of(table).is_none() || self.progress(table).as_ref() != Some(ready) {
+            return Err(CallError::NotReady);
+        }
+        encode_reply(&findings)
+    }
+}
+
+pub(crate) fn stamp_of(table: &Table) -> Option<Stamp> {
+    Stamp::decode(&table.item(MARKS, STAMP).ok()??)
+}

@@ -1,0 +1,347 @@
+//! Opens the indexes of a partition, samples, builds and checks them in the background, and admits lookups.
+//!
+//! ```text
+//!  new primary ─▶ stamp ─┬─ the former primary maintained the index ─▶ sample ─▶ it answers, and is checked once
+//!                        │                                               └─ a difference, in any partition of the node ─┐
+//!                        └─ otherwise ─▶ its rows are deleted ─▶ Building ─▶ Ready        ◀─────────────────────────────┘
+//! ```
+//!
+//! The methods that log must run while no handler has ended without being logged, because they read the table.
+
+mod maintained;
+mod opening;
+
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::sync::OwnedMutexGuard;
+use tumen_core::entities::indexes::requests::{Check, Checked, Find, Findings, OTHER_PROGRAM, Wanted};
+use tumen_core::entities::indexes::{Progress, address_of};
+use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::transaction::Transaction;
+
+use self::maintained::{Comparison, Maintained, Round, Sample};
+use super::changes::IndexChanges;
+use super::index::{Distrusted, Index};
+use crate::alarm::Alarm;
+use crate::calls::delivery::{Answer, Delivery};
+use crate::compat::indexes::serves_older_caller;
+use crate::entities::handlers::activations::Activation;
+use crate::entities::partition::Partition;
+use crate::entities::partition::reads::Reads;
+use crate::entities::partition::store::{encode_reply, malformed};
+use crate::table::from_caches;
+use crate::{codec, upkeep, watch};
+
+/// Pause before work that has failed is tried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Time for which a handover waits for samples.
+const FINISH_WITHIN: Duration = Duration::from_millis(500);
+/// Number of jobs above which a requested check is `Overloaded`.
+const JOBS_MAX: usize = 1024;
+
+pub(crate) struct Indexes {
+    all: Vec<Maintained>,
+    /// The reason why the table lacks this epoch's stamp, or has rows that the node distrusts.
+    not_open: Option<CallError>,
+    /// Ends when the next round may run.
+    next: Option<BoxFuture<'static, Step>>,
+    /// The samples, the checks that were requested, and the wait for a difference in another partition.
+    jobs: FuturesUnordered<BoxFuture<'static, Step>>,
+    /// True if a write has made a build begin again.
+    needs_plan: bool,
+    /// True if it has opened the indexes late or again, as after damaged rows were given up.
+    may_have_lost_rows: bool,
+    /// True until it has deleted the indexes that the former primary has changed without their samples.
+    was_unsampled: bool,
+}
+
+enum Step {
+    Round {
+        place: usize,
+        round: Round,
+        turn: OwnedMutexGuard<()>,
+    },
+    Sampled {
+        place: usize,
+        comparison: Comparison,
+    },
+    Checked {
+        place: usize,
+        comparison: Comparison,
+        delivery: Box<Delivery>,
+    },
+    /// A partition of the node has found a difference.
+    Distrusted(watch::Receiver<Distrusted>),
+    Retry,
+}
+
+impl Indexes {
+    pub(crate) fn new(partition: &Partition) -> Self {
+        let kinds = partition.records.kinds();
+        let mut indexes = Self {
+            all: Index::all(kinds).map(Maintained::new).collect(),
+            not_open: None,
+            next: None,
+            jobs: FuturesUnordered::new(),
+            needs_plan: false,
+            may_have_lost_rows: false,
+            was_unsampled: opening::has_unsampled_changes(partition)
+                && opening::own_stamp(partition).is_none(),
+        };
+        if indexes.exist() {
+            indexes.await_difference(kinds.hosting.indexes.distrusted.subscribe());
+        }
+        indexes.plan(partition);
+        indexes.may_have_lost_rows = false;
+        indexes
+    }
+
+    /// Returns whether the program has any.
+    pub(crate) const fn exist(&self) -> bool {
+        !self.all.is_empty()
+    }
+
+    /// Completes the changes of a handler. An active entity whose record was given up has no rows, and is about to be stored again.
+    #[inline]
+    pub(crate) fn complete(
+        &self,
+        partition: &Partition,
+        entity: &Activation,
+        changes: &mut Option<Box<IndexChanges>>,
+    ) {
+        let is_missing = || matches!(partition.records.table().entity(&entity.id), Ok(None));
+        if self.may_have_lost_rows
+            && !entity.kind.indexes.is_empty()
+            && entity.stored.is_some()
+            && is_missing()
+        {
+            changes.get_or_insert_default().rebuild_all(&entity.kind);
+        }
+    }
+
+    /// These changes are about to be logged.
+    pub(crate) fn handle_changes(&mut self, changes: &mut IndexChanges, alarm: &Alarm) {
+        changes.is_unsampled =
+            self.all.iter().any(|it| it.sample != Sample::Passed && changes.has_rows_of(&it.index));
+        if changes.rebuilds() {
+            self.needs_plan = true;
+            alarm.wake();
+        }
+    }
+
+    /// Runs the steps that are due.
+    #[inline]
+    pub(crate) fn advance(&mut self, partition: &Partition, alarm: &Alarm) {
+        if std::mem::take(&mut self.needs_plan) {
+            self.run(partition, Step::Retry);
+        }
+        while let Some(step) = self.next_step(alarm) {
+            self.run(partition, step);
+        }
+    }
+
+    /// Lets the samples end before a handover, because the next primary rebuilds indexes that were changed without them.
+    pub(crate) async fn finish_samples(&mut self, partition: &Partition) {
+        if !opening::has_unsampled_changes(partition) {
+            return;
+        }
+        let finishing = async {
+            while self.all.iter().any(|it| it.sample == Sample::Running)
+                && let Some(step) = self.jobs.next().await
+            {
+                self.run(partition, step);
+            }
+        };
+        _ = tokio::time::timeout(FINISH_WITHIN, finishing).await;
+        partition.log.flush();
+    }
+
+    /// Answers a [`Find`], or passes it to a reader thread.
+    pub(crate) fn handle_find(
+        &mut self,
+        partition: &Partition,
+        reads: &Reads,
+        delivery: Delivery,
+    ) -> Option<Answer> {
+        let Ok(find) = codec::decode_body::<Find>(&delivery.body) else {
+            return Some(Answer { delivery, reply: Err(malformed()) });
+        };
+        let (place, ready) = match self.admit(partition, find.index) {
+            Ok(admitted) => admitted,
+            Err(unready) => {
+                return Some(Answer { delivery, reply: unready.and_then(|it| encode_reply(&it)) });
+            }
+        };
+
+        let index = &self.all[place].index;
+        if find.wanted != Wanted::Count
+            && let Some(reply) = from_caches(|| index.find(partition.records.table(), &find, &ready))
+        {
+            return Some(Answer { delivery, reply });
+        }
+        let index = index.clone();
+        reads.answer_later(delivery, move |table| index.find(table, &find, &ready));
+        None
+    }
+
+    /// Begins a [`Check`], or refuses it.
+    pub(crate) fn handle_check(&mut self, partition: &Partition, delivery: Delivery) -> Option<Answer> {
+        let Ok(Check { index, after }) = codec::decode_body(&delivery.body) else {
+            return Some(Answer { delivery, reply: Err(malformed()) });
+        };
+        let reply = match self.admit(partition, index) {
+            Ok(_) if self.jobs.len() >= JOBS_MAX => Err(CallError::Overloaded),
+            Ok((place, _)) => {
+                let delivery = Box::new(delivery);
+                let check = self.all[place].compare(partition, Some(after));
+                self.jobs
+                    .push(check.map(move |comparison| Step::Checked { place, comparison, delivery }).boxed());
+                return None;
+            }
+            Err(unready) => unready.and_then(|_| encode_reply(&None::<Checked>)),
+        };
+        Some(Answer { delivery, reply })
+    }
+
+    /// Returns the place and the progress of an index that is ready. Otherwise it returns its report, or an error after which
+    /// the caller's router tries again.
+    fn admit(
+        &mut self,
+        partition: &Partition,
+        address: u64,
+    ) -> Result<(usize, Progress), Result<Findings, CallError>> {
+        if self.exist() && !opening::is_open(partition, &self.all) {
+            self.plan(partition);
+        }
+        let place = self.place_of(partition, address).ok_or_else(|| Ok(Findings::hindered(OTHER_PROGRAM)))?;
+        if let Some(why) = &self.not_open {
+            return Err(Ok(Findings::hindered(why.to_string())));
+        }
+
+        let Maintained { index, sample, failed, error, .. } = &self.all[place];
+        let obstacle = error.as_ref().map(ToString::to_string);
+        match index.progress(partition.records.table()).unwrap_or(Progress::NONE) {
+            ready @ Progress::Ready { .. } => match sample {
+                Sample::Passed => Ok((place, ready)),
+                Sample::Due | Sample::Running => {
+                    Err(obstacle.map(Findings::hindered).ok_or(CallError::NotReady))
+                }
+            },
+            Progress::Building { indexed, .. } => Err(Ok(Findings {
+                unready: 1,
+                indexed,
+                entities: partition.records.stored_count(index.kind.name).max(indexed),
+                failed: failed.clone(),
+                obstacle,
+                ..Findings::default()
+            })),
+        }
+    }
+
+    fn place_of(&self, partition: &Partition, address: u64) -> Option<usize> {
+        let present = self.all.iter().position(|it| address_of(it.index.info().fingerprint) == address);
+        present.or_else(|| {
+            self.all.iter().position(|it| serves_older_caller(&it.index, partition.records.table(), address))
+        })
+    }
+
+    #[inline]
+    fn next_step(&mut self, alarm: &Alarm) -> Option<Step> {
+        if !self.jobs.is_empty()
+            && let Poll::Ready(step) = self.jobs.poll_next_unpin(&mut alarm.context())
+        {
+            return step;
+        }
+        match self.next.as_mut()?.poll_unpin(&mut alarm.context()) {
+            Poll::Ready(step) => Some(step),
+            Poll::Pending => None,
+        }
+    }
+
+    fn run(&mut self, partition: &Partition, step: Step) {
+        match step {
+            Step::Round { place, round, turn } => {
+                self.all[place].end_round(partition, round);
+                drop(turn);
+            }
+            Step::Sampled { place, comparison } => self.all[place].end_sample(partition, comparison),
+            Step::Checked { place, comparison, delivery } => {
+                let reply = self.answer_check(partition, place, comparison);
+                return partition.log.finish_reads(vec![Answer { delivery: *delivery, reply }]);
+            }
+            Step::Distrusted(distrusted) => self.await_difference(distrusted),
+            Step::Retry => self.all.iter_mut().for_each(|it| it.is_paused = false),
+        }
+        self.plan(partition);
+    }
+
+    fn answer_check(&self, partition: &Partition, place: usize, comparison: Comparison) -> Reply {
+        let checked = self.all[place].conclude(partition, comparison);
+        encode_reply(&checked.map_err(|why| refused(why.to_string()))?)
+    }
+
+    fn await_difference(&self, mut distrusted: watch::Receiver<Distrusted>) {
+        self.jobs.push(Box::pin(async move {
+            // The partition holds the sender.
+            _ = distrusted.changed().await;
+            Step::Distrusted(distrusted)
+        }));
+    }
+
+    /// Begins the samples, and chooses the next round: builds come first, then retries, then checks.
+    fn plan(&mut self, partition: &Partition) {
+        self.not_open = self.open(partition).err();
+        let is_open = self.not_open.is_none();
+        for (place, maintained) in self.all.iter_mut().enumerate() {
+            if is_open && maintained.sample == Sample::Due && !maintained.is_paused {
+                maintained.sample = Sample::Running;
+                let sample = maintained.compare(partition, None);
+                self.jobs.push(sample.map(move |comparison| Step::Sampled { place, comparison }).boxed());
+            }
+            maintained.count(!is_open || !maintained.may_answer(partition));
+        }
+
+        let may_run = |it: &Maintained| is_open && it.sample == Sample::Passed && !it.is_paused;
+        let build = self.all.iter().position(|it| may_run(it) && it.is_unready);
+        let check = self.all.iter().position(|it| may_run(it) && it.check.is_some());
+        self.next = match build {
+            None if !is_open || self.all.iter().any(|it| it.is_paused) => {
+                Some(upkeep::sleep(RETRY_PAUSE).map(|()| Step::Retry).boxed())
+            }
+            _ => build.or(check).map(|place| self.all[place].prepare_round(partition, place)),
+        };
+    }
+
+    fn open(&mut self, partition: &Partition) -> Result<(), CallError> {
+        if !opening::is_open(partition, &self.all) {
+            let was_stamped = opening::own_stamp(partition).is_some();
+            opening::open(partition, &mut self.all, self.was_unsampled)?;
+            self.was_unsampled = false;
+            self.may_have_lost_rows |= !was_stamped && self.exist();
+        }
+        if self.all.iter().all(|it| it.sample == Sample::Passed) {
+            opening::confirm_changes(partition)?;
+        }
+        Ok(())
+    }
+}
+
+fn ready(partition: &Partition) -> Progress {
+    Progress::Ready { sequence: partition.lock_log().next_position().sequence }
+}
+
+fn log(
+    partition: &Partition,
+    write: impl FnOnce(&mut Transaction<'_>) -> Result<(), CallError>,
+) -> Result<(), CallError> {
+    let mut room = partition.records.room();
+    let mut entry = partition.records.begin_entry(&mut room);
+    write(&mut entry)?;
+    partition.check_room(&entry)?;
+    partition.lock_log().finish(None, entry.finish())
+}

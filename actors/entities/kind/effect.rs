@@ -1,0 +1,106 @@
+//! The runtime's view of a kind of effect: bytes in, bytes out.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tumen_core::admission::Size;
+use tumen_core::entities::effects::{AttemptId, EffectPolicy, Rank};
+use tumen_core::entities::messages::Letter;
+
+use crate::admission::limits::ConcurrencyLimit;
+use crate::entities::projections::reader::Batch;
+use crate::supervision::StopSignal;
+
+/// A kind of effect that a node runs.
+pub struct EffectKind {
+    /// Its name on the wire, such as `order.charge`.
+    pub name: &'static str,
+    /// Number of attempts that have begun on this node.
+    pub attempts: AtomicU64,
+    /// Number of effects that have ended with a rejection or a final failure on this node.
+    pub failures: AtomicU64,
+    /// Its limits.
+    pub policy: EffectPolicy,
+    pub(crate) code: Box<dyn EffectType>,
+    /// One for each attempt that may run. The node's partitions get them in turn.
+    pub(crate) permits: Arc<ConcurrencyLimit>,
+    /// An attempt first needs one of its [`Rank`].
+    pub(crate) rank_permits: [Arc<ConcurrencyLimit>; 3],
+}
+
+impl EffectKind {
+    /// Creates a kind of which nothing runs.
+    pub fn new(name: &'static str, policy: EffectPolicy, code: Box<dyn EffectType>) -> Self {
+        let limit_of = |concurrent| ConcurrencyLimit::new(Size { concurrent, per_tenant: None });
+        let permits = limit_of(policy.concurrency.into());
+        let rank_permits = Rank::ALL.map(|rank| limit_of(rank.places(&policy) as u32));
+        Self {
+            name,
+            attempts: AtomicU64::new(0),
+            failures: AtomicU64::new(0),
+            policy,
+            code,
+            permits,
+            rank_permits,
+        }
+    }
+
+    /// Number of attempts that run on this node.
+    pub fn running(&self) -> usize {
+        self.permits.report().running as usize
+    }
+}
+
+/// The code of a kind. All functions may panic.
+pub trait EffectType: Send + Sync + 'static {
+    /// Runs one attempt. Returns the message that brings its result to the entity, if that awaits one.
+    fn run<'a>(
+        &'a self,
+        letter: Letter<'a>,
+        info: Arc<AttemptInfo>,
+    ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>>;
+
+    /// Returns that message for a final error, if the entity awaits one.
+    fn give_up(&self, letter: Letter<'_>, error: &EffectError) -> Result<Option<Bytes>, EffectError>;
+}
+
+/// What an attempt shares with the runtime.
+pub struct AttemptInfo {
+    /// Its identity.
+    pub id: AttemptId,
+    /// Raised when its effect is cancelled.
+    pub cancelled: StopSignal,
+    /// Raised when it has only its kind's stop time left.
+    pub stop_signal: StopSignal,
+    /// The pause that it has named, in case it fails.
+    pub next_pause: Mutex<Option<Duration>>,
+    /// The sources of its error. Operators see them, and its entity doesn't.
+    pub details: Mutex<Option<String>>,
+    /// The changes that it gets, if it is a projection.
+    pub batch: Batch,
+}
+
+/// Why an attempt has no result. It travels between nodes.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+pub enum EffectError {
+    /// This program cannot run the effect. It waits for a deploy.
+    #[error("{0}")]
+    Refused(String),
+    /// The effect has returned a rejection. That is final.
+    #[error("{0}")]
+    Rejected(String),
+    /// The same, after an attempt that may have acted.
+    #[error("an earlier attempt may have acted, and the last one was rejected: {0}")]
+    RejectedInDoubt(String),
+    /// Another attempt may succeed.
+    #[error("{0}")]
+    Failed(String),
+    /// The effect may have acted, and another attempt would end in the same way.
+    #[error("{0}")]
+    Fatal(String),
+}

@@ -1,0 +1,168 @@
+//! Puts letters into a partition's inboxes: batches from other partitions, and messages from outside a handler.
+//!
+//! Among many partitions most batches have one letter. So those that wait in the mailbox together share one log entry.
+
+use tumen_core::PartitionId;
+use tumen_core::cluster::format::needs_upgrade;
+use tumen_core::entities::messages::requests::{Batch, Posted, Receipt};
+use tumen_core::entities::messages::{Letter, Moves, Received, Tally, Tray};
+use tumen_core::entities::split_id;
+use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::request::{CallError, Reply};
+
+use super::store::{MOVED_AT_ONCE, MOVED_LEN, Mail, MailEntry};
+use crate::calls::delivery::Delivery;
+use crate::calls::state_machine::DurableLog;
+use crate::codec;
+use crate::entities::backup::cuts::Cuts;
+use crate::entities::partition::Partition;
+use crate::entities::partition::store::{encode_reply, malformed};
+use crate::entities::scope::outgoing::{backlog_full, seal};
+
+/// Batches of letters that are not accepted yet.
+#[derive(Default)]
+pub(crate) struct Arrivals {
+    arrived: Vec<Delivery>,
+}
+
+impl Arrivals {
+    /// Keeps a batch until the end of the event.
+    pub(crate) fn push(&mut self, mail: &mut Mail, delivery: Delivery) {
+        self.arrived.push(delivery);
+        mail.activate();
+    }
+
+    /// Accepts the batches that have arrived. Returns the number of new letters.
+    pub(crate) fn accept(&mut self, partition: &Partition, mail: &mut Mail, cuts: &Cuts) -> usize {
+        let mut accepted = 0;
+        let mut arrived = std::mem::take(&mut self.arrived).into_iter().peekable();
+        while arrived.peek().is_some() {
+            let mut moves = Moves::default();
+            let mut senders = Vec::new();
+            let mut len = 0;
+            // These limits keep the entry below its largest length, and below the 65,536 letters that it can number.
+            while moves.added.len() < MOVED_AT_ONCE
+                && len < MOVED_LEN
+                && let Some(mut delivery) = arrived.next()
+            {
+                len += delivery.body.len();
+                match add_batch(partition, mail, &delivery.take_body(), &mut moves) {
+                    Ok(()) => senders.push(delivery),
+                    Err(why) => delivery.reply(Err(why)),
+                }
+            }
+
+            let count = moves.added.len();
+            match log_accepted(partition, mail, cuts, moves) {
+                Ok(receipt) => {
+                    accepted += count;
+                    // A sender deletes confirmed letters, so a failover must not lose them here (O6).
+                    senders.into_iter().for_each(|it| mail.quorum.hold(it, Ok(receipt.clone())));
+                }
+                Err(why) => senders.into_iter().for_each(|it| it.reply(Err(why.clone()))),
+            }
+        }
+        accepted
+    }
+}
+
+/// Adds the letters of a batch that neither the log nor `moves` has, and their mark.
+fn add_batch(partition: &Partition, mail: &Mail, body: &[u8], moves: &mut Moves) -> Result<(), CallError> {
+    let (mut batch, earlier) = match codec::decode_body::<(Batch, u64)>(body) {
+        Ok((batch, earlier)) => (batch, Some(earlier)),
+        Err(_) => (codec::decode_body(body).map_err(|_| malformed())?, None),
+    };
+
+    let offered = batch.letters.len();
+    // A batch and its repetition can meet in one entry, whose marks the log doesn't have yet (O5).
+    for marks in [mail.marks(), &moves.marks] {
+        let known = batch.letters.len() - batch.new_for(marks).ok_or(CallError::Overloaded)?.len();
+        batch.letters.drain(..known);
+    }
+
+    // An inbox ignores a letter that it can't read, so its row would stay in the table.
+    if batch.letters.iter().any(|(_, letter)| Letter::decode(letter).is_none()) {
+        return Err(malformed());
+    }
+    let Some((last, _)) = batch.letters.last() else { return Ok(()) };
+    check_room(partition, mail, batch.source, moves)?;
+
+    // The entry's own marks come first, because they are newer than the logged ones.
+    let newest = [&moves.marks, mail.marks()].into_iter().find(|it| it.accepted.contains_key(&batch.source));
+    let former = newest.map_or(Some(Tally::default()), |marks| marks.tallies.get(&batch.source).copied());
+    let new = batch.letters.len() as u64;
+    let tally =
+        earlier.map(|earlier| Tally::after_batch(former, earlier.saturating_add(offered as u64 - new), new));
+
+    moves.marks.accept(batch.source, *last, tally);
+    moves.added.extend(batch.letters.into_iter().map(|(_, letter)| (Tray::Inbox, letter)));
+    Ok(())
+}
+
+/// Refuses a batch while the partition needs a full node. If its source needs one too, the letters only change their place,
+/// and must do so to be handled. They then enter as fast as the inboxes empty.
+fn check_room(partition: &Partition, mail: &Mail, source: u32, moves: &Moves) -> Result<(), CallError> {
+    let Err(why) = partition.log.check_room() else { return Ok(()) };
+    let (_, waiting) = mail.inboxes.size();
+    let is_move = !partition.log.has_room_in(PartitionId::user(source));
+    if is_move && waiting + moves.growth() < MOVED_LEN { Ok(()) } else { Err(why) }
+}
+
+/// Logs accepted letters, and returns their receipt.
+fn log_accepted(partition: &Partition, mail: &mut Mail, cuts: &Cuts, moves: Moves) -> Reply {
+    if !moves.added.is_empty() {
+        // During a cut no letter may pass from one partition's copy to another's (O9).
+        if cuts.is_holding(partition.now.instant) || !partition.log.has_tables() {
+            return Err(CallError::Overloaded);
+        }
+        partition.check_first_entity()?;
+        partition.records.begin_entry(&mut partition.records.room()).reserve(moves.growth())?;
+        mail.log_moves(partition, moves, "")?;
+    }
+    encode_reply(&Receipt { full: mail.inboxes.full().clone() })
+}
+
+/// Answers a request for the counts of the accepted letters.
+pub(crate) fn count_received(mail: &Mail) -> Reply {
+    let marks = mail.marks();
+    encode_reply(&Received { marks: marks.accepted.clone(), tallies: marks.tallies.clone() })
+}
+
+/// Stores a message from outside a handler. Returns whether it is new.
+pub(crate) fn handle_posted(partition: &Partition, mail: &mut Mail, mut delivery: Delivery) -> bool {
+    match posting(partition, mail, &mut delivery) {
+        Ok(moves) => {
+            drop(delivery.take_body());
+            mail.log_request(partition, delivery, MailEntry { moves, ..MailEntry::default() })
+        }
+        Err(why) => {
+            partition.reject(delivery, why);
+            false
+        }
+    }
+}
+
+fn posting(partition: &Partition, mail: &Mail, delivery: &mut Delivery) -> Result<Moves, CallError> {
+    let posted: Posted<'_> = codec::decode_borrowed(&delivery.body).map_err(|_| malformed())?;
+    let (kind, key) = split_id(posted.to).ok_or_else(malformed)?;
+    if let Some(note) = &mut delivery.key_note {
+        note.exclude_other_way(kind, key);
+    }
+    if !partition.log.has_tables() {
+        return Err(refused(needs_upgrade("sending a message")));
+    }
+    partition.check_first_entity()?;
+    if posted.delay.is_zero() && mail.inboxes.full().contains_key(posted.to) {
+        return Err(backlog_full(posted.to));
+    }
+    let (due, letter) = seal(&posted, "", partition.unix(), delivery.callers.trace(), "")?;
+    if due.is_some() {
+        mail.shared.check_delayed(partition.records.table(), posted.to, letter.len())?;
+    } else {
+        mail.shared.check_budget("", posted.name, false)?;
+    }
+    let moves = Moves { added: vec![(due.map_or(Tray::Inbox, Tray::Delayed), letter)], ..Moves::default() };
+    partition.log.check_room()?;
+    partition.records.begin_entry(&mut partition.records.room()).reserve(moves.growth())?;
+    Ok(moves)
+}

@@ -1,0 +1,184 @@
+//! Carries letters to their partitions: sends batches, and deletes what was confirmed.
+//! [`Outbox`](tumen_core::entities::messages::Outbox) decides what to send.
+
+use std::collections::BTreeMap;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
+use tumen_core::PartitionId;
+use tumen_core::entities::messages::requests::{Batch, DELIVER, Receipt, stamp};
+use tumen_core::entities::messages::{Marks, Moves, Number, Sent, Tray};
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::sorting::CollectOrdered;
+
+use super::store::{MOVED_AT_ONCE, Mail};
+use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
+use crate::codec;
+use crate::entities::partition::Partition;
+use crate::entities::partition::store::{encode_reply, malformed};
+use crate::partitions::Router;
+use crate::partitions::router::CallOptions;
+
+/// Time for which the rows of confirmed letters may stay, so that one entry deletes many.
+const DELETE_WITHIN: Duration = Duration::from_millis(100);
+
+/// The batches under way, and what follows from their receipts.
+#[derive(Default)]
+pub(crate) struct Couriers {
+    under_way: FuturesUnordered<BoxFuture<'static, Carried>>,
+    /// Letters whose rows are still to be deleted.
+    confirmed: Vec<(Tray, Number)>,
+    /// [`Marks::confirmed`] with these letters, for the partitions that have sent this worker a receipt.
+    counts: BTreeMap<u32, u64>,
+    delete_at: Option<Instant>,
+}
+
+/// The end of a batch.
+struct Carried {
+    target: u32,
+    /// `None`: it was not confirmed.
+    receipt: Option<Receipt>,
+}
+
+impl Couriers {
+    /// Sends what a write quorum has. Returns the next time at which the couriers need the worker.
+    pub(crate) fn send(
+        &mut self,
+        partition: &Partition,
+        mail: &mut Mail,
+        alarm: &mut Alarm,
+        is_waiting_for_log: bool,
+    ) -> Option<Instant> {
+        let now = partition.now.instant;
+        let fence = partition.slot.fence();
+
+        // Nothing else wakes the worker when the other replicas have caught up.
+        if is_waiting_for_log {
+            mail.quorum.want();
+        }
+        let reached = mail.quorum.poll(&partition.log, &partition.lease_guard, &mut alarm.context());
+
+        let pause = partition.lease_guard.restore_pause();
+        let stamp = stamp(fence.generation, pause.version());
+        let has_lease = partition.lease_guard.is_open_at(partition.now.lease);
+        // During a restore, letters that it has yet to drop would carry a stamp that receivers accept (O11).
+        let may_send = !pause.blocks_calls() && !mail.is_stale() && has_lease;
+
+        let mut outbox = mail.shared.outbox();
+        if let Some(reached) = reached {
+            outbox.handle_replicated(Number::first_at(LogPosition::new(fence.epoch, reached + 1)));
+        }
+        for (target, letters) in if may_send { outbox.take_batches(partition.now.mail) } else { Vec::new() } {
+            let batch = Batch { source: fence.partition.index, stamp, letters };
+            let earlier = partition.log.counts_letters().then(|| self.count_of(target, mail.marks()));
+            self.under_way.push(Box::pin(carry(partition.router.clone(), target, batch, earlier)));
+        }
+        let (unsent, _) = outbox.size();
+        let has_unsent = !may_send && unsent > 0;
+        // Taking receipts locks the outbox again.
+        drop(outbox);
+
+        // This sends the new batches. A receipt that arrives here may leave letters behind.
+        let has_receipts = self.take_receipts(partition, mail, alarm);
+        let report_at = mail.report(partition.records.table(), now);
+        let next_at = mail.shared.outbox().next_at();
+        let lanes = if may_send { next_at.map(|at| partition.now.instant_of(at)) } else { None };
+
+        let is_blocked = has_unsent || mail.quorum.is_refused() || mail.is_stale();
+        if is_blocked && !has_lease {
+            alarm.set_for_upkeep(LEASE_CHECK_EVERY);
+        }
+
+        let times = [
+            lanes,
+            self.delete_at,
+            report_at,
+            (is_blocked && has_lease).then_some(now + LEASE_CHECK_EVERY),
+            (has_receipts || is_waiting_for_log && reached.is_some()).then_some(now),
+        ];
+        times.into_iter().flatten().min()
+    }
+
+    /// Returns whether a batch has ended.
+    pub(crate) fn take_receipts(&mut self, partition: &Partition, mail: &mut Mail, alarm: &Alarm) -> bool {
+        let mut has_ended = false;
+        while let Poll::Ready(Some(Carried { target, receipt })) =
+            self.under_way.poll_next_unpin(&mut alarm.context())
+        {
+            let confirmed = mail.shared.outbox().handle_receipt(partition.now.mail, target, receipt);
+            let count = self.count_of(target, mail.marks()) + confirmed.len() as u64;
+            self.counts.insert(target, count);
+            self.confirmed.extend(confirmed);
+            has_ended = true;
+            mail.mark_changed();
+        }
+        if !self.confirmed.is_empty() {
+            self.delete_at.get_or_insert(partition.now.instant + DELETE_WITHIN);
+        }
+        has_ended
+    }
+
+    pub(crate) fn delete_confirmed(&mut self, partition: &Partition, mail: &mut Mail) {
+        let is_due = self.delete_at.take_if(|at| *at <= partition.now.instant).is_some();
+        while self.confirmed.len() >= if is_due { 1 } else { MOVED_AT_ONCE } {
+            // The oldest go first, so that the next primary finds a count and exactly the letters that follow it.
+            let count = self.confirmed.len().min(MOVED_AT_ONCE);
+            let removed = &self.confirmed[..count];
+            // This mark is written once. With it a backup needs a cut even after the last letter has left.
+            let mut marks = Marks { has_sent: !mail.marks().has_sent, ..Marks::default() };
+            for (tray, _) in removed {
+                if let Tray::Outbox(target) = tray {
+                    let logged = || mail.marks().confirmed.get(target).copied().unwrap_or(0);
+                    *marks.confirmed.entry(*target).or_insert_with(logged) += 1;
+                }
+            }
+            let moves = Moves { removed: removed.into(), marks, ..Moves::default() };
+            if mail.log_moves(partition, moves, "").is_err() {
+                return;
+            }
+            self.confirmed.drain(..count);
+        }
+    }
+
+    /// Answers a request for the counts of the sent letters.
+    pub(crate) fn count_sent(&self, mail: &Mail, body: &[u8]) -> Reply {
+        let marks: BTreeMap<u32, Number> = codec::decode_body(body).map_err(|_| malformed())?;
+        let outbox = mail.shared.outbox();
+        let sent = |target: &u32| {
+            let covered = marks.get(target).map_or(0, |mark| outbox.count_up_to(*target, *mark)) as u64;
+            (*target, Sent { confirmed: self.count_of(*target, mail.marks()), covered })
+        };
+        let targets = marks.keys().chain(mail.marks().confirmed.keys()).chain(self.counts.keys());
+        encode_reply(&targets.map(sent).collect_map())
+    }
+
+    /// Number of all letters that a partition has confirmed.
+    fn count_of(&self, target: u32, logged: &Marks) -> u64 {
+        self.counts.get(&target).or_else(|| logged.confirmed.get(&target)).copied().unwrap_or(0)
+    }
+}
+
+/// Sends a batch to the primary of its target, and returns the receipt. `earlier` is the number of letters before it.
+async fn carry(router: Router, target: u32, batch: Batch, earlier: Option<u64>) -> Carried {
+    let source = PartitionId::user(batch.source);
+    let partition = PartitionId::user(target);
+    let body = earlier.map_or_else(|| encode_reply(&batch), |earlier| encode_reply(&(&batch, earlier)));
+    let reply = match body {
+        Ok(body) => router.call_partition(partition, DELIVER, body, CallOptions::default()).await,
+        Err(why) => Err(why),
+    };
+    match &reply {
+        Ok(_) => {}
+        Err(CallError::Rejected(error)) if error.refusal() != Some(Refusal::NodeFull) => {
+            tracing::warn!(%source, %partition, error = error.text, "partition refuses sent messages, they are offered again later");
+        }
+        Err(error) => tracing::debug!(%source, %partition, %error, "sent messages not confirmed, retrying"),
+    }
+    Carried { target, receipt: reply.ok().and_then(|reply| codec::decode_body(&reply).ok()) }
+}

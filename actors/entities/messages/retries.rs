@@ -1,0 +1,155 @@
+//! Decides what becomes of a letter after its handler.
+//!
+//! ```text
+//!  handler ─┬─ Ok ─────────▶ removed, in the handler's entry
+//!           ├─ rejects it ─▶ back to its sender; dead if it has none, or is on its way back
+//!           ├─ no entity ──▶ back to its sender; dropped unless that takes it
+//!           ├─ crashes ────▶ dead, once it is found out
+//!           └─ fails ──────▶ pause, again; dead after `RETRY_MESSAGES_FOR`
+//! ```
+
+use std::time::Duration;
+
+use tumen_core::compat::failure::spell;
+use tumen_core::entities::messages::{DEAD_LEN_MAX, Letter, Moves, Number, Tray};
+use tumen_core::partitions::failure::{Cause, Failure, with_details};
+use tumen_core::partitions::refusal::{NO_SUCH_ENTITY, Refusal};
+use tumen_core::partitions::request::CallError;
+use tumen_core::supervision::Supervision;
+
+use super::store::Mail;
+use crate::clock;
+use crate::entities::handlers::activations::InboxLetter;
+use crate::entities::partition::Partition;
+use crate::entities::partition::oversight::Ending;
+
+/// Minimum time for which a letter is tried again that the runtime refuses, for example until a deploy brings its handler.
+pub(crate) const RETRY_REFUSED_FOR: Duration = Duration::from_secs(24 * 3600);
+
+/// The end of one try to handle a letter.
+pub(crate) enum Verdict {
+    Rejected(String),
+    /// The letter is only for a stored entity, and there is none.
+    NoReceiver,
+    Failed {
+        why: String,
+        retry_for: Duration,
+    },
+    /// A node is full. An operator can make room, so the letter never expires.
+    LacksRoom(String),
+}
+
+impl Verdict {
+    pub(crate) fn of(error: &CallError, ending: Ending, retry_for: Duration) -> Self {
+        let failure = error.failure();
+        let why =
+            failure.map_or_else(|| error.to_string(), |it| with_details(&spell(it), it.details.as_deref()));
+        match ending {
+            _ if Refusal::of(error) == Some(Refusal::NodeFull) => Self::LacksRoom(why),
+            Ending::Refused if Refusal::of(error) == Some(Refusal::NoSuchEntity) => Self::NoReceiver,
+            Ending::Refused if Refusal::of(error) == Some(Refusal::Invalid) => {
+                let text = failure.map_or("", |failure| &failure.text);
+                Self::Rejected(spell(&Failure::new(Cause::Plain, text)))
+            }
+            Ending::Refused | Ending::Abandoned => {
+                Self::Failed { why, retry_for: retry_for.max(RETRY_REFUSED_FOR) }
+            }
+            Ending::Blocked => Self::Failed { why, retry_for: Duration::ZERO },
+            Ending::Rejected => Self::Rejected(why),
+            Ending::Handled => Self::Failed { why, retry_for },
+        }
+    }
+}
+
+/// Returns what becomes of a letter that its receiver didn't take. `None`: it stays, and pauses.
+pub(crate) fn judge(
+    partition: &Partition,
+    mail: &mut Mail,
+    failed: &InboxLetter,
+    verdict: Verdict,
+) -> Option<Moves> {
+    let letter = Letter::decode(&failed.bytes)?;
+    let dropped = || Moves { removed: [(Tray::Inbox, failed.number)].into(), ..Moves::default() };
+    let lacks_room = matches!(verdict, Verdict::LacksRoom(_));
+    let (why, retry_for) = match verdict {
+        // Its return would create the very entity that it must not create.
+        Verdict::NoReceiver if letter.from == letter.to => return Some(dropped()),
+        Verdict::NoReceiver => {
+            return Some(
+                returning(partition, failed.number, &letter, NO_SUCH_ENTITY).unwrap_or_else(dropped),
+            );
+        }
+        // The sender expected that the receiver may be missing, so no operator is needed.
+        Verdict::Rejected(_) if letter.read_rejection().refusal() == Some(Refusal::NoSuchEntity) => {
+            return Some(dropped());
+        }
+        Verdict::Rejected(why) => {
+            let moves = returning(partition, failed.number, &letter, &why)
+                .or_else(|| burying(partition, failed.number, &letter, &why));
+            if moves.is_some() {
+                return moves;
+            }
+            (format!("{why}; it would be a dead letter, but this partition has too many"), Duration::MAX)
+        }
+        Verdict::Failed { why, retry_for } => (why, retry_for),
+        Verdict::LacksRoom(why) => (why, Duration::MAX),
+    };
+
+    mail.mark_changed();
+    let pause =
+        |failures| Some(own_pauses(partition, letter.receiver().0)?.pause(failures, clock::random_u64()));
+    let failure = mail.inboxes.handle_failed(
+        partition.now.mail,
+        letter.to,
+        failed.number,
+        why.clone(),
+        lacks_room,
+        pause,
+    )?;
+    if partition.now.mail.since(failure.since) >= retry_for {
+        return burying(partition, failed.number, &letter, &why);
+    }
+
+    let entity = letter.to;
+    let name = letter.name;
+    let failures = failure.count;
+    tracing::warn!(?entity, name, failures, error = why, "sent message failed, it is delivered again later");
+    None
+}
+
+/// The policy of a kind that has set its pauses. The default ones are too short for letters, which can fail by the thousand.
+fn own_pauses(partition: &Partition, kind: &str) -> Option<Supervision> {
+    let policy = partition.records.kinds().get(kind).ok()?.supervision;
+    let default = Supervision::new();
+    (policy.first_pause() != default.first_pause() || policy.longest_pause() != default.longest_pause())
+        .then_some(policy)
+}
+
+fn returning(partition: &Partition, number: Number, letter: &Letter<'_>, why: &str) -> Option<Moves> {
+    let returned = letter.returned(partition.unix(), why)?;
+    let added = vec![(partition.outbox_for(&returned).ok()?, returned.encode())];
+    Some(Moves { removed: [(Tray::Inbox, number)].into(), added, ..Moves::default() })
+}
+
+/// Makes a letter of an inbox a dead letter. `None`: there is no room for it.
+pub(crate) fn burying(
+    partition: &Partition,
+    number: Number,
+    letter: &Letter<'_>,
+    cause: &str,
+) -> Option<Moves> {
+    // Dead letters stay until an operator acts, so only this limit bounds them.
+    (partition.records.read().letters_len(Tray::DEAD) < DEAD_LEN_MAX).then(|| {
+        let entity = letter.to;
+        let name = letter.name;
+        tracing::error!(
+            ?entity,
+            name,
+            error = cause,
+            "sent message is a dead letter, see `tumen messages dead`"
+        );
+        let mut moves = Moves { removed: [(Tray::Inbox, number)].into(), ..Moves::default() };
+        moves.put(Tray::Dead, number, Letter { cause, since: partition.unix(), ..*letter }.encode());
+        moves
+    })
+}

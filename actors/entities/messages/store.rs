@@ -1,0 +1,402 @@
+//! The letters of a partition in its primary's memory. They follow the end of the log, so no step has to search the table.
+
+use std::ops::Bound;
+use std::ops::Bound::{Included, Unbounded};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tumen_core::UnixMillis;
+use tumen_core::entities::effects::{Ledger, is_effect};
+use tumen_core::entities::messages::requests::Backlog;
+use tumen_core::entities::messages::{Inboxes, Letter, MARKS, Marks, Moves, Number, Outbox, Tray};
+use tumen_core::partitions::entry::Changes;
+use tumen_core::partitions::request::CallError;
+use tumen_core::table::{CollectionId, Row};
+
+use super::replicated::QuorumWaits;
+use crate::calls::delivery::{Answer, Delivery};
+use crate::entities::handlers::activations::InboxLetter;
+use crate::entities::kind::Hosting;
+use crate::entities::partition::Partition;
+use crate::entities::partition::reads::{Finished, Reads};
+use crate::entities::scope::outgoing::SharedMail;
+use crate::replication::LockedLog;
+use crate::table::{Table, TableError};
+
+/// Number of letters that one entry moves, without its last batch.
+pub(crate) const MOVED_AT_ONCE: usize = 1024;
+/// Their length without the last letter or batch, in bytes.
+pub(crate) const MOVED_LEN: usize = 1 << 20;
+/// Minimum interval between two updates of the node's figures.
+const REPORT_EVERY: Duration = Duration::from_millis(250);
+/// No letter begins while this many entries wait for other replicas, so that letters leave room in the log for calls.
+const LAG_MAX: u64 = 4096;
+
+/// A log entry that moves letters.
+#[derive(Default)]
+pub(crate) struct MailEntry<'a> {
+    pub(crate) answer: Option<Answer>,
+    /// The other changes. They must leave room for the moves.
+    pub(crate) changes: Changes,
+    pub(crate) moves: Moves,
+    /// The entity whose inbox the removed letters leave.
+    pub(crate) receiver: &'a str,
+}
+
+pub(crate) struct Mail {
+    pub(crate) shared: SharedMail,
+    pub(crate) inboxes: Inboxes,
+    marks: Marks,
+    /// No delayed letter is due before this time. `None`: there is none.
+    next_delayed: Option<UnixMillis>,
+    pub(crate) quorum: QuorumWaits,
+    /// Number of entries that no write quorum had when the log was last locked.
+    lag: u64,
+    /// False as long as the partition has had nothing to do with letters or events. The host then skips all work for them.
+    is_active: bool,
+    /// True if the node's figures are out of date.
+    has_changed: bool,
+    /// True if a restore has written letters that are only in the table.
+    is_stale: bool,
+    /// True while a reader thread fetches the delayed letters that are due.
+    is_reading_delayed: bool,
+    hosting: Arc<Hosting>,
+    /// This worker's number in the node's figures.
+    reporter: u64,
+    /// They are not updated before this time.
+    report_at: Option<Instant>,
+}
+
+impl Mail {
+    pub(crate) fn new(table: &Table, hosting: &Arc<Hosting>) -> Self {
+        let mut mail = Self {
+            shared: SharedMail::new(&hosting.letter_budget),
+            inboxes: Inboxes::default(),
+            marks: Marks::default(),
+            next_delayed: None,
+            quorum: QuorumWaits::default(),
+            lag: 0,
+            is_active: false,
+            has_changed: false,
+            is_stale: false,
+            is_reading_delayed: false,
+            hosting: Arc::clone(hosting),
+            reporter: hosting.backlogs.register(),
+            report_at: None,
+        };
+        mail.load(table);
+        mail
+    }
+
+    pub(crate) const fn marks(&self) -> &Marks {
+        &self.marks
+    }
+
+    pub(crate) const fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    pub(crate) const fn activate(&mut self) {
+        self.is_active = true;
+    }
+
+    pub(crate) const fn is_stale(&self) -> bool {
+        self.is_stale
+    }
+
+    pub(crate) const fn mark_stale(&mut self) {
+        self.is_stale = true;
+        self.is_active = true;
+    }
+
+    pub(super) const fn mark_changed(&mut self) {
+        self.has_changed = true;
+    }
+
+    /// True if the letters are up to date, and the log has room for their handlers.
+    pub(crate) const fn is_ready(&self) -> bool {
+        self.lag < LAG_MAX && !self.is_stale
+    }
+
+    pub(crate) fn measure_lag(&mut self, partition: &Partition) {
+        self.lag = partition.lock_log().lag();
+    }
+
+    /// The letter that an entity takes next, unless it pauses.
+    pub(crate) fn next_of(&self, id: &str) -> Option<InboxLetter> {
+        self.inboxes.next_of(id).map(|(number, bytes)| InboxLetter { number: *number, bytes: bytes.clone() })
+    }
+
+    /// Time at which a letter may begin, or a delayed one is due.
+    pub(crate) fn next_at(&self, partition: &Partition) -> Option<Instant> {
+        let times = [
+            self.inboxes.has_ready().then_some(partition.now.instant),
+            self.inboxes.next_at().map(|at| partition.now.instant_of(at)),
+            self.shared.effects().next_at().map(|due| partition.wake_time(due)),
+            if self.is_reading_delayed {
+                None
+            } else {
+                self.next_delayed.map(|due| partition.wake_time(due))
+            },
+        ];
+        times.into_iter().flatten().min()
+    }
+
+    /// Reads everything from the table again. No batch may be under way.
+    pub(crate) fn reload(&mut self, table: &Table) {
+        self.is_stale = false;
+        self.is_reading_delayed = false;
+        self.report_at = None;
+        self.has_changed = true;
+        self.load(table);
+    }
+
+    fn load(&mut self, table: &Table) {
+        let mut outbox = Outbox::default();
+        for (tray, number, letter) in letters(table, Tray::OUTBOX, Unbounded).flatten() {
+            if let Tray::Outbox(target) = tray {
+                outbox.push(target, number, self.shared.charge(letter));
+            }
+        }
+        *self.shared.outbox() = outbox;
+        self.inboxes = Inboxes::default();
+        *self.shared.effects() = Ledger::default();
+        for (_, number, letter) in letters(table, Tray::INBOX, Unbounded).flatten() {
+            let letter = self.shared.charge(letter);
+            if Letter::is_effect(&letter) {
+                self.shared.effects().push(number, &letter, true);
+            } else {
+                self.inboxes.push(number, &letter);
+            }
+        }
+        self.marks = Marks::of(table.all_items(MARKS).flatten().collect::<Vec<_>>().iter());
+        // With files, the first release finds the time.
+        self.next_delayed = Some(UnixMillis(0));
+        if !table.read().has_items_in_files(Tray::DELAYED) {
+            self.find_next_delayed(table);
+        }
+        if self.backlog(table).is_used {
+            // The former primary may have left letters in the outbox. They leave only after a wait for the quorum (O2).
+            self.quorum.want();
+            self.is_active = true;
+            self.has_changed = true;
+        }
+    }
+
+    /// Returns the present time if delayed letters are due and in memory. Those in files come as [`Finished::Delayed`].
+    pub(crate) fn fetch_delayed(&mut self, partition: &Partition, reads: &Reads) -> Option<UnixMillis> {
+        let due = self.next_delayed?;
+        let now = partition.unix();
+        if due > now || self.is_reading_delayed {
+            return None;
+        }
+        if !partition.records.read().has_items_in_files(Tray::DELAYED) {
+            return Some(now);
+        }
+        // This reads as far as the release will, which then finds the blocks in memory.
+        let letters = self.delayed(partition.records.table());
+        let mut len = 0;
+        let is_released = move |(tray, _, bytes): &(Tray, Number, Bytes)| {
+            let fits = len < MOVED_LEN;
+            len += bytes.len();
+            fits && !matches!(tray, Tray::Delayed(due) if *due > now)
+        };
+        self.is_reading_delayed = true;
+        reads.start(move |_| {
+            // The further letter is for `find_next_delayed`, which would otherwise read a file on the worker's thread.
+            letters.map_while(Result::ok).take(MOVED_AT_ONCE + 1).take_while(is_released).for_each(drop);
+            Finished::Delayed(now)
+        });
+        None
+    }
+
+    /// The reader thread has ended. `false`: the letters were reloaded meanwhile.
+    pub(crate) fn handle_fetched(&mut self) -> bool {
+        std::mem::take(&mut self.is_reading_delayed)
+    }
+
+    /// Moves delayed letters that are due into the outbox. `false`: the disk or the log refused that.
+    pub(crate) fn release_until(&mut self, partition: &Partition, now: UnixMillis) -> bool {
+        let mut has_failed = false;
+        let mut moves = Moves::default();
+        let mut released = Vec::new();
+        let mut len = 0;
+        for letter in self.delayed(partition.records.table()).take(MOVED_AT_ONCE) {
+            let Ok((tray, number, bytes)) = letter else {
+                has_failed = true;
+                break;
+            };
+            if len >= MOVED_LEN || matches!(tray, Tray::Delayed(due) if due > now) {
+                break;
+            }
+            len += bytes.len();
+            moves.removed.push((tray, number));
+            moves.added.extend(Letter::decode(&bytes).map(|letter| match partition.outbox_for(&letter) {
+                Ok(outbox) => (outbox, bytes.clone()),
+                // A backup was restored into a cluster whose partitioner doesn't accept the key.
+                Err(cause) => (Tray::Dead, Letter { cause: &cause.to_string(), ..letter }.encode()),
+            }));
+            released.push(bytes);
+        }
+
+        if !moves.removed.is_empty() && self.log_moves(partition, moves, "").is_err() {
+            has_failed = true;
+        } else {
+            released.iter().for_each(|letter| self.shared.delayed().remove(letter));
+        }
+        self.find_next_delayed(partition.records.table());
+        !has_failed
+    }
+
+    fn find_next_delayed(&mut self, table: &Table) {
+        let first = self.delayed(table).next();
+        self.next_delayed = match first {
+            Some(Ok((Tray::Delayed(due), ..))) => Some(due),
+            // The next release reads again.
+            Some(Err(_)) => Some(self.next_delayed.unwrap_or(UnixMillis(0))),
+            _ => None,
+        };
+    }
+
+    /// The delayed letters. The scan begins at the first one, after the deletions of all that were released.
+    fn delayed(
+        &self,
+        table: &Table,
+    ) -> impl Iterator<Item = Result<(Tray, Number, Bytes), TableError>> + use<> {
+        letters(table, Tray::DELAYED, Included(&self.next_delayed.map_or(0, |due| due.0).to_be_bytes()))
+    }
+
+    /// Logs an entry that only moves letters. Those that leave an inbox belong to `receiver`.
+    pub(crate) fn log_moves(
+        &mut self,
+        partition: &Partition,
+        moves: Moves,
+        receiver: &str,
+    ) -> Result<(), CallError> {
+        self.log(&mut partition.lock_log(), MailEntry { moves, receiver, ..MailEntry::default() })
+    }
+
+    /// Logs an entry for a request, unless it repeats one, and answers it. Returns whether the entry was logged.
+    pub(crate) fn log_request(
+        &mut self,
+        partition: &Partition,
+        mut delivery: Delivery,
+        entry: MailEntry<'_>,
+    ) -> bool {
+        let mut log = partition.lock_log();
+        if let Err(outcome) = log.begin(&mut delivery) {
+            delivery.send_outcome(outcome);
+            return false;
+        }
+        let answer = Some(Answer { delivery, reply: Ok(Bytes::new()) });
+        self.log(&mut log, MailEntry { answer, ..entry }).is_ok()
+    }
+
+    /// As [`LockedLog::finish`], for an entry that also moves letters.
+    pub(crate) fn log(&mut self, log: &mut LockedLog<'_>, entry: MailEntry<'_>) -> Result<(), CallError> {
+        let MailEntry { answer, mut changes, moves, receiver } = entry;
+        // Letters are numbered by their entry's position, which is only known under the lock (O3).
+        let first = Number::first_at(log.next_position());
+        for change in moves.changes(first) {
+            changes.push_payload(log.kind(), change).expect("the entry has room for its letters");
+        }
+        // Memory follows the log, so a refused entry changes nothing here.
+        log.finish(answer, changes)?;
+
+        self.lag = log.lag();
+        self.is_active = true;
+        self.has_changed = true;
+        self.marks.extend(&moves.marks);
+
+        for (_, number) in moves.removed.iter().filter(|(tray, _)| *tray == Tray::Inbox) {
+            if is_effect(receiver) {
+                self.shared.effects().remove(*number);
+            } else {
+                self.inboxes.remove(receiver, *number);
+            }
+        }
+        for (_, number, letter) in moves.rewritten.iter().filter(|(tray, ..)| *tray == Tray::Inbox) {
+            self.shared.effects().rewrite(*number, &self.shared.charge(letter.clone()));
+        }
+        for (nth, (tray, letter)) in moves.added.into_iter().enumerate() {
+            let letter = self.shared.charge(letter);
+            match tray {
+                Tray::Outbox(target) => {
+                    self.shared.outbox().push(target, first.plus(nth), letter);
+                    self.quorum.want();
+                }
+                Tray::Inbox if Letter::is_effect(&letter) => {
+                    self.shared.effects().push(first.plus(nth), &letter, false);
+                }
+                Tray::Inbox => self.inboxes.push(first.plus(nth), &letter),
+                Tray::Delayed(due) => {
+                    self.shared.delayed().add(&letter);
+                    self.next_delayed = Some(self.next_delayed.map_or(due, |next| next.min(due)));
+                }
+                Tray::Dead => {}
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn backlog(&self, table: &Table) -> Backlog {
+        let outbox = self.shared.outbox();
+        let inboxes = &self.inboxes;
+        let (sent, sent_len) = outbox.size();
+        let (accepted, accepted_len) = inboxes.size();
+        let reader = table.read();
+        let [delayed, dead] = [Tray::DELAYED, Tray::DEAD].map(|tray| reader.letter_count(tray) as u64);
+        let full_delays = self.shared.delayed().full_count(reader.letters_len(Tray::DELAYED));
+        // The reader holds the table's lock, which `all_items` takes again.
+        drop(reader);
+        let has_any = |tray| table.all_items(tray).next().is_some();
+        let has_letters =
+            self.next_delayed.is_some() || dead > 0 || [Tray::OUTBOX, Tray::INBOX].into_iter().any(has_any);
+        let messages = Backlog {
+            waiting: (sent + accepted) as u64,
+            waiting_len: (sent_len + accepted_len) as u64,
+            oldest: outbox.oldest().into_iter().chain(inboxes.oldest()).min(),
+            failing: inboxes.failing().count() as u64,
+            full: (outbox.full_count() + inboxes.full().len() + full_delays) as u64,
+            delayed,
+            dead,
+            is_used: has_letters || self.marks.has_sent || !self.marks.accepted.is_empty(),
+        };
+        [messages, self.shared.effects().backlog()].into_iter().sum()
+    }
+
+    /// Updates the node's figures if that is due. Returns the time at which to call this again.
+    pub(crate) fn report(&mut self, table: &Table, now: Instant) -> Option<Instant> {
+        if self.has_changed && self.report_at.is_none_or(|at| at <= now) {
+            self.has_changed = false;
+            self.shared.full_inboxes().clone_from(self.inboxes.full());
+            let effects_ratio = self.shared.effects().used_ratio();
+            let lags = self.shared.effects().lags();
+            self.hosting.backlogs.report(self.reporter, self.backlog(table), effects_ratio, lags);
+            self.report_at = Some(now + REPORT_EVERY);
+        }
+        if self.has_changed { self.report_at } else { None }
+    }
+}
+
+impl Drop for Mail {
+    fn drop(&mut self) {
+        self.hosting.backlogs.remove(self.reporter);
+    }
+}
+
+/// The letters in one collection from this key on, in order. Only delayed and dead ones can be in files, and fail.
+pub(crate) fn letters(
+    table: &Table,
+    collection: CollectionId,
+    start: Bound<&[u8]>,
+) -> impl Iterator<Item = Result<(Tray, Number, Bytes), TableError>> + Send + use<> {
+    let letter = move |row: Row| {
+        let (tray, number) = Tray::of_key(collection, row.key())?;
+        let value_at = row.as_bytes().len() - row.value().len();
+        Some((tray, number, Bytes::from_owner(row).slice(value_at..)))
+    };
+    table.items(collection, (start, Unbounded), false).filter_map(move |row| row.map(letter).transpose())
+}

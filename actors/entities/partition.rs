@@ -1,0 +1,122 @@
+//! The partition on which all parts of the host work: its log and records, its node's services, and the time.
+
+pub(crate) mod background;
+pub(crate) mod exports;
+pub(crate) mod index_queries;
+pub(crate) mod oversight;
+pub(crate) mod reads;
+pub(crate) mod records;
+pub(crate) mod store;
+pub(crate) mod suspects;
+pub(crate) mod unreadable;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_core::entities::messages::{Letter, Tray};
+use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::routing::RouteError;
+use tumen_core::partitions::transaction::Transaction;
+use tumen_core::table::Part;
+use tumen_core::{GroupId, Moment, UnixMillis};
+
+use self::records::Records;
+use crate::calls::delivery::Delivery;
+use crate::calls::state_machine::DurableLog;
+use crate::cluster::LeaseGuard;
+use crate::partitions::Router;
+use crate::partitions::worker_table::WorkerSlot;
+use crate::replication::{LockedLog, WorkerLog};
+use crate::supervision::Watched;
+use crate::upkeep;
+
+/// Longest sleep before a reminder or a deactivation. The wall clock may be set meanwhile.
+pub(super) const SLEEP_MAX: Duration = Duration::from_secs(60);
+
+pub(crate) struct Partition {
+    pub(super) log: Arc<WorkerLog>,
+    pub(super) records: Records,
+    pub(super) slot: Arc<WorkerSlot>,
+    pub(super) lease_guard: LeaseGuard,
+    pub(super) router: Router,
+    pub(super) watched: Watched,
+    /// Above this memory of the node's active entities, in bytes, one without timers is deactivated after each message.
+    pub(super) active_len_max: u64,
+    pub(super) now: Now,
+}
+
+/// The time of the present event. Reading the clocks for each message would cost more than most handlers.
+#[derive(Clone, Copy)]
+pub(crate) struct Now {
+    /// For deadlines and timers.
+    pub(super) instant: Instant,
+    /// For leases and client sessions.
+    pub(super) lease: Moment,
+    /// For the pauses between attempts to deliver a letter. It continues while the [`upkeep`] stands still.
+    pub(super) mail: Moment,
+}
+
+impl Now {
+    pub(super) fn read(lease_guard: &LeaseGuard) -> Self {
+        let instant = Instant::now();
+        let lease = lease_guard.now();
+        Self { instant, lease, mail: lease + upkeep::skipped() }
+    }
+
+    /// Converts a time on the clock of [`Self::mail`].
+    pub(super) fn instant_of(self, at: Moment) -> Instant {
+        self.instant + at.since(self.mail)
+    }
+}
+
+impl Partition {
+    /// Locks the replica. No handler may run meanwhile, because handlers lock it too.
+    pub(super) fn lock_log(&self) -> LockedLog<'_> {
+        self.log.lock(self.now.lease)
+    }
+
+    /// Refuses writes that need room while a replica of the partition is on a full node.
+    #[inline]
+    pub(super) fn check_room(&self, writes: &Transaction<'_>) -> Result<(), CallError> {
+        if writes.needs_room() { self.log.check_room() } else { Ok(()) }
+    }
+
+    /// The time at which to look again at work that is due by the wall clock.
+    pub(super) fn wake_time(&self, due: UnixMillis) -> Instant {
+        self.now.instant + Duration::from_millis(due.0.saturating_sub(self.unix().0)).min(SLEEP_MAX)
+    }
+
+    pub(super) fn unix(&self) -> UnixMillis {
+        self.lease_guard.clock().unix()
+    }
+
+    /// Rejects a call, unless it repeats one that was carried out.
+    pub(super) fn reject(&self, mut delivery: Delivery, why: CallError) {
+        let mut log = self.lock_log();
+        let begun = log.begin(&mut delivery).inspect(|()| log.abandon(&delivery));
+        drop(log);
+        match begun {
+            Ok(()) => delivery.reply(Err(why)),
+            Err(outcome) => delivery.send_outcome(outcome),
+        }
+    }
+
+    /// Refuses the partition's first entity while the cluster can't replicate entities.
+    pub(super) fn check_first_entity(&self) -> Result<(), CallError> {
+        if let Some(why) = self.router.routing_table().entity_obstacle()
+            && self.records.read().stored_len(Part::Entities) == 0
+        {
+            return Err(refused(why));
+        }
+        Ok(())
+    }
+
+    /// The lane to the partition of a letter's receiver.
+    pub(super) fn outbox_for(&self, letter: &Letter<'_>) -> Result<Tray, RouteError> {
+        let partition =
+            self.router.routing_table().partition_of(GroupId::Users, letter.receiver().1.as_bytes());
+        partition.map(|partition| Tray::Outbox(partition.index))
+    }
+}

@@ -1,0 +1,183 @@
+//! Runs an entity's activation or handler under the overseer, with the limits of its kind.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::time::Instant;
+use tumen_core::crashes::{Suspension, Work};
+use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::request::CallError;
+use tumen_core::supervision::{Activity, ActorName, Supervision};
+
+use crate::admission::gate::Gate;
+use crate::crashes::Noting;
+use crate::entities::kind::EntityKind;
+use crate::supervision::{Count, Interrupted, Watched};
+
+/// The entity whose code runs.
+pub(crate) struct Oversight {
+    pub(crate) watched: Watched,
+    pub(crate) kind: Arc<EntityKind>,
+    pub(crate) id: Arc<str>,
+    /// The arrival of its call.
+    pub(crate) arrived_at: Option<Instant>,
+    /// Set if the handler needs a permit, or may be refused on full threads.
+    pub(crate) gate: Option<Box<Gate>>,
+    /// `None` unless the node looks for code that ends its process.
+    pub(crate) noting: Option<Noting>,
+}
+
+/// Why an entity's code has no result.
+pub(crate) struct Failure {
+    pub(crate) error: CallError,
+    pub(crate) ending: Ending,
+}
+
+/// How a handler has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// The application's handler has returned, panicked or taken too long.
+    Handled,
+    /// It has rejected its message, so another try would be useless.
+    Rejected,
+    /// The runtime has refused the message or the result.
+    Refused,
+    /// It was not run, because it ends the process.
+    Blocked,
+    /// It was dropped, because its partition leaves this node or the lease has ended. The next primary with a lease runs it again.
+    Abandoned,
+}
+
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Self {
+        Self { error, ending: Ending::Refused }
+    }
+}
+
+impl Oversight {
+    /// Runs `code`, unless it is known to end the process. For `content` see [`Work::content`].
+    pub(crate) async fn run<T>(
+        &self,
+        activity: Activity,
+        content: u64,
+        mut code: impl Future<Output = T> + Unpin,
+    ) -> Result<T, Failure> {
+        let crashes = self.watched.overseer().crashes();
+        let work = || Work::of_entity(&self.id, activity, content);
+        if self.noting.is_some() {
+            crashes.check(&work()).map_err(|why| suspended(activity, &why))?;
+        }
+
+        let noted = poll_fn(|cx| match self.noting {
+            None => code.poll_unpin(cx),
+            Some(noting) => crashes.note(&work(), noting, || code.poll_unpin(cx)),
+        });
+        let mut run = self
+            .watched
+            .run(activity, noted)
+            .of_entity(&self.id, &self.kind.supervision)
+            .arrived_at(self.arrived_at)
+            .behind(self.gate.as_ref().map(|gate| gate.duplicate(activity != Activity::Start)))
+            .within(self.limit_of(activity).within);
+
+        let ended = match futures_util::poll!(&mut run) {
+            Poll::Ready(ended) => ended,
+            Poll::Pending if self.has_own_stop_time(activity) => tokio::select! {
+                biased;
+                ended = &mut run => ended,
+                () = Box::pin(self.wait_for_kill()) => Err(Interrupted::Killed),
+            },
+            // Borrowed, because each handler's future would otherwise have room for it twice.
+            Poll::Pending => (&mut run).await,
+        };
+        ended.map_err(|why| self.interrupted(activity, why))
+    }
+
+    /// Health names a kind whose activations keep failing.
+    pub(crate) fn record_failed_start(&self, why: &dyn std::fmt::Display) {
+        let actor = ActorName::entity(&self.id);
+        self.watched.overseer().count(&actor, Count::FailedStart);
+        self.watched.overseer().record_failure(&actor, &format!("on_activate failed: {why}"));
+    }
+
+    fn limit_of(&self, activity: Activity) -> Limit {
+        let policy = &self.kind.supervision;
+        // A kind that doesn't set these limits keeps `HANDLE_WITHIN` for its hooks too.
+        let has_start_limit = policy.start_limit() != Supervision::new().start_limit();
+        match (activity, policy.handler_limit()) {
+            (Activity::Start, _) if has_start_limit => {
+                Limit { within: policy.start_limit(), name: "Supervision::start_within" }
+            }
+            (Activity::Stop, _) if self.watched.stop_signal().is_stopping() => {
+                Limit { within: policy.stop_limit(), name: "Supervision::stop_within" }
+            }
+            (_, Some(within)) => Limit { within, name: "Supervision::restart_after" },
+            (_, None) => Limit { within: self.kind.handle_within, name: "Entity::HANDLE_WITHIN" },
+        }
+    }
+
+    /// The partition ends handlers only after the longest stop time of all its kinds, and no deactivation that began earlier.
+    fn has_own_stop_time(&self, activity: Activity) -> bool {
+        activity == Activity::Stop || self.kind.supervision.stop_limit() < self.watched.policy().stop_limit()
+    }
+
+    pub(crate) async fn wait_for_kill(&self) {
+        let within = self.kind.supervision.stop_limit();
+        self.watched.stop_signal().stopping().await;
+        tokio::time::sleep(within).await;
+        let actor = ActorName::entity(&self.id);
+        self.watched.overseer().count(&actor, Count::Kill);
+        tracing::warn!(%actor, ?within, "handler killed, it did not stop in time");
+    }
+
+    #[cold]
+    fn interrupted(&self, activity: Activity, why: Interrupted) -> Failure {
+        let why = match why {
+            Interrupted::Replaced | Interrupted::Killed => {
+                return Failure { error: CallError::Fenced { changed: true }, ending: Ending::Abandoned };
+            }
+            Interrupted::Refused if self.watched.stop_signal().is_stopping() => {
+                return Failure { error: CallError::Fenced { changed: false }, ending: Ending::Abandoned };
+            }
+            Interrupted::Refused => return why.call_error().into(),
+            Interrupted::LeaseLost => return Failure { error: why.call_error(), ending: Ending::Abandoned },
+            Interrupted::Failed(why) if activity == Activity::Start => {
+                self.record_failed_start(&why);
+                return CallError::Rejected(why.into()).into();
+            }
+            Interrupted::Failed(why) | Interrupted::PassedOn(why) => {
+                return Failure { error: CallError::Rejected(why.into()), ending: Ending::Handled };
+            }
+            Interrupted::TimedOut(_) => format!("{why} ({})", self.limit_of(activity).name),
+            Interrupted::Panicked(_) | Interrupted::Restarted => why.to_string(),
+        };
+        Failure::rolled_back(&why)
+    }
+}
+
+impl Failure {
+    /// The application's handler has begun, and has not returned.
+    pub(crate) fn rolled_back(why: &str) -> Self {
+        let error = CallError::WorkerFailed(format!("{why}; the entity's own state is unchanged").into());
+        Self { error, ending: Ending::Handled }
+    }
+}
+
+/// A time limit, and the setting from which it comes.
+struct Limit {
+    within: Duration,
+    name: &'static str,
+}
+
+/// Only a message that is the culprit itself is blocked. The others wait for a deploy.
+#[cold]
+fn suspended(activity: Activity, why: &Suspension) -> Failure {
+    match (activity, why) {
+        (Activity::Start, _) => refused(format!("the entity is not activated: {why}")).into(),
+        (_, Suspension::SameCode(_)) => refused(why.to_string()).into(),
+        (_, Suspension::Culprit(_)) => Failure { error: refused(why.to_string()), ending: Ending::Blocked },
+    }
+}

@@ -1,0 +1,245 @@
+//! The committed entities of a partition on one replica, and the requests that only read them.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+use tumen_core::Kind;
+use tumen_core::cluster::restore::Clear;
+use tumen_core::crashes::{Work, fingerprint};
+use tumen_core::entities::effects::REPORT;
+use tumen_core::entities::handlers::condition;
+use tumen_core::entities::indexes::found::FoundBy;
+use tumen_core::entities::indexes::requests::{CHECK, FIND};
+use tumen_core::entities::messages::requests::{
+    BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, DROP_DELAYED, LIST, LIST_DELAYED,
+    LIST_EFFECTS, ORDER, SEND,
+};
+use tumen_core::entities::projections::LAGS;
+use tumen_core::entities::requests::{
+    CALL, COUNT, EXPORT, Envelope, GET, Page, QUERY, RESTORE, SCAN, Scan, WAITERS,
+};
+use tumen_core::entities::watches::events::{QUERY_FOR_WATCH, WATCH};
+use tumen_core::entities::watches::waits::{COLLECT, WAIT};
+use tumen_core::entities::{EntityRecord, WORKER_KIND};
+use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::{Activity, ActorName};
+use tumen_core::table::Part;
+
+use super::index_queries::answer_if_matching;
+use crate::caller::changes;
+use crate::calls::{
+    ChangeBuffer, Kinds, MachineError, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind,
+};
+use crate::codec;
+use crate::entities::kind::{EntityKinds, EntityType};
+use crate::supervision::{Count, Fault, Overseer, Panic, catch_panic};
+use crate::table::{self, Table, TableError};
+use crate::usage::Receiver;
+
+/// Maximum length of a page without its last entity, in bytes.
+pub(crate) const PAGE_LEN_MAX: usize = 1 << 20;
+
+/// Returns the kind of worker that runs these kinds of entity.
+pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
+    let queries = vec![QUERY, GET, SCAN, COUNT, WAITERS, EXPORT, LIST_DELAYED, LIST_EFFECTS, FIND];
+    // These need no client session either, because they can be repeated.
+    let queries = [
+        queries,
+        vec![DELIVER, BACKLOG, COUNT_RECEIVED, COUNT_SENT, LIST, CUT, WATCH, QUERY_FOR_WATCH, CHECK, REPORT],
+        vec![WAIT, COLLECT, LAGS],
+    ]
+    .concat();
+    let messages = queries
+        .iter()
+        .chain(&[CALL, RESTORE, SEND, ORDER, DROP_ALL, DROP_DELAYED, Clear::id(WORKER_KIND)])
+        .map(|id| (*id, WORKER_KIND))
+        .collect();
+    let supervision = kinds.supervision();
+    let create = move || -> Box<dyn StateMachine> {
+        Box::new(EntityStore { kinds: kinds.clone(), table: Table::default(), worker: None })
+    };
+    let name = Kind::new(WORKER_KIND).expect("the name is valid");
+    let factory = WorkerFactory::Replicated(Arc::new(create));
+    WorkerKind {
+        name,
+        messages,
+        queries,
+        mode: None,
+        can_merge: false,
+        streams_casts: false,
+        has_start: false,
+        supervision,
+        factory,
+    }
+}
+
+/// Returns the kinds of entity that one of these workers runs.
+pub(crate) fn kinds_in(workers: &Kinds) -> EntityKinds {
+    let factory = workers.iter().find(|kind| kind.runs_entities()).map(|kind| &kind.factory);
+    let Some(WorkerFactory::Replicated(create)) = factory else { return EntityKinds::default() };
+    let store: Box<dyn Any> = create();
+    store.downcast::<EntityStore>().map(|store| store.kinds).unwrap_or_default()
+}
+
+/// The entities of a partition at one position of its log.
+#[derive(Clone)]
+pub(crate) struct EntityStore {
+    pub(crate) kinds: EntityKinds,
+    pub(crate) table: Table,
+    /// On the primary, the worker for which queries count.
+    pub(crate) worker: Option<Arc<ActorName>>,
+}
+
+impl EntityStore {
+    /// Runs a query of the application.
+    pub(crate) fn answer(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
+        let kind = self.kinds.get(query.kind)?;
+        if let Some((found_by, body)) = FoundBy::split(query.body) {
+            let run = || self.run_query(&*kind.code, &Envelope { body, ..*query }, stored);
+            return answer_if_matching(kind, found_by, stored, &run);
+        }
+        let body = condition::check(query.body, stored.is_some())?;
+        self.run_query(&*kind.code, &Envelope { body, ..*query }, stored)
+    }
+
+    fn run_query(&self, code: &dyn EntityType, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
+        let answer = || table::blocking(|| code.query(query, stored, &self.table));
+        let overseer = self.kinds.hosting.overseer.get();
+        let activity = Activity::Message(query.message);
+        let entity = || ActorName::entity(query.id);
+
+        let noted = || {
+            let Some(crashes) = overseer.map(Overseer::crashes).filter(|it| it.is_alert()) else {
+                return answer();
+            };
+            let work = Work::of_entity(query.id, activity, fingerprint(query.body));
+            crashes.run(&work, answer).map_err(|why| refused(why.to_string()))?
+        };
+
+        let usage = overseer.map(Overseer::usage);
+        let sample = usage.and_then(|usage| usage.sample(activity));
+        let answered =
+            match overseer.and_then(Overseer::injector).and_then(|inject| inject(&entity(), activity)) {
+                Some(Fault::Panic(why)) => Err(Panic(why)),
+                Some(Fault::Fail(why)) => Ok(Err(CallError::Rejected(why.into()))),
+                // A synchronous query can't wait.
+                Some(Fault::Wait(_)) | None => catch_panic(|| changes::of_query(noted)),
+            };
+        if let Some((usage, sample)) = usage.zip(sample) {
+            let receiver =
+                Receiver { actor: self.worker.as_deref(), entity: Some(query.id), method: activity };
+            usage.record(receiver, sample, None);
+        }
+
+        answered.unwrap_or_else(|panic| {
+            let why = format!("it panicked: {panic}");
+            if let Some(overseer) = overseer {
+                overseer.count(&entity(), Count::Panic);
+                overseer.record_failure(&entity(), &format!("in {}, {why}", overseer.describe(activity)));
+            }
+            Err(CallError::WorkerFailed(why.into()))
+        })
+    }
+
+    /// As [`StateMachine::query`], while the entities change.
+    pub(crate) fn query_beside_handlers(&self, message: MessageId, body: Bytes) -> Reply {
+        if message != QUERY {
+            return self.query(message, body);
+        }
+        let query = Envelope::decode(&body).ok_or_else(malformed)?;
+        // A handler may be logged during the query, so record and items are taken at one moment.
+        match self.table.entity_with_items(query.id)? {
+            Some((record, table)) => Self { kinds: self.kinds.clone(), table, worker: self.worker.clone() }
+                .answer(&query, Some(&record)),
+            None => self.answer(&query, None),
+        }
+    }
+
+    fn page(&self, scan: &Scan) -> Result<Page, TableError> {
+        let mut page = Page::default();
+        let mut len = 0;
+        for record in self.table.entities(&scan.prefix, &scan.after) {
+            let record = record?;
+            page.more = len > PAGE_LEN_MAX.min(scan.len_max as usize);
+            if page.more {
+                break;
+            }
+            let item = if scan.with_records { record.as_bytes() } else { record.id().as_bytes() };
+            len += item.len();
+            page.items.push(Bytes::copy_from_slice(item));
+        }
+        Ok(page)
+    }
+
+    fn count(&self, prefix: &str) -> Result<u64, TableError> {
+        match prefix.split_once('/') {
+            Some((kind, "")) => Ok(self.table.entity_counts()?.get(kind).copied().unwrap_or(0)),
+            _ => self.table.entities(prefix, "").try_fold(0, |count, record| record.map(|_| count + 1)),
+        }
+    }
+}
+
+impl StateMachine for EntityStore {
+    fn attach_to_table(&mut self, table: &Table) -> Option<Part> {
+        self.table = table.clone();
+        Some(Part::Entities)
+    }
+
+    fn apply(&mut self, change: &[u8]) -> Result<(), MachineError> {
+        self.table.apply(None, std::iter::once((Part::Entities, change))).map_err(MachineError::Table)
+    }
+
+    fn fork(&self) -> Result<Box<dyn StateMachine>, MachineError> {
+        Err(MachineError::unwritable("entities are rows of the replica's table, which is never copied"))
+    }
+
+    fn snapshot(&self) -> Result<Bytes, MachineError> {
+        let encoded = self.table.committed().encode_entities();
+        Ok(encoded.ok_or_else(|| MachineError::unwritable("the entities are in files"))?.into())
+    }
+
+    /// Only a new replica reads a snapshot, and it drops its table after an error.
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError> {
+        self.table.load(Part::Entities, snapshot).map_err(MachineError::Table)
+    }
+
+    fn query(&self, message: MessageId, body: Bytes) -> Reply {
+        let text = || std::str::from_utf8(&body).map_err(|_| malformed());
+        match message {
+            QUERY => {
+                let query = Envelope::decode(&body).ok_or_else(malformed)?;
+                let stored = self.table.entity(query.id)?;
+                self.answer(&query, stored.as_ref())
+            }
+            GET => Ok(self.table.entity(text()?)?.map(Bytes::from_owner).unwrap_or_default()),
+            SCAN => encode_reply(&self.page(&codec::decode_body(&body).map_err(|_| malformed())?)?),
+            COUNT => encode_reply(&self.count(text()?)?),
+            _ => Err(malformed()),
+        }
+    }
+
+    fn into_worker(self: Box<Self>, _: WorkerInfo, _: ChangeBuffer) -> Box<dyn RunningWorker> {
+        self
+    }
+}
+
+/// As an ordinary worker the store only reads. Handlers need the [`EntityWorker`](crate::entities::EntityWorker).
+impl RunningWorker for EntityStore {
+    fn handle(&mut self, message: MessageId, body: Bytes) -> BoxFuture<'_, Reply> {
+        Box::pin(std::future::ready(self.query(message, body)))
+    }
+}
+
+pub(crate) fn malformed() -> CallError {
+    refused("the request for an entity is malformed; nothing changed")
+}
+
+pub(crate) fn encode_reply(value: &impl Serialize) -> Reply {
+    let mut bytes = BytesMut::new();
+    codec::encode_body_into(value, &mut bytes).map_err(|why| refused(why.to_string()))?;
+    Ok(bytes.freeze())
+}

@@ -1,0 +1,92 @@
+//! Holds back letters and reminders that may [end the process](tumen_core::crashes), until the cluster can bear that.
+
+use std::time::Duration;
+
+use tumen_core::crashes::{Work, fingerprint};
+use tumen_core::entities::effects::is_effect;
+use tumen_core::entities::messages::Letter;
+use tumen_core::entities::{EntityRecord, Reminders};
+use tumen_core::supervision::Activity;
+use tumen_core::{Moment, UnixMillis};
+
+use super::Partition;
+use crate::clock::Clock;
+use crate::crashes::Crashes;
+use crate::supervision::Watched;
+
+/// Interval at which held work is looked at again.
+pub(crate) const HELD_CHECK_EVERY: Duration = Duration::from_millis(250);
+/// Number of held reminders behind which the next one is looked for.
+const PASSED_MAX: usize = 8;
+
+pub(crate) struct Suspects {
+    watched: Watched,
+    clock: Clock,
+    /// Time at which this primary began. Work that was due before may have ended the former one.
+    started_at: Moment,
+}
+
+impl Suspects {
+    pub(crate) fn new(partition: &Partition) -> Self {
+        Self {
+            watched: partition.watched.clone(),
+            clock: partition.lease_guard.clock(),
+            started_at: partition.now.lease,
+        }
+    }
+
+    pub(crate) fn crashes(&self) -> &Crashes {
+        self.watched.overseer().crashes()
+    }
+
+    pub(crate) fn holds_letter(&self, letter: &Letter<'_>) -> bool {
+        self.crashes().is_alert() && self.holds(&work_of(letter), letter.since)
+    }
+
+    /// Returns whether the first reminder of an entity is held.
+    pub(crate) fn holds_reminder(&self, id: &str, reminders: &Reminders) -> bool {
+        let Some(first) = reminders.first() else { return false };
+        if !self.crashes().is_alert() {
+            return false;
+        }
+        self.holds(&Work::of_entity(id, Activity::Timer, fingerprint(first.name.as_bytes())), first.due)
+    }
+
+    pub(crate) fn holds_reminder_of(&self, record: &EntityRecord) -> bool {
+        self.crashes().is_alert() && self.holds_reminder(record.id(), &record.reminders())
+    }
+
+    /// The time at which the first of these sorted reminders may begin, or has to be looked at again.
+    pub(crate) fn next_reminder_check<'a>(
+        &self,
+        reminders: impl Iterator<Item = &'a (UnixMillis, EntityRecord)>,
+    ) -> Option<UnixMillis> {
+        let mut recheck: Option<UnixMillis> = None;
+        // This runs after each event, so it passes only a few.
+        for (due, record) in reminders.take(PASSED_MAX) {
+            if !self.holds_reminder_of(record) {
+                return Some(recheck.map_or(*due, |recheck| recheck.min(*due)));
+            }
+            recheck = Some(UnixMillis(self.clock.unix().0 + HELD_CHECK_EVERY.as_millis() as u64));
+        }
+        recheck
+    }
+
+    /// An operator has retried or dropped this dead letter, so its crashes no longer count.
+    pub(crate) fn forget_crashes_of(&self, letter: &Letter<'_>) {
+        let work = work_of(letter);
+        self.crashes().forget(|found| *found == work);
+    }
+
+    fn holds(&self, work: &Work<'_>, due: UnixMillis) -> bool {
+        let crashes = self.crashes();
+        crashes.holds_interrupted(due, self.started_at)
+            || crashes.holds_suspect(work)
+            || crashes.holds_suspect(&Work { activity: Activity::Start, content: 0, ..*work })
+    }
+}
+
+pub(crate) fn work_of<'a>(letter: &Letter<'a>) -> Work<'a> {
+    let entity = if is_effect(letter.to) { letter.from } else { letter.to };
+    Work::of_entity(entity, Activity::Message(letter.message), fingerprint(letter.body))
+}

@@ -1,0 +1,278 @@
+//! Plans the moves of the effects that hold the [cursors](Cursor) of projections.
+//!
+//! Handlers, rounds and attempts all change a cursor. So each plan reads the present one, and must be logged before the worker
+//! plans anything else for that entity (J3).
+
+use bytes::Bytes;
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::effects::{Effect, History, PREFIX, Progress, receiver};
+use tumen_core::entities::messages::{DEAD_LEN_MAX, Letter, MARKS, Moves, Tray};
+use tumen_core::entities::projections::{
+    CHANGES_LEN_MAX, Change, Cursor, Delivered, ProjectionInfo, Registration, Unread, is_projection,
+    next_position, owed_collection,
+};
+use tumen_core::entities::{EntityRecord, split_id};
+use tumen_core::partitions::request::{CallError, MessageId};
+use tumen_core::table::Row;
+use tumen_core::table::collections::ItemChanges;
+
+use super::reader::{Reader, too_much_unread};
+use crate::clock::random_u128;
+use crate::entities::messages::store::{Mail, MailEntry};
+use crate::entities::partition::Partition;
+use crate::entities::watches::events::last_id;
+use crate::table::TableError;
+
+/// One entity in one projection, at the end of the log.
+pub(crate) struct Follower<'a> {
+    partition: &'a Partition,
+    mail: &'a Mail,
+    name: &'a str,
+    id: &'a str,
+    /// `None`: the entity has no unread changes.
+    pub(crate) effect: Option<Effect>,
+}
+
+impl<'a> Follower<'a> {
+    pub(crate) fn find(partition: &'a Partition, mail: &'a Mail, name: &'a str, id: &'a str) -> Self {
+        let effect = mail.shared.effects().first_of(id, name).cloned();
+        Self { partition, mail, name, id, effect }
+    }
+
+    /// The entity has emitted events after those that this record has in the table. It has no cursor yet.
+    pub(crate) fn begin(&self, stored: Option<&EntityRecord>, moves: &mut Moves) -> Result<(), CallError> {
+        let after = last_id(self.partition.records.table(), stored)?.number();
+        self.write_within_share(&Cursor::new(self.unused_position(), after, self.partition.unix()), moves)
+    }
+
+    /// Lets the projection start over with the entity. `held` replaces the changes of earlier entities, if there is no cursor.
+    pub(crate) fn start_over(&self, held: Vec<Unread>, moves: &mut Moves) {
+        let above_held = held.last().map_or(0, |last| last.position + 1);
+        let mut cursor = self.cursor().unwrap_or_else(|| {
+            let mut cursor = Cursor::new(0, 0, self.partition.unix());
+            cursor.held = held;
+            cursor
+        });
+        cursor.rewind(self.unused_position().max(above_held), true);
+        self.put(self.letter_with(&cursor), moves);
+    }
+
+    /// The entity is being deleted with its events, so the cursor takes over the unread ones. Backups then have them too.
+    /// `is_owed`: the projection has yet to start over with the entity.
+    pub(crate) fn delete(
+        &self,
+        info: ProjectionInfo,
+        stored: &EntityRecord,
+        is_owed: bool,
+        moves: &mut Moves,
+    ) -> Result<(), CallError> {
+        let table = self.partition.records.table();
+        let last = last_id(table, Some(stored))?.number();
+        let unused = self.unused_position();
+        let mut cursor = self.cursor().unwrap_or_else(|| Cursor::new(unused, last, self.partition.unix()));
+        cursor.starts_over |= is_owed;
+
+        let reader = Reader { id: self.id.to_owned(), info, cursor };
+        let mut unread = reader.read_stored(table, unused, usize::MAX)?;
+        let mut cursor = reader.cursor;
+        let fits = cursor.held.iter().chain(&unread.changes).map(Unread::counted_len).sum::<usize>()
+            <= CHANGES_LEN_MAX;
+        // No event is promised to a projection that has yet to start over, so that need not refuse the deletion.
+        let has_gap = unread.state.is_some() || (!fits && cursor.starts_over && cursor.held.is_empty());
+        if has_gap {
+            unread.changes.clear();
+        } else if !fits {
+            return Err(self.refuse());
+        }
+
+        let position = unused.max(unread.changes.last().map_or(0, |last| last.position)) + 1;
+        let change = if has_gap { Change::DeletedAfterGap } else { Change::Deleted };
+        cursor.held.extend(unread.changes);
+        cursor.held.push(Unread { position, number: 0, change });
+        cursor.rewind(position, false);
+        self.write_within_share(&cursor, moves)
+    }
+
+    /// Drops the cursor. The entity must become owed in the same entry.
+    pub(crate) fn abandon(&self, moves: &mut Moves) {
+        if let Some(effect) = &self.effect {
+            remove(self.mail, effect, self.unused_position(), moves);
+        }
+    }
+
+    fn cursor(&self) -> Option<Cursor> {
+        self.effect.as_ref().map(|effect| Cursor::of(&effect.letter()))
+    }
+
+    /// A position above all that the projection may have seen for this key.
+    fn unused_position(&self) -> u64 {
+        let own = self.effect.as_ref().map_or(0, ceiling_of);
+        next_position(self.mail.marks().position, self.partition.unix()).max(own)
+    }
+
+    /// After an error, `moves` is unchanged.
+    fn write_within_share(&self, cursor: &Cursor, moves: &mut Moves) -> Result<(), CallError> {
+        let letter = self.letter_with(cursor);
+        let count = usize::from(self.effect.is_none());
+        let former_len = self.effect.as_ref().map_or(0, |effect| effect.letter().body.len());
+        let growth = letter.len().saturating_sub(former_len);
+        if !self.mail.shared.effects().has_room(self.id, self.name, count, growth) {
+            return Err(self.refuse());
+        }
+
+        let takes_letter = !moves.removed.is_empty();
+        self.mail.shared.check_budget(self.id, self.name, takes_letter)?;
+        self.put(letter, moves);
+        Ok(())
+    }
+
+    fn refuse(&self) -> CallError {
+        self.mail.shared.effects().set_full(self.id, self.name);
+        too_much_unread(self.id, self.name)
+    }
+
+    fn put(&self, letter: Bytes, moves: &mut Moves) {
+        match &self.effect {
+            Some(effect) => moves.put(Tray::Inbox, effect.number, letter),
+            None => moves.added.push((Tray::Inbox, letter)),
+        }
+    }
+
+    /// Returns a new effect, or the present one with its attempts.
+    fn letter_with(&self, cursor: &Cursor) -> Bytes {
+        let body = &cursor.encode();
+        if let Some(effect) = &self.effect {
+            return Letter { cause: &effect.progress.encode(), body, ..effect.letter() }.encode();
+        }
+
+        let letter = Letter {
+            to: &receiver(self.name, random_u128(), split_id(self.id).unwrap_or_default().1),
+            from: self.id,
+            message: MessageId::of(self.name).in_encoding(Encoding::Named),
+            name: self.name,
+            since: self.partition.unix(),
+            trace: "",
+            rejection: "",
+            cause: &no_attempts(),
+            body,
+        };
+        letter.encode()
+    }
+}
+
+fn no_attempts() -> String {
+    Progress { history: History::Complete, ..Progress::default() }.encode()
+}
+
+fn ceiling_of(effect: &Effect) -> u64 {
+    Cursor::of(&effect.letter()).ceiling(effect.progress.attempts)
+}
+
+/// Removes an effect. The next cursor of its key begins at `position` or above (J2).
+fn remove(mail: &Mail, effect: &Effect, position: u64, moves: &mut Moves) {
+    moves.removed.push((Tray::Inbox, effect.number));
+    if position > mail.marks().position {
+        moves.marks.position = moves.marks.position.max(position);
+    }
+}
+
+/// Moves a cursor behind a batch, and ends its effect if nothing is left.
+pub(crate) fn advancing(partition: &Partition, mail: &Mail, effect: &Effect, delivered: Delivered) -> Moves {
+    let letter = effect.letter();
+    let mut cursor = Cursor::of(&letter);
+    cursor.advance(delivered);
+
+    let table = partition.records.table();
+    let read_last =
+        || -> Result<u64, TableError> { Ok(last_id(table, table.entity(letter.from)?.as_ref())?.number()) };
+    // After an error the effect stays, and its next attempt reports it.
+    let last = read_last().ok();
+
+    let mut moves = Moves::default();
+    if last.is_some_and(|last| cursor.has_read(last)) {
+        remove(mail, effect, cursor.position + 1, &mut moves);
+        return moves;
+    }
+    let since = last.and_then(|last| cursor.renew_since(last, partition.unix()));
+    let since = since.unwrap_or(letter.since);
+    let letter = Letter { cause: &no_attempts(), body: &cursor.encode(), since, ..letter };
+    moves.put(Tray::Inbox, effect.number, letter.encode());
+    moves
+}
+
+/// Makes the change at which a projection fails a dead letter, and moves the cursor behind it. `None`: there is no room
+/// for a dead letter.
+pub(crate) fn skipping(
+    partition: &Partition,
+    mail: &Mail,
+    effect: &Effect,
+) -> Result<Option<Moves>, CallError> {
+    let letter = effect.letter();
+    let attempts = effect.progress.attempts;
+    // Only a repetition has a single change.
+    let reader =
+        reader_of(partition, effect).filter(|_| effect.is_failing() && attempts > 1).ok_or_else(|| {
+            CallError::Rejected(
+                "a projection skips only a change that has failed twice; nothing changed; retry later".into(),
+            )
+        })?;
+    if partition.records.read().letters_len(Tray::DEAD) >= DEAD_LEN_MAX {
+        return Ok(None);
+    }
+
+    let batch = reader.read_batch(partition.records.table(), attempts)?;
+    let body = match batch.changes.first() {
+        Some(Unread { change: Change::Event(event), .. }) => event.clone(),
+        _ => Bytes::new(),
+    };
+    let dead = Letter { cause: &effect.progress.error, since: partition.unix(), body: &body, ..letter };
+    let mut moves = advancing(partition, mail, effect, batch.delivered(1));
+    moves.added.push((Tray::Dead, dead.encode()));
+    Ok(Some(moves))
+}
+
+/// `None`: the effect is no projection of this program.
+pub(crate) fn reader_of(partition: &Partition, effect: &Effect) -> Option<Reader> {
+    let letter = effect.letter();
+    let kind = partition.records.kinds().get(split_id(letter.from)?.0).ok()?;
+    let info = *kind.projections.iter().find(|info| info.name == letter.name)?;
+    Some(Reader { id: letter.from.to_owned(), info, cursor: Cursor::of(&letter) })
+}
+
+/// The change by which a projection owes these entities a new start.
+pub(super) fn owing<'a>(name: &str, ids: impl IntoIterator<Item = &'a str>) -> ItemChanges {
+    ItemChanges::of(owed_collection(name), ids.into_iter().map(|id| Row::put(id.as_bytes(), &[b"."])))
+}
+
+/// Drops these cursors. Each entity becomes owed in the same entry, unless the partition has forgotten the projection (J4).
+pub(crate) fn log_abandoned(
+    partition: &Partition,
+    mail: &mut Mail,
+    effects: &[Effect],
+) -> Result<(), CallError> {
+    let mut moves = Moves::default();
+    let mut room = usize::MAX;
+    let mut entry = partition.records.begin_entry(&mut room);
+    for effect in effects {
+        let Letter { name, from, .. } = effect.letter();
+        remove(mail, effect, ceiling_of(effect), &mut moves);
+        if partition.records.table().item(MARKS, &Registration::key_of(name))?.is_some() {
+            entry.write_items(owing(name, [from]).into(), 0)?;
+        }
+    }
+    let entry = MailEntry { changes: entry.finish(), moves, receiver: PREFIX, answer: None };
+    mail.log(&mut partition.lock_log(), entry)
+}
+
+/// Gives the letters that attempts have planned the cursors that are now present, and drops those of removed effects.
+pub(crate) fn refresh(mail: &Mail, moves: &mut Moves) {
+    moves.rewritten.retain_mut(|(_, number, bytes)| {
+        let Some(planned) = Letter::decode(bytes).filter(|letter| is_projection(letter.name)) else {
+            return true;
+        };
+        let ledger = mail.shared.effects();
+        let Some(present) = ledger.get(*number) else { return false };
+        *bytes = Letter { cause: planned.cause, ..present.letter() }.encode();
+        true
+    });
+}

@@ -1,0 +1,168 @@
+//! Reads the changes behind the [cursor](Cursor) of a projection, and keeps them from being trimmed.
+
+use std::ops::Bound::{Excluded, Unbounded};
+
+use bytes::Bytes;
+use tumen_core::entities::EntityRecord;
+use tumen_core::entities::projections::{CHANGES_LEN_MAX, Change, Cursor, Delivered, ProjectionInfo, Unread};
+use tumen_core::entities::watches::events::{EventId, StoredEvent, collection_of};
+use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal};
+use tumen_core::partitions::request::CallError;
+
+use crate::entities::kind::{EntityKind, EntityScope};
+use crate::entities::scope::outgoing::SharedMail;
+use crate::entities::watches::events::last_id;
+use crate::table::{Table, TableError};
+
+/// The changes for one attempt of a projection.
+#[derive(Default)]
+pub struct Batch {
+    /// The changes, in order.
+    pub changes: Vec<Unread>,
+    /// For [`Change::State`]: the entity, and a table that keeps its items as they were at that moment.
+    pub state: Option<(EntityRecord, Table)>,
+}
+
+/// An entity's cursor with the options of its projection.
+#[derive(Clone)]
+pub(crate) struct Reader {
+    pub(crate) id: String,
+    pub(crate) info: ProjectionInfo,
+    pub(crate) cursor: Cursor,
+}
+
+impl Batch {
+    /// What its success means for the cursor, if it could have had `limit` changes.
+    pub(crate) fn delivered(&self, limit: u32) -> Delivered {
+        let (position, number) = self.changes.last().map_or((0, 0), |last| (last.position, last.number));
+        Delivered { position, number, limit }
+    }
+}
+
+impl Reader {
+    /// Returns one for each projection of which the entity has unread changes.
+    fn all(mail: &SharedMail, kind: &EntityKind, id: &str) -> Vec<Self> {
+        let ledger = mail.effects();
+        let reader = |info: &ProjectionInfo| {
+            let cursor = Cursor::of(&ledger.first_of(id, info.name)?.letter());
+            Some(Self { id: id.to_owned(), info: *info, cursor })
+        };
+        kind.projections.iter().filter_map(reader).collect()
+    }
+
+    /// Reads the batch of the attempt with this number.
+    pub(crate) fn read_batch(&self, table: &Table, attempt: u32) -> Result<Batch, TableError> {
+        let limit = self.cursor.limit_of(attempt, self.info.batch) as usize;
+        // Their success resets the count of attempts, on which the positions of a start depend. So they come alone (J2).
+        if !self.cursor.held.is_empty() {
+            return Ok(Batch {
+                changes: self.cursor.held.iter().take(limit).cloned().collect(),
+                state: None,
+            });
+        }
+        self.read_stored(table, self.cursor.range_of(attempt), limit)
+    }
+
+    /// Reads up to `limit` changes of the stored entity. If the projection has to start over, they begin at the position `start`.
+    pub(super) fn read_stored(&self, table: &Table, start: u64, limit: usize) -> Result<Batch, TableError> {
+        let Cursor { position, after, starts_over, .. } = self.cursor;
+        let first = |number, change| Unread { position: start, number, change };
+        // A handler may be logged meanwhile, so record and events are taken at one moment.
+        let Some((record, table)) = table.entity_with_items(&self.id)? else {
+            let deletion = (starts_over || after > 0).then(|| first(0, Change::DeletedAfterGap));
+            return Ok(Batch { changes: deletion.into_iter().collect(), state: None });
+        };
+
+        let last = last_id(&table, Some(&record))?.number();
+        if !starts_over {
+            let changes = events_after(&table, &record, after, position, limit)?;
+            if !changes.is_empty() || after == last {
+                return Ok(Batch { changes, state: None });
+            }
+        }
+
+        if !self.info.from_state {
+            let mut changes = events_after(&table, &record, 0, start, limit)?;
+            if !changes.is_empty() {
+                changes.insert(0, first(0, Change::Reset));
+                changes.truncate(limit);
+                return Ok(Batch { changes, state: None });
+            }
+        }
+        Ok(Batch { changes: vec![first(last, Change::State)], state: Some((record, table)) })
+    }
+}
+
+/// Returns the events that follow the number `after` without a gap. That number has this position.
+fn events_after(
+    table: &Table,
+    record: &EntityRecord,
+    after: u64,
+    position: u64,
+    limit: usize,
+) -> Result<Vec<Unread>, TableError> {
+    let mut changes = Vec::new();
+    let Some(collection) = collection_of(record) else { return Ok(changes) };
+
+    let mut len = 0;
+    let rows = table.items(collection, (Excluded(&EventId::key_of(after)), Unbounded), false);
+    for (nth, row) in (1..).zip(rows.take(limit)) {
+        let row = row?;
+        let Some(event) = StoredEvent::of(&row).filter(|event| event.id.number() == after + nth) else {
+            break;
+        };
+        let change = Change::Event(Bytes::copy_from_slice(event.body));
+        let unread = Unread { position: position + nth, number: after + nth, change };
+        len += unread.counted_len();
+        changes.push(unread);
+        if len > CHANGES_LEN_MAX {
+            break;
+        }
+    }
+    Ok(changes)
+}
+
+/// Returns how many events an entity keeps when its handler adds `added`: at least `kept`, and all unread ones (J1).
+///
+/// # Errors
+/// A projection would have too many unread events, or the disk has failed.
+pub(crate) async fn count_kept(
+    kind: &EntityKind,
+    scope: &mut EntityScope,
+    stored: Option<&EntityRecord>,
+    added: usize,
+    mut kept: u32,
+) -> Result<u32, CallError> {
+    let Some(collection) = stored.and_then(collection_of) else { return Ok(kept) };
+    for Reader { id, info, cursor } in Reader::all(&scope.post.mail, kind, &scope.id) {
+        let stored = stored.cloned();
+        let read = move |table: &Table| -> Result<u64, TableError> {
+            // Without the next event the projection gets the state, and needs no later one.
+            let has_next = table.item(collection, &EventId::key_of(cursor.after + 1))?.is_some();
+            let reads_events = has_next && !(cursor.starts_over && info.from_state);
+            Ok(if reads_events { last_id(table, stored.as_ref())?.number() - cursor.after } else { 0 })
+        };
+
+        let unread = scope.table.fetch(read).await?;
+        let needed = u32::try_from(unread + added as u64).unwrap_or(u32::MAX);
+        if unread > 0 && needed > info.max_unread {
+            scope.post.mail.effects().set_full(&id, info.name);
+            return Err(too_much_unread(&id, info.name));
+        }
+        kept = kept.max(needed);
+    }
+    Ok(kept)
+}
+
+/// Brings the unread events of an entity that is being deleted into the caches, because its worker copies them.
+pub(crate) async fn prefetch(kind: &EntityKind, scope: &mut EntityScope) {
+    let readers = Reader::all(&scope.post.mail, kind, &scope.id);
+    let read = move |table: &Table| readers.iter().for_each(|it| drop(it.read_stored(table, 0, usize::MAX)));
+    scope.table.fetch(read).await;
+}
+
+pub(super) fn too_much_unread(id: &str, name: &str) -> CallError {
+    Refusal::BacklogFull.error(format!(
+        "{BACKLOG_FULL}: {name} has too many unread changes of {id:?} or of its partition; nothing changed; retry later, and see `tumen effects list`"
+    ))
+}

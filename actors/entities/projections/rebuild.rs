@@ -1,0 +1,171 @@
+//! Gives owed entities a cursor that starts over, in rounds as those that build an index.
+//!
+//! ```text
+//!  few cursors wait ─▶ the node's turn ─▶ a reader thread fills the caches ─▶ the worker reads again, and logs
+//! ```
+
+use std::ops::Bound::{Excluded, Unbounded};
+use std::task::Poll;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::sync::OwnedMutexGuard;
+use tumen_core::entities::messages::{MARKS, Moves};
+use tumen_core::entities::projections::{Registration, owed_collection};
+use tumen_core::partitions::request::CallError;
+use tumen_core::table::Row;
+use tumen_core::table::collections::ItemChanges;
+
+use super::cursors::Follower;
+use super::writes::{Followed, RETRY_PAUSE};
+use crate::alarm::Alarm;
+use crate::entities::indexes::rounds::{ROUND_COUNT, next_entities};
+use crate::entities::messages::store::{MOVED_LEN, Mail, MailEntry};
+use crate::entities::partition::Partition;
+use crate::entities::partition::background::{Purpose, take_turn};
+use crate::table::{Table, TableError};
+use crate::upkeep;
+
+/// No round begins while a projection has this many cursors in the partition.
+const CURSORS_MAX: usize = 1024;
+/// Nor while they take more than the node's memory for letters divided by this.
+const BUDGET_PART: usize = 8;
+
+#[derive(Default)]
+pub(super) struct Rounds {
+    /// Ends when a round may be logged, or when the pause after a failure is over.
+    next: Option<BoxFuture<'static, Option<Turn>>>,
+}
+
+/// The right to log a round of the projection with this name.
+struct Turn {
+    name: String,
+    _guard: OwnedMutexGuard<()>,
+}
+
+/// The entities of a round.
+struct Round {
+    ids: Vec<String>,
+    is_last: bool,
+}
+
+impl Rounds {
+    /// Logs the round that is ready, and prepares the next. `false`: one is due, and may not begin yet.
+    pub(crate) fn advance(
+        &mut self,
+        partition: &Partition,
+        mail: &mut Mail,
+        all: &mut [Followed],
+        alarm: &Alarm,
+        may_begin: bool,
+    ) -> bool {
+        loop {
+            // It is polled even if no round may begin, because it may have the node's turn.
+            let turn = match self.next.as_mut().map(|next| next.poll_unpin(&mut alarm.context())) {
+                Some(Poll::Pending) => return true,
+                Some(Poll::Ready(turn)) => turn,
+                None => None,
+            };
+            self.next = None;
+            if !may_begin {
+                return !all.iter().any(Followed::has_rounds);
+            }
+
+            if let Some(turn) = turn
+                && let Some(followed) = all.iter_mut().find(|it| it.registration.name == turn.name)
+                && let Err(error) = log_round(partition, mail, followed)
+            {
+                tracing::warn!(projection = turn.name, %error, "projection cannot start over, retrying");
+                self.next = Some(upkeep::sleep(RETRY_PAUSE).map(|()| None).boxed());
+                continue;
+            }
+
+            let due = all.iter().find(|it| it.has_rounds() && has_room(partition, mail, &it.registration));
+            let Some(due) = due else { return !all.iter().any(Followed::has_rounds) };
+            self.next = Some(prepare(partition, due));
+        }
+    }
+}
+
+/// Cursors stay in memory, and those of rounds must leave room for those of handlers.
+fn has_room(partition: &Partition, mail: &Mail, Registration { kind, name, .. }: &Registration) -> bool {
+    let used = partition.records.kinds().hosting.letter_budget.use_by("", name);
+    mail.shared.effects().count_of(kind, name) < CURSORS_MAX && used.of_name <= used.limit / BUDGET_PART
+}
+
+fn prepare(partition: &Partition, followed: &Followed) -> BoxFuture<'static, Option<Turn>> {
+    let turn = take_turn(partition, Purpose::Build);
+    let table = partition.records.table().clone();
+    let registration = followed.registration.clone();
+    let owed_after = followed.owed_after.clone();
+    Box::pin(async move {
+        let turn = Turn { name: registration.name.clone(), _guard: turn.await };
+        table.run(move |table| drop(read_round(table, &registration, owed_after.as_deref()))).await;
+        Some(turn)
+    })
+}
+
+/// The stored entities come first, and then those that are owed one by one.
+fn read_round(
+    table: &Table,
+    registration: &Registration,
+    owed_after: Option<&str>,
+) -> Result<Round, TableError> {
+    if let Some(after) = &registration.started_until {
+        let (records, next) = next_entities(table, &format!("{}/", registration.kind), after, ROUND_COUNT)?;
+        return Ok(Round {
+            ids: records.iter().map(|it| it.id().to_owned()).collect(),
+            is_last: next.is_none(),
+        });
+    }
+
+    let bounds = (Excluded(owed_after.unwrap_or_default().as_bytes()), Unbounded);
+    let rows = table.first_items(owed_collection(&registration.name), bounds, false, ROUND_COUNT)?;
+    let ids = rows.iter().map(|row| String::from_utf8_lossy(row.key()).into_owned()).collect();
+    Ok(Round { ids, is_last: rows.len() < ROUND_COUNT })
+}
+
+/// One entry has the cursors and the progress, so that a failover neither misses nor repeats an entity.
+fn log_round(partition: &Partition, mail: &mut Mail, followed: &mut Followed) -> Result<(), CallError> {
+    let mut registration = followed.registration.clone();
+    let mut owed_after = followed.owed_after.clone();
+    let Round { ids, is_last } = read_round(partition.records.table(), &registration, owed_after.as_deref())?;
+
+    let mut moves = Moves::default();
+    let mut started = Vec::new();
+    for id in &ids {
+        // A cursor may hold the events of deleted entities.
+        if moves.growth() >= MOVED_LEN {
+            break;
+        }
+        Follower::find(partition, mail, &registration.name, id).start_over(Vec::new(), &mut moves);
+        started.push(id);
+    }
+
+    let next =
+        if is_last && started.len() == ids.len() { None } else { started.last().map(|id| (*id).clone()) };
+    let progress = if registration.started_until.is_some() {
+        registration.started_until = next;
+        ItemChanges::of(MARKS, [registration.to_row()])
+    } else {
+        owed_after = next;
+        ItemChanges::of(
+            owed_collection(&registration.name),
+            started.iter().map(|id| Row::deletion(id.as_bytes())),
+        )
+    };
+
+    let mut room = partition.records.room();
+    let mut entry = partition.records.begin_entry(&mut room);
+    entry.write_items(progress.into(), 0)?;
+    entry.reserve(moves.growth())?;
+    partition.check_room(&entry)?;
+    mail.log(
+        &mut partition.lock_log(),
+        MailEntry { changes: entry.finish(), moves, ..MailEntry::default() },
+    )?;
+
+    followed.registration = registration;
+    followed.owed_after = owed_after;
+    Ok(())
+}

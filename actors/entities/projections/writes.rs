@@ -1,0 +1,340 @@
+//! The [projections](tumen_core::entities::projections) that a partition follows, and what each write means for them.
+//!
+//! ```text
+//!  a write ─┬─ the program has the projection ─▶ the entity gets a cursor ─▶ its effect reads the events
+//!           └─ it lacks it, or a restore writes ─▶ the entity is owed ─┐
+//!  a new name or version ─▶ all entities are owed ─────────────────────┴─▶ rounds ─▶ a cursor that starts over
+//! ```
+
+use std::ops::Bound::{Included, Unbounded};
+use std::time::Duration;
+
+use tumen_core::entities::EntityRecord;
+use tumen_core::entities::effects::Effect;
+use tumen_core::entities::messages::{Letter, MARKS, Moves, Tray};
+use tumen_core::entities::projections::{
+    Cursor, Lag, ProjectionInfo, REGISTRATIONS, REMOVED_KEPT_FOR, Registration, is_projection,
+    owed_collection,
+};
+use tumen_core::entities::watches::events::holds_events;
+use tumen_core::partitions::request::CallError;
+use tumen_core::table::Row;
+use tumen_core::table::collections::{self, ItemChanges};
+
+use super::cursors::{self, Follower};
+use super::rebuild::Rounds;
+use crate::alarm::Alarm;
+use crate::calls::state_machine::DurableLog;
+use crate::entities::messages::store::{MOVED_AT_ONCE, Mail};
+use crate::entities::partition::Partition;
+use crate::entities::scope::outgoing::after;
+use crate::table::{Table, TableError, from_caches};
+
+/// Pause before work that could not be done is tried again.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+pub(crate) struct Projections {
+    followed: Vec<Followed>,
+    /// The program's projections that the partition has never had, with their kinds. They wait for the upgrade of all nodes.
+    new: Vec<(&'static str, ProjectionInfo)>,
+    /// True if the table lacks the present registrations.
+    is_unlogged: bool,
+    rounds: Rounds,
+}
+
+pub(super) struct Followed {
+    pub(super) registration: Registration,
+    /// `None`: this program lacks it.
+    pub(super) info: Option<ProjectionInfo>,
+    /// Set while entities may be owed: none of them has an id up to this one.
+    pub(super) owed_after: Option<String>,
+}
+
+/// What projections add to a log entry. The letters that they remove are effects.
+pub(crate) struct Additions<'a> {
+    pub(crate) items: &'a mut Vec<ItemChanges>,
+    pub(crate) moves: &'a mut Moves,
+}
+
+impl Projections {
+    pub(crate) fn new(partition: &Partition) -> Self {
+        let kinds = partition.records.kinds().all.iter();
+        let new = kinds.flat_map(|kind| kind.projections.iter().map(|info| (kind.name, *info))).collect();
+        let mut all = Self { followed: Vec::new(), new, is_unlogged: false, rounds: Rounds::default() };
+
+        let rows =
+            partition.records.table().items(MARKS, (Included(REGISTRATIONS), Unbounded), false).flatten();
+        for row in rows.take_while(|row| row.key().starts_with(REGISTRATIONS)) {
+            Registration::decode(&row).into_iter().for_each(|stored| all.inherit(partition, stored));
+        }
+        all.add_new(partition);
+        // This comes before any handler, so that the next primary finds this epoch. `advance` tries again.
+        _ = all.log_registrations(partition);
+        all
+    }
+
+    fn inherit(&mut self, partition: &Partition, mut registration: Registration) {
+        let place = self.new.iter().position(|(_, info)| info.name == registration.name);
+        let info = place.map(|place| self.new.remove(place).1);
+
+        if let Some(info) = info.filter(|info| info.version != registration.version) {
+            registration.version = info.version;
+            registration.start_over();
+        }
+        registration.removed_at =
+            info.is_none().then(|| registration.removed_at.unwrap_or_else(|| partition.unix()));
+        self.follow(partition, registration, info);
+    }
+
+    /// No handler may have ended without being logged, because it has not counted for these.
+    fn add_new(&mut self, partition: &Partition) {
+        if self.new.is_empty()
+            || !partition.log.has_tables()
+            || !partition.router.routing_table().allows_projections()
+        {
+            return;
+        }
+        for (kind, info) in std::mem::take(&mut self.new) {
+            let first = from_caches(|| partition.records.table().entities(&format!("{kind}/"), "").next());
+            let registration = Registration {
+                name: info.name.to_owned(),
+                kind: kind.to_owned(),
+                version: info.version,
+                epoch: partition.slot.fence().epoch,
+                started_until: (!matches!(first, Some(None))).then(String::new),
+                removed_at: None,
+            };
+            self.follow(partition, registration, Some(info));
+        }
+    }
+
+    fn follow(&mut self, partition: &Partition, registration: Registration, info: Option<ProjectionInfo>) {
+        let first =
+            from_caches(|| partition.records.table().all_items(owed_collection(&registration.name)).next());
+        let owed_after = (!matches!(first, Some(None))).then(String::new);
+        self.followed.push(Followed { registration, info, owed_after });
+        self.is_unlogged = true;
+    }
+
+    /// Logs that this primary follows the projections.
+    fn log_registrations(&mut self, partition: &Partition) -> Result<(), CallError> {
+        if !self.is_unlogged {
+            return Ok(());
+        }
+
+        let fence = partition.slot.fence();
+        let last_writer = partition.lock_log().former_epoch()?;
+        for Followed { registration, .. } in &mut self.followed {
+            // A release without projections leaves the row as it is, and deletes unread events (J5).
+            if registration.epoch < last_writer {
+                let projection = &registration.name;
+                tracing::info!(partition = %fence.partition, projection, "projection may have missed writes, and starts over");
+                registration.start_over();
+            }
+            registration.epoch = fence.epoch;
+        }
+
+        let rows = self.followed.iter().map(|followed| followed.registration.to_row());
+        let mut room = 0;
+        let mut entry = partition.records.begin_entry(&mut room);
+        entry.write_items(ItemChanges::of(MARKS, rows).into(), 0)?;
+        partition.lock_log().finish(None, entry.finish())?;
+        self.is_unlogged = false;
+        Ok(())
+    }
+
+    /// Returns whether the program or the partition has any.
+    #[inline]
+    pub(crate) const fn exist(&self) -> bool {
+        !self.followed.is_empty() || !self.new.is_empty()
+    }
+
+    /// A handler replaces `stored` by `record`, with the items that `entry` has so far.
+    ///
+    /// # Errors
+    /// A projection has too much to read. The handler must change nothing.
+    pub(crate) fn handle_update(
+        &mut self,
+        partition: &Partition,
+        mail: &Mail,
+        stored: Option<&EntityRecord>,
+        record: &EntityRecord,
+        entry: &mut Additions<'_>,
+    ) -> Result<(), CallError> {
+        let deleted = stored.filter(|_| record.is_deletion());
+        if deleted.is_none() && !entry.items.iter().any(|items| holds_events(items.id())) {
+            return Ok(());
+        }
+
+        let id = record.id();
+        for followed in self.followed.iter_mut().filter(|it| it.registration.kind == record.kind_and_key().0)
+        {
+            let Some(info) = followed.info else {
+                entry.items.push(followed.owe(id));
+                continue;
+            };
+            let follower = Follower::find(partition, mail, info.name, id);
+            match deleted {
+                Some(deleted) => followed.delete(partition, &follower, info, deleted, entry)?,
+                // Its cursor or its round finds the new events.
+                None if follower.effect.is_some() || followed.is_owed(partition.records.table(), id)? => {}
+                None => follower.begin(stored, entry.moves)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// A restore or an operator replaces or deletes an entity. No projection refuses that.
+    pub(crate) fn handle_replaced(
+        &mut self,
+        partition: &Partition,
+        mail: &Mail,
+        stored: Option<&EntityRecord>,
+        record: &EntityRecord,
+        entry: &mut Additions<'_>,
+    ) {
+        if stored.is_none() && record.is_deletion() {
+            return;
+        }
+        // A restore deletes more entities than memory has room for cursors.
+        let is_restoring = partition.lease_guard.restore_pause().blocks_calls();
+        let deleted = stored.filter(|_| record.is_deletion() && !is_restoring);
+
+        for followed in self.followed.iter_mut().filter(|it| it.registration.kind == record.kind_and_key().0)
+        {
+            let name = followed.registration.name.clone();
+            let follower = Follower::find(partition, mail, &name, record.id());
+            if let Some((info, deleted)) = followed.info.zip(deleted)
+                && followed.delete(partition, &follower, info, deleted, entry).is_ok()
+            {
+                continue;
+            }
+            follower.abandon(entry.moves);
+            entry.items.push(followed.owe(record.id()));
+        }
+    }
+
+    /// A restore is about to drop all letters. The cursors among them go first, so that their entities become owed.
+    pub(crate) fn abandon_cursors(
+        &mut self,
+        partition: &Partition,
+        mail: &mut Mail,
+    ) -> Result<(), CallError> {
+        let is_cursor = |effect: &&Effect| is_projection(effect.letter().name);
+        let all: Vec<Effect> = mail.shared.effects().after(None, None).filter(is_cursor).cloned().collect();
+        for effects in all.chunks(MOVED_AT_ONCE) {
+            self.followed.iter_mut().for_each(|followed| followed.owed_after = Some(String::new()));
+            cursors::log_abandoned(partition, mail, effects)?;
+        }
+        Ok(())
+    }
+
+    /// Answers a request for the lags.
+    pub(crate) fn lags(&self, mail: &Mail) -> Vec<Lag> {
+        let lags = mail.shared.effects().lags();
+        let running = self.followed.iter().filter(|followed| followed.info.is_some());
+        running
+            .map(|it| Lag { started: (!it.has_rounds()).into(), ..Lag::total(&it.registration.name, &lags) })
+            .collect()
+    }
+
+    /// Does the work that is due. No handler may have ended without being logged.
+    pub(crate) fn advance(
+        &mut self,
+        partition: &Partition,
+        mail: &mut Mail,
+        alarm: &mut Alarm,
+        may_begin: bool,
+    ) {
+        self.add_new(partition);
+        let logged = self.log_registrations(partition).and_then(|()| self.forget_removed(partition, alarm));
+        let has_ended =
+            self.rounds.advance(partition, mail, &mut self.followed, alarm, may_begin && logged.is_ok());
+        if logged.is_err() || !has_ended || !self.new.is_empty() {
+            alarm.set_for_upkeep(RETRY_PAUSE);
+        }
+    }
+
+    /// Forgets the projections that no primary has had for a long time, so that they don't collect keys for ever.
+    fn forget_removed(&mut self, partition: &Partition, alarm: &mut Alarm) -> Result<(), CallError> {
+        for place in (0..self.followed.len()).rev() {
+            let Registration { name, removed_at: Some(removed_at), .. } = &self.followed[place].registration
+            else {
+                continue;
+            };
+            let due = after(*removed_at, REMOVED_KEPT_FOR);
+            if due > partition.unix() {
+                alarm.set(Some(partition.wake_time(due)));
+                continue;
+            }
+
+            let mut room = 0;
+            let mut entry = partition.records.begin_entry(&mut room);
+            entry.clear([owed_collection(name)])?;
+            entry.write_items(
+                ItemChanges::of(MARKS, [Row::deletion(&Registration::key_of(name))]).into(),
+                0,
+            )?;
+            partition.lock_log().finish(None, entry.finish())?;
+            self.followed.remove(place);
+        }
+        Ok(())
+    }
+}
+
+/// Takes over a letter of a backup if it is a cursor, and returns whether it is. Its entity starts over anyway, so only the
+/// changes of deleted entities matter.
+pub(crate) fn restore_cursor(partition: &Partition, mail: &Mail, change: &[u8], moves: &mut Moves) -> bool {
+    let mut found = None;
+    collections::decode_items(change, |collection, row| found = (collection == Tray::INBOX).then_some(row));
+    let letter = found.as_ref().and_then(|row| Letter::decode(row.value()));
+    let Some(letter) = letter.filter(|it| is_projection(it.name) && !it.from.is_empty()) else {
+        return false;
+    };
+
+    let held = Cursor::of(&letter).held;
+    let follower = Follower::find(partition, mail, letter.name, letter.from);
+    if !held.is_empty() && follower.effect.is_none() {
+        follower.start_over(held, moves);
+    }
+    true
+}
+
+impl Followed {
+    pub(super) fn has_rounds(&self) -> bool {
+        self.info.is_some() && (self.registration.started_until.is_some() || self.owed_after.is_some())
+    }
+
+    /// Returns whether a round has yet to start over with this entity.
+    pub(super) fn is_owed(&self, table: &Table, id: &str) -> Result<bool, TableError> {
+        if self.registration.started_until.as_deref().is_some_and(|until| id > until) {
+            return Ok(true);
+        }
+        Ok(self.owed_after.is_some()
+            && table.item(owed_collection(&self.registration.name), id.as_bytes())?.is_some())
+    }
+
+    pub(super) fn owe(&mut self, id: &str) -> ItemChanges {
+        self.owed_after = Some(String::new());
+        cursors::owing(&self.registration.name, [id])
+    }
+
+    /// After an error, `entry` is unchanged.
+    pub(super) fn delete(
+        &self,
+        partition: &Partition,
+        follower: &Follower<'_>,
+        info: ProjectionInfo,
+        deleted: &EntityRecord,
+        entry: &mut Additions<'_>,
+    ) -> Result<(), CallError> {
+        let is_owed = self.is_owed(partition.records.table(), deleted.id())?;
+        follower.delete(info, deleted, is_owed, entry.moves)?;
+        if is_owed {
+            entry
+                .items
+                .push(ItemChanges::of(owed_collection(info.name), [Row::deletion(deleted.id().as_bytes())]));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,4 @@
+//! Schedules.
+
+pub(crate) mod due;
+pub(crate) mod stored;

@@ -1,0 +1,132 @@
+//! The effects that a running handler starts and cancels. They enter the inbox of its own partition.
+
+use bytes::Bytes;
+use tumen_core::cluster::format::needs_upgrade;
+use tumen_core::entities::effects::{Cancellation, Emission, History, Progress, STARTER_DELETED, id_of};
+use tumen_core::entities::messages::requests::Posted;
+use tumen_core::entities::messages::{Letter, Tray};
+use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal, invalid, refused};
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::table::CollectionId;
+
+use super::outgoing::{backlog_full, seal};
+use crate::call_chain;
+use crate::codec;
+use crate::entities::kind::EntityScope;
+use crate::entities::partition::store::malformed;
+
+/// An effect that a handler has cancelled.
+#[derive(Clone, Copy, Debug)]
+pub struct CancelledEffect {
+    /// Its id.
+    pub id: u128,
+    /// True if an attempt may have begun.
+    pub may_have_run: bool,
+}
+
+impl EntityScope {
+    /// Prepares for the result of an effect, and returns the incarnation to which it belongs.
+    ///
+    /// # Errors
+    /// The entity's own backlog is full, or the cluster's format has no letters.
+    pub fn prepare_for_result(&mut self) -> Result<CollectionId, CallError> {
+        self.check_format()?;
+        // The result enters the entity's inbox without a check, so the limit has to apply here.
+        if self.post.mail.full_inboxes().get(&*self.id).is_some_and(|fill| *fill > self.post.allowed()) {
+            return Err(backlog_full(&self.id));
+        }
+        Ok(self.post.incarnate())
+    }
+
+    /// Adds an effect.
+    ///
+    /// # Errors
+    /// It exceeds a limit, or the entity's share. It was not added.
+    pub fn start_effect(&mut self, posted: &Posted<'_>, history: History) -> Result<(), CallError> {
+        self.check_format()?;
+        let progress = Progress { history, ..Progress::default() }.encode();
+        let trace = call_chain::current_trace();
+        let (_, letter) = seal(posted, &self.id, self.clock.unix(), trace.as_ref(), &progress)?;
+
+        let count = self.post.produced.as_ref().map_or(0, |produced| produced.letters.len()) + 1;
+        let len = self.post.produced_len() + letter.len();
+        if !self.post.mail.effects().has_room(&self.id, posted.name, count, len) {
+            return Err(Refusal::BacklogFull.error(format!(
+                "{BACKLOG_FULL}: {:?} has used up its share of the effects {}; nothing changed; retry later, and see `tumen effects list`",
+                self.id, posted.name
+            )));
+        }
+        self.post.check_budget(&self.id, posted.name)?;
+        self.post.add_letter(Tray::Inbox, letter)
+    }
+
+    /// Records that an effect was added whose result the entity takes. The handler may then not delete the entity.
+    pub fn await_result(&mut self) {
+        self.post.produced.get_or_insert_default().awaits_result = true;
+    }
+
+    /// Cancels the unfinished effects that a [`Cancellation::target`] names, and returns them.
+    ///
+    /// # Errors
+    /// The handler has reached its limit of messages. Nothing was cancelled.
+    pub fn cancel_effects(&mut self, target: &str) -> Result<Vec<CancelledEffect>, CallError> {
+        let cancellation = Cancellation { entity: &self.id, target, drops_results: false };
+        let claim = self.post.produced.get_or_insert_default().claim.get_or_insert_default();
+        let claimed = self.post.mail.effects().claim(&cancellation, claim);
+
+        let stored = claimed.iter().map(|effect| (effect.letter().to, effect.progress.may_have_run()));
+        let new = self.new_effects().filter(|it| cancellation.covers(it)).map(|it| (it.to, false));
+        let cancelled: Vec<_> = stored
+            .chain(new)
+            .filter_map(|(to, may_have_run)| Some(CancelledEffect { id: id_of(to)?, may_have_run }))
+            .collect();
+
+        if !cancelled.is_empty() {
+            self.post.add_letter(Tray::Inbox, cancellation.encode(self.clock.unix()))?;
+        }
+        Ok(cancelled)
+    }
+
+    /// Handles an encoded [`Emission`] in place of a handler.
+    ///
+    /// # Errors
+    /// Its attempt no longer runs, its entity was deleted, or the event exceeds a limit. It was not added.
+    pub fn emit_for_attempt(&mut self, body: &[u8]) -> Reply {
+        let Emission { from, incarnation, kept, event } =
+            codec::decode_body(body).map_err(|_| malformed())?;
+        if self.post.mail.effects().running(from).is_none() {
+            return Err(refused("this attempt of the effect was replaced; nothing was emitted"));
+        }
+        if incarnation.is_some() && incarnation != self.incarnation().map(|present| present.to_string()) {
+            return Err(invalid(STARTER_DELETED));
+        }
+        self.emit(event, kept).map(|()| Bytes::new())
+    }
+
+    /// Id of the last effect that the running handler has started.
+    pub fn last_effect(&self) -> Option<u128> {
+        id_of(self.new_effects().next_back()?.to)
+    }
+
+    fn new_effects(&self) -> impl DoubleEndedIterator<Item = Letter<'_>> {
+        let letters = self.post.produced.iter().flat_map(|produced| &produced.letters);
+        let effects =
+            letters.filter(|(tray, _)| *tray == Tray::Inbox).filter_map(|(_, bytes)| Letter::decode(bytes));
+        effects.filter(|letter| Cancellation::of(letter).is_none())
+    }
+
+    fn check_format(&self) -> Result<(), CallError> {
+        if self.log.has_tables() { Ok(()) } else { Err(refused(needs_upgrade("an effect"))) }
+    }
+}
+
+/// Changes the cancellations of a handler that deletes its entity. Each result would otherwise be a dead letter.
+pub(crate) fn drop_cancelled_results(letters: &mut [(Tray, Bytes)]) {
+    for (_, bytes) in letters.iter_mut().filter(|(tray, _)| *tray == Tray::Inbox) {
+        if let Some(letter) = Letter::decode(bytes)
+            && let Some(cancellation) = Cancellation::of(&letter)
+        {
+            *bytes = Cancellation { drops_results: true, ..cancellation }.encode(letter.since);
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! The messages and events of a running handler. They become part of its log entry, or are dropped with its other changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use tumen_core::UnixMillis;
+use tumen_core::cluster::format::needs_upgrade;
+use tumen_core::entities::effects::Ledger;
+use tumen_core::entities::messages::requests::Posted;
+use tumen_core::entities::messages::{
+    DelayedShares, Fill, Letter, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, Tray,
+};
+use tumen_core::entities::watches::events::{EVENT_LEN_MAX, new_collection};
+use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal, invalid, refused};
+use tumen_core::partitions::request::CallError;
+use tumen_core::table::CollectionId;
+use tumen_core::trace_context::TraceContext;
+use tumen_core::wire::stable_hash;
+
+pub use super::effects::CancelledEffect;
+pub(crate) use super::effects::drop_cancelled_results;
+use crate::call_chain;
+use crate::clock::random_u128;
+use crate::entities::hosting::message_budget::LetterBudget;
+use crate::entities::kind::EntityScope;
+use crate::table::Table;
+
+/// Maximum length of one handler's messages and events together, in bytes. They share one log entry with its state.
+const POST_LEN_MAX: usize = 4 << 20;
+
+/// The letters whose limits handlers check. The partition's worker changes them.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedMail(Arc<Trays>);
+
+#[derive(Debug, Default)]
+struct Trays {
+    budget: Arc<LetterBudget>,
+    outbox: Mutex<Outbox>,
+    effects: Mutex<Ledger>,
+    delayed: Mutex<DelayedShares>,
+    /// [`Inboxes::full`](tumen_core::entities::messages::Inboxes::full), as of the last report.
+    full_inboxes: Mutex<BTreeMap<String, Fill>>,
+}
+
+impl SharedMail {
+    pub(crate) fn new(budget: &Arc<LetterBudget>) -> Self {
+        Self(Arc::new(Trays { budget: Arc::clone(budget), ..Trays::default() }))
+    }
+
+    /// Returns the same letter, which counts in the node's budget for as long as it exists.
+    pub(crate) fn charge(&self, letter: Bytes) -> Bytes {
+        self.0.budget.charge(letter)
+    }
+
+    /// Checks that the node has memory for a further letter with this sender and name.
+    pub(crate) fn check_budget(&self, sender: &str, name: &str, is_draining: bool) -> Result<(), CallError> {
+        let used = self.0.budget.use_by(sender, name);
+        let has_room = if is_draining { used.has_room_to_drain() } else { used.has_room() };
+        if has_room {
+            return Ok(());
+        }
+        Err(Refusal::BacklogFull.error(format!(
+            "{BACKLOG_FULL}: those of this sender, or those named {name}, have used up their share of the node's memory; nothing changed; retry later, and see `tumen messages status`"
+        )))
+    }
+
+    pub(crate) fn outbox(&self) -> MutexGuard<'_, Outbox> {
+        self.0.outbox.lock()
+    }
+
+    pub(crate) fn effects(&self) -> MutexGuard<'_, Ledger> {
+        self.0.effects.lock()
+    }
+
+    pub(crate) fn delayed(&self) -> MutexGuard<'_, DelayedShares> {
+        self.0.delayed.lock()
+    }
+
+    pub(crate) fn full_inboxes(&self) -> MutexGuard<'_, BTreeMap<String, Fill>> {
+        self.0.full_inboxes.lock()
+    }
+
+    /// Checks that an entity may have `len` further bytes of delayed letters.
+    pub(crate) fn check_delayed(&self, table: &Table, entity: &str, len: usize) -> Result<(), CallError> {
+        let used = table.read().letters_len(Tray::DELAYED);
+        if self.delayed().has_room(entity, len, used) {
+            return Ok(());
+        }
+        Err(Refusal::BacklogFull.error(format!(
+            "{BACKLOG_FULL}: {entity:?} has used up its share of the delayed ones; nothing changed; retry later, and see `tumen messages delayed`"
+        )))
+    }
+}
+
+/// The messages and events that a handler has produced so far.
+#[derive(Debug)]
+pub struct Post {
+    pub(crate) mail: SharedMail,
+    /// Hash of the name of the letter that the present handler takes.
+    taken: Option<u64>,
+    /// See [`EntityScope::incarnation`].
+    pub(crate) incarnation: Option<CollectionId>,
+    /// `None` until there is something, because most handlers have nothing.
+    pub(crate) produced: Option<Box<Produced>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Produced {
+    pub(crate) letters: Vec<(Tray, Bytes)>,
+    pub(crate) events: Vec<Bytes>,
+    /// Number of events that the entity keeps.
+    pub(crate) events_kept: u32,
+    /// True if an effect will send its result to the entity.
+    pub(crate) awaits_result: bool,
+    /// Keeps the effects that the handler has cancelled from beginning.
+    pub(super) claim: Option<Arc<()>>,
+    len: usize,
+}
+
+impl Post {
+    pub(crate) const fn new(mail: SharedMail) -> Self {
+        Self { mail, taken: None, incarnation: None, produced: None }
+    }
+
+    pub(crate) fn empty_copy(&self) -> Self {
+        Self { mail: self.mail.clone(), produced: None, ..*self }
+    }
+
+    /// Returns the entity's incarnation. A new one is stored if the handler succeeds.
+    pub(crate) fn incarnate(&mut self) -> CollectionId {
+        *self.incarnation.get_or_insert_with(|| new_collection(random_u128()))
+    }
+
+    /// Prepares for a handler, which may take this letter.
+    pub(crate) fn begin(&mut self, letter: Option<&[u8]>) {
+        self.taken = letter.and_then(Letter::decode).map(|letter| stable_hash(letter.name.as_bytes()));
+    }
+
+    /// The fullest backlog to which the present handler may add. The handler of a letter may add to a fuller one than a call,
+    /// so that backlogs can drain through each other.
+    pub(super) const fn allowed(&self) -> Fill {
+        if self.taken.is_some() { Fill::Full } else { Fill::Open }
+    }
+
+    /// Checks that the node has memory for a letter. One that only passes the handler's own letter on needs none.
+    pub(super) fn check_budget(&self, sender: &str, name: &str) -> Result<(), CallError> {
+        let is_first = self.produced.as_ref().is_none_or(|produced| produced.letters.is_empty());
+        if is_first && self.taken.is_some_and(|taken| taken == stable_hash(name.as_bytes())) {
+            return Ok(());
+        }
+        self.mail.check_budget(sender, name, self.taken.is_some())
+    }
+
+    /// Length of all that the handler has produced, in bytes.
+    pub(super) fn produced_len(&self) -> usize {
+        self.produced.as_ref().map_or(0, |produced| produced.len)
+    }
+
+    /// Returns the place for something of this length.
+    fn reserve(&mut self, len: usize) -> Result<&mut Produced, CallError> {
+        let produced = self.produced.get_or_insert_default();
+        if produced.len + len > POST_LEN_MAX {
+            return Err(too_much());
+        }
+        produced.len += len;
+        Ok(produced)
+    }
+
+    pub(super) fn add_letter(&mut self, tray: Tray, letter: Bytes) -> Result<(), CallError> {
+        if self.produced.as_ref().is_some_and(|produced| produced.letters.len() >= SENT_AT_ONCE_MAX) {
+            return Err(too_much());
+        }
+        self.reserve(letter.len())?.letters.push((tray, letter));
+        Ok(())
+    }
+}
+
+fn too_much() -> CallError {
+    invalid(format!(
+        "a handler may send {SENT_AT_ONCE_MAX} messages, with {POST_LEN_MAX} bytes of messages and events in all; \
+         nothing changed; continue in a message to the entity itself"
+    ))
+}
+
+impl EntityScope {
+    /// Adds a message for an entity in the partition with the index `target`.
+    ///
+    /// # Errors
+    /// The message exceeds a limit, or its backlog is full. It was not added.
+    pub fn send(&mut self, target: u32, posted: &Posted<'_>) -> Result<(), CallError> {
+        if !self.log.has_tables() {
+            return Err(refused(needs_upgrade("sending a message")));
+        }
+        if posted.delay.is_zero() && self.post.mail.outbox().fill(target, posted.to) > self.post.allowed() {
+            return Err(backlog_full(posted.to));
+        }
+
+        let trace = call_chain::current_trace();
+        let (due, letter) = seal(posted, &self.id, self.clock.unix(), trace.as_ref(), "")?;
+        if due.is_some() {
+            self.post.mail.check_delayed(&self.table, &self.id, self.post.produced_len() + letter.len())?;
+        } else {
+            self.post.check_budget(&self.id, posted.name)?;
+        }
+        self.post.add_letter(due.map_or(Tray::Outbox(target), Tray::Delayed), letter)
+    }
+
+    /// Tells this entity from earlier and later ones with its id, once it has emitted an event or awaited an effect. It is the
+    /// random id of its collection of events, which every version keeps, backs up, and deletes with the entity.
+    pub const fn incarnation(&self) -> Option<CollectionId> {
+        self.post.incarnation
+    }
+
+    /// Adds an encoded event. The entity keeps its last `kept` events.
+    ///
+    /// # Errors
+    /// The event exceeds a limit. It was not added.
+    pub fn emit(&mut self, event: Bytes, kept: u32) -> Result<(), CallError> {
+        let count = self.post.produced.as_ref().map_or(0, |produced| produced.events.len());
+        if !self.log.has_tables() {
+            return Err(refused(needs_upgrade("emitting an event")));
+        }
+        let why = if event.len() > EVENT_LEN_MAX {
+            format!(
+                "an event has at most {EVENT_LEN_MAX} bytes, this one has {}; nothing changed",
+                event.len()
+            )
+        } else if count >= kept as usize {
+            // `events::append` deletes only stored events, so those of one handler must all be kept.
+            format!(
+                "a handler may emit as many events as its entity keeps: {kept} (EVENTS_KEPT); nothing changed"
+            )
+        } else {
+            // Short events count with their rows.
+            let produced = self.post.reserve(event.len() + 32)?;
+            produced.events_kept = kept;
+            produced.events.push(event);
+            return Ok(());
+        };
+        Err(invalid(why))
+    }
+}
+
+/// Creates the letter for a message. Also returns its due time, if it is delayed.
+pub(crate) fn seal(
+    &Posted { to, message, name, delay, body }: &Posted<'_>,
+    from: &str,
+    now: UnixMillis,
+    trace: Option<&TraceContext>,
+    cause: &str,
+) -> Result<(Option<UnixMillis>, Bytes), CallError> {
+    if body.len() > MESSAGE_LEN_MAX {
+        return Err(invalid(format!(
+            "a sent message has at most {MESSAGE_LEN_MAX} bytes, this one has {}; nothing changed",
+            body.len()
+        )));
+    }
+    let due = (!delay.is_zero()).then(|| after(now, delay));
+    let since = due.unwrap_or(now);
+    let trace = &Letter::trace_text(trace);
+    Ok((due, Letter { to, from, message, name, since, trace, rejection: "", cause, body }.encode()))
+}
+
+/// Rounds up, because `now` is rounded down and a message must not come early.
+pub(crate) fn after(now: UnixMillis, delay: Duration) -> UnixMillis {
+    UnixMillis(now.0.saturating_add(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)).saturating_add(1))
+}
+
+pub(crate) fn backlog_full(to: &str) -> CallError {
+    Refusal::BacklogFull.error(format!(
+        "{BACKLOG_FULL}: too many wait for {to:?} or for its partition; nothing changed; retry later, and see `tumen messages failing`"
+    ))
+}

@@ -1,0 +1,5 @@
+//! Watches.
+
+pub(crate) mod events;
+pub(crate) mod long_polls;
+pub(crate) mod waits;

@@ -1,0 +1,215 @@
+//! Shares the runs and the room of one kind of effect among a partition's entities.
+//!
+//! An attempt can't be taken back, so taking turns is not enough: attempts that hang would soon have all places. Therefore
+//! an entity that fails, or has an attempt under way, competes only for a part of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::EffectPolicy;
+use crate::SortedMap;
+use crate::entities::messages::{FULL_COUNT, FULL_LEN, Number, is_within_share};
+
+/// Number of waiting effects that the entities share.
+const COUNT_MAX: usize = 8 * FULL_COUNT;
+/// The same in bytes.
+const LEN_MAX: usize = 8 * FULL_LEN;
+
+/// The claim of an entity's next attempt to one of its node's places.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rank {
+    /// The only attempt of an entity that doesn't fail.
+    First,
+    /// One of the next few, or the only attempt of an entity whose last one has failed.
+    Few,
+    /// Any further attempt.
+    Many,
+}
+
+impl Rank {
+    /// All ranks, in the order of their indexes.
+    pub const ALL: [Self; 3] = [Self::First, Self::Few, Self::Many];
+
+    /// Number of a node's places that attempts of this rank may have together.
+    pub fn places(self, policy: &EffectPolicy) -> usize {
+        let all = usize::from(policy.concurrency);
+        match self {
+            Self::First => all,
+            Self::Few => (all / 4).max(1),
+            Self::Many => all * 3 / 8,
+        }
+    }
+}
+
+/// The effects of one kind.
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    shares: SortedMap<Arc<str>, Share>,
+    /// For each rank, the entities that may have such an attempt, by their tickets.
+    lines: [BTreeMap<u64, Arc<str>>; 3],
+    last_ticket: u64,
+    count: usize,
+    len: usize,
+}
+
+/// The effects of one kind and entity.
+#[derive(Debug, Default)]
+struct Share {
+    /// Each has a ticket while it is ready.
+    all: BTreeMap<Number, Option<u64>>,
+    ready: BTreeMap<u64, Number>,
+    running: BTreeSet<Number>,
+    len: usize,
+    is_failing: bool,
+    /// Its place in the lines.
+    ticket: u64,
+}
+
+/// What an effect does, as far as turns depend on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Demand {
+    None,
+    Ready,
+    Running,
+}
+
+impl Turns {
+    pub(super) fn add(&mut self, entity: &Arc<str>, number: Number, len: usize) {
+        let share = self.shares.entry(Arc::clone(entity)).or_default();
+        share.all.insert(number, None);
+        share.len += len;
+        self.count += 1;
+        self.len += len;
+    }
+
+    pub(super) fn remove(&mut self, entity: &Arc<str>, number: Number, len: usize) {
+        self.set(entity, number, Demand::None);
+        let Some(share) = self.shares.get_mut(entity) else { return };
+        share.all.remove(&number);
+        share.len -= len;
+        self.count -= 1;
+        self.len -= len;
+        if share.all.is_empty() {
+            self.shares.remove(entity);
+        }
+    }
+
+    /// An effect's length has changed.
+    pub(super) fn resize(&mut self, entity: &str, former: usize, len: usize) {
+        let Some(share) = self.shares.get_mut(entity) else { return };
+        share.len = share.len + len - former;
+        self.len = self.len + len - former;
+    }
+
+    pub(super) fn set(&mut self, entity: &Arc<str>, number: Number, demand: Demand) {
+        let Some(share) = self.shares.get_mut(entity) else { return };
+        self.last_ticket += 1;
+        let ticket = self.last_ticket;
+        let former_ticket = share.ticket;
+        // An entity keeps its place until it has had its turn.
+        if share.ready.is_empty() || demand == Demand::Running {
+            share.ticket = ticket;
+        }
+
+        share.running.remove(&number);
+        if let Some(Some(former)) = share.all.insert(number, (demand == Demand::Ready).then_some(ticket)) {
+            share.ready.remove(&former);
+        }
+        if demand == Demand::Ready {
+            share.ready.insert(ticket, number);
+        } else if demand == Demand::Running {
+            share.running.insert(number);
+        }
+
+        for line in &mut self.lines {
+            line.remove(&former_ticket);
+            if !share.ready.is_empty() {
+                line.insert(share.ticket, Arc::clone(entity));
+            }
+        }
+    }
+
+    /// A call of [`Self::set`] must follow.
+    pub(super) fn set_failing(&mut self, entity: &str, is_failing: bool) {
+        if let Some(share) = self.shares.get_mut(entity) {
+            share.is_failing = is_failing;
+        }
+    }
+
+    /// Returns the next effect of this rank. Entities without one leave its line until they change.
+    pub(super) fn next(&mut self, rank: Rank, policy: &EffectPolicy) -> Option<Number> {
+        loop {
+            let first = self.lines[rank as usize].first_entry()?;
+            if let Some(number) = self.shares.get(first.get()).and_then(|share| share.next(rank, policy)) {
+                return Some(number);
+            }
+            first.remove();
+        }
+    }
+
+    pub(super) fn has_lines(&self) -> bool {
+        self.lines.iter().any(|line| !line.is_empty())
+    }
+
+    pub(super) fn has_running(&self, entity: &str) -> bool {
+        self.shares.get(entity).is_some_and(|share| !share.running.is_empty())
+    }
+
+    pub(super) fn first_of(&self, entity: &str) -> Option<Number> {
+        self.shares.get(entity)?.all.keys().next().copied()
+    }
+
+    pub(super) const fn count(&self) -> usize {
+        self.count
+    }
+
+    pub(super) fn numbers_of(&self, entity: &str) -> Vec<Number> {
+        self.shares.get(entity).map(|share| share.all.keys().copied().collect()).unwrap_or_default()
+    }
+
+    /// Returns whether an entity may add `count` effects with `len` bytes.
+    pub(super) fn has_room(&self, entity: &str, count: usize, len: usize) -> bool {
+        self.fits(self.shares.get(entity).unwrap_or(&Share::default()), count, len)
+    }
+
+    /// Number of entities that have no room for another effect of their usual length.
+    pub(super) fn full_count(&self) -> usize {
+        self.shares.values().filter(|share| !self.fits(share, 1, share.len / share.all.len())).count()
+    }
+
+    fn fits(&self, share: &Share, count: usize, len: usize) -> bool {
+        is_within_share(share.all.len() + count, self.count + count, COUNT_MAX)
+            && is_within_share(share.len + len, self.len + len, LEN_MAX)
+    }
+
+    /// The used part of the fuller of the two limits.
+    pub(super) fn used_ratio(&self) -> f64 {
+        (self.count as f64 / COUNT_MAX as f64).max(self.len as f64 / LEN_MAX as f64)
+    }
+
+    pub(super) const fn byte_len(&self) -> usize {
+        self.len
+    }
+}
+
+impl Share {
+    fn next(&self, rank: Rank, policy: &EffectPolicy) -> Option<Number> {
+        let is_first = self.running.is_empty() && !self.is_failing;
+        let few = if self.is_failing { 1 } else { usize::from(policy.concurrency) / 16 };
+        let has_rank = match rank {
+            Rank::First => is_first,
+            Rank::Few => !is_first && self.running.len() < few,
+            Rank::Many => !is_first,
+        };
+        if !has_rank {
+            return None;
+        }
+
+        if policy.ordered {
+            let (oldest, ticket) = self.all.first_key_value()?;
+            // A retried effect can be older than the one that runs.
+            return (ticket.is_some() && self.running.is_empty()).then_some(*oldest);
+        }
+        self.ready.values().next().copied()
+    }
+}

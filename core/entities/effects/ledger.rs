@@ -1,0 +1,434 @@
+//! The unfinished effects of a partition, at the end of its primary's log.
+//!
+//! ```text
+//!  logged ─▶ Paused ─ time, or cancelled ─▶ Ready ─ its turn ─▶ Running ─▶ removed
+//!              ▲                                                   │
+//!              └───────────────────────── failed ──────────────────┘
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+
+use super::fairness::{Demand, Turns};
+use super::{AttemptId, Cancellation, EffectPolicy, History, Progress, Rank, id_of};
+use crate::UnixMillis;
+use crate::entities::messages::requests::Backlog;
+use crate::entities::messages::{Letter, Number};
+use crate::entities::projections::{Lag, is_projection};
+use crate::entities::split_id;
+
+/// All effects and cancellations in a partition's inbox.
+#[derive(Debug, Default)]
+pub struct Ledger {
+    effects: BTreeMap<Number, Effect>,
+    /// A kind keeps its index.
+    kinds: Vec<Kind>,
+    pauses: BTreeSet<(UnixMillis, Number)>,
+    /// The cancelled effects that are ready. They need no turn.
+    cancelled: BTreeSet<Number>,
+    /// The cancellations, each with the number of its effects.
+    cancellations: BTreeMap<Number, usize>,
+    /// Those without any.
+    spent: BTreeSet<Number>,
+    /// The effects that were cancelled during an attempt, which has yet to learn of it.
+    cancelled_attempts: Vec<Number>,
+}
+
+#[derive(Debug)]
+struct Kind {
+    entity_kind: String,
+    name: String,
+    turns: Turns,
+    /// True if an effect is meant to wait long behind the attempt of an earlier one.
+    has_long_turns: bool,
+}
+
+/// An effect that has not ended.
+#[derive(Clone, Debug)]
+pub struct Effect {
+    /// Number of its letter.
+    pub number: Number,
+    /// Index of its kind.
+    pub kind: usize,
+    /// Its attempts.
+    pub progress: Progress,
+    /// Time since which this program can't run it.
+    pub refused_since: Option<UnixMillis>,
+    /// True if it was cancelled together with the deletion of its entity.
+    pub drops_result: bool,
+    bytes: Bytes,
+    /// Its length without later progress, which counts towards the limits.
+    len: usize,
+    /// True if it is a projection, and has made a handler fail since it last advanced.
+    is_full: bool,
+    since: UnixMillis,
+    entity: Arc<str>,
+    state: State,
+    cancelled_by: Option<Number>,
+    /// Alive while a handler that has cancelled it is still running.
+    claim: Weak<()>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Paused(UnixMillis),
+    Ready,
+    /// It stays so until the outcome is logged.
+    Running,
+}
+
+impl Effect {
+    /// Its letter, without the progress.
+    pub fn letter(&self) -> Letter<'_> {
+        Letter { cause: "", ..Letter::decode(&self.bytes).expect("the ledger holds only readable letters") }
+    }
+
+    /// True from the beginning of an attempt until its outcome is logged.
+    pub fn is_running(&self) -> bool {
+        self.state == State::Running
+    }
+
+    /// True if an attempt has failed, or this program can't run it.
+    pub const fn is_failing(&self) -> bool {
+        self.progress.failing_since.is_some() || self.refused_since.is_some()
+    }
+
+    /// True if no further attempt may begin.
+    pub const fn is_cancelled(&self) -> bool {
+        self.cancelled_by.is_some()
+    }
+
+    /// True if a running handler has cancelled it, and relies on its progress.
+    pub fn is_claimed(&self) -> bool {
+        self.claim.strong_count() > 0
+    }
+}
+
+impl Ledger {
+    /// Adds an effect, or a cancellation of the effects that it already has. `is_inherited`: another worker has logged it.
+    pub fn push(&mut self, number: Number, bytes: &Bytes, is_inherited: bool) {
+        let Some(letter) = Letter::decode(bytes) else { return };
+        if let Some(cancellation) = Cancellation::of(&letter) {
+            return self.cancel(number, &cancellation);
+        }
+
+        let mut progress = Progress::decode(letter.cause);
+        if number.is_restored() || (is_inherited && progress.history == History::Local) {
+            progress.history = History::Unknown;
+        }
+
+        let kind = self.find_kind(letter.from, letter.name).unwrap_or_else(|| {
+            let entity_kind = split_id(letter.from).unwrap_or_default().0.to_owned();
+            self.kinds.push(Kind {
+                entity_kind,
+                name: letter.name.to_owned(),
+                turns: Turns::default(),
+                has_long_turns: false,
+            });
+            self.kinds.len() - 1
+        });
+        let entity: Arc<str> = letter.from.into();
+        self.kinds[kind].turns.add(&entity, number, bytes.len());
+        if progress.failing_since.is_some() {
+            self.kinds[kind].turns.set_failing(&entity, true);
+        }
+
+        let state =
+            if progress.detached_on.is_some() { State::Running } else { State::Paused(progress.not_before) };
+        let effect = Effect {
+            number,
+            kind,
+            progress,
+            refused_since: None,
+            drops_result: false,
+            bytes: bytes.clone(),
+            len: bytes.len(),
+            is_full: false,
+            since: letter.since,
+            entity,
+            state,
+            cancelled_by: None,
+            claim: Weak::new(),
+        };
+        self.effects.insert(number, effect);
+        self.set_state(number, state);
+    }
+
+    fn cancel(&mut self, by: Number, cancellation: &Cancellation<'_>) {
+        let mut count = 0;
+        for number in self.numbers_of(cancellation.entity) {
+            let Some(effect) = self.effects.get_mut(&number) else { continue };
+            if effect.drops_result || !cancellation.covers(&effect.letter()) {
+                continue;
+            }
+
+            count += 1;
+            effect.drops_result = cancellation.drops_results;
+            // It replaces an earlier one, so repeated cancellations don't pile up.
+            let former = effect.cancelled_by.replace(by);
+            if former.is_none() && effect.is_running() {
+                self.cancelled_attempts.push(number);
+            }
+            self.release(former);
+            self.resume(number);
+        }
+
+        self.cancellations.insert(by, count);
+        if count == 0 {
+            self.spent.insert(by);
+        }
+    }
+
+    /// An effect no longer needs this cancellation.
+    fn release(&mut self, cancellation: Option<Number>) {
+        let Some(number) = cancellation else { return };
+        let Some(count) = self.cancellations.get_mut(&number) else { return };
+        *count -= 1;
+        if *count == 0 {
+            self.spent.insert(number);
+        }
+    }
+
+    /// Returns the effects that a handler is cancelling. They are [claimed](Effect::is_claimed) while `claim` lives.
+    pub fn claim(&mut self, cancellation: &Cancellation<'_>, claim: &Arc<()>) -> Vec<Effect> {
+        let mut claimed = Vec::new();
+        for number in self.numbers_of(cancellation.entity) {
+            if let Some(effect) = self.effects.get_mut(&number)
+                && cancellation.covers(&effect.letter())
+            {
+                effect.claim = Arc::downgrade(claim);
+                claimed.push(effect.clone());
+            }
+        }
+        claimed
+    }
+
+    /// Takes over an effect's letter that was logged with further progress, or that an operator has retried.
+    pub fn rewrite(&mut self, number: Number, bytes: &Bytes) {
+        let Some(effect) = self.effects.get_mut(&number) else { return self.push(number, bytes, false) };
+        let Some(letter) = Letter::decode(bytes) else { return };
+
+        // Only a projection changes its body and its time.
+        let len = effect.len + letter.body.len() - effect.letter().body.len();
+        self.kinds[effect.kind].turns.resize(&effect.entity, effect.len, len);
+        effect.len = len;
+        effect.since = letter.since;
+        effect.progress = Progress::decode(letter.cause);
+        effect.bytes = bytes.clone();
+    }
+
+    /// Removes an effect or a cancellation whose deletion was logged.
+    pub fn remove(&mut self, number: Number) {
+        self.cancellations.remove(&number);
+        self.spent.remove(&number);
+        self.cancelled.remove(&number);
+
+        let Some(effect) = self.effects.remove(&number) else { return };
+        if let State::Paused(until) = effect.state {
+            self.pauses.remove(&(until, number));
+        }
+        self.kinds[effect.kind].turns.remove(&effect.entity, number, effect.len);
+        self.release(effect.cancelled_by);
+    }
+
+    /// Returns each effect once that was cancelled during an attempt.
+    pub fn take_cancelled_attempts(&mut self) -> Vec<Number> {
+        std::mem::take(&mut self.cancelled_attempts)
+    }
+
+    /// Records the limits that this program has for the kind with this index.
+    pub fn set_policy(&mut self, kind: usize, policy: &EffectPolicy) {
+        self.kinds[kind].has_long_turns = policy.ordered && policy.within > EffectPolicy::DEFAULT.within;
+    }
+
+    /// An effect has got its turn.
+    pub fn set_running(&mut self, number: Number) {
+        self.set_state(number, State::Running);
+    }
+
+    /// The application's code has ended an attempt.
+    pub fn handle_attempt(&mut self, number: Number, has_failed: bool) {
+        let Some(effect) = self.effects.get_mut(&number) else { return };
+        effect.refused_since = None;
+        effect.is_full &= has_failed;
+        self.kinds[effect.kind].turns.set_failing(&effect.entity, has_failed);
+    }
+
+    /// This program can't run an effect. Returns the time since which that is so.
+    pub fn handle_refused(&mut self, now: UnixMillis, number: Number) -> UnixMillis {
+        self.effects.get_mut(&number).map_or(now, |effect| *effect.refused_since.get_or_insert(now))
+    }
+
+    /// Lets an effect wait until this time. A cancelled one waits only for a deploy.
+    pub fn pause(&mut self, number: Number, until: UnixMillis) {
+        let can_end = self.get(number).is_some_and(|it| it.is_cancelled() && it.refused_since.is_none());
+        self.set_state(number, if can_end { State::Ready } else { State::Paused(until) });
+    }
+
+    /// Ends the pause of an effect.
+    pub fn resume(&mut self, number: Number) {
+        if self.get(number).is_some_and(|effect| !effect.is_running()) {
+            self.set_state(number, State::Ready);
+        }
+    }
+
+    /// Ends the pauses that are over.
+    pub fn handle_time(&mut self, now: UnixMillis) {
+        while let Some(&(until, number)) = self.pauses.first()
+            && until <= now
+        {
+            self.set_state(number, State::Ready);
+        }
+    }
+
+    fn set_state(&mut self, number: Number, state: State) {
+        let Some(effect) = self.effects.get_mut(&number) else { return };
+        if let State::Paused(until) = std::mem::replace(&mut effect.state, state) {
+            self.pauses.remove(&(until, number));
+        }
+        self.cancelled.remove(&number);
+
+        let demand = match state {
+            State::Paused(until) => {
+                self.pauses.insert((until, number));
+                Demand::None
+            }
+            State::Ready if effect.is_cancelled() => {
+                self.cancelled.insert(number);
+                Demand::None
+            }
+            State::Ready => Demand::Ready,
+            State::Running => Demand::Running,
+        };
+        self.kinds[effect.kind].turns.set(&effect.entity, number, demand);
+    }
+
+    /// The effect of a kind that gets the next place of this rank.
+    pub fn next_turn(&mut self, kind: usize, rank: Rank, policy: &EffectPolicy) -> Option<&Effect> {
+        let number = self.kinds[kind].turns.next(rank, policy)?;
+        self.get(number)
+    }
+
+    /// A cancelled effect that can end now.
+    pub fn next_cancelled(&self) -> Option<&Effect> {
+        self.get(*self.cancelled.first()?)
+    }
+
+    /// The cancellations that can be deleted.
+    pub fn spent(&self) -> impl Iterator<Item = Number> {
+        self.spent.iter().copied()
+    }
+
+    /// True if one of these three functions may return something.
+    pub fn has_work(&self) -> bool {
+        !self.cancelled.is_empty()
+            || !self.spent.is_empty()
+            || self.kinds.iter().any(|kind| kind.turns.has_lines())
+    }
+
+    /// End of the first pause.
+    pub fn next_at(&self) -> Option<UnixMillis> {
+        self.pauses.first().map(|(until, _)| *until)
+    }
+
+    /// The kind of entity and the name of the kind of effect with this index.
+    pub fn kind(&self, index: usize) -> Option<(&str, &str)> {
+        self.kinds.get(index).map(|kind| (&*kind.entity_kind, &*kind.name))
+    }
+
+    fn find_kind(&self, entity: &str, name: &str) -> Option<usize> {
+        let (entity_kind, _) = split_id(entity).unwrap_or_default();
+        self.kinds.iter().position(|kind| kind.name == name && kind.entity_kind == entity_kind)
+    }
+
+    /// Finds an effect.
+    pub fn get(&self, number: Number) -> Option<&Effect> {
+        self.effects.get(&number)
+    }
+
+    /// Finds an entity's oldest effect with this name.
+    pub fn first_of(&self, entity: &str, name: &str) -> Option<&Effect> {
+        self.get(self.kinds[self.find_kind(entity, name)?].turns.first_of(entity)?)
+    }
+
+    /// Number of the effects with this name that a kind of entity has.
+    pub fn count_of(&self, entity_kind: &str, name: &str) -> usize {
+        let kind = self.kinds.iter().find(|kind| kind.name == name && kind.entity_kind == entity_kind);
+        kind.map_or(0, |kind| kind.turns.count())
+    }
+
+    /// A handler was refused, because this projection has too much to read.
+    pub fn set_full(&mut self, entity: &str, name: &str) {
+        let number = self.first_of(entity, name).map(|effect| effect.number);
+        if let Some(effect) = number.and_then(|number| self.effects.get_mut(&number)) {
+            effect.is_full = true;
+        }
+    }
+
+    /// Finds the effect of an attempt, unless that has ended or was replaced (O20).
+    pub fn running(&self, id: AttemptId) -> Option<&Effect> {
+        let effect = self.get(id.number)?;
+        let is_same = effect.progress.attempts == id.attempt && id_of(effect.letter().to) == Some(id.effect);
+        (is_same && effect.is_running()).then_some(effect)
+    }
+
+    /// The effects after this number, in order. With `entity`, only those of that entity.
+    pub fn after(&self, after: Option<Number>, entity: Option<&str>) -> impl Iterator<Item = &Effect> {
+        let later = self.effects.range(after.unwrap_or_default()..).map(|(_, effect)| effect);
+        later.filter(move |it| Some(it.number) > after && entity.is_none_or(|entity| *it.entity == *entity))
+    }
+
+    fn numbers_of(&self, entity: &str) -> Vec<Number> {
+        self.kinds.iter().flat_map(|kind| kind.turns.numbers_of(entity)).collect()
+    }
+
+    /// Returns whether an entity may add `count` effects of a kind, with `len` bytes.
+    pub fn has_room(&self, entity: &str, name: &str, count: usize, len: usize) -> bool {
+        self.find_kind(entity, name).is_none_or(|kind| self.kinds[kind].turns.has_room(entity, count, len))
+    }
+
+    /// Without a failure, neither an attempt nor a place behind a long one is a wait.
+    fn is_waiting(&self, effect: &Effect) -> bool {
+        let kind = &self.kinds[effect.kind];
+        let is_in_line = kind.has_long_turns && kind.turns.has_running(&effect.entity);
+        effect.is_failing() || !(effect.is_running() || is_in_line)
+    }
+
+    /// The used part of the limit of the fullest kind, from 0 to 1.
+    pub fn used_ratio(&self) -> f64 {
+        self.kinds.iter().map(|kind| kind.turns.used_ratio()).fold(0.0, f64::max)
+    }
+
+    /// Its figures.
+    pub fn backlog(&self) -> Backlog {
+        let waiting = self.effects.values().filter(|effect| self.is_waiting(effect));
+        let full_shares: usize = self.kinds.iter().map(|kind| kind.turns.full_count()).sum();
+        let full_projections = self.effects.values().filter(|effect| effect.is_full).count();
+        Backlog {
+            waiting: self.effects.len() as u64,
+            waiting_len: self.kinds.iter().map(|kind| kind.turns.byte_len() as u64).sum(),
+            oldest: waiting.map(|effect| effect.since).min(),
+            failing: self.effects.values().filter(|effect| effect.is_failing()).count() as u64,
+            full: (full_shares + full_projections) as u64,
+            ..Backlog::default()
+        }
+    }
+
+    /// The figures of its projections, without [`Lag::started`].
+    pub fn lags(&self) -> Vec<Lag> {
+        let mut lags = Vec::new();
+        for (index, kind) in self.kinds.iter().enumerate().filter(|(_, kind)| is_projection(&kind.name)) {
+            let effects = self.effects.values().filter(|effect| effect.kind == index);
+            lags.push(Lag {
+                name: kind.name.clone(),
+                waiting: kind.turns.count() as u64,
+                failing: effects.clone().filter(|effect| effect.is_failing()).count() as u64,
+                oldest: effects.map(|effect| effect.since).min(),
+                started: 0,
+            });
+        }
+        lags
+    }
+}

@@ -1,0 +1,3 @@
+//! What a call asks of an entity before its handler runs.
+
+pub mod condition;

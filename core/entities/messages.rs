@@ -1,0 +1,118 @@
+//! Messages that entities send. The code calls a stored message a *letter*, to tell it from calls and from its type.
+//!
+//! ```text
+//!  sender's partition                                      receiver's partition
+//!  handler ─┬───────────▶ Outbox ═ Batch ═════════════════▶ Inbox ─▶ handler ─┬─ Ok
+//!           └─▶ Delayed ───▲        ◀═ Receipt ═ mark ◀───────┘               ├─ rejected ─▶ Outbox, back to the sender
+//!                                                                             └─ taken by nobody ─▶ Dead
+//! ```
+//!
+//! Each [`Tray`] is a collection of the partition's table that no entity owns, so letters are replicated like any item. A
+//! letter changes its tray in one log entry. Only the step between partitions is repeated: the receiver's *mark*, the highest
+//! [`Number`] that it has accepted from a partition, recognises a repetition.
+
+mod budget;
+mod delayed;
+mod inbox;
+mod letter;
+mod moves;
+mod outbox;
+pub mod requests;
+mod tally;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+
+pub use self::budget::{BudgetUse, LETTER_OVERHEAD};
+pub use self::delayed::DelayedShares;
+pub use self::inbox::{Failure, Inboxes};
+pub use self::letter::Letter;
+pub use self::moves::{MARKS, Marks, Moves, Tray};
+pub use self::outbox::Outbox;
+pub use self::tally::{Gap, Received, Sent, Tally};
+use serde::{Deserialize, Serialize};
+
+use crate::partitions::identity::LogPosition;
+
+/// Maximum length of an encoded message, in bytes.
+pub const MESSAGE_LEN_MAX: usize = 1 << 20;
+/// Maximum number of messages that one handler sends. They share one log entry, and a [`Number`] has 16 bits for the place in
+/// it.
+pub const SENT_AT_ONCE_MAX: usize = 4096;
+/// Length of delayed letters that a partition's entities share, in bytes.
+pub const DELAYED_LEN_MAX: usize = 128 << 20;
+/// Length of a partition's dead letters at which further ones stay in their inboxes, in bytes.
+pub const DEAD_LEN_MAX: usize = 64 << 20;
+
+/// Number of letters for one entity, or from one partition to another, that are [`Fill::Full`].
+pub(super) const FULL_COUNT: usize = 16_384;
+/// The same in bytes.
+pub(super) const FULL_LEN: usize = 8 << 20;
+/// Factor between [`Fill::Full`] and [`Fill::Overfull`].
+const OVERFULL: usize = 4;
+
+/// Returns whether one entity may have `own` of a common `limit`, of which all have `used` together.
+///
+/// It gets a seventh of what stays free, and so an eighth if it is alone. Many large users thus leave room for small ones.
+pub(super) const fn is_within_share(own: usize, used: usize, limit: usize) -> bool {
+    own.saturating_mul(7) <= limit.saturating_sub(used)
+}
+
+/// Identity of a letter in its tray: epoch and sequence of the log entry that put it there, and its place in that entry. So
+/// numbers rise through all failovers, and need no counter. An effect keeps its first number in every tray.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Number(pub u128);
+
+impl Number {
+    /// Number of the first letter of the entry at this position.
+    pub const fn first_at(position: LogPosition) -> Self {
+        Self((position.epoch.0 as u128) << 64 | (position.sequence as u128) << 16)
+    }
+
+    /// Number of a restored letter. It precedes all that a log gives. Letters from an inbox precede those from an outbox.
+    pub const fn restored(was_accepted: bool, partition: u32, nth: u64) -> Self {
+        Self((!was_accepted as u128) << 63 | (partition as u128) << 40 | nth as u128)
+    }
+
+    /// Returns whether a restore has given this number.
+    pub const fn is_restored(self) -> bool {
+        self.0 >> 64 == 0
+    }
+
+    /// The number this many places later in the same entry.
+    #[must_use]
+    pub const fn plus(self, places: usize) -> Self {
+        Self(self.0 + places as u128)
+    }
+}
+
+impl fmt::Display for Number {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}", self.0)
+    }
+}
+
+/// How full a backlog is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Fill {
+    /// Every handler may add to it.
+    #[default]
+    Open,
+    /// Only handlers of letters may add to it. Otherwise two full entities that answer each other would both stop.
+    Full,
+    /// No handler may add to it.
+    Overfull,
+}
+
+impl Fill {
+    const fn of(count: usize, len: usize) -> Self {
+        if count >= OVERFULL * FULL_COUNT || len >= OVERFULL * FULL_LEN {
+            Self::Overfull
+        } else if count >= FULL_COUNT || len >= FULL_LEN {
+            Self::Full
+        } else {
+            Self::Open
+        }
+    }
+}

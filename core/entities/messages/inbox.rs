@@ -1,0 +1,298 @@
+//! The accepted letters of a partition by their receivers, and the pauses after a handler has failed.
+//!
+//! An entity takes its letters in order. One that fails steps aside with the later ones of its sender, so it delays no others.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Fill, Letter, Number};
+use crate::backoff::Backoff;
+use crate::entities::effects::RESULT_SUFFIX;
+use crate::{Moment, UnixMillis};
+
+/// Pause after a failure.
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
+
+/// The inboxes of the entities that have letters, at the end of a primary's log.
+#[derive(Debug, Default)]
+pub struct Inboxes {
+    by_id: BTreeMap<Arc<str>, Inbox>,
+    /// Entities whose first letter may begin, and that no ending handler will look at.
+    ready: VecDeque<Arc<str>>,
+    /// Ends of the pauses of one sender's letters, or of a whole inbox.
+    pauses: BTreeSet<(Moment, Arc<str>, Option<Sender>)>,
+    full: BTreeMap<String, Fill>,
+    count: usize,
+    len: usize,
+}
+
+#[derive(Debug, Default)]
+struct Inbox {
+    id: Arc<str>,
+    /// The first one waits behind no failing letter.
+    letters: VecDeque<(Number, Bytes)>,
+    failing: BTreeMap<Sender, Failing>,
+    count: usize,
+    len: usize,
+    is_in_ready: bool,
+    is_paused: bool,
+}
+
+/// The letters that keep their order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Sender {
+    /// Those of one entity. All that come from outside a handler have the empty id.
+    Entity(String),
+    /// The result of one effect.
+    Effect(Number),
+}
+
+#[derive(Debug)]
+struct Failing {
+    letter: (Number, Bytes),
+    failure: Failure,
+    /// `None`: it is among its inbox's letters again.
+    paused_until: Option<Moment>,
+    behind: Vec<(Number, Bytes)>,
+}
+
+/// The failures of a letter under this primary.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    /// Time of the first.
+    pub since: Moment,
+    /// Their number.
+    pub count: u32,
+    /// Reason of the last.
+    pub why: String,
+    /// True if that reason is a full node.
+    lacks_room: bool,
+}
+
+impl Inboxes {
+    /// Adds a letter that was logged. Numbers must rise.
+    pub fn push(&mut self, number: Number, letter: &Bytes) {
+        let Some(Letter { to, .. }) = Letter::decode(letter) else { return };
+        if !self.by_id.contains_key(to) {
+            let id: Arc<str> = to.into();
+            self.by_id.insert(Arc::clone(&id), Inbox { id, ..Inbox::default() });
+        }
+
+        let Some(inbox) = self.by_id.get_mut(to) else { return };
+        inbox.letters.push_back((number, letter.clone()));
+        inbox.count += 1;
+        inbox.len += letter.len();
+        self.len += letter.len();
+        self.count += 1;
+        record_fill(&mut self.full, to, Fill::of(inbox.count, inbox.len));
+
+        if inbox.letters.len() == 1 {
+            inbox.step_aside();
+            self.defer(to);
+        }
+    }
+
+    /// Removes a letter whose deletion was logged. The caller must go on with the next one, or [defer](Self::defer) it.
+    pub fn remove(&mut self, id: &str, number: Number) {
+        let Some(inbox) = self.by_id.get_mut(id) else { return };
+        let Some(letter) = inbox.take(number) else { return };
+        if !inbox.failing.is_empty()
+            && let Some((sender, failing)) = inbox.failing.remove_entry(&Sender::of(&letter))
+        {
+            if let Some(until) = failing.paused_until {
+                self.pauses.remove(&(until, Arc::clone(&inbox.id), Some(sender)));
+            }
+            failing.behind.into_iter().rev().for_each(|later| inbox.letters.push_front(later));
+        }
+        inbox.step_aside();
+
+        inbox.count -= 1;
+        inbox.len -= letter.1.len();
+        self.len -= letter.1.len();
+        self.count -= 1;
+        record_fill(&mut self.full, id, Fill::of(inbox.count, inbox.len));
+        if inbox.count == 0 {
+            self.by_id.remove(id);
+        }
+    }
+
+    /// The first letter of an entity could begin, but has to wait. [`Self::take_ready`] returns the entity again.
+    pub fn defer(&mut self, id: &str) {
+        if let Some(inbox) = self.by_id.get_mut(id).filter(|inbox| !inbox.is_in_ready) {
+            inbox.is_in_ready = true;
+            self.ready.push_back(Arc::clone(&inbox.id));
+        }
+    }
+
+    /// The entities that [`Self::take_ready`] returns next.
+    pub fn ready(&self) -> impl Iterator<Item = &str> + Clone {
+        self.ready.iter().map(|id| &**id)
+    }
+
+    /// Takes out the next entity whose first letter may begin.
+    pub fn take_ready(&mut self) -> Option<Arc<str>> {
+        let id = self.ready.pop_front()?;
+        self.by_id.get_mut(&id).into_iter().for_each(|inbox| inbox.is_in_ready = false);
+        Some(id)
+    }
+
+    /// A letter has failed, and pauses. `own_pause` may return the pause for a number of failures.
+    pub fn handle_failed(
+        &mut self,
+        now: Moment,
+        id: &str,
+        number: Number,
+        why: String,
+        lacks_room: bool,
+        own_pause: impl FnOnce(u32) -> Option<Duration>,
+    ) -> Option<&Failure> {
+        // The letters of other senders continue.
+        self.defer(id);
+        let inbox = self.by_id.get_mut(id)?;
+        let letter = inbox.take(number)?;
+        let sender = Sender::of(&letter);
+        let failure = Failure { since: now, count: 0, why: String::new(), lacks_room };
+        let first = Failing { letter, failure, paused_until: None, behind: Vec::new() };
+        let Failing { failure, paused_until, .. } = inbox.failing.entry(sender.clone()).or_insert(first);
+
+        // Time in which the message waited for room doesn't count against it.
+        if failure.lacks_room && !lacks_room {
+            failure.since = now;
+        }
+        failure.count = failure.count.saturating_add(1);
+        failure.why = why;
+        failure.lacks_room = lacks_room;
+
+        let until = now + own_pause(failure.count).unwrap_or_else(|| PAUSE.after(failure.count));
+        if let Some(former) = paused_until.replace(until) {
+            self.pauses.remove(&(former, Arc::clone(&inbox.id), Some(sender.clone())));
+        }
+        self.pauses.insert((until, Arc::clone(&inbox.id), Some(sender.clone())));
+        inbox.step_aside();
+        inbox.failing.get(&sender).map(|failing| &failing.failure)
+    }
+
+    /// Lets all letters of an entity wait until this time.
+    pub fn pause(&mut self, id: &str, until: Moment) {
+        let Some(inbox) = self.by_id.get_mut(id) else { return };
+        inbox.is_paused = true;
+        self.pauses.insert((until, Arc::clone(&inbox.id), None));
+    }
+
+    /// Ends the pauses that are over.
+    pub fn handle_time(&mut self, now: Moment) {
+        while self.next_at().is_some_and(|until| until <= now)
+            && let Some((_, id, sender)) = self.pauses.pop_first()
+        {
+            let Some(inbox) = self.by_id.get_mut(&id) else { continue };
+            if let Some(failing) = sender.and_then(|sender| inbox.failing.get_mut(&sender)) {
+                failing.paused_until = None;
+                inbox.letters.push_back(failing.letter.clone());
+            } else {
+                inbox.is_paused = false;
+            }
+            self.defer(&id);
+        }
+    }
+
+    /// Ends the pauses of an entity's failing letters, or `only` that of one.
+    pub fn resume(&mut self, id: &str, only: Option<Number>) {
+        let Some(inbox) = self.by_id.get_mut(id) else { return };
+        for (sender, failing) in &mut inbox.failing {
+            if only.is_none_or(|number| number == failing.letter.0)
+                && let Some(until) = failing.paused_until.take()
+            {
+                self.pauses.remove(&(until, Arc::clone(&inbox.id), Some(sender.clone())));
+                inbox.letters.push_back(failing.letter.clone());
+            }
+        }
+        self.defer(id);
+    }
+
+    /// The letter that an entity takes next, unless it pauses.
+    #[inline]
+    pub fn next_of(&self, id: &str) -> Option<&(Number, Bytes)> {
+        self.by_id.get(id).filter(|inbox| !inbox.is_paused)?.letters.front()
+    }
+
+    /// Number of an entity's letters.
+    pub fn count_of(&self, id: &str) -> usize {
+        self.by_id.get(id).map_or(0, |inbox| inbox.count)
+    }
+
+    /// The letters that have failed.
+    pub fn failing(&self) -> impl Iterator<Item = (&(Number, Bytes), &Failure)> {
+        self.by_id.values().flat_map(|inbox| inbox.failing.values()).map(|it| (&it.letter, &it.failure))
+    }
+
+    /// True if [`Self::take_ready`] returns an entity.
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// End of the first pause.
+    pub fn next_at(&self) -> Option<Moment> {
+        self.pauses.first().map(|(until, ..)| *until)
+    }
+
+    /// The entities whose inboxes are not [`Fill::Open`].
+    pub const fn full(&self) -> &BTreeMap<String, Fill> {
+        &self.full
+    }
+
+    /// Number of letters, and their length in bytes.
+    pub const fn size(&self) -> (usize, usize) {
+        (self.count, self.len)
+    }
+
+    /// Time since which a first or failing letter has waited longest.
+    pub fn oldest(&self) -> Option<UnixMillis> {
+        let first = self.by_id.values().filter_map(|inbox| inbox.letters.front());
+        let failing = self.failing().map(|(letter, _)| letter);
+        first.chain(failing).filter_map(|(_, bytes)| Some(Letter::decode(bytes)?.since)).min()
+    }
+}
+
+impl Inbox {
+    /// Takes a letter out of the line, where it is usually the first, or finds it among those that pause.
+    fn take(&mut self, number: Number) -> Option<(Number, Bytes)> {
+        match self.letters.iter().position(|(other, _)| *other == number) {
+            Some(at) => self.letters.remove(at),
+            None => self.failing.values().map(|it| &it.letter).find(|(other, _)| *other == number).cloned(),
+        }
+    }
+
+    /// Moves the first letters behind the failing ones of their senders.
+    fn step_aside(&mut self) {
+        while !self.failing.is_empty()
+            && let Some(first) = self.letters.front()
+            && let Some(failing) = self.failing.get_mut(&Sender::of(first))
+            && failing.letter.0 != first.0
+        {
+            failing.behind.extend(self.letters.pop_front());
+        }
+    }
+}
+
+impl Sender {
+    fn of((number, bytes): &(Number, Bytes)) -> Self {
+        let Some(Letter { from, name, .. }) = Letter::decode(bytes) else { return Self::Effect(*number) };
+        // `order.charge.result` is a result, and `order.result` is a method.
+        if from.is_empty() && name.strip_suffix(RESULT_SUFFIX).is_some_and(|effect| effect.contains('.')) {
+            return Self::Effect(*number);
+        }
+        Self::Entity(from.to_owned())
+    }
+}
+
+fn record_fill(full: &mut BTreeMap<String, Fill>, id: &str, fill: Fill) {
+    match (fill, full.get_mut(id)) {
+        (Fill::Open, None) => {}
+        (Fill::Open, Some(_)) => drop(full.remove(id)),
+        (fill, Some(known)) => *known = fill,
+        (fill, None) => drop(full.insert(id.to_owned(), fill)),
+    }
+}

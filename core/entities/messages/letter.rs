@@ -1,0 +1,130 @@
+//! The stored form of a message.
+//!
+//! ```text
+//!  format (u8) · type of the message (u64) · time (u64) · to · from · name · trace · rejection · cause · message
+//! ```
+//!
+//! Numbers are little-endian. Each text follows its length (u16).
+
+use bytes::{Buf, Bytes};
+
+use crate::UnixMillis;
+use crate::compat::failure;
+use crate::entities::split_id;
+use crate::partitions::failure::Failure;
+use crate::partitions::request::MessageId;
+use crate::trace_context::TraceContext;
+
+const FORMAT: u8 = 1;
+/// Length of format, type and time, in bytes.
+const HEAD_LEN: usize = 17;
+/// Length at which a text is cut, in bytes. Ids and traces are shorter.
+const TEXT_LEN_MAX: usize = u16::MAX as usize;
+
+/// A message with its addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Letter<'a> {
+    /// Id of the receiving entity.
+    pub to: &'a str,
+    /// Id of the sending entity. Empty if no entity sent it.
+    pub from: &'a str,
+    /// Type of the message.
+    pub message: MessageId,
+    /// Name of that type, for operators.
+    pub name: &'a str,
+    /// Time since which it waits, or is dead.
+    pub since: UnixMillis,
+    /// The sender's span, as [`Self::trace_text`] writes it.
+    pub trace: &'a str,
+    /// Not empty if the letter returns to its sender: the reason why `from` rejected it.
+    pub rejection: &'a str,
+    /// Not empty if the letter is dead: the reason. A waiting effect has its [`Progress`](crate::entities::effects::Progress) here.
+    pub cause: &'a str,
+    /// The message, with field names.
+    pub body: &'a [u8],
+}
+
+impl<'a> Letter<'a> {
+    /// Encodes the letter. Reasons that are too long are cut.
+    pub fn encode(&self) -> Bytes {
+        let texts = [self.to, self.from, self.name, self.trace, self.rejection, self.cause]
+            .map(|text| &text[..text.floor_char_boundary(TEXT_LEN_MAX)]);
+        let len = HEAD_LEN + texts.iter().map(|text| 2 + text.len()).sum::<usize>() + self.body.len();
+        let mut bytes = Vec::with_capacity(len);
+        bytes.push(FORMAT);
+        bytes.extend(self.message.0.to_le_bytes());
+        bytes.extend(self.since.0.to_le_bytes());
+        for text in texts {
+            bytes.extend((text.len() as u16).to_le_bytes());
+            bytes.extend_from_slice(text.as_bytes());
+        }
+        bytes.extend_from_slice(self.body);
+        bytes.into()
+    }
+
+    /// Reads a letter. `None`: it is damaged, or has a later format.
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let mut rest = bytes.strip_prefix(&[FORMAT])?;
+        let message = MessageId(rest.try_get_u64_le().ok()?);
+        let since = UnixMillis(rest.try_get_u64_le().ok()?);
+        let mut text = || {
+            let len = usize::from(rest.try_get_u16_le().ok()?);
+            std::str::from_utf8(rest.split_off(..len)?).ok()
+        };
+        let to = text()?;
+        let from = text()?;
+        let name = text()?;
+        let trace = text()?;
+        let rejection = text()?;
+        let cause = text()?;
+        let has_ids = split_id(to).is_some() && (from.is_empty() || split_id(from).is_some());
+        has_ids.then_some(Self { to, from, message, name, since, trace, rejection, cause, body: rest })
+    }
+
+    /// Returns whether an encoded letter is an effect, without reading all of it.
+    #[inline]
+    pub fn is_effect(bytes: &[u8]) -> bool {
+        bytes
+            .get(HEAD_LEN + 2..)
+            .is_some_and(|to| to.starts_with(crate::entities::effects::PREFIX.as_bytes()))
+    }
+
+    /// Kind and key of the receiver.
+    pub fn receiver(&self) -> (&'a str, &'a str) {
+        split_id(self.to).unwrap_or_default()
+    }
+
+    /// True if the letter is on its way back to its sender.
+    pub const fn is_returned(&self) -> bool {
+        !self.rejection.is_empty()
+    }
+
+    /// Reads [`Self::rejection`].
+    pub fn read_rejection(&self) -> Box<Failure> {
+        failure::read(self.rejection)
+    }
+
+    /// Reads the [`Self::cause`] of a dead or failing letter.
+    pub fn read_cause(&self) -> Box<Failure> {
+        failure::read(self.cause)
+    }
+
+    /// The letter that brings this one back. `None`: it has no sender, or has returned once.
+    pub fn returned(&self, now: UnixMillis, why: &'a str) -> Option<Self> {
+        let rejection = if why.is_empty() { "rejected" } else { why };
+        let can_return = !self.from.is_empty() && !self.is_returned();
+        can_return.then_some(Self { to: self.from, from: self.to, since: now, rejection, ..*self })
+    }
+
+    /// Writes a span for [`Self::trace`].
+    pub fn trace_text(context: Option<&TraceContext>) -> String {
+        let text = |it: &TraceContext| format!("{it} {}", it.state.as_deref().unwrap_or_default());
+        context.map(text).unwrap_or_default()
+    }
+
+    /// The sender's span.
+    pub fn trace_context(&self) -> Option<TraceContext> {
+        let (parent, state) = self.trace.split_once(' ')?;
+        Some(TraceContext::parse(parent)?.with_state(state))
+    }
+}

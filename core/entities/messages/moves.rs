@@ -1,0 +1,258 @@
+//! The rows of letters and marks, and what one log entry does to them.
+//!
+//! | Collection | Key, big-endian | Value |
+//! |---|---|---|
+//! | outbox | number, target partition | letter |
+//! | inbox, dead | number | letter |
+//! | delayed | due time, number | letter |
+//! | marks | source partition | number, and its [`Tally`] if the letters were counted |
+//! | marks | `>`, target partition | [`Marks::confirmed`] |
+//! | marks | `restore` | [`Marks::restored`] |
+//! | marks | `sent.` | empty: letters have left this partition |
+//! | marks | `position` | [`Marks::position`] |
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, Bytes};
+use smallvec::SmallVec;
+
+use super::{Gap, Letter, Number, Tally};
+use crate::UnixMillis;
+use crate::sorting::CollectOrdered;
+use crate::table::collections::ItemChanges;
+use crate::table::{CollectionId, Payload, Row};
+
+/// The collection of a partition's [`Marks`].
+pub const MARKS: CollectionId = CollectionId(*b"tumen.mail.marks");
+
+// `Marks::of` takes every key of four bytes for a source partition, so no other key may have that length.
+const RESTORED: &[u8] = b"restore";
+const SENT: &[u8] = b"sent.";
+const POSITION: &[u8] = b"position";
+const CONFIRMED: u8 = b'>';
+/// Upper bound of what a row adds to its value, in bytes.
+const ROW_OVERHEAD: usize = 64;
+
+/// The place of a letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Tray {
+    /// It is on its way to the partition with this index.
+    Outbox(u32),
+    /// It waits for its receiver's handler.
+    Inbox,
+    /// It enters the outbox at this time.
+    Delayed(UnixMillis),
+    /// Nobody took it.
+    Dead,
+}
+
+impl Tray {
+    /// The collection of the outbox.
+    pub const OUTBOX: CollectionId = CollectionId(*b"tumen.mail.out..");
+    /// The collection of the inbox.
+    pub const INBOX: CollectionId = CollectionId(*b"tumen.mail.in...");
+    /// The collection of delayed letters.
+    pub const DELAYED: CollectionId = CollectionId(*b"tumen.mail.delay");
+    /// The collection of dead letters.
+    pub const DEAD: CollectionId = CollectionId(*b"tumen.mail.dead.");
+    /// All collections with letters.
+    pub const COLLECTIONS: [CollectionId; 4] = [Self::OUTBOX, Self::INBOX, Self::DELAYED, Self::DEAD];
+
+    /// Its collection.
+    pub const fn collection(self) -> CollectionId {
+        match self {
+            Self::Outbox(_) => Self::OUTBOX,
+            Self::Inbox => Self::INBOX,
+            Self::Delayed(_) => Self::DELAYED,
+            Self::Dead => Self::DEAD,
+        }
+    }
+
+    /// The key of a letter's row.
+    pub fn key(self, number: Number) -> SmallVec<[u8; 24]> {
+        let mut key = SmallVec::new();
+        if let Self::Delayed(due) = self {
+            key.extend_from_slice(&due.0.to_be_bytes());
+        }
+        key.extend_from_slice(&number.0.to_be_bytes());
+        if let Self::Outbox(target) = self {
+            key.extend_from_slice(&target.to_be_bytes());
+        }
+        key
+    }
+
+    /// Reads a [key](Self::key). `None`: it is no key of a letter.
+    pub fn of_key(collection: CollectionId, mut key: &[u8]) -> Option<(Self, Number)> {
+        let due = if collection == Self::DELAYED { key.try_get_u64().ok()? } else { 0 };
+        let number = Number(key.try_get_u128().ok()?);
+        let tray = match collection {
+            Self::OUTBOX => Self::Outbox(key.try_get_u32().ok()?),
+            Self::INBOX => Self::Inbox,
+            Self::DELAYED => Self::Delayed(UnixMillis(due)),
+            Self::DEAD => Self::Dead,
+            _ => return None,
+        };
+        key.is_empty().then_some((tray, number))
+    }
+}
+
+/// What a partition remembers of the letters that have passed it. It grows with the number of partitions only.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Marks {
+    /// The highest accepted number, by the index of the sending partition.
+    pub accepted: BTreeMap<u32, Number>,
+    /// The counts that belong to these marks. An older version writes a mark without one.
+    pub tallies: BTreeMap<u32, Tally>,
+    /// Number of letters that were deleted after their receipt, by the index of the receiving partition.
+    pub confirmed: BTreeMap<u32, u64>,
+    /// [Stamp](super::requests::Batch::stamp) of the last restore that dropped the waiting letters.
+    pub restored: u128,
+    /// True if letters have left this partition.
+    pub has_sent: bool,
+    /// It is above the positions of all [cursors](crate::entities::projections::Cursor) that were removed.
+    pub position: u64,
+}
+
+impl Marks {
+    /// Reads the rows of [`MARKS`].
+    pub fn of<'a>(rows: impl Iterator<Item = &'a Row>) -> Self {
+        let mut marks = Self::default();
+        for row in rows {
+            let mut rest = row.value();
+            let value = rest.try_get_u128().unwrap_or_default();
+            match (row.key(), row.key().try_into()) {
+                (_, Ok(source)) => {
+                    let source = u32::from_be_bytes(source);
+                    marks.accepted.insert(source, Number(value));
+                    marks.tallies.extend(read_tally(rest).map(|tally| (source, tally)));
+                }
+                ([CONFIRMED, target @ ..], _) => {
+                    let target = target.try_into().ok().map(u32::from_be_bytes);
+                    marks.confirmed.extend(target.zip(rest.try_get_u64().ok()));
+                }
+                (RESTORED, _) => marks.restored = value,
+                (SENT, _) => marks.has_sent = true,
+                (POSITION, _) => marks.position = rest.try_get_u64().unwrap_or_default(),
+                _ => {}
+            }
+        }
+        marks
+    }
+
+    /// Takes over the marks that an entry has written.
+    pub fn extend(&mut self, written: &Self) {
+        for (source, mark) in &written.accepted {
+            self.accept(*source, *mark, written.tallies.get(source).copied());
+        }
+        self.confirmed.extend(&written.confirmed);
+        self.restored = self.restored.max(written.restored);
+        self.has_sent |= written.has_sent;
+        self.position = self.position.max(written.position);
+    }
+
+    /// Sets the mark for one sender, and replaces its tally.
+    pub fn accept(&mut self, source: u32, mark: Number, tally: Option<Tally>) {
+        self.accepted.insert(source, mark);
+        match tally {
+            Some(tally) => self.tallies.insert(source, tally),
+            None => self.tallies.remove(&source),
+        };
+    }
+
+    /// The marks that a restore with this stamp writes. It drops the waiting letters, so the counts begin again.
+    #[must_use]
+    pub fn for_restore(&self, restored: u128) -> Self {
+        Self {
+            accepted: self.accepted.clone(),
+            tallies: self.accepted.keys().map(|source| (*source, Tally::default())).collect_map(),
+            confirmed: self.confirmed.keys().map(|target| (*target, 0)).collect_map(),
+            restored,
+            has_sent: false,
+            position: self.position,
+        }
+    }
+
+    fn change(&self) -> Option<ItemChanges> {
+        if *self == Self::default() {
+            return None;
+        }
+        let mut change = ItemChanges::new(MARKS);
+        for (source, mark) in &self.accepted {
+            let mut value = SmallVec::<[u8; 64]>::from_slice(&mark.0.to_be_bytes());
+            if let Some(Tally { count, gap }) = self.tallies.get(source) {
+                value.extend([*count, gap.without_cause, gap.missing].into_iter().flat_map(u64::to_be_bytes));
+            }
+            change.put(&source.to_be_bytes(), &value);
+        }
+        for (target, count) in &self.confirmed {
+            change.put(&[&[CONFIRMED][..], &target.to_be_bytes()].concat(), &count.to_be_bytes());
+        }
+        if self.restored != 0 {
+            change.put(RESTORED, &self.restored.to_be_bytes());
+        }
+        if self.has_sent {
+            change.put(SENT, &[]);
+        }
+        if self.position != 0 {
+            change.put(POSITION, &self.position.to_be_bytes());
+        }
+        Some(change)
+    }
+}
+
+fn read_tally(mut bytes: &[u8]) -> Option<Tally> {
+    let mut next = || bytes.try_get_u64().ok();
+    Some(Tally { count: next()?, gap: Gap { without_cause: next()?, missing: next()? } })
+}
+
+/// What one log entry does to letters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Moves {
+    /// Letters that leave their trays.
+    pub removed: SmallVec<[(Tray, Number); 1]>,
+    /// Letters that enter a tray, fewer than 65,536. They get their numbers in this order.
+    pub added: Vec<(Tray, Bytes)>,
+    /// Effects that keep their numbers, which are also their sequences: they have further progress, die, or are retried.
+    pub rewritten: Vec<(Tray, Number, Bytes)>,
+    /// The marks that change.
+    pub marks: Marks,
+}
+
+impl Moves {
+    /// Puts the letter that had this number into the inbox or among the dead letters. Only an effect keeps the number.
+    pub fn put(&mut self, tray: Tray, number: Number, letter: Bytes) {
+        if Letter::is_effect(&letter) {
+            self.rewritten.push((tray, number, letter));
+        } else {
+            self.added.push((tray, letter));
+        }
+    }
+
+    /// Upper bound of the length of the written letters in a table, in bytes.
+    pub fn growth(&self) -> usize {
+        let added = self.added.iter().map(|(_, letter)| letter);
+        let rewritten = self.rewritten.iter().map(|(_, _, letter)| letter);
+        added.chain(rewritten).map(|letter| letter.len() + ROW_OVERHEAD).sum()
+    }
+
+    /// Returns the changes of the entry whose letters are numbered from `first` on. There are at most five.
+    pub fn changes(&self, first: Number) -> impl Iterator<Item = Payload> {
+        let change = move |collection: CollectionId| {
+            let mut change = None;
+            for (tray, number) in self.removed.iter().filter(|(tray, _)| tray.collection() == collection) {
+                change.get_or_insert_with(|| ItemChanges::new(collection)).delete(&tray.key(*number));
+            }
+            for (nth, (tray, letter)) in self.added.iter().enumerate() {
+                if tray.collection() == collection {
+                    let change = change.get_or_insert_with(|| ItemChanges::new(collection));
+                    change.put(&tray.key(first.plus(nth)), letter);
+                }
+            }
+            for (tray, number, letter) in self.rewritten.iter().filter(|it| it.0.collection() == collection) {
+                change.get_or_insert_with(|| ItemChanges::new(collection)).put(&tray.key(*number), letter);
+            }
+            change
+        };
+        Tray::COLLECTIONS.into_iter().filter_map(change).chain(self.marks.change()).map(Payload::from)
+    }
+}

@@ -1,0 +1,220 @@
+//! The requests about letters that a partition's entity worker handles. Their ids are arbitrary, but must never change.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Fill, Marks, Number};
+use crate::UnixMillis;
+use crate::ids::{ConfigVersion, Generation};
+use crate::partitions::request::MessageId;
+
+/// A [`Batch`]. If all members have [`Feature::Repairs`](crate::cluster::feature::Feature), the number of earlier letters
+/// between the two partitions (`u64`) follows it. The reply is a [`Receipt`].
+pub const DELIVER: MessageId = MessageId(0x656e_7469_7479_0010);
+/// A [`Posted`] message. The reply is empty.
+pub const SEND: MessageId = MessageId(0x656e_7469_7479_0011);
+/// Empty, or the id of an entity. The reply is the [`Backlog`] of the partition, or the number of that entity's letters.
+pub const BACKLOG: MessageId = MessageId(0x656e_7469_7479_0012);
+/// A [`List`]. The reply is a list of [`Listed`] letters.
+pub const LIST: MessageId = MessageId(0x656e_7469_7479_0013);
+/// A [`Number`] and an [`Order`]. The reply is empty.
+pub const ORDER: MessageId = MessageId(0x656e_7469_7479_0014);
+/// The id of a cut (`u64`) and a [`CutStep`].
+pub const CUT: MessageId = MessageId(0x656e_7469_7479_0015);
+/// Empty. Drops all letters during a restore. The reply is empty.
+pub const DROP_ALL: MessageId = MessageId(0x656e_7469_7479_0016);
+/// Empty. The reply is [`Received`](super::Received).
+pub const COUNT_RECEIVED: MessageId = MessageId(0x656e_7469_7479_0040);
+/// The mark that each partition has for this one, by its index. The reply has a [`Sent`](super::Sent) for each receiver.
+pub const COUNT_SENT: MessageId = MessageId(0x656e_7469_7479_0041);
+/// A [`Search`]. The reply is a list of [`Listed`] letters, in the order of their due times.
+pub const LIST_DELAYED: MessageId = MessageId(0x656e_7469_7479_0060);
+/// The due time and the [`Number`] of a delayed letter. The reply is empty.
+pub const DROP_DELAYED: MessageId = MessageId(0x656e_7469_7479_0061);
+/// A [`Search`]. The reply is a list of [`Listed`] effects without their bodies, each with `true` if it runs.
+pub const LIST_EFFECTS: MessageId = MessageId(0x656e_7469_7479_0062);
+
+/// Letters from one partition for another.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Batch {
+    /// Index of the sending partition.
+    pub source: u32,
+    /// The sender's [`stamp`]. A receiver refuses a batch that was taken from an outbox before a restore emptied that.
+    pub stamp: u128,
+    /// The letters with their numbers in the sender's outbox, in order.
+    pub letters: Vec<(Number, Bytes)>,
+}
+
+impl Batch {
+    /// The letters that a partition with these marks has not accepted yet. `None`: it must refuse the batch.
+    pub fn new_for(&self, marks: &Marks) -> Option<&[(Number, Bytes)]> {
+        let mark = marks.accepted.get(&self.source);
+        let known = self.letters.partition_point(|(number, _)| Some(number) <= mark);
+        (self.stamp >= marks.restored).then(|| &self.letters[known..])
+    }
+}
+
+/// Orders versions of the configuration, also across a recovery of the cluster.
+pub const fn stamp(generation: Generation, version: ConfigVersion) -> u128 {
+    (generation.0 as u128) << 64 | version.0 as u128
+}
+
+/// A write quorum of the receiving partition has the whole batch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Receipt {
+    /// Its entities whose inboxes are full.
+    pub full: BTreeMap<String, Fill>,
+}
+
+/// A message from outside a handler.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Posted<'a> {
+    /// Id of the receiver.
+    pub to: &'a str,
+    /// Type of the message.
+    pub message: MessageId,
+    /// Name of that type.
+    pub name: &'a str,
+    /// Time before which the receiver doesn't get it.
+    pub delay: Duration,
+    /// The message, with field names.
+    #[serde(with = "serde_bytes")]
+    pub body: &'a [u8],
+}
+
+/// The letters of one partition, or of several.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backlog {
+    /// Number of letters in outboxes and inboxes.
+    pub waiting: u64,
+    /// Their length in bytes.
+    pub waiting_len: u64,
+    /// Time since which the oldest of them waits.
+    pub oldest: Option<UnixMillis>,
+    /// Number of letters that have failed and are tried again.
+    pub failing: u64,
+    /// Number of inboxes, lanes and trays of delayed letters that refuse further ones.
+    pub full: u64,
+    /// Number of delayed letters.
+    pub delayed: u64,
+    /// Number of dead letters.
+    pub dead: u64,
+    /// True if there are letters, or have been.
+    pub is_used: bool,
+}
+
+impl std::iter::Sum for Backlog {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, one| Self {
+            waiting: sum.waiting.saturating_add(one.waiting),
+            waiting_len: sum.waiting_len.saturating_add(one.waiting_len),
+            oldest: sum.oldest.into_iter().chain(one.oldest).min(),
+            failing: sum.failing.saturating_add(one.failing),
+            full: sum.full.saturating_add(one.full),
+            delayed: sum.delayed.saturating_add(one.delayed),
+            dead: sum.dead.saturating_add(one.dead),
+            is_used: sum.is_used || one.is_used,
+        })
+    }
+}
+
+impl Backlog {
+    /// Time for which the oldest letter has waited.
+    pub fn age(&self, now: UnixMillis) -> Duration {
+        Duration::from_millis(self.oldest.map_or(0, |oldest| now.0.saturating_sub(oldest.0)))
+    }
+}
+
+/// Requests letters in the order of their numbers. The reply may be shorter than the limit, and is empty only at the end.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct List {
+    /// True for dead letters, false for those that have failed and are tried again.
+    pub are_dead: bool,
+    /// The number after which the list begins.
+    pub after: Option<Number>,
+    /// Maximum number of letters.
+    pub limit: u32,
+}
+
+/// Requests delayed letters or effects. The reply may be shorter than the limit, and is empty only at the end.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Search {
+    /// Only those from or to the entity with this id.
+    pub entity: Option<String>,
+    /// The due time and the number after which the list begins. Effects ignore the time.
+    pub after: Option<(UnixMillis, Number)>,
+    /// Maximum number of letters.
+    pub limit: u32,
+}
+
+/// A letter in a list.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Listed {
+    /// Its number.
+    pub number: Number,
+    /// The letter. Its `cause` is the last error.
+    pub letter: Bytes,
+}
+
+/// An operator's order about a letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Order {
+    /// Puts a dead letter at the end of its inbox, or ends the pause of a failing one.
+    Retry,
+    /// Makes a failing letter a dead one.
+    Skip,
+    /// Deletes a dead letter.
+    Discard,
+}
+
+/// One step of a *cut*: copies of all partitions that agree about every letter.
+///
+/// No partition accepts a letter from before the first copy until after the last. So each letter is in exactly one copy, once
+/// those are left out that an outbox still has although their receiver's mark covers them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum CutStep {
+    /// Stops accepting letters. The reply is [`Held`].
+    Hold,
+    /// Copies entities and letters. The reply is empty.
+    Copy {
+        /// [`Held::token`].
+        token: u64,
+        /// The highest number that each partition has accepted from this one.
+        accepted: BTreeMap<u32, Number>,
+    },
+    /// Accepts letters again. The reply is empty, and confirms that none was accepted since `Hold`.
+    Release {
+        /// [`Held::token`].
+        token: u64,
+    },
+    /// Reads the copy from this part on. The reply is a [`CutPage`].
+    Read {
+        /// Number of parts that were read.
+        from: u64,
+    },
+    /// Keeps the copy for a further time. The reply is empty.
+    Keep,
+    /// Drops hold and copy. The reply is empty.
+    End,
+}
+
+/// The reply to [`CutStep::Hold`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Held {
+    /// Identity of this hold. A late repetition of the request may begin another one at the next primary.
+    pub token: u64,
+    /// [`Marks::accepted`].
+    pub accepted: BTreeMap<u32, Number>,
+}
+
+/// The reply to [`CutStep::Read`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct CutPage {
+    /// Encoded [`ExportPart`](crate::entities::backup::ExportPart)s.
+    pub parts: Vec<Bytes>,
+    /// True if further parts follow.
+    pub more: bool,
+}
