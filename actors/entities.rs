@@ -5,62 +5,54 @@
 //!  replicas  log ─▶ table ─▶ EntityStore
 //! ```
 //!
-//! | File | Job |
+//! Each module uses only those above it in this table. The header of each feature follows one message through its files.
+//!
+//! | Module | Job |
 //! |---|---|
-//! | `kind` | what the application's types must provide, without their types |
-//! | `effect_kind` | the same for their effects |
-//! | `in_place` | the node's attempts of effects that outlive a move |
-//! | `worker` | the actor of one partition |
-//! | `host` | which handler of which entity runs next |
-//! | `handler` | one run of a handler, from the stored record to the next |
-//! | `oversight` | its time limits, and its refusal if it ends the process |
-//! | `object` | the application's object, whose destructor may panic |
-//! | `post` | the messages and events that a running handler has produced |
-//! | `backlogs` | figures about the letters of all partitions that a node leads |
-//! | `letter_budget` | the memory of those letters, by sender and name |
-//! | `events` | an entity's stored events |
-//! | `unread` | those that a projection has yet to read |
-//! | `quorum` | what waits until a write quorum has the log |
-//! | `timers` | the timers that a failed handler leaves behind |
-//! | `records` | the primary's records at the end of the log |
-//! | `exports` | entities with their collections, page by page |
-//! | `store` | the committed records on every replica, and reads |
-//! | `index` | the rows by which entities are found |
-//! | `unreadable` | which stored entities this program can't read |
-//! | `deadlock` | cycles between handlers that different callers started |
+//! | `replies` | the replies that all requests share |
+//! | `hosting` | what all entities of a node share |
+//! | `scope` | what a running handler can read and change besides its state |
+//! | `kind` | the application's types, as the runtime sees them |
+//! | `partition` | the log, the records and the reader threads of one partition |
+//! | `indexes`, `messages`, `watches`, `projections`, `effects`, `handlers`, `schedules`, `backup` | one feature each |
+//! | `host` | owns the features of one partition, and decides the order of their steps |
+//! | `worker` | the actor that runs a host |
 
 mod backup;
 mod effects;
 mod handlers;
 mod host;
 mod hosting;
-pub(crate) mod indexes;
+mod indexes;
 mod kind;
 mod messages;
 mod partition;
 mod projections;
+mod replies;
 mod schedules;
 mod scope;
 mod watches;
 mod worker;
 
-pub use self::handlers::timers::EntityTimers;
+pub use self::hosting::Hosting;
 pub use self::hosting::backlogs::Backlogs;
 pub use self::hosting::in_place::InPlace;
+pub use self::hosting::indexes::SharedIndexes;
 pub use self::hosting::message_budget::LetterBudget;
-pub use self::indexes::changes::{IndexError, IndexValues};
-pub use self::indexes::comparison::{Compared, IndexRow, IndexSource, RoundError};
-pub use self::indexes::index::{Index, SharedIndexes};
+pub use self::indexes::comparison::{Compared, IndexRow, IndexSource};
+pub use self::indexes::index::Index;
+pub(crate) use self::indexes::index::stamp_of;
+pub use self::kind::effect::Batch;
 pub use self::kind::effect::{AttemptInfo, EffectError, EffectKind, EffectType};
+pub use self::kind::index_functions::RoundError;
 pub use self::kind::state_errors::{ReadStateError, WriteStateError};
 pub(crate) use self::partition::records::PARTITION_LEN_MAX;
 pub(crate) use self::partition::store::kinds_in;
 pub use self::partition::store::worker_kind;
-pub use self::projections::reader::Batch;
-pub use self::scope::outgoing::{CancelledEffect, Post};
-pub use kind::{
-    EncodedState, EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, Hosting, LiveEntity,
-    Trigger,
-};
+pub use self::scope::EntityScope;
+pub use self::scope::index_values::{IndexError, IndexValues};
+pub use self::scope::outgoing::{CancelledEffect, Outgoing};
+pub use self::scope::timers::EntityTimers;
+pub use kind::{EncodedState, EntityCounters, EntityKind, EntityKinds, EntityType, LiveEntity, Trigger};
 pub use tumen_core::entities::indexes::IndexInfo;
 pub(crate) use worker::EntityWorker;

@@ -1,6 +1,6 @@
 //! Lookups of a caller of 0.1.7, which names no version of the states, and takes no sample.
 
-use crate::entities::indexes::index::{Index, stamp_of};
+use crate::entities::{Index, stamp_of};
 use crate::table::Table;
 
 /// Returns whether such a caller means this index, and its rows mean what a primary of that version has stored.

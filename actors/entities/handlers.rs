@@ -1,4 +1,14 @@
-//! Handlers.
+//! Handlers: the active entities of a partition, and the runs of their code. `host` calls these parts in this order.
+//!
+//! The way of a call:
+//!
+//! 1. `activations` finds the entity, or activates it.
+//! 2. If it is busy, the call waits in `mailboxes`, where `deadlock` looks for cycles. `time_slices` decides when calls, letters
+//!    and timers get their turns.
+//! 3. `concurrency` limits the handlers that wait at the same time, and `batch` collects those that begin together.
+//! 4. `run` loads the `object`, runs the handler, and returns the next record.
+//! 5. `batch` logs the results together. After a failure, `timers` restores the timers with which the handler began.
+//! 6. The `tasks` that a handler has spawned begin only then.
 
 pub(crate) mod activations;
 pub(crate) mod batch;
@@ -7,5 +17,6 @@ pub(crate) mod deadlock;
 pub(crate) mod mailboxes;
 pub(crate) mod object;
 pub(crate) mod run;
+pub(crate) mod tasks;
 pub(crate) mod time_slices;
 pub(crate) mod timers;

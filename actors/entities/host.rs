@@ -2,12 +2,13 @@
 //! entities concurrently.
 //!
 //! ```text
-//!  message ─┬─ its entity is free ─▶ batch ─▶ handler ─▶ log ─▶ the next in its queue
-//!           └─ otherwise ─▶ queue
+//!  message ─┬─ its entity is free ─▶ batch ─▶ handler ─▶ log ─▶ the next in its mailbox
+//!           └─ otherwise ─▶ mailbox
 //! ```
 //!
-//! The host decides the order of the steps: here, and in `requests`, `turns`, `batches`, `endings`, `letters`, `reminders`, `restores`,
-//! `computing`, `long_queries`, `tasks` and `stopping`. Each other file has a part that owns its fields. A part receives the [`Partition`] and other parts, never the host.
+//! The host decides the order of the steps, here and in the files of this folder: `requests` receives a message, `dispatch` picks
+//! an entity's next handler, `batches` begins it, and `endings` prepares its log entry. Each feature owns its fields. It
+//! receives the [`Partition`] and other features, never the host.
 
 mod batches;
 mod computing;
@@ -15,11 +16,12 @@ mod dispatch;
 mod endings;
 mod long_queries;
 mod messages;
+mod orders;
 mod requests;
 mod restores;
 mod schedules;
 mod stopping;
-pub(super) mod tasks;
+mod tasks;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -31,19 +33,19 @@ use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::supervision::ActorName;
 
 use self::long_queries::LongQueries;
-use self::messages::LETTERS_AT_ONCE;
 use self::stopping::Phase;
 use super::backup::cuts::Cuts;
 use super::effects::runner::Effects;
 use super::handlers::activations::Activations;
 use super::handlers::batch::HandlerBatch;
 use super::handlers::concurrency::Lanes;
-use super::handlers::mailboxes::Queues;
+use super::handlers::mailboxes::Mailboxes;
+use super::handlers::tasks::Woken;
 use super::indexes::upkeep::Indexes;
 use super::messages::delayed::DelayedCount;
-use super::messages::inbox::Arrivals;
-use super::messages::outbox::Couriers;
-use super::messages::store::Mail;
+use super::messages::inbox::InboxWriter;
+use super::messages::outbox::OutboxSender;
+use super::messages::store::MessageStore;
 use super::partition::reads::Reads;
 use super::partition::suspects::Suspects;
 pub(super) use super::partition::{Now, Partition};
@@ -57,22 +59,24 @@ use crate::supervision::StopSignal;
 
 /// Number of handlers that end in one event. It lets messages in between handlers that always have a successor.
 const ENDED_AT_ONCE: usize = 2048;
+/// Number of letters that begin before the worker handles messages again, besides those that it has just accepted.
+const LETTERS_AT_ONCE: usize = 256;
 
 pub(super) struct EntityHost {
     partition: Partition,
     active: Activations,
     batch: HandlerBatch,
     lanes: Lanes,
-    queues: Queues,
+    mailboxes: Mailboxes,
     /// The method of the call that began last.
     last_method: Option<MessageId>,
     schedule: Schedule,
     suspects: Suspects,
-    mail: Mail,
+    messages: MessageStore,
     /// Number of letters that may still begin in the present event.
     letters_left: usize,
-    arrivals: Arrivals,
-    couriers: Couriers,
+    inbox_writer: InboxWriter,
+    outbox_sender: OutboxSender,
     cuts: Cuts,
     delayed_count: DelayedCount,
     effects: Effects,
@@ -82,7 +86,7 @@ pub(super) struct EntityHost {
     watches: Watches,
     reads: Reads,
     long_queries: LongQueries,
-    woken: tasks::Woken,
+    woken: Woken,
     alarm: Alarm,
     phase: Phase,
     stop_signal: StopSignal,
@@ -96,20 +100,20 @@ impl EntityHost {
         alarm.set(Some(partition.now.instant));
 
         let records = &partition.records;
-        let mail = Mail::new(records.table(), &records.kinds().hosting);
+        let messages = MessageStore::new(records.table(), &records.kinds().hosting);
         Self {
             active: Activations::default(),
             batch: HandlerBatch::new(records),
             lanes: Lanes::default(),
-            queues: Queues::new(waiting),
+            mailboxes: Mailboxes::new(waiting),
             last_method: None,
             schedule: Schedule::new(partition.now.instant),
             suspects: Suspects::new(&partition),
-            effects: Effects::new(&mail),
-            mail,
+            effects: Effects::new(&messages),
+            messages,
             letters_left: LETTERS_AT_ONCE,
-            arrivals: Arrivals::default(),
-            couriers: Couriers::default(),
+            inbox_writer: InboxWriter::default(),
+            outbox_sender: OutboxSender::default(),
             cuts: Cuts::default(),
             delayed_count: DelayedCount::new(records.table()),
             indexes: Indexes::new(&partition),
@@ -183,12 +187,12 @@ impl EntityHost {
         self.indexes.advance(&self.partition, &self.alarm);
         if self.projections.exist() {
             let may_begin = self.phase == Phase::Serving && self.may_begin_letters();
-            self.projections.advance(&self.partition, &mut self.mail, &mut self.alarm, may_begin);
+            self.projections.advance(&self.partition, &mut self.messages, &mut self.alarm, may_begin);
         }
 
         self.release_parked();
-        self.queues.break_cycles(&self.partition, &mut self.active, &self.alarm);
-        if self.mail.is_active() {
+        self.mailboxes.break_cycles(&self.partition, &mut self.active, &self.alarm);
+        if self.messages.is_active() {
             self.move_letters();
         }
 
@@ -203,7 +207,7 @@ impl EntityHost {
         // One flush sends all entries of the event. Letters follow it, because they wait for those entries.
         self.partition.log.flush();
         let now = self.partition.now.instant;
-        let letters = if self.mail.is_active() { self.send_letters() } else { None };
+        let letters = if self.messages.is_active() { self.send_letters() } else { None };
 
         let scheduled = self.schedule.next_at(&self.partition, &self.active, &self.suspects, &self.lanes);
         let next = [scheduled, upkeep, letters].into_iter().flatten().min();

@@ -1,5 +1,54 @@
 //! State that all entities of one node share.
+//!
+//! | File | Job |
+//! |---|---|
+//! | `backlogs` | figures about the letters of the partitions that the node leads |
+//! | `message_budget` | the memory of those letters, by sender and name |
+//! | `in_place` | the attempts of effects that outlive a move |
+//! | `indexes` | the turns of builds and checks, and the indexes that the node distrusts |
 
 pub(crate) mod backlogs;
 pub(crate) mod in_place;
+pub(crate) mod indexes;
 pub(crate) mod message_budget;
+
+use self::indexes::SharedIndexes;
+use crate::entities::hosting::backlogs::Backlogs;
+use crate::entities::hosting::in_place::InPlace;
+use crate::entities::hosting::message_budget::LetterBudget;
+use crate::supervision::Overseer;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// State that all entities of one node share.
+#[derive(Debug, Default)]
+pub struct Hosting {
+    /// The letters of the partitions that the node leads.
+    pub backlogs: Backlogs,
+    /// Their memory.
+    pub letter_budget: Arc<LetterBudget>,
+    /// The attempts of effects that finish in place.
+    pub in_place: InPlace,
+    /// True if each handler first runs on a copy whose result is dropped, for a test.
+    pub runs_twice: bool,
+    /// Estimate of the memory of the active entities, in bytes.
+    pub active_len: AtomicU64,
+    /// Number of watches and queries that wait in the partitions that the node leads.
+    pub waits: AtomicU64,
+    /// Estimate of their memory, in bytes.
+    pub waits_len: AtomicU64,
+    /// What the indexes of the node's partitions share.
+    pub indexes: SharedIndexes,
+    /// For queries, which run outside a watched actor. It is set when the node starts.
+    pub overseer: OnceLock<Overseer>,
+}
+
+impl Hosting {
+    /// Memory for the waits in all partitions of a node, in bytes. Further ones are `Overloaded`.
+    pub(crate) const WAITS_LEN_MAX: u64 = 128 << 20;
+
+    /// The used part of that memory.
+    pub(crate) fn waits_ratio(&self) -> f64 {
+        self.waits_len.load(Ordering::Relaxed) as f64 / Self::WAITS_LEN_MAX as f64
+    }
+}

@@ -1,23 +1,28 @@
 //! The runtime's view of a kind of entity: bytes in, bytes out.
+//!
+//! | File | Job |
+//! |---|---|
+//! | `effect` | the same for a kind of effect |
+//! | `index_functions` | runs its index functions, which may hang |
+//! | `state_errors` | why a state can't be read or written |
 
 pub(crate) mod effect;
 pub(crate) mod index_functions;
 pub(crate) mod state_errors;
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_core::crashes::fingerprint;
+use tumen_core::entities::EntityRecord;
 use tumen_core::entities::indexes::IndexInfo;
 use tumen_core::entities::messages::Letter;
 use tumen_core::entities::projections::ProjectionInfo;
 use tumen_core::entities::requests::Envelope;
-use tumen_core::entities::{EntityRecord, Reminders};
-use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Activity, Supervision};
@@ -26,18 +31,11 @@ use tumen_core::table::collections::ItemChanges;
 
 use self::effect::EffectKind;
 use self::state_errors::{ReadStateError, WriteStateError};
-use super::handlers::timers::EntityTimers;
-use super::hosting::backlogs::Backlogs;
-use super::hosting::in_place::InPlace;
-use super::hosting::message_budget::LetterBudget;
-use super::indexes::changes::IndexValues;
-use super::indexes::index::SharedIndexes;
-use super::scope::outgoing::Post;
-use crate::calls::state_machine::DurableLog;
-use crate::clock::Clock;
-use crate::supervision::{Overseer, StopSignal};
+use super::hosting::Hosting;
+use super::scope::EntityScope;
+use super::scope::index_values::IndexValues;
+use super::scope::timers::EntityTimers;
 use crate::table::Table;
-use crate::tasks::Spawner;
 
 /// A kind of entity that a node hosts.
 pub struct EntityKind {
@@ -101,39 +99,6 @@ pub struct EntityKinds {
     pub all: Arc<[Arc<EntityKind>]>,
     /// State that their entities share.
     pub hosting: Arc<Hosting>,
-}
-
-/// State that all entities of one node share.
-#[derive(Debug, Default)]
-pub struct Hosting {
-    /// The letters of the partitions that the node leads.
-    pub backlogs: Backlogs,
-    /// Their memory.
-    pub letter_budget: Arc<LetterBudget>,
-    /// The attempts of effects that finish in place.
-    pub in_place: InPlace,
-    /// True if each handler first runs on a copy whose result is dropped, for a test.
-    pub runs_twice: bool,
-    /// Estimate of the memory of the active entities, in bytes.
-    pub active_len: AtomicU64,
-    /// Number of watches and queries that wait in the partitions that the node leads.
-    pub waits: AtomicU64,
-    /// Estimate of their memory, in bytes.
-    pub waits_len: AtomicU64,
-    /// What the indexes of the node's partitions share.
-    pub indexes: SharedIndexes,
-    /// For queries, which run outside a watched actor. It is set when the node starts.
-    pub overseer: OnceLock<Overseer>,
-}
-
-impl Hosting {
-    /// Memory for the waits in all partitions of a node, in bytes. Further ones are `Overloaded`.
-    pub(crate) const WAITS_LEN_MAX: u64 = 128 << 20;
-
-    /// The used part of that memory.
-    pub(crate) fn waits_ratio(&self) -> f64 {
-        self.waits_len.load(Ordering::Relaxed) as f64 / Self::WAITS_LEN_MAX as f64
-    }
 }
 
 impl EntityKinds {
@@ -255,59 +220,6 @@ impl Trigger {
             Self::Returned(letter) => Letter::decode(letter).map_or(0, |it| fingerprint(it.body)),
             Self::Reminder(name) => fingerprint(name.as_bytes()),
             Self::Activate | Self::Timer | Self::Restart | Self::Deactivate => 0,
-        }
-    }
-}
-
-/// The data that a handler can read and change besides its entity's state.
-pub struct EntityScope {
-    /// Id of the entity: `kind/key`.
-    pub id: Arc<str>,
-    /// Fencing token of its partition's primary.
-    pub fence: Fence,
-    /// The node's clock.
-    pub clock: Clock,
-    /// The partition's log.
-    pub log: Arc<dyn DurableLog>,
-    /// The partition's table at the end of that log.
-    pub table: Table,
-    /// The reminders that are stored if the handler succeeds.
-    pub reminders: Reminders,
-    /// True if the entity is deleted if the handler succeeds.
-    pub is_deleted: bool,
-    /// Timers of the former object, which a rollback dropped. They replace those with the same names after `on_activate`.
-    pub former_timers: Option<Arc<dyn EntityTimers>>,
-    /// True once the application's handler has received the present message.
-    pub has_handler_begun: bool,
-    /// True if the application's handler has rejected the present message, so that another try would be useless.
-    pub has_rejected: bool,
-    /// The messages and events that leave if the handler succeeds.
-    pub post: Post,
-    /// Raised when the partition is about to leave this node.
-    pub stop_signal: StopSignal,
-    /// Raised earlier, when the partition's tasks and streams have to end.
-    pub tasks_signal: StopSignal,
-    /// The tasks that begin if the handler succeeds.
-    pub spawner: Spawner,
-    /// The values of the stored state in each index, once a handler has derived them.
-    pub index_values: Option<Vec<IndexValues>>,
-}
-
-impl EntityScope {
-    /// The scope of another object for the same entity and handler.
-    pub(super) fn for_copy(&self) -> Self {
-        Self {
-            id: Arc::clone(&self.id),
-            log: Arc::clone(&self.log),
-            table: self.table.clone(),
-            reminders: self.reminders.clone(),
-            former_timers: None,
-            post: self.post.empty_copy(),
-            stop_signal: self.stop_signal.clone(),
-            tasks_signal: self.tasks_signal.clone(),
-            spawner: Spawner::default(),
-            index_values: None,
-            ..*self
         }
     }
 }

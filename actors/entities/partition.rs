@@ -1,11 +1,24 @@
-//! The partition on which all parts of the host work: its log and records, its node's services, and the time.
+//! The partition on which all features work: its log and records, its node's services, and the time.
+//!
+//! | File | Job |
+//! |---|---|
+//! | `store` | the committed records on every replica, and queries |
+//! | `records` | the primary's records at the end of the log |
+//! | `reads` | reader threads, for all that may wait for the disk |
+//! | `exports`, `reminder_windows`, `index_queries`, `unreadable` | what those threads read besides single records |
+//! | `place` | the place of an active entity |
+//! | `oversight` | the time limits of the application's code |
+//! | `suspects` | holds back work that may end the process |
+//! | `background` | the turns in which a node's partitions rebuild indexes and projections |
 
 pub(crate) mod background;
 pub(crate) mod exports;
 pub(crate) mod index_queries;
 pub(crate) mod oversight;
+pub(crate) mod place;
 pub(crate) mod reads;
 pub(crate) mod records;
+pub(crate) mod reminder_windows;
 pub(crate) mod store;
 pub(crate) mod suspects;
 pub(crate) mod unreadable;
@@ -55,19 +68,19 @@ pub(crate) struct Now {
     /// For leases and client sessions.
     pub(super) lease: Moment,
     /// For the pauses between attempts to deliver a letter. It continues while the [`upkeep`] stands still.
-    pub(super) mail: Moment,
+    pub(super) messages: Moment,
 }
 
 impl Now {
     pub(super) fn read(lease_guard: &LeaseGuard) -> Self {
         let instant = Instant::now();
         let lease = lease_guard.now();
-        Self { instant, lease, mail: lease + upkeep::skipped() }
+        Self { instant, lease, messages: lease + upkeep::skipped() }
     }
 
-    /// Converts a time on the clock of [`Self::mail`].
+    /// Converts a time on the clock of [`Self::messages`].
     pub(super) fn instant_of(self, at: Moment) -> Instant {
-        self.instant + at.since(self.mail)
+        self.instant + at.since(self.messages)
     }
 }
 

@@ -1,4 +1,78 @@
-//! What a running handler can read and change besides its entity's state.
+//! What a running handler can read and change besides its entity's state. The changes count only if the handler succeeds.
+//!
+//! | File | Job |
+//! |---|---|
+//! | `outgoing` | the messages and events that it produces, and their limits |
+//! | `effects` | the effects that it starts and cancels |
+//! | `timers` | its timers, without their types |
+//! | `index_values` | the values of its state in each index |
 
 pub(crate) mod effects;
+pub(crate) mod index_values;
 pub(crate) mod outgoing;
+pub(crate) mod timers;
+
+use self::index_values::IndexValues;
+use self::timers::EntityTimers;
+use crate::calls::state_machine::DurableLog;
+use crate::clock::Clock;
+use crate::entities::scope::outgoing::Outgoing;
+use crate::supervision::StopSignal;
+use crate::table::Table;
+use crate::tasks::Spawner;
+use std::sync::Arc;
+use tumen_core::entities::Reminders;
+use tumen_core::partitions::fence::Fence;
+
+/// The data that a handler can read and change besides its entity's state.
+pub struct EntityScope {
+    /// Id of the entity: `kind/key`.
+    pub id: Arc<str>,
+    /// Fencing token of its partition's primary.
+    pub fence: Fence,
+    /// The node's clock.
+    pub clock: Clock,
+    /// The partition's log.
+    pub log: Arc<dyn DurableLog>,
+    /// The partition's table at the end of that log.
+    pub table: Table,
+    /// The reminders that are stored if the handler succeeds.
+    pub reminders: Reminders,
+    /// True if the entity is deleted if the handler succeeds.
+    pub is_deleted: bool,
+    /// Timers of the former object, which a rollback dropped. They replace those with the same names after `on_activate`.
+    pub former_timers: Option<Arc<dyn EntityTimers>>,
+    /// True once the application's handler has received the present message.
+    pub has_handler_begun: bool,
+    /// True if the application's handler has rejected the present message, so that another try would be useless.
+    pub has_rejected: bool,
+    /// The messages and events that leave if the handler succeeds.
+    pub outgoing: Outgoing,
+    /// Raised when the partition is about to leave this node.
+    pub stop_signal: StopSignal,
+    /// Raised earlier, when the partition's tasks and streams have to end.
+    pub tasks_signal: StopSignal,
+    /// The tasks that begin if the handler succeeds.
+    pub spawner: Spawner,
+    /// The values of the stored state in each index, once a handler has derived them.
+    pub index_values: Option<Vec<IndexValues>>,
+}
+
+impl EntityScope {
+    /// The scope of another object for the same entity and handler.
+    pub(super) fn for_copy(&self) -> Self {
+        Self {
+            id: Arc::clone(&self.id),
+            log: Arc::clone(&self.log),
+            table: self.table.clone(),
+            reminders: self.reminders.clone(),
+            former_timers: None,
+            outgoing: self.outgoing.empty_copy(),
+            stop_signal: self.stop_signal.clone(),
+            tasks_signal: self.tasks_signal.clone(),
+            spawner: Spawner::default(),
+            index_values: None,
+            ..*self
+        }
+    }
+}

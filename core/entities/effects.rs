@@ -18,13 +18,10 @@ pub use self::cancellation::Cancellation;
 pub use self::fairness::Rank;
 pub use self::ledger::{Effect, Ledger};
 pub use self::requests::{AttemptId, EMIT, Emission, REPORT, STARTER_DELETED};
+pub use super::messages::EFFECT_PREFIX as PREFIX;
 use crate::backoff::Backoff;
 pub use crate::compat::effect_progress::{History, Progress};
 
-/// Beginning of the receiver of each effect.
-pub const PREFIX: &str = "tumen.effect:";
-/// End of the name of each result.
-pub const RESULT_SUFFIX: &str = ".result";
 /// No attempt begins while the configuration has this reserved key.
 pub const HOLD_KEY: &str = "tumen:effects-held";
 

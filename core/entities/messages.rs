@@ -44,6 +44,10 @@ pub const SENT_AT_ONCE_MAX: usize = 4096;
 pub const DELAYED_LEN_MAX: usize = 128 << 20;
 /// Length of a partition's dead letters at which further ones stay in their inboxes, in bytes.
 pub const DEAD_LEN_MAX: usize = 64 << 20;
+/// Beginning of the receiver of each effect.
+pub const EFFECT_PREFIX: &str = "tumen.effect:";
+/// End of the name of each effect's result.
+pub const RESULT_SUFFIX: &str = ".result";
 
 /// Number of letters for one entity, or from one partition to another, that are [`Fill::Full`].
 pub(super) const FULL_COUNT: usize = 16_384;

@@ -16,11 +16,11 @@ use crate::calls::delivery::{Answer, Delivery};
 use crate::calls::export_parts::{PART_LEN, all_parts};
 use crate::clock::random_u64;
 use crate::codec;
-use crate::entities::messages::store::Mail;
+use crate::entities::messages::store::MessageStore;
 use crate::entities::partition::Partition;
 use crate::entities::partition::exports::{KEPT_FOR, Pages};
 use crate::entities::partition::reads::Reads;
-use crate::entities::partition::store::{encode_reply, malformed};
+use crate::entities::replies::{encode_reply, malformed};
 
 /// Number of cuts that a partition keeps. One more replaces the one that would expire first. Each keeps a copy of the table
 /// from being freed.
@@ -81,11 +81,11 @@ impl Cuts {
     pub(crate) fn handle(
         &mut self,
         partition: &Partition,
-        mail: &mut Mail,
+        messages: &mut MessageStore,
         reads: &Reads,
         delivery: Delivery,
     ) {
-        match self.take_step(partition, mail, &delivery.body) {
+        match self.take_step(partition, messages, &delivery.body) {
             Ok(Outcome::Page(pages, from)) => reads.answer_later(delivery, move |_| page(&pages, from)),
             Ok(Outcome::Reply(reply)) => {
                 partition.log.finish_reads(vec![Answer { delivery, reply: Ok(reply) }]);
@@ -97,7 +97,7 @@ impl Cuts {
     fn take_step(
         &mut self,
         partition: &Partition,
-        mail: &mut Mail,
+        messages: &mut MessageStore,
         body: &[u8],
     ) -> Result<Outcome, CallError> {
         let (id, step): (u64, CutStep) = codec::decode_body(body).map_err(|_| malformed())?;
@@ -106,12 +106,12 @@ impl Cuts {
         // This comes first, because letters may have passed an expired hold. Its later steps must fail (O9).
         self.expire(now);
         // Otherwise the host may skip `send_letters`, which frees the copies of expired cuts.
-        mail.activate();
+        messages.activate();
 
         match (step, self.by_id.get_mut(&id)) {
             (CutStep::Hold, _) => {
                 let token = self.hold(now, id);
-                return encode_reply(&Held { token, accepted: mail.marks().accepted.clone() })
+                return encode_reply(&Held { token, accepted: messages.marks().accepted.clone() })
                     .map(Outcome::Reply);
             }
             (CutStep::Copy { token, accepted }, Some(cut)) if cut.token == token => {

@@ -22,11 +22,12 @@ use crate::admission::limits::Permit;
 use crate::call_chain;
 use crate::cluster::LeaseGuard;
 use crate::crashes::Noting;
+use crate::entities::kind::effect::Batch;
 use crate::entities::partition::Partition;
 use crate::entities::partition::oversight::Oversight;
 use crate::entities::partition::suspects::work_of;
-use crate::entities::projections::reader::{Batch, Reader};
-use crate::entities::scope::outgoing::SharedMail;
+use crate::entities::projections::reader::Reader;
+use crate::entities::scope::outgoing::SharedMessages;
 use crate::entities::{AttemptInfo, EffectError};
 use crate::supervision::{Interrupted, StopSignal, Watched};
 use crate::trace::{self, Outcome, Step};
@@ -92,7 +93,7 @@ impl Attempt {
         self,
         reader: Reader,
         partition: &Partition,
-        mail: SharedMail,
+        messages: SharedMessages,
     ) -> impl Future<Output = Ended> + Send + use<> {
         let table = partition.records.table().clone();
         let log = Arc::clone(&partition.log);
@@ -106,7 +107,8 @@ impl Attempt {
             let read = table.fetch(move |table| reader.read_batch(table, attempt)).await;
 
             // After a deletion or a restore, the reader thread may have found the events of another entity with this key.
-            let present = mail.effects().get(self.effect.number).map(|it| Cursor::of(&it.letter()).position);
+            let present =
+                messages.effects().get(self.effect.number).map(|it| Cursor::of(&it.letter()).position);
             // This follows the read, so that no failover can undo an event of the batch.
             let quorum = log.wait_for_quorum(None).ok().flatten();
             let may_run = present == Some(position) && may_run(quorum, &lease_guard).await;

@@ -23,7 +23,7 @@ use super::detached::{Instruction, News, Report, SILENT_MAX};
 use crate::codec;
 use crate::entities::Hosting;
 use crate::entities::partition::Partition;
-use crate::entities::partition::store::encode_reply;
+use crate::entities::replies::encode_reply;
 use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
 use crate::supervision::{Part, StopSignal, Watched};

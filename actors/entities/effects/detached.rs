@@ -15,9 +15,9 @@ use super::outcome::{self, Step};
 use super::queue::Queue;
 use crate::calls::delivery::Delivery;
 use crate::codec;
-use crate::entities::messages::store::Mail;
+use crate::entities::messages::store::MessageStore;
 use crate::entities::partition::Partition;
-use crate::entities::partition::store::{encode_reply, malformed};
+use crate::entities::replies::{encode_reply, malformed};
 
 /// Time without a report after which an attempt counts as interrupted. A busy cluster must not reach it.
 pub(super) const SILENT_MAX: Duration = Duration::from_secs(30);
@@ -60,9 +60,9 @@ struct Contact {
 
 impl Detached {
     /// Expects reports from the attempts that earlier primaries have marked.
-    pub(crate) fn inherit(mail: &Mail) -> Self {
+    pub(crate) fn inherit(messages: &MessageStore) -> Self {
         let mut detached = Self::default();
-        for effect in mail.shared.effects().after(None, None).filter(|effect| effect.is_running()) {
+        for effect in messages.shared.effects().after(None, None).filter(|effect| effect.is_running()) {
             detached.add(effect.number);
         }
         detached
@@ -72,22 +72,27 @@ impl Detached {
         self.attempts.insert(number, Contact { reported_at: Instant::now(), waiting: None });
     }
 
-    pub(crate) fn handle_report(&mut self, partition: &Partition, mail: &mut Mail, mut delivery: Delivery) {
+    pub(crate) fn handle_report(
+        &mut self,
+        partition: &Partition,
+        messages: &mut MessageStore,
+        mut delivery: Delivery,
+    ) {
         let Ok(Report { from, news }) = codec::decode_body(&delivery.take_body()) else {
             return delivery.reply(Err(malformed()));
         };
-        let effect = mail.shared.effects().running(from).cloned();
+        let effect = messages.shared.effects().running(from).cloned();
         let Some((mut effect, contact)) = effect.zip(self.attempts.get_mut(&from.number)) else {
-            return answer(mail, delivery, Instruction::End);
+            return answer(messages, delivery, Instruction::End);
         };
 
         contact.reported_at = Instant::now();
         if let Some(former) = contact.waiting.take() {
-            answer(mail, former, Instruction::Continue);
+            answer(messages, former, Instruction::Continue);
         }
         let end = match news {
             News::Running { is_cancelled: false } if effect.is_cancelled() => {
-                return answer(mail, delivery, Instruction::Cancel);
+                return answer(messages, delivery, Instruction::Cancel);
             }
             News::Running { .. } => {
                 contact.waiting = Some(delivery);
@@ -99,18 +104,18 @@ impl Detached {
         // The outcome follows from the effect as it was before the attempt.
         effect.progress.attempts = from.attempt.saturating_sub(1);
         let queue = Queue::of(partition.records.kinds(), &effect.letter());
-        let step = outcome::of_attempt(partition, mail, queue.kind(), &effect, end);
-        if step.is_some_and(|step| !step.log(partition, mail)) {
+        let step = outcome::of_attempt(partition, messages, queue.kind(), &effect, end);
+        if step.is_some_and(|step| !step.log(partition, messages)) {
             // The attempt's node keeps the outcome, so that a further move can't lose it.
             return delivery.reply(Err(CallError::NotReady));
         }
         self.attempts.remove(&from.number);
-        answer(mail, delivery, Instruction::End);
+        answer(messages, delivery, Instruction::End);
     }
 
-    pub(super) fn cancel(&mut self, mail: &mut Mail, number: Number) {
+    pub(super) fn cancel(&mut self, messages: &mut MessageStore, number: Number) {
         if let Some(report) = self.attempts.get_mut(&number).and_then(|contact| contact.waiting.take()) {
-            answer(mail, report, Instruction::Cancel);
+            answer(messages, report, Instruction::Cancel);
         }
     }
 
@@ -118,17 +123,17 @@ impl Detached {
     pub(crate) fn handle_time(
         &mut self,
         partition: &Partition,
-        mail: &mut Mail,
+        messages: &mut MessageStore,
         steps: &mut VecDeque<Step>,
     ) -> Option<Instant> {
         let now = partition.now.instant;
         if self.answer_at.take_if(|at| *at <= now).is_some() {
             self.attempts.retain(|number, contact| {
                 if let Some(report) = contact.waiting.take() {
-                    answer(mail, report, Instruction::Continue);
+                    answer(messages, report, Instruction::Continue);
                 }
 
-                let ledger = mail.shared.effects();
+                let ledger = messages.shared.effects();
                 let Some(effect) = ledger.get(*number) else { return false };
                 if now < contact.reported_at + SILENT_MAX && !has_lost_its_node(partition, effect) {
                     return true;
@@ -153,10 +158,10 @@ fn has_lost_its_node(partition: &Partition, effect: &Effect) -> bool {
 }
 
 /// An instruction that follows from the log waits for a write quorum, so that every later primary agrees.
-fn answer(mail: &mut Mail, report: Delivery, instruction: Instruction) {
+fn answer(messages: &mut MessageStore, report: Delivery, instruction: Instruction) {
     if matches!(instruction, Instruction::Continue) {
         return report.reply(encode_reply(&instruction));
     }
-    mail.activate();
-    mail.quorum.hold(report, encode_reply(&instruction));
+    messages.activate();
+    messages.quorum.hold(report, encode_reply(&instruction));
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tumen_core::UnixMillis;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::effects::{Effect, EffectPolicy, PREFIX, Progress, RESULT_SUFFIX};
+use tumen_core::entities::effects::{Effect, EffectPolicy, PREFIX, Progress};
+use tumen_core::entities::messages::RESULT_SUFFIX;
 use tumen_core::entities::messages::{Letter, Moves, Number, Tray};
 use tumen_core::entities::projections::{Delivered, is_projection};
 use tumen_core::partitions::failure::with_details;
@@ -16,7 +17,7 @@ use super::attempt::End;
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::clock::random_u64;
 use crate::entities::messages::retries::{self, RETRY_REFUSED_FOR};
-use crate::entities::messages::store::Mail;
+use crate::entities::messages::store::MessageStore;
 use crate::entities::partition::Partition;
 use crate::entities::projections::cursors;
 use crate::entities::scope::outgoing::after;
@@ -55,28 +56,29 @@ impl Step {
     }
 
     /// Returns whether the log has taken it.
-    pub(crate) fn log(&self, partition: &Partition, mail: &mut Mail) -> bool {
-        let effect = || mail.shared.effects().get(self.number).cloned();
+    pub(crate) fn log(&self, partition: &Partition, messages: &mut MessageStore) -> bool {
+        let effect = || messages.shared.effects().get(self.number).cloned();
         let logged = match &self.plan {
             Plan::Moves(moves) => {
                 let mut moves = (**moves).clone();
-                cursors::refresh(mail, &mut moves);
-                mail.log_moves(partition, moves, PREFIX)
+                cursors::refresh(messages, &mut moves);
+                messages.log_moves(partition, moves, PREFIX)
             }
             Plan::Advance(delivered) => {
-                let moves = effect().map(|effect| cursors::advancing(partition, mail, &effect, *delivered));
-                mail.log_moves(partition, moves.unwrap_or_default(), PREFIX)
+                let moves =
+                    effect().map(|effect| cursors::advancing(partition, messages, &effect, *delivered));
+                messages.log_moves(partition, moves.unwrap_or_default(), PREFIX)
             }
             Plan::Abandon => {
                 let effect = effect();
-                cursors::log_abandoned(partition, mail, effect.as_slice())
+                cursors::log_abandoned(partition, messages, effect.as_slice())
             }
         };
         if logged.is_err() {
             return false;
         }
         if let Some(until) = self.resume_at {
-            mail.shared.effects().pause(self.number, until);
+            messages.shared.effects().pause(self.number, until);
         }
         true
     }
@@ -113,44 +115,44 @@ pub(super) fn of_interruption(effect: &Effect) -> Step {
 /// `kind` is `None` if only the program of a detached attempt has it.
 pub(super) fn of_attempt(
     partition: &Partition,
-    mail: &Mail,
+    messages: &MessageStore,
     kind: Option<&EffectKind>,
     before: &Effect,
     end: End,
 ) -> Option<Step> {
-    let effect = mail.shared.effects().get(before.number)?.clone();
+    let effect = messages.shared.effects().get(before.number)?.clone();
     let (result, next_pause, details) = match end {
         End::FalseStart => return Some(of_false_start(partition, before)),
         End::Dropped => return Some(of_interruption(&effect)),
         End::Delivered(delivered) => {
-            mail.shared.effects().handle_attempt(effect.number, false);
+            messages.shared.effects().handle_attempt(effect.number, false);
             let resume_at = Some(UnixMillis(0));
             return Some(Step { number: effect.number, plan: Plan::Advance(delivered), resume_at });
         }
         End::Returned { result: Err(EffectError::Refused(why)), .. } => {
-            return Some(of_refusal(partition, mail, before, why));
+            return Some(of_refusal(partition, messages, before, why));
         }
         End::Returned { result, next_pause, details } => (result, next_pause, details),
     };
 
-    mail.shared.effects().handle_attempt(effect.number, matches!(result, Err(EffectError::Failed(_))));
+    messages.shared.effects().handle_attempt(effect.number, matches!(result, Err(EffectError::Failed(_))));
     Some(match (result, kind) {
         (Ok(answer), _) => answering(partition, &effect, answer.as_ref()),
         (Err(_), None) => of_interruption(&effect),
         (Err(EffectError::Failed(error)), Some(kind)) => {
-            of_failure(partition, mail, kind, &effect, &error, details.as_deref(), next_pause)
+            of_failure(partition, messages, kind, &effect, &error, details.as_deref(), next_pause)
         }
         // A rejection describes only this attempt (O18).
         (Err(EffectError::Rejected(why)), Some(kind)) if before.progress.may_have_run() => {
-            giving_up(partition, mail, kind, &effect, &EffectError::RejectedInDoubt(why), None)
+            giving_up(partition, messages, kind, &effect, &EffectError::RejectedInDoubt(why), None)
         }
-        (Err(error), Some(kind)) => giving_up(partition, mail, kind, &effect, &error, None),
+        (Err(error), Some(kind)) => giving_up(partition, messages, kind, &effect, &error, None),
     })
 }
 
 fn of_failure(
     partition: &Partition,
-    mail: &Mail,
+    messages: &MessageStore,
     kind: &EffectKind,
     effect: &Effect,
     text: &str,
@@ -165,7 +167,7 @@ fn of_failure(
     let Some(pause) = kind.policy.pause(attempts, between(since, now), named_pause, random_u64()) else {
         tracing::warn!(?entity, effect = name, attempts, error, "effect failed, no further attempt follows");
         let why = format!("the effect {name} was given up after attempt {attempts}: {text}");
-        return giving_up(partition, mail, kind, effect, &EffectError::Fatal(why), details);
+        return giving_up(partition, messages, kind, effect, &EffectError::Fatal(why), details);
     };
 
     tracing::warn!(?entity, effect = name, attempts, error, "effect failed, it runs again later");
@@ -178,45 +180,50 @@ fn of_failure(
 }
 
 /// The last attempt was interrupted, or a deploy has lowered the limit.
-pub(super) fn of_exhaustion(partition: &Partition, mail: &Mail, kind: &EffectKind, effect: &Effect) -> Step {
+pub(super) fn of_exhaustion(
+    partition: &Partition,
+    messages: &MessageStore,
+    kind: &EffectKind,
+    effect: &Effect,
+) -> Step {
     let attempts = effect.progress.attempts;
     let why = format!("the effect {} was given up after attempt {attempts}, which may have acted", kind.name);
-    giving_up(partition, mail, kind, effect, &EffectError::Fatal(why), None)
+    giving_up(partition, messages, kind, effect, &EffectError::Fatal(why), None)
 }
 
 pub(super) fn of_cancellation(
     partition: &Partition,
-    mail: &Mail,
+    messages: &MessageStore,
     kind: Option<&EffectKind>,
     effect: &Effect,
 ) -> Step {
     if effect.drops_result {
         return Step::removing(effect.number);
     }
-    let Some(kind) = kind else { return of_unknown_kind(partition, mail, effect) };
+    let Some(kind) = kind else { return of_unknown_kind(partition, messages, effect) };
 
     let error = if effect.progress.may_have_run() {
         EffectError::Fatal(format!("the effect {} was cancelled, but an attempt may have acted", kind.name))
     } else {
         EffectError::Rejected(format!("the effect {} was cancelled before its first attempt", kind.name))
     };
-    giving_up(partition, mail, kind, effect, &error, None)
+    giving_up(partition, messages, kind, effect, &error, None)
 }
 
-pub(super) fn of_unknown_kind(partition: &Partition, mail: &Mail, effect: &Effect) -> Step {
+pub(super) fn of_unknown_kind(partition: &Partition, messages: &MessageStore, effect: &Effect) -> Step {
     let name = effect.letter().name;
     if is_projection(name) {
         return Step { number: effect.number, plan: Plan::Abandon, resume_at: None };
     }
     let why =
         format!("this program has no effect {name}; deploy one that has it, with #[was] if it was renamed");
-    of_refusal(partition, mail, effect, why)
+    of_refusal(partition, messages, effect, why)
 }
 
 /// An effect that this program cannot run waits for a deploy, as an unknown message does. That is no attempt.
-fn of_refusal(partition: &Partition, mail: &Mail, effect: &Effect, error: String) -> Step {
+fn of_refusal(partition: &Partition, messages: &MessageStore, effect: &Effect, error: String) -> Step {
     let now = partition.unix();
-    let waited = between(mail.shared.effects().handle_refused(now, effect.number), now);
+    let waited = between(messages.shared.effects().handle_refused(now, effect.number), now);
     if waited >= RETRY_REFUSED_FOR {
         return burying(partition, effect, error);
     }
@@ -230,7 +237,7 @@ fn of_refusal(partition: &Partition, mail: &Mail, effect: &Effect, error: String
 
 fn giving_up(
     partition: &Partition,
-    mail: &Mail,
+    messages: &MessageStore,
     kind: &EffectKind,
     effect: &Effect,
     error: &EffectError,
@@ -238,8 +245,8 @@ fn giving_up(
 ) -> Step {
     let answer = match catch_panic(|| kind.code.give_up(effect.letter(), error)) {
         Ok(Ok(answer)) => answer,
-        Ok(Err(why)) => return of_refusal(partition, mail, effect, why.to_string()),
-        Err(panic) => return of_refusal(partition, mail, effect, format!("it panicked: {panic}")),
+        Ok(Err(why)) => return of_refusal(partition, messages, effect, why.to_string()),
+        Err(panic) => return of_refusal(partition, messages, effect, format!("it panicked: {panic}")),
     };
 
     if !effect.is_cancelled() {

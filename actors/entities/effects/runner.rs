@@ -25,7 +25,7 @@ use super::outcome::{self, Step};
 use super::queue::{Queue, Turn};
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
 use crate::calls::delivery::Delivery;
-use crate::entities::messages::store::Mail;
+use crate::entities::messages::store::MessageStore;
 use crate::entities::partition::Partition;
 use crate::entities::partition::suspects::{HELD_CHECK_EVERY, Suspects};
 use crate::entities::projections::cursors;
@@ -41,7 +41,7 @@ const RELEASE_CHECK_EVERY: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(crate) struct Effects {
     /// One for each kind of the ledger, at the same index.
-    queues: Vec<Queue>,
+    mailboxes: Vec<Queue>,
     running: FuturesUnordered<BoxFuture<'static, Ended>>,
     /// The running attempts that finish in place.
     detachable: FuturesUnordered<Detachable>,
@@ -57,80 +57,86 @@ pub(crate) struct Effects {
 }
 
 impl Effects {
-    /// `mail` has just loaded its letters.
-    pub(crate) fn new(mail: &Mail) -> Self {
-        Self { detached: Detached::inherit(mail), ..Self::default() }
+    /// `messages` has just loaded its letters.
+    pub(crate) fn new(messages: &MessageStore) -> Self {
+        Self { detached: Detached::inherit(messages), ..Self::default() }
     }
 
-    pub(crate) fn handle_report(&mut self, partition: &Partition, mail: &mut Mail, delivery: Delivery) {
-        self.detached.handle_report(partition, mail, delivery);
+    pub(crate) fn handle_report(
+        &mut self,
+        partition: &Partition,
+        messages: &mut MessageStore,
+        delivery: Delivery,
+    ) {
+        self.detached.handle_report(partition, messages, delivery);
     }
 
     /// Begins the effects that get a permit, or else leaves the permits to other partitions.
     pub(crate) fn begin(
         &mut self,
         partition: &Partition,
-        mail: &mut Mail,
+        messages: &mut MessageStore,
         suspects: &Suspects,
         alarm: &mut Alarm,
         may_begin: bool,
     ) {
-        let has_work = self.follow_ledger(partition, mail);
+        let has_work = self.follow_ledger(partition, messages);
         // While the log refuses results, further effects would only add results that a failover loses.
         self.is_blocked = has_work && (!may_begin || !self.unlogged.is_empty());
         if self.is_blocked || !has_work {
-            return self.queues.iter_mut().for_each(Queue::stop_asking);
+            return self.mailboxes.iter_mut().for_each(Queue::stop_asking);
         }
 
-        self.end_cancelled(partition, mail);
+        self.end_cancelled(partition, messages);
         if partition.lease_guard.restore_pause().effects_hold().is_some() {
             alarm.set_for_upkeep(RELEASE_CHECK_EVERY);
-            return self.queues.iter_mut().for_each(Queue::stop_asking);
+            return self.mailboxes.iter_mut().for_each(Queue::stop_asking);
         }
 
-        for kind in 0..self.queues.len() {
+        for kind in 0..self.mailboxes.len() {
             for rank in Rank::ALL {
-                self.take_turns(partition, mail, suspects, alarm, kind, rank);
+                self.take_turns(partition, messages, suspects, alarm, kind, rank);
             }
         }
     }
 
     /// Ends pauses, and adds the queues of new kinds. Returns whether an effect may be ready.
-    fn follow_ledger(&mut self, partition: &Partition, mail: &Mail) -> bool {
-        let mut ledger = mail.shared.effects();
+    fn follow_ledger(&mut self, partition: &Partition, messages: &MessageStore) -> bool {
+        let mut ledger = messages.shared.effects();
         if ledger.next_at().is_some() {
             ledger.handle_time(partition.unix());
         }
-        while let Some((entity_kind, name)) = ledger.kind(self.queues.len()) {
+        while let Some((entity_kind, name)) = ledger.kind(self.mailboxes.len()) {
             let queue = Queue::new(partition.records.kinds(), entity_kind, name);
-            ledger.set_policy(self.queues.len(), &queue.policy());
-            self.queues.push(queue);
+            ledger.set_policy(self.mailboxes.len(), &queue.policy());
+            self.mailboxes.push(queue);
         }
         ledger.has_work()
     }
 
-    fn end_cancelled(&mut self, partition: &Partition, mail: &Mail) {
+    fn end_cancelled(&mut self, partition: &Partition, messages: &MessageStore) {
         for _ in 0..STEPS_AT_ONCE {
-            let Some(effect) = mail.shared.effects().next_cancelled().cloned() else { break };
-            mail.shared.effects().set_running(effect.number);
-            let kind = self.queues[effect.kind].kind();
-            self.unlogged.push_back(outcome::of_cancellation(partition, mail, kind, &effect));
+            let Some(effect) = messages.shared.effects().next_cancelled().cloned() else { break };
+            messages.shared.effects().set_running(effect.number);
+            let kind = self.mailboxes[effect.kind].kind();
+            self.unlogged.push_back(outcome::of_cancellation(partition, messages, kind, &effect));
         }
-        self.unlogged.extend(mail.shared.effects().spent().take(STEPS_AT_ONCE).map(Step::removing));
+        self.unlogged.extend(messages.shared.effects().spent().take(STEPS_AT_ONCE).map(Step::removing));
     }
 
     fn take_turns(
         &mut self,
         partition: &Partition,
-        mail: &mut Mail,
+        messages: &mut MessageStore,
         suspects: &Suspects,
         alarm: &Alarm,
         kind: usize,
         rank: Rank,
     ) {
         for _ in 0..STEPS_AT_ONCE {
-            let queue = &mut self.queues[kind];
-            let Some(effect) = mail.shared.effects().next_turn(kind, rank, &queue.policy()).cloned() else {
+            let queue = &mut self.mailboxes[kind];
+            let Some(effect) = messages.shared.effects().next_turn(kind, rank, &queue.policy()).cloned()
+            else {
                 return queue.stop_asking_for(rank);
             };
             let limits = partition.watched.overseer().limits();
@@ -141,35 +147,41 @@ impl Effects {
             let is_too_late =
                 queue.policy().finishes_in_place && partition.records.kinds().hosting.in_place.is_stopping();
             if is_too_late || effect.is_claimed() || suspects.holds_letter(&effect.letter()) {
-                mail.shared.effects().pause(effect.number, after(partition.unix(), HELD_CHECK_EVERY));
+                messages.shared.effects().pause(effect.number, after(partition.unix(), HELD_CHECK_EVERY));
                 continue;
             }
 
-            mail.shared.effects().set_running(effect.number);
+            messages.shared.effects().set_running(effect.number);
             match turn {
-                Some(turn) => self.begin_attempt(partition, mail, turn, effect),
-                None => self.unlogged.push_back(outcome::of_unknown_kind(partition, mail, &effect)),
+                Some(turn) => self.begin_attempt(partition, messages, turn, effect),
+                None => self.unlogged.push_back(outcome::of_unknown_kind(partition, messages, &effect)),
             }
         }
         alarm.wake();
     }
 
-    fn begin_attempt(&mut self, partition: &Partition, mail: &mut Mail, turn: Turn, effect: Effect) {
+    fn begin_attempt(
+        &mut self,
+        partition: &Partition,
+        messages: &mut MessageStore,
+        turn: Turn,
+        effect: Effect,
+    ) {
         if effect.progress.attempts >= turn.kind.policy.attempts {
-            return self.unlogged.push_back(outcome::of_exhaustion(partition, mail, &turn.kind, &effect));
+            return self.unlogged.push_back(outcome::of_exhaustion(partition, messages, &turn.kind, &effect));
         }
 
         let mut moves = outcome::of_beginning(partition, &turn.kind, &effect);
         // With this mark a restore asks before it drops letters, even if none waits at that moment.
-        moves.marks.has_sent = !mail.marks().has_sent;
-        if mail.log_moves(partition, moves, PREFIX).is_err() {
+        moves.marks.has_sent = !messages.marks().has_sent;
+        if messages.log_moves(partition, moves, PREFIX).is_err() {
             return self.unlogged.push_back(outcome::of_false_start(partition, &effect));
         }
 
         let attempt = Attempt { turn, effect, cancelled: StopSignal::default() };
         self.cancel_signals.insert(attempt.effect.number, attempt.cancelled.clone());
         if let Some(reader) = cursors::reader_of(partition, &attempt.effect) {
-            self.running.push(attempt.project(reader, partition, mail.shared.clone()).boxed());
+            self.running.push(attempt.project(reader, partition, messages.shared.clone()).boxed());
         } else if attempt.turn.kind.policy.finishes_in_place {
             self.detachable.push(Detachable::new(attempt, partition));
         } else {
@@ -178,21 +190,21 @@ impl Effects {
     }
 
     /// Continues the attempts, and logs the outcomes.
-    pub(crate) fn advance(&mut self, partition: &Partition, mail: &mut Mail, alarm: &mut Alarm) {
-        self.signal_cancellations(partition, mail);
+    pub(crate) fn advance(&mut self, partition: &Partition, messages: &mut MessageStore, alarm: &mut Alarm) {
+        self.signal_cancellations(partition, messages);
         while let Poll::Ready(Some(ended)) = self.detachable.poll_next_unpin(&mut alarm.context()) {
-            self.handle_ended(partition, mail, ended);
+            self.handle_ended(partition, messages, ended);
         }
         if !self.detachable.is_empty() && partition.watched.stop_signal().is_stopping() {
-            self.detach(partition, mail);
+            self.detach(partition, messages);
         }
         while let Poll::Ready(Some(ended)) = self.running.poll_next_unpin(&mut alarm.context()) {
-            self.handle_ended(partition, mail, ended);
+            self.handle_ended(partition, messages, ended);
         }
-        alarm.set(self.detached.handle_time(partition, mail, &mut self.unlogged));
+        alarm.set(self.detached.handle_time(partition, messages, &mut self.unlogged));
 
         while let Some(step) = self.unlogged.front() {
-            if !step.log(partition, mail) {
+            if !step.log(partition, messages) {
                 return alarm.set_for_upkeep(LEASE_CHECK_EVERY);
             }
             self.unlogged.pop_front();
@@ -207,10 +219,10 @@ impl Effects {
     }
 
     /// Tells attempts of their cancellation once a write quorum has it, because they may act on it outside the cluster.
-    fn signal_cancellations(&mut self, partition: &Partition, mail: &mut Mail) {
-        let cancelled = mail.shared.effects().take_cancelled_attempts();
+    fn signal_cancellations(&mut self, partition: &Partition, messages: &mut MessageStore) {
+        let cancelled = messages.shared.effects().take_cancelled_attempts();
         for number in cancelled {
-            self.detached.cancel(mail, number);
+            self.detached.cancel(messages, number);
             if let Some(signal) = self.cancel_signals.remove(&number)
                 && let Ok(Some((_, reached))) = partition.log.wait_for_quorum(None)
             {
@@ -223,21 +235,21 @@ impl Effects {
         }
     }
 
-    fn handle_ended(&mut self, partition: &Partition, mail: &Mail, ended: Ended) {
+    fn handle_ended(&mut self, partition: &Partition, messages: &MessageStore, ended: Ended) {
         let Ended { attempt: Attempt { turn, effect, .. }, end } = ended;
         self.cancel_signals.remove(&effect.number);
-        self.unlogged.extend(outcome::of_attempt(partition, mail, Some(&*turn.kind), &effect, end));
+        self.unlogged.extend(outcome::of_attempt(partition, messages, Some(&*turn.kind), &effect, end));
     }
 
     /// The partition leaves. Its attempts that finish in place continue, if every later primary will wait for them (O21).
-    fn detach(&mut self, partition: &Partition, mail: &mut Mail) {
+    fn detach(&mut self, partition: &Partition, messages: &mut MessageStore) {
         let may_detach =
             !partition.watched.is_replaced() && partition.router.routing_table().all_know_detached_attempts();
         for attempt in std::mem::take(&mut self.detachable) {
             let number = attempt.id.number;
             let mark =
-                mail.shared.effects().get(number).map(|effect| outcome::of_detachment(partition, effect));
-            if may_detach && mark.is_some_and(|mark| mail.log_moves(partition, mark, PREFIX).is_ok()) {
+                messages.shared.effects().get(number).map(|effect| outcome::of_detachment(partition, effect));
+            if may_detach && mark.is_some_and(|mark| messages.log_moves(partition, mark, PREFIX).is_ok()) {
                 self.cancel_signals.remove(&number);
                 self.detached.add(number);
                 attempt.detach(partition);

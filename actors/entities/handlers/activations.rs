@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use hashbrown::HashTable;
 use slab::Slab;
 use smallvec::SmallVec;
@@ -15,26 +14,24 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_base::cache_hint::will_use;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::messages::Number;
 use tumen_core::partitions::request::MessageId;
 
 use super::batch::BATCH_LEN;
 use super::concurrency::Work;
 use super::object::Object;
-use super::time_slices::Shares;
+use super::tasks::EntityTasks;
+use super::time_slices::TimeSlices;
 use super::timers::TimerCheckpoint;
 use crate::admission::backlog::Backlog;
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::TurnEntity;
-use crate::entities::host::tasks::EntityTasks;
-use crate::entities::kind::{EntityKind, Hosting};
+use crate::entities::hosting::Hosting;
+use crate::entities::kind::EntityKind;
+use crate::entities::messages::store::InboxLetter;
+use crate::entities::partition::place::ActivationPlace;
 
 /// Memory of an active entity besides its state, in bytes.
 const ACTIVATION_LEN: u64 = 400;
-
-/// The place of an entity while it is active. Another one may get it afterwards.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ActivationPlace(usize);
 
 #[derive(Default)]
 pub(crate) struct Activations {
@@ -71,7 +68,7 @@ pub(crate) struct Activation {
     pub(crate) method: MessageId,
     /// Time of the last message.
     pub(crate) used_at: Instant,
-    pub(crate) shares: Shares,
+    pub(crate) time_slices: TimeSlices,
     /// Time at which the host looks at it again.
     pub(crate) check_at: Option<Instant>,
     pub(crate) timers: TimerCheckpoint,
@@ -86,13 +83,6 @@ pub(crate) struct QueuedCall {
     /// It rises within the partition.
     pub(crate) number: u64,
     pub(crate) delivery: Delivery,
-}
-
-/// An encoded letter, and its number in the inbox.
-#[derive(Clone)]
-pub(crate) struct InboxLetter {
-    pub(crate) number: Number,
-    pub(crate) bytes: Bytes,
 }
 
 pub(crate) enum Cause {
@@ -143,7 +133,7 @@ impl Activations {
             backlog: OnceLock::new(),
             method: MessageId(0),
             used_at: now,
-            shares: Shares::new(now),
+            time_slices: TimeSlices::new(now),
             check_at: None,
             timers: TimerCheckpoint::default(),
             tasks: None,

@@ -11,14 +11,15 @@ use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::transaction::Transaction;
 
-use super::activations::{Activation, ActivationPlace, Activations, Cause};
+use super::activations::{Activation, Activations, Cause};
 use super::concurrency::{Lane, Lanes};
 use super::object::Object;
 use super::run::HandlerResult;
 use crate::calls::delivery::{Answer, Delivery};
 use crate::entities::kind::Trigger;
-use crate::entities::messages::store::{Mail, MailEntry};
+use crate::entities::messages::store::{MessageEntry, MessageStore};
 use crate::entities::partition::Partition;
+use crate::entities::partition::place::ActivationPlace;
 use crate::entities::partition::records::Records;
 
 /// Number of messages whose handlers share a lock of the replica. The limits of log and sessions can be exceeded by as many.
@@ -152,7 +153,7 @@ impl HandlerBatch {
         &mut self,
         partition: &Partition,
         active: &Activations,
-        mail: &mut Mail,
+        messages: &mut MessageStore,
     ) -> Vec<Ended> {
         if self.ended.is_empty() {
             return Vec::new();
@@ -172,12 +173,12 @@ impl HandlerBatch {
                 Some(moves) => {
                     let Activation { id, running, .. } = &active[ended.place];
 
-                    let entry = MailEntry { answer, changes, moves: *moves, receiver: id };
-                    let logged = mail.log(&mut log, entry);
+                    let entry = MessageEntry { answer, changes, moves: *moves, receiver: id };
+                    let logged = messages.log(&mut log, entry);
                     if let (Err(why), Some(Cause::Letter(letter))) = (&logged, running) {
                         // Without this pause the letter would begin again at once, and the log would refuse it again.
-                        mail.inboxes.handle_failed(
-                            partition.now.mail,
+                        messages.inboxes.handle_failed(
+                            partition.now.messages,
                             id,
                             letter.number,
                             why.to_string(),

@@ -16,7 +16,7 @@ use super::deadlock;
 use crate::alarm::Alarm;
 use crate::calls::delivery::Delivery;
 use crate::entities::partition::Partition;
-use crate::entities::partition::store::encode_reply;
+use crate::entities::replies::encode_reply;
 
 /// Number of messages that can wait for one entity. Further ones return `Overloaded`.
 const QUEUE_LEN_MAX: usize = 4096;
@@ -29,7 +29,7 @@ struct DeadlockSearch {
     result: Option<Result<(), CallError>>,
 }
 
-pub(crate) struct Queues {
+pub(crate) struct Mailboxes {
     /// Number of messages in the mailbox and in the queues of all entities. The router limits it.
     waiting: Arc<AtomicUsize>,
     /// Number of calls that have entered a queue.
@@ -37,7 +37,7 @@ pub(crate) struct Queues {
     searches: FuturesUnordered<BoxFuture<'static, DeadlockSearch>>,
 }
 
-impl Queues {
+impl Mailboxes {
     pub(crate) fn new(waiting: Arc<AtomicUsize>) -> Self {
         Self { waiting, queued_count: 0, searches: FuturesUnordered::new() }
     }

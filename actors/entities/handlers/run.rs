@@ -30,9 +30,10 @@ use crate::caller::{self, Caller};
 use crate::calls::call_durations::Outcome;
 use crate::calls::worker::panic_text;
 use crate::entities::indexes::changes::IndexChanges;
-use crate::entities::kind::{EncodedState, EntityKind, EntityScope, LiveEntity, Trigger};
+use crate::entities::kind::{EncodedState, EntityKind, LiveEntity, Trigger};
 use crate::entities::partition::oversight::{Ending, Failure, Oversight};
 use crate::entities::projections::reader;
+use crate::entities::scope::EntityScope;
 use crate::entities::scope::outgoing::{Produced, drop_cancelled_results};
 use crate::table::Table;
 use crate::trace::{self, Step};
@@ -122,7 +123,7 @@ impl HandlerRun {
 
     async fn activate_and_handle(self, oversight: &Oversight) -> Result<HandlerResult, Failure> {
         let Self { mut instance, stored, mut trigger, runs_twice } = self;
-        instance.scope().post.incarnation = stored.as_ref().and_then(collection_of);
+        instance.scope().outgoing.incarnation = stored.as_ref().and_then(collection_of);
         let kind = &*oversight.kind;
         let activity = trigger.activity();
         let content = oversight.noting.map_or(0, |_| trigger.fingerprint());
@@ -213,7 +214,7 @@ async fn handle(
     // Appending may read files, so it can't be part of `next_update`, which doesn't wait.
     let mut appended = None;
     if let Some(produced) =
-        scope.post.produced.as_ref().filter(|it| !it.events.is_empty() && !scope.is_deleted)
+        scope.outgoing.produced.as_ref().filter(|it| !it.events.is_empty() && !scope.is_deleted)
     {
         let table = scope.table.clone();
         let stored = stored.clone();
@@ -223,7 +224,7 @@ async fn handle(
             kept = Box::pin(reader::count_kept(&oversight.kind, scope, stored.as_ref(), events.len(), kept))
                 .await?;
         }
-        let collection = scope.post.incarnate();
+        let collection = scope.outgoing.incarnate();
         let append = move |table: &Table| {
             crate::entities::watches::events::append(table, stored.as_ref(), collection, &events, kept)
         };
@@ -277,7 +278,7 @@ fn next_update(
 ) -> Result<Option<Update>, CallError> {
     let unchanged = |why: &str| format!("{why}; the entity is unchanged");
     let Produced { mut letters, events, awaits_result, .. } =
-        entity.scope().post.produced.take().map(|it| *it).unwrap_or_default();
+        entity.scope().outgoing.produced.take().map(|it| *it).unwrap_or_default();
 
     if entity.scope().is_deleted {
         if !events.is_empty() {
@@ -318,13 +319,13 @@ fn next_update(
         ))));
     }
 
-    let EntityScope { id, reminders, post, .. } = entity.scope();
+    let EntityScope { id, reminders, outgoing, .. } = entity.scope();
     if let Some(change) = appended {
         kind.counters.events.fetch_add(events.len() as u64, Ordering::Relaxed);
         items.push(change);
     }
     // The state has no handle for its events, and the log entry deletes each collection that the record lacks.
-    if let Some(collection) = post.incarnation
+    if let Some(collection) = outgoing.incarnation
         && let Err(at) = collections.binary_search(&collection)
     {
         collections.insert(at, collection);

@@ -12,7 +12,7 @@ const OTHER_MICROS: i64 = CALL_MICROS / 8;
 /// Longest turn that letters get for a slow call, in microseconds. The calls behind it have deadlines.
 const LETTERS_TURN_MICROS: i64 = 1_000_000;
 
-pub(crate) struct Shares {
+pub(crate) struct TimeSlices {
     /// The handler that is not counted yet.
     last: Option<Work>,
     began_at: Instant,
@@ -22,7 +22,7 @@ pub(crate) struct Shares {
     timers_lead: i64,
 }
 
-impl Shares {
+impl TimeSlices {
     pub(crate) const fn new(now: Instant) -> Self {
         Self { last: None, began_at: now, letters_lead: 0, timers_lead: 0 }
     }

@@ -1,24 +1,12 @@
 //! Rolls the timers of an entity back with a handler that fails. They outlive the object, which a rollback may drop.
 
-use std::any::Any;
 use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use super::object::Object;
 use crate::entities::kind::LiveEntity;
-
-/// The timers of an entity at one moment. There is at least one.
-pub trait EntityTimers: Any + Send + Sync {
-    /// Time at which the first timer is due.
-    fn next_due(&self) -> Option<Instant>;
-
-    /// The concurrency limit that the method of the first timer names.
-    fn limit_of_next(&self) -> Option<&'static str>;
-
-    /// The timers that remain after the first one has fired.
-    fn after_firing(self: Arc<Self>) -> Option<Arc<dyn EntityTimers>>;
-}
+use crate::entities::scope::timers::EntityTimers;
 
 /// The timers with which the running handler began, or those of an object that a rollback has dropped.
 #[derive(Default)]

@@ -22,14 +22,16 @@ use crate::admission::gate::{Claim, Gate};
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::Turn;
 use crate::crashes::Noting;
-use crate::entities::handlers::activations::{Activation, ActivationPlace, Cause};
+use crate::entities::handlers::activations::{Activation, Cause};
 use crate::entities::handlers::batch::{Admitted, Ended, Running};
 use crate::entities::handlers::concurrency::Lane;
 use crate::entities::handlers::run::{HandlerRun, Instance};
-use crate::entities::kind::{EntityScope, Trigger};
+use crate::entities::kind::Trigger;
 use crate::entities::partition::oversight::Oversight;
-use crate::entities::partition::store::malformed;
-use crate::entities::scope::outgoing::Post;
+use crate::entities::partition::place::ActivationPlace;
+use crate::entities::replies::malformed;
+use crate::entities::scope::EntityScope;
+use crate::entities::scope::outgoing::Outgoing;
 
 impl EntityHost {
     /// Adds a call for a free entity to the batch, or answers it.
@@ -73,7 +75,7 @@ impl EntityHost {
             }
 
             // An entity stays busy until its entry is logged, because its next handler builds on that record.
-            let mut logged = self.batch.log_ended(&self.partition, &self.active, &mut self.mail);
+            let mut logged = self.batch.log_ended(&self.partition, &self.active, &mut self.messages);
             // In place, because they are large.
             for ended in &mut logged {
                 let place = ended.place;
@@ -106,7 +108,7 @@ impl EntityHost {
 
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_message = matches!(cause, Cause::Letter(_) | Cause::Call(_));
-        instance.scope().post.begin(if let Cause::Letter(letter) = &cause {
+        instance.scope().outgoing.begin(if let Cause::Letter(letter) = &cause {
             Some(&letter.bytes)
         } else {
             None
@@ -114,7 +116,7 @@ impl EntityHost {
 
         let lane = Lane { kind: kind.name, work: cause.work() };
         let activation = &mut self.active[place];
-        activation.shares.begin(lane.work, self.partition.now.instant);
+        activation.time_slices.begin(lane.work, self.partition.now.instant);
         // This comes before the first poll, because `handle_ended` reads the cause.
         activation.running = Some(cause);
 
@@ -183,7 +185,7 @@ impl EntityHost {
                 former_timers: activation.timers.timers(),
                 has_handler_begun: false,
                 has_rejected: false,
-                post: Post::new(self.mail.shared.clone()),
+                outgoing: Outgoing::new(self.messages.shared.clone()),
                 stop_signal: self.stop_signal.clone(),
                 tasks_signal: self.partition.slot.tasks().signal(),
                 spawner: activation.spawner(),
@@ -227,7 +229,7 @@ impl EntityHost {
         if !activation.awaited_by.is_empty() {
             activation.awaited_by.clear();
             // The backlog returns to its callers, so that the stop need not wait for it.
-            while let Some(call) = self.queues.pop(activation) {
+            while let Some(call) = self.mailboxes.pop(activation) {
                 call.reply(Err(CallError::Fenced { changed: false }));
             }
         }
@@ -247,7 +249,7 @@ impl EntityHost {
                         self.waits.wake(&self.partition, &activation.id);
                     }
                     if self.watches.are_waiting() {
-                        self.watches.wake(&self.partition, &mut self.mail, &activation.id);
+                        self.watches.wake(&self.partition, &mut self.messages, &activation.id);
                     }
                 }
             }

@@ -17,7 +17,7 @@ impl EntityHost {
     pub(super) fn notice_long_batch(&mut self, begun_at: Instant, len: usize) {
         let Some(method) = self.last_method.take() else { return };
         let backlog = self.partition.watched.backlog();
-        if backlog.is_measured() || (len == 1 && !self.queues.has_waiting()) {
+        if backlog.is_measured() || (len == 1 && !self.mailboxes.has_waiting()) {
             return;
         }
 

@@ -11,12 +11,13 @@ use tumen_core::partitions::request::CallError;
 use super::EntityHost;
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::Turn;
-use crate::entities::handlers::activations::{ActivationPlace, Cause};
+use crate::entities::handlers::activations::Cause;
 use crate::entities::handlers::batch::BATCH_LEN;
 use crate::entities::handlers::concurrency::Work;
 use crate::entities::kind::Trigger;
 use crate::entities::partition::SLEEP_MAX;
-use crate::entities::partition::store::malformed;
+use crate::entities::partition::place::ActivationPlace;
+use crate::entities::replies::malformed;
 use crate::table::{Lookup, TableError, from_caches};
 
 /// Above this number of active entities in a partition, an entity without timers is deactivated after each message.
@@ -54,7 +55,7 @@ impl EntityHost {
             return delivery.reply(Err(refusal));
         }
         if activation.running.is_some() {
-            return self.queues.push(&self.partition, activation, delivery);
+            return self.mailboxes.push(&self.partition, activation, delivery);
         }
 
         self.admit_call(place, delivery);
@@ -121,17 +122,22 @@ impl EntityHost {
                     self.schedule.pause(self.partition.now.instant);
                 }
 
-                while let Some(delivery) = self.queues.pop(&mut self.active[place]) {
+                while let Some(delivery) = self.mailboxes.pop(&mut self.active[place]) {
                     delivery.reply(Err(error.clone().into()));
                 }
 
                 // The entity has left the ready ones. The end of this pause lets its letter begin again.
                 let id = &self.active[place].id;
-                if let Some(letter) = self.mail.next_of(id) {
-                    let now = self.partition.now.mail;
-                    self.mail
-                        .inboxes
-                        .handle_failed(now, id, letter.number, error.to_string(), false, |_| None);
+                if let Some(letter) = self.messages.next_of(id) {
+                    let now = self.partition.now.messages;
+                    self.messages.inboxes.handle_failed(
+                        now,
+                        id,
+                        letter.number,
+                        error.to_string(),
+                        false,
+                        |_| None,
+                    );
                 }
                 self.remove(place);
             }
@@ -147,14 +153,14 @@ impl EntityHost {
         }
 
         let kind = activation.kind.name;
-        let has_letter = self.mail.is_active()
-            && self.mail.inboxes.next_of(&activation.id).is_some()
+        let has_letter = self.messages.is_active()
+            && self.messages.inboxes.next_of(&activation.id).is_some()
             && !self.lanes.park_if_full(kind, Work::Letter, &activation.id);
-        activation.shares.settle(self.partition.now.instant, !activation.queue.is_empty(), has_letter);
+        activation.time_slices.settle(self.partition.now.instant, !activation.queue.is_empty(), has_letter);
 
         let activation = &self.active[place];
-        let is_turn_of_calls = activation.shares.is_turn_of_calls();
-        if allows_timers && activation.shares.is_turn_of_timers() {
+        let is_turn_of_calls = activation.time_slices.is_turn_of_calls();
+        if allows_timers && activation.time_slices.is_turn_of_timers() {
             let reminders = activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default();
             let has_due_timer = activation.next_timer().is_some_and(|due| due <= self.partition.now.instant)
                 && !self.lanes.is_full(kind, Work::Timer);
@@ -182,7 +188,7 @@ impl EntityHost {
         if has_letter && !is_turn_of_calls && self.begin_letter(place) {
             return;
         }
-        while let Some(delivery) = self.queues.pop(&mut self.active[place]) {
+        while let Some(delivery) = self.mailboxes.pop(&mut self.active[place]) {
             self.admit_call(place, delivery);
             if self.active[place].running.is_some() {
                 return;
@@ -223,7 +229,7 @@ impl EntityHost {
     pub(super) fn release_parked(&mut self) {
         self.lanes.release(|work, id| {
             if work == Work::Letter {
-                self.mail.inboxes.defer(id);
+                self.messages.inboxes.defer(id);
             } else if let Some(place) = self.active.find(id) {
                 self.schedule.set_check(&mut self.active, place, Some(self.partition.now.instant));
             }

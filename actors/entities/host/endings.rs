@@ -10,13 +10,15 @@ use tumen_core::supervision::ActorName;
 
 use super::EntityHost;
 use crate::calls::delivery::turns::Turn;
-use crate::entities::handlers::activations::{ActivationPlace, Cause, InboxLetter};
+use crate::entities::handlers::activations::Cause;
 use crate::entities::handlers::batch::{Ended, EndedCall};
 use crate::entities::handlers::object::Object;
 use crate::entities::handlers::run::{HandlerResult, Update};
 use crate::entities::messages::retries;
 use crate::entities::messages::retries::Verdict;
+use crate::entities::messages::store::InboxLetter;
 use crate::entities::partition::oversight::Ending;
+use crate::entities::partition::place::ActivationPlace;
 use crate::entities::projections::writes::Additions;
 
 impl EntityHost {
@@ -100,7 +102,7 @@ impl EntityHost {
             let entry = &mut Additions { items: &mut items, moves: moves.get_or_insert_default() };
             self.projections.handle_update(
                 &self.partition,
-                &self.mail,
+                &self.messages,
                 activation.stored.as_ref(),
                 &record,
                 entry,
@@ -108,7 +110,7 @@ impl EntityHost {
             moves.take_if(|moves| **moves == Moves::default());
         }
 
-        self.indexes.complete(&self.partition, activation, &mut indexes);
+        self.indexes.complete(&self.partition, &activation.kind, activation.stored.as_ref(), &mut indexes);
         if let Some(indexes) = &mut indexes {
             self.indexes.handle_changes(indexes, &self.alarm);
         }
@@ -144,7 +146,7 @@ impl EntityHost {
     fn conclude_letter(&mut self, ended: &mut Ended, letter: &InboxLetter, reply: &Reply, ending: Ending) {
         if let Err(why) = reply {
             let verdict = Verdict::of(why, ending, self.active[ended.place].kind.retry_messages_for);
-            ended.moves = retries::judge(&self.partition, &mut self.mail, letter, verdict).map(Box::new);
+            ended.moves = retries::judge(&self.partition, &mut self.messages, letter, verdict).map(Box::new);
         }
 
         let is_rejected = ending == Ending::Rejected;

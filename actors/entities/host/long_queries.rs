@@ -16,7 +16,7 @@ use crate::admission::threads::Line;
 use crate::calls::delivery::turns::{Turn, TurnEntity};
 use crate::calls::delivery::{Answer, Delivery};
 use crate::entities::handlers::concurrency::WAITING_MAX;
-use crate::entities::partition::store::malformed;
+use crate::entities::replies::malformed;
 use crate::usage::Limit;
 
 /// The queries that wait at their gates.

@@ -17,6 +17,7 @@ use tumen_core::entities::watches::waits::{COLLECT, WAIT};
 use tumen_core::partitions::refusal::{NEEDS_CUT, Refusal};
 use tumen_core::partitions::request::{CallError, Reply};
 
+use super::orders;
 use super::{EntityHost, restores};
 use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::request_counters::BatchCounters;
@@ -25,7 +26,7 @@ use crate::entities::handlers::batch::BATCH_LEN;
 use crate::entities::handlers::mailboxes;
 use crate::entities::messages::{dead_letters, delayed, inbox};
 use crate::entities::partition::reads::Finished;
-use crate::entities::partition::store::{encode_reply, malformed};
+use crate::entities::replies::{encode_reply, malformed};
 use crate::entities::watches::{long_polls, waits};
 use crate::table::{Table, from_caches};
 
@@ -33,7 +34,7 @@ impl EntityHost {
     /// Handles messages that arrived together.
     pub(crate) fn handle_batch(&mut self, batch: Vec<Delivery>) {
         self.read_clocks();
-        self.queues.handle_received(batch.len());
+        self.mailboxes.handle_received(batch.len());
         let mut counters = BatchCounters::accept(Arc::clone(self.partition.slot.counters()), batch.len());
 
         let is_timed = self.partition.watched.overseer().threads().are_full();
@@ -85,10 +86,10 @@ impl EntityHost {
                     self.try_indexes(delivery);
                 }
                 (Ok(()), RESTORE) => self.prefetch(delivery, restores::prefetch_replaced),
-                (Ok(()), DELIVER) => self.arrivals.push(&mut self.mail, delivery),
-                (Ok(()), REPORT) => self.effects.handle_report(&self.partition, &mut self.mail, delivery),
+                (Ok(()), DELIVER) => self.inbox_writer.push(&mut self.messages, delivery),
+                (Ok(()), REPORT) => self.effects.handle_report(&self.partition, &mut self.messages, delivery),
                 (Ok(()), SEND) => {
-                    let is_new = inbox::handle_posted(&self.partition, &mut self.mail, delivery);
+                    let is_new = inbox::handle_posted(&self.partition, &mut self.messages, delivery);
                     self.letters_left += usize::from(is_new);
                 }
                 (Ok(()), WATCH | QUERY_FOR_WATCH) if self.partition.records.read().has_files() => {
@@ -100,15 +101,15 @@ impl EntityHost {
                     self.reads.prefetch(delivery, job);
                 }
                 (Ok(()), WAIT | WATCH | QUERY_FOR_WATCH) => self.handle_cached(delivery),
-                (Ok(()), COLLECT) => self.waits.handle_collect(&self.partition, &mut self.mail, delivery),
+                (Ok(()), COLLECT) => self.waits.handle_collect(&self.partition, &mut self.messages, delivery),
                 (Ok(()), FIND) => {
                     reads.extend(self.indexes.handle_find(&self.partition, &self.reads, delivery));
                 }
                 (Ok(()), CHECK) => reads.extend(self.indexes.handle_check(&self.partition, delivery)),
-                (Ok(()), CUT) => self.cuts.handle(&self.partition, &mut self.mail, &self.reads, delivery),
-                (Ok(()), ORDER) => self.prefetch(delivery, dead_letters::prefetch),
+                (Ok(()), CUT) => self.cuts.handle(&self.partition, &mut self.messages, &self.reads, delivery),
+                (Ok(()), ORDER) => self.prefetch(delivery, orders::prefetch),
                 (Ok(()), LIST) => {
-                    dead_letters::handle_list(&self.partition, &self.mail, &self.reads, delivery)
+                    dead_letters::handle_list(&self.partition, &self.messages, &self.reads, delivery)
                 }
                 (Ok(()), LIST_DELAYED) => {
                     let body = delivery.body.clone();
@@ -136,7 +137,7 @@ impl EntityHost {
         self.reads.answer_from_files(&self.partition, for_files);
         self.partition.log.finish_reads(reads);
 
-        if has_only_letters && self.queues.has_waiting() {
+        if has_only_letters && self.mailboxes.has_waiting() {
             // Further batches may follow, and then share one log entry.
             return self.alarm.wake();
         }
@@ -149,11 +150,11 @@ impl EntityHost {
         let message = delivery.message;
         let body = &delivery.body;
         match message {
-            BACKLOG => Some(dead_letters::backlog(&self.partition, &self.mail, body)),
-            LIST_EFFECTS => Some(dead_letters::list_effects(&self.mail, body)),
-            COUNT_RECEIVED => Some(inbox::count_received(&self.mail)),
-            LAGS => Some(encode_reply(&self.projections.lags(&self.mail))),
-            COUNT_SENT => Some(self.couriers.count_sent(&self.mail, body)),
+            BACKLOG => Some(dead_letters::backlog(&self.partition, &self.messages, body)),
+            LIST_EFFECTS => Some(dead_letters::list_effects(&self.messages, body)),
+            COUNT_RECEIVED => Some(inbox::count_received(&self.messages)),
+            LAGS => Some(encode_reply(&self.projections.lags(&self.messages))),
+            COUNT_SENT => Some(self.outbox_sender.count_sent(&self.messages, body)),
             EXPORT if self.needs_cut(body) => Some(Err(Refusal::NeedsCut.error(NEEDS_CUT))),
             QUERY => self.partition.records.query_all(std::slice::from_ref(delivery)).pop()?,
             _ if !self.partition.records.read().has_files() => {
@@ -167,7 +168,9 @@ impl EntityHost {
     fn needs_cut(&self, export: &[u8]) -> bool {
         let is_backup =
             codec::decode_body(export).is_ok_and(|it: Export| it.only.is_none() && it.len_max > 0);
-        is_backup && self.mail.is_active() && self.mail.backlog(self.partition.records.table()).is_used
+        is_backup
+            && self.messages.is_active()
+            && self.messages.backlog(self.partition.records.table()).is_used
     }
 
     /// Answers a batch that only has queries.
@@ -211,19 +214,19 @@ impl EntityHost {
     /// Handles a request whose rows are in memory.
     fn handle_cached(&mut self, delivery: Delivery) {
         match delivery.message {
-            WAIT => self.waits.handle_wait(&self.partition, &mut self.mail, delivery),
-            WATCH => self.watches.handle_watch(&self.partition, &mut self.mail, delivery),
-            QUERY_FOR_WATCH => long_polls::handle_query(&self.partition, &mut self.mail, delivery),
+            WAIT => self.waits.handle_wait(&self.partition, &mut self.messages, delivery),
+            WATCH => self.watches.handle_watch(&self.partition, &mut self.messages, delivery),
+            QUERY_FOR_WATCH => long_polls::handle_query(&self.partition, &mut self.messages, delivery),
             ORDER => {
-                dead_letters::carry_out(
+                orders::carry_out(
                     &self.partition,
-                    &mut self.mail,
+                    &mut self.messages,
                     &self.active,
                     &self.suspects,
                     delivery,
                 );
             }
-            DROP_DELAYED => delayed::handle_drop(&self.partition, &mut self.mail, delivery),
+            DROP_DELAYED => delayed::handle_drop(&self.partition, &mut self.messages, delivery),
             RESTORE => self.write_parts(delivery),
             message if Clear::is_id(message) => self.clear_entities(delivery),
             _ => delivery.reply(Err(malformed())),
@@ -271,7 +274,7 @@ impl EntityHost {
             Finished::Counts { exact: None, .. } => {}
             Finished::Unchecked(round) => records.unreadable.handle_round(&records.store.table, now, &round),
             Finished::Delayed(until) => {
-                if self.mail.handle_fetched() {
+                if self.messages.handle_fetched() {
                     self.release_delayed(until);
                 }
             }

@@ -21,10 +21,10 @@ use crate::entities::handlers::activations::Activations;
 use crate::entities::handlers::batch::HandlerBatch;
 use crate::entities::indexes::changes::IndexChanges;
 use crate::entities::kind::index_functions;
-use crate::entities::messages::store::{Mail, MailEntry};
+use crate::entities::messages::store::{MessageEntry, MessageStore};
 use crate::entities::partition::Partition;
-use crate::entities::partition::store::malformed;
 use crate::entities::projections::writes::{self, Additions, Projections};
+use crate::entities::replies::malformed;
 use crate::table::Table;
 
 const ONLY_IN_RESTORE: &str = "messages are replaced only by a restore that has paused the application and dropped the \
@@ -85,7 +85,7 @@ impl EntityHost {
     fn log_parts(&mut self, mut delivery: Delivery, parts: &[Bytes], reply: Bytes) {
         let announce = |changes: &mut IndexChanges| self.indexes.handle_changes(changes, &self.alarm);
         let restoring =
-            restoring(&self.partition, &self.mail, &self.active, &mut self.projections, parts, announce);
+            restoring(&self.partition, &self.messages, &self.active, &mut self.projections, parts, announce);
         let Restoring { changes, moves, replaced } = match restoring {
             Ok(restoring) => restoring,
             Err(why) => return delivery.reply(Err(why)),
@@ -99,14 +99,14 @@ impl EntityHost {
         let logged = if moves == Moves::default() {
             log.finish(answer, changes)
         } else {
-            self.mail.log(&mut log, MailEntry { answer, changes, moves, receiver: PREFIX })
+            self.messages.log(&mut log, MessageEntry { answer, changes, moves, receiver: PREFIX })
         };
         // Checking the records runs the application's code, which must not hold up the replica.
         drop(log);
 
         // Letters are read again once, when the restore has written all of them.
-        if has_dropped_letters(&self.partition, &self.mail) {
-            self.mail.mark_stale();
+        if has_dropped_letters(&self.partition, &self.messages) {
+            self.messages.mark_stale();
         }
         if logged.is_err() {
             return;
@@ -118,7 +118,7 @@ impl EntityHost {
             self.partition.records.handle_logged(former.as_ref(), &record);
             self.partition.records.check_readable(Some(&record).filter(|record| !record.is_deletion()));
             self.waits.wake(&self.partition, &id);
-            self.watches.wake(&self.partition, &mut self.mail, &id);
+            self.watches.wake(&self.partition, &mut self.messages, &id);
         }
     }
 
@@ -128,18 +128,18 @@ impl EntityHost {
             Ok(changes) => changes,
             Err(why) => return self.partition.reject(delivery, why),
         };
-        if let Err(error) = self.projections.abandon_cursors(&self.partition, &mut self.mail) {
+        if let Err(error) = self.projections.abandon_cursors(&self.partition, &mut self.messages) {
             tracing::debug!(%error, "cursors of projections not dropped, the restore retries");
             return self.partition.reject(delivery, CallError::Overloaded);
         }
-        let marks = self.mail.marks().for_restore(restore_stamp(&self.partition).unwrap_or_default());
+        let marks = self.messages.marks().for_restore(restore_stamp(&self.partition).unwrap_or_default());
         let moves = Moves { marks, ..Moves::default() };
-        if self.mail.log_request(
+        if self.messages.log_request(
             &self.partition,
             delivery,
-            MailEntry { changes, moves, ..MailEntry::default() },
+            MessageEntry { changes, moves, ..MessageEntry::default() },
         ) {
-            self.reload_mail();
+            self.reload_messages();
         }
     }
 }
@@ -200,14 +200,14 @@ fn restore_stamp(partition: &Partition) -> Option<u128> {
 
 /// True if the present restore has dropped this partition's letters. A letter that it writes twice is then stored once,
 /// because no handler takes it in between.
-fn has_dropped_letters(partition: &Partition, mail: &Mail) -> bool {
-    restore_stamp(partition) == Some(mail.marks().restored)
+fn has_dropped_letters(partition: &Partition, messages: &MessageStore) -> bool {
+    restore_stamp(partition) == Some(messages.marks().restored)
 }
 
 /// Returns the changes for a list of parts, and passes those of indexes to `announce`. After `Overloaded` the sender retries.
 fn restoring(
     partition: &Partition,
-    mail: &Mail,
+    messages: &MessageStore,
     active: &Activations,
     projections: &mut Projections,
     parts: &[Bytes],
@@ -247,10 +247,10 @@ fn restoring(
                 if !partition.log.has_tables() {
                     return Err(CallError::Rejected(needs_upgrade("a backup with messages").into()));
                 }
-                if !has_dropped_letters(partition, mail) {
+                if !has_dropped_letters(partition, messages) {
                     return Err(CallError::Rejected(ONLY_IN_RESTORE.into()));
                 }
-                if !writes::restore_cursor(partition, mail, change, &mut moves) {
+                if !writes::restore_cursor(partition, messages, change, &mut moves) {
                     changes.write_items(Payload::Encoded(bytes.slice_ref(change)), change.len())?;
                 }
             }
@@ -272,7 +272,7 @@ fn restoring(
     let mut items = Vec::new();
     for Replacement { former, record } in replaced.values() {
         let entry = &mut Additions { items: &mut items, moves: &mut moves };
-        projections.handle_replaced(partition, mail, former.as_ref(), record, entry);
+        projections.handle_replaced(partition, messages, former.as_ref(), record, entry);
     }
     for items in items {
         let growth = items.growth();

@@ -16,8 +16,9 @@ use tumen_core::supervision::ActorName;
 use super::EntityHost;
 use crate::alarm::Alarm;
 use crate::calls::delivery::Delivery;
-use crate::entities::handlers::activations::{ActivationPlace, Cause};
+use crate::entities::handlers::activations::Cause;
 use crate::entities::kind::Trigger;
+use crate::entities::partition::place::ActivationPlace;
 use crate::supervision::{Count, Watched};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +113,7 @@ impl EntityHost {
         while let Ok(entity) = self.restarts.try_recv() {
             let id = entity.entity_id();
             self.partition.watched.overseer().count(&entity, Count::Restart);
-            self.mail.inboxes.resume(&id, None);
+            self.messages.inboxes.resume(&id, None);
             self.active.find(&id).into_iter().for_each(|place| self.active[place].interrupt_tasks());
             if let Some(place) = self.active.find(&id)
                 && let Some(object) = self.active[place].entity.take()

@@ -6,47 +6,19 @@
 //! ```
 
 use std::sync::Arc;
-use std::task::{Wake, Waker};
-use std::time::Duration;
+use std::task::Waker;
 
-use parking_lot::Mutex;
-use tokio::time::Instant;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::supervision::{ActorName, Supervision};
 
 use super::EntityHost;
 use crate::calls::delivery::Delivery;
-use crate::clock::random_u64;
-use crate::entities::handlers::activations::{Activation, ActivationPlace, Cause};
+use crate::entities::handlers::activations::{Activation, Cause};
+use crate::entities::handlers::tasks::{EntityTasks, EntityWaker};
 use crate::entities::kind::Trigger;
-use crate::entities::partition::SLEEP_MAX;
+use crate::entities::partition::place::ActivationPlace;
 use crate::supervision::{Count, Interrupted};
-use crate::tasks::{NEWS_AT_ONCE, News, Owner, Spawner, Tasks};
-
-/// Shortest interval at which an entity is checked for the end of its tasks.
-const CHECK_AFTER_MIN: Duration = Duration::from_secs(1);
-
-/// The ids of the entities whose tasks have news.
-pub(super) type Woken = Arc<Mutex<Vec<Arc<str>>>>;
-
-/// The tasks of an active entity. They end when this is dropped.
-pub(crate) struct EntityTasks {
-    tasks: Tasks,
-    waker: Waker,
-    /// Number of their messages since other messages had a turn.
-    in_row: usize,
-    /// Number of restarts in a row.
-    failures: u32,
-    since: Instant,
-    /// Set from a failure until the entity has an object again.
-    restart_at: Option<Instant>,
-}
-
-struct EntityWaker {
-    id: Arc<str>,
-    woken: Woken,
-    host: Waker,
-}
+use crate::tasks::{News, Owner, Tasks};
 
 impl EntityHost {
     /// Starts or discards the tasks of a handler that is logged.
@@ -160,72 +132,5 @@ impl EntityHost {
         if let Some(object) = activation.entity.take() {
             activation.timers.begin(Some(&*object), false);
         }
-    }
-}
-
-impl Activation {
-    /// The spawner for a new object.
-    pub(crate) fn spawner(&self) -> Spawner {
-        self.tasks.as_ref().map(|linked| Spawner::of(linked.tasks.clone())).unwrap_or_default()
-    }
-
-    /// Time at which the host looks at the entity again, if tasks or streams keep it active.
-    pub(super) fn next_task_check(&self, now: Instant) -> Option<Instant> {
-        let is_busy = self.stop.is_none() && self.tasks.as_ref()?.tasks.is_in_use();
-        let pause = self.kind.idle_after.clamp(CHECK_AFTER_MIN, SLEEP_MAX);
-        self.restart_at().or(is_busy.then_some(now + pause))
-    }
-
-    fn restart_at(&self) -> Option<Instant> {
-        if self.stop.is_some() {
-            return None;
-        }
-        self.tasks.as_ref()?.restart_at
-    }
-
-    /// An operator restarts the entity. That continues at its next turn, because a handler may still run.
-    pub(super) fn interrupt_tasks(&mut self) {
-        if let Some(linked) = self.tasks.as_mut().filter(|it| it.tasks.is_in_use() || it.restart_at.is_some())
-        {
-            linked.failures = 0;
-            linked.tasks.restart();
-        }
-    }
-
-    fn postpone_restart(&mut self, now: Instant) {
-        if let Some(linked) = &mut self.tasks {
-            linked.failures = linked.failures.saturating_add(1);
-            linked.restart_at = Some(now + self.kind.supervision.pause(linked.failures, random_u64()));
-        }
-    }
-}
-
-impl EntityTasks {
-    fn take_news(&mut self) -> Option<News> {
-        if !self.tasks.has_news() {
-            return None;
-        }
-        // A task that sends without a pause would otherwise starve the entity's calls and letters.
-        if self.in_row == NEWS_AT_ONCE {
-            self.in_row = 0;
-            self.waker.wake_by_ref();
-            return None;
-        }
-        self.in_row += 1;
-        self.tasks.take_news()
-    }
-}
-
-impl Drop for EntityTasks {
-    fn drop(&mut self) {
-        self.tasks.end();
-    }
-}
-
-impl Wake for EntityWaker {
-    fn wake(self: Arc<Self>) {
-        // The id comes first, so that the host finds it when it wakes.
-        self.woken.lock().push(Arc::clone(&self.id));
-        self.host.wake_by_ref();
     }
 }

@@ -17,7 +17,7 @@ pub struct LetterBudget {
     limit: AtomicUsize,
     total: AtomicUsize,
     /// The bytes of each sender and name that has letters.
-    shares: Mutex<foldhash::HashMap<Share, usize>>,
+    time_slices: Mutex<foldhash::HashMap<Share, usize>>,
 }
 
 /// The hash of a sender's id, or of a letter's name.
@@ -31,12 +31,16 @@ enum Share {
 struct Charged {
     letter: Bytes,
     budget: Arc<LetterBudget>,
-    shares: Option<[Share; 2]>,
+    time_slices: Option<[Share; 2]>,
 }
 
 impl Default for LetterBudget {
     fn default() -> Self {
-        Self { limit: AtomicUsize::new(usize::MAX), total: AtomicUsize::new(0), shares: Mutex::default() }
+        Self {
+            limit: AtomicUsize::new(usize::MAX),
+            total: AtomicUsize::new(0),
+            time_slices: Mutex::default(),
+        }
     }
 }
 
@@ -63,26 +67,26 @@ impl LetterBudget {
             Share::Sender(_) => *share != no_sender && !BudgetUse { of_sender: len, ..unused }.has_room(),
             Share::Name(_) => !BudgetUse { of_name: len, ..unused }.has_room(),
         };
-        self.shares.lock().iter().filter(|(share, len)| is_full(share, **len)).count()
+        self.time_slices.lock().iter().filter(|(share, len)| is_full(share, **len)).count()
     }
 
     /// Returns the same letter, which counts for as long as it exists.
     pub(crate) fn charge(self: &Arc<Self>, letter: Bytes) -> Bytes {
         let size = letter.len() + LETTER_OVERHEAD;
-        let mut shares = None;
+        let mut time_slices = None;
         if self.total.fetch_add(size, Ordering::Relaxed)
             >= self.limit.load(Ordering::Relaxed) / ANONYMOUS_PART
         {
             // Letters that wait for an entity itself must not keep its handlers from sending.
-            shares = Letter::decode(&letter)
+            time_slices = Letter::decode(&letter)
                 .map(|Letter { from, to, name, .. }| shares_of(if from == to { "" } else { from }, name));
         }
 
-        if let Some(shares) = shares {
-            let mut all = self.shares.lock();
-            shares.into_iter().for_each(|share| *all.entry(share).or_default() += size);
+        if let Some(time_slices) = time_slices {
+            let mut all = self.time_slices.lock();
+            time_slices.into_iter().for_each(|share| *all.entry(share).or_default() += size);
         }
-        Bytes::from_owner(Charged { letter, budget: Arc::clone(self), shares })
+        Bytes::from_owner(Charged { letter, budget: Arc::clone(self), time_slices })
     }
 
     /// Returns the figures for a further letter with this sender and name. The sender is empty outside a handler.
@@ -92,7 +96,7 @@ impl LetterBudget {
             return unused;
         }
 
-        let all = self.shares.lock();
+        let all = self.time_slices.lock();
         let [of_sender, of_name] = shares_of(sender, name).map(|share| all.get(&share).copied().unwrap_or(0));
         BudgetUse { of_sender: if sender.is_empty() { 0 } else { of_sender }, of_name, ..unused }
     }
@@ -118,9 +122,9 @@ impl Drop for Charged {
         let size = self.letter.len() + LETTER_OVERHEAD;
         self.budget.total.fetch_sub(size, Ordering::Relaxed);
 
-        let Some(shares) = self.shares else { return };
-        let mut all = self.budget.shares.lock();
-        for share in shares {
+        let Some(time_slices) = self.time_slices else { return };
+        let mut all = self.budget.time_slices.lock();
+        for share in time_slices {
             let left = all.remove(&share).unwrap_or(size) - size;
             if left > 0 {
                 all.insert(share, left);

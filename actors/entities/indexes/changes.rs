@@ -1,7 +1,7 @@
 //! Derives the changes of a kind's indexes from an entity's former and next state. It reads no row.
 
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::indexes::{Progress, UNSAMPLED, VALUE_LEN_MAX, VALUES_MAX, row_of};
+use tumen_core::entities::indexes::{Progress, UNSAMPLED, row_of};
 use tumen_core::entities::messages::MARKS;
 use tumen_core::partitions::refusal::{invalid, refused};
 use tumen_core::partitions::request::CallError;
@@ -10,36 +10,15 @@ use tumen_core::table::collections::ItemChanges;
 use tumen_core::table::{CollectionId, Row};
 
 use super::index::Index;
-use crate::entities::kind::index_functions::{self, HANGS_AFTER, Lane};
-use crate::entities::kind::{EntityKind, EntityScope};
+use crate::entities::kind::EntityKind;
+use crate::entities::kind::index_functions::{self, Lane};
+use crate::entities::kind::index_functions::{has_same_state, values_of};
 use crate::entities::partition::oversight::Oversight;
-use crate::supervision::{Panic, catch_panic};
+use crate::entities::scope::EntityScope;
+use crate::entities::scope::index_values::{IndexError, IndexValues};
 
 /// Length of the rows in one entry of a restore, in bytes. Beyond it they might not fit, so their index is rebuilt.
 const RESTORED_LEN_MAX: usize = 2 << 20;
-
-/// The encoded values of one entity in one index.
-pub type IndexValues = Result<Vec<Vec<u8>>, IndexError>;
-
-/// Reason why an entity can't be indexed.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum IndexError {
-    /// This program can't decode or migrate its state.
-    #[error("its state cannot be read: {0}")]
-    Unreadable(String),
-    /// The application's code panicked.
-    #[error("its function panicked: {0}")]
-    Panicked(String),
-    /// The application's code has not returned, for this entity or for too many others.
-    #[error("its function does not return within {HANGS_AFTER:?}")]
-    Hangs,
-    /// A value has this many bytes.
-    #[error("a value has {0} bytes, and at most {VALUE_LEN_MAX} are allowed")]
-    TooLong(usize),
-    /// It has this many values.
-    #[error("it has {0} values, and at most {VALUES_MAX} are allowed")]
-    TooMany(usize),
-}
 
 /// The changes of indexes in one log entry.
 #[derive(Default)]
@@ -183,38 +162,6 @@ async fn values_in_write(oversight: &Oversight, record: Option<&EntityRecord>) -
     let values = index_functions::run(Lane::Writes, overseer, kind, vec![record.clone()]).await;
     let values = values.ok().and_then(|mut all| all.pop());
     values.unwrap_or_else(|| vec![Err(IndexError::Hangs); kind.indexes.len()])
-}
-
-/// The sorted values of an entity in each index of its kind. It runs the application's code.
-pub(crate) fn values_of(kind: &EntityKind, record: Option<&EntityRecord>) -> Vec<IndexValues> {
-    let Some(record) = record.filter(|record| !record.is_deletion()) else {
-        return vec![Ok(Vec::new()); kind.indexes.len()];
-    };
-    if index_functions::hangs_for(record) {
-        return vec![Err(IndexError::Hangs); kind.indexes.len()];
-    }
-    let why = match catch_panic(|| kind.code.index_values(record)) {
-        Ok(Ok(all)) => return all.into_iter().map(|values| within_limits(values?)).collect(),
-        Ok(Err(why)) => why.to_string(),
-        Err(Panic(why)) => why,
-    };
-    vec![Err(IndexError::Unreadable(why)); kind.indexes.len()]
-}
-
-fn within_limits(mut values: Vec<Vec<u8>>) -> IndexValues {
-    values.sort_unstable();
-    values.dedup();
-    match values.iter().map(Vec::len).max() {
-        Some(len) if len > VALUE_LEN_MAX => Err(IndexError::TooLong(len)),
-        _ if values.len() > VALUES_MAX => Err(IndexError::TooMany(values.len())),
-        _ => Ok(values),
-    }
-}
-
-pub(crate) fn has_same_state(former: Option<&EntityRecord>, record: &EntityRecord) -> bool {
-    let is_same =
-        |former: &EntityRecord| former.version() == record.version() && former.state() == record.state();
-    !record.is_deletion() && former.is_some_and(is_same)
 }
 
 fn absent_from<'a>(sorted: &'a [Vec<u8>], values: &'a [Vec<u8>]) -> impl Iterator<Item = &'a [u8]> {

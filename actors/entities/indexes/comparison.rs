@@ -5,9 +5,11 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::entities::indexes::requests::RowRange;
 use tumen_core::partitions::request::CallError;
 
-use super::changes::{IndexError, IndexValues, has_same_state};
 use super::index::Index;
+use crate::entities::kind::index_functions::RoundError;
+use crate::entities::kind::index_functions::has_same_state;
 use crate::entities::kind::index_functions::{self, Lane};
+use crate::entities::scope::index_values::IndexValues;
 use crate::table::TableError;
 
 /// Number of rows that are looked up concurrently.
@@ -50,20 +52,6 @@ pub struct Compared {
     pub count: usize,
     /// The key of an entity with a missing or wrong row.
     pub wrong: Option<String>,
-}
-
-/// Reason why a build or a comparison can't continue.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum RoundError {
-    /// The function hangs in an entity.
-    #[error("the entity {key:?} cannot be indexed: {}", IndexError::Hangs)]
-    Hangs {
-        /// The entity's key.
-        key: String,
-    },
-    /// A read or a write has failed.
-    #[error(transparent)]
-    Failed(#[from] CallError),
 }
 
 /// What a comparison has read.

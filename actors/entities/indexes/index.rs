@@ -1,38 +1,23 @@
-//! One index in a partition's table. `docs/internals/indexes.md` has the rules.
-//!
-//! | File | Job |
-//! |---|---|
-//! | `changes` | the rows of a write |
-//! | `rounds` | one round of a build or a check |
-//! | `sample` | chooses the rows and entities of a sample |
-//! | `comparison` | compares them with this program's function |
-//! | `found` | the query of an entity that a lookup has found |
-//! | `functions` | the threads on which that function runs |
-//!
-//! `host/indexes.rs` decides when they run.
+//! One index in a partition's table: its progress, and its lookups.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{Mutex, Semaphore};
 use tumen_core::entities::indexes::requests::{Find, Findings, PAGE_LEN_MAX, Wanted};
 use tumen_core::entities::indexes::{IndexInfo, Progress, STAMP, Stamp};
 use tumen_core::entities::messages::MARKS;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::CollectionId;
 
-use crate::entities::kind::{EntityKind, EntityKinds, Hosting};
-use crate::entities::partition::store::encode_reply;
+use crate::entities::hosting::Hosting;
+use crate::entities::kind::{EntityKind, EntityKinds};
+use crate::entities::replies::encode_reply;
 use crate::table::Table;
-use crate::watch;
 
 /// Number of rows that one request counts. Calls get their turn before the next one.
 const COUNTED_AT_ONCE: usize = 8192;
-/// Number of samples that the new primaries of a node take concurrently.
-const SAMPLED_TOGETHER: usize = 8;
-
 /// An index of this program. Cheap to clone.
 #[derive(Clone)]
 pub struct Index {
@@ -41,31 +26,6 @@ pub struct Index {
     /// Its place among those of its kind.
     pub(super) place: usize,
     pub(super) hosting: Arc<Hosting>,
-}
-
-/// What the indexes of a node's partitions share.
-#[derive(Debug)]
-pub struct SharedIndexes {
-    /// Locked during each round of a build, so that the partitions take turns.
-    pub(crate) builds: Arc<Mutex<()>>,
-    /// The same for the checks of new primaries.
-    pub(crate) checks: Arc<Mutex<()>>,
-    pub(super) samples: Semaphore,
-    pub(super) distrusted: watch::Sender<Distrusted>,
-}
-
-/// For each index, the [meanings](Stamp::meanings) of the rows in which a node has found a difference.
-pub(super) type Distrusted = BTreeMap<u64, BTreeSet<u32>>;
-
-impl Default for SharedIndexes {
-    fn default() -> Self {
-        Self {
-            builds: Arc::default(),
-            checks: Arc::default(),
-            samples: Semaphore::new(SAMPLED_TOGETHER),
-            distrusted: watch::Sender::default(),
-        }
-    }
 }
 
 impl Index {

@@ -9,9 +9,11 @@ use tumen_core::entities::indexes::{Progress, row_of, split_row};
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::Row;
 
-use super::changes::{IndexValues, has_same_state, values_of};
-use super::comparison::{Evidence, IndexRow, IndexSource, RoundError};
+use super::comparison::{Evidence, IndexRow, IndexSource};
 use super::index::Index;
+use crate::entities::kind::index_functions::RoundError;
+use crate::entities::kind::index_functions::{has_same_state, values_of};
+use crate::entities::scope::index_values::IndexValues;
 use crate::table::{Table, TableError};
 
 /// Length of the records after which a round ends, in bytes. The rows of a build have the same limit.

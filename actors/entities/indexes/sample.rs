@@ -12,9 +12,10 @@ use tumen_core::entities::indexes::split_between;
 use tumen_core::partitions::request::CallError;
 use tumen_core::sorting::SharedSort;
 
-use super::comparison::{Compared, Evidence, IndexRow, IndexSource, RoundError};
+use super::comparison::{Compared, Evidence, IndexRow, IndexSource};
 use super::index::Index;
 use crate::clock;
+use crate::entities::kind::index_functions::RoundError;
 
 /// An entity counts once more for each such part of its length, in bytes. That bounds the memory of a sample.
 const COUNTED_LEN: usize = 32 << 10;

@@ -26,16 +26,18 @@ use tumen_core::partitions::transaction::Transaction;
 
 use self::maintained::{Comparison, Maintained, Round, Sample};
 use super::changes::IndexChanges;
-use super::index::{Distrusted, Index};
+use super::index::Index;
 use crate::alarm::Alarm;
 use crate::calls::delivery::{Answer, Delivery};
 use crate::compat::indexes::serves_older_caller;
-use crate::entities::handlers::activations::Activation;
+use crate::entities::hosting::indexes::Distrusted;
+use crate::entities::kind::EntityKind;
 use crate::entities::partition::Partition;
 use crate::entities::partition::reads::Reads;
-use crate::entities::partition::store::{encode_reply, malformed};
+use crate::entities::replies::{encode_reply, malformed};
 use crate::table::from_caches;
 use crate::{codec, upkeep, watch};
+use tumen_core::entities::EntityRecord;
 
 /// Pause before work that has failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -111,16 +113,14 @@ impl Indexes {
     pub(crate) fn complete(
         &self,
         partition: &Partition,
-        entity: &Activation,
+        kind: &EntityKind,
+        stored: Option<&EntityRecord>,
         changes: &mut Option<Box<IndexChanges>>,
     ) {
-        let is_missing = || matches!(partition.records.table().entity(&entity.id), Ok(None));
-        if self.may_have_lost_rows
-            && !entity.kind.indexes.is_empty()
-            && entity.stored.is_some()
-            && is_missing()
-        {
-            changes.get_or_insert_default().rebuild_all(&entity.kind);
+        let is_missing =
+            |stored: &EntityRecord| matches!(partition.records.table().entity(stored.id()), Ok(None));
+        if self.may_have_lost_rows && !kind.indexes.is_empty() && stored.is_some_and(is_missing) {
+            changes.get_or_insert_default().rebuild_all(kind);
         }
     }
 

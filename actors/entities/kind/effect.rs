@@ -13,8 +13,10 @@ use tumen_core::entities::effects::{AttemptId, EffectPolicy, Rank};
 use tumen_core::entities::messages::Letter;
 
 use crate::admission::limits::ConcurrencyLimit;
-use crate::entities::projections::reader::Batch;
 use crate::supervision::StopSignal;
+use crate::table::Table;
+use tumen_core::entities::EntityRecord;
+use tumen_core::entities::projections::{Delivered, Unread};
 
 /// A kind of effect that a node runs.
 pub struct EffectKind {
@@ -103,4 +105,21 @@ pub enum EffectError {
     /// The effect may have acted, and another attempt would end in the same way.
     #[error("{0}")]
     Fatal(String),
+}
+
+/// The changes for one attempt of a projection.
+#[derive(Default)]
+pub struct Batch {
+    /// The changes, in order.
+    pub changes: Vec<Unread>,
+    /// For [a state](tumen_core::entities::projections::Change::State): the entity, and a table that keeps its items as they were at that moment.
+    pub state: Option<(EntityRecord, Table)>,
+}
+
+impl Batch {
+    /// What its success means for the cursor, if it could have had `limit` changes.
+    pub(crate) fn delivered(&self, limit: u32) -> Delivered {
+        let (position, number) = self.changes.last().map_or((0, 0), |last| (last.position, last.number));
+        Delivered { position, number, limit }
+    }
 }

@@ -10,7 +10,6 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -20,14 +19,15 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::partitions::refusal::refused;
 use tumen_core::supervision::{ActorName, Trouble};
 
-use crate::entities::indexes::changes::{IndexValues, has_same_state, values_of};
-use crate::entities::indexes::comparison::RoundError;
 use crate::entities::kind::{EntityKind, EntityKinds};
+use crate::entities::scope::index_values::IndexValues;
+use crate::entities::scope::index_values::{HANGS_AFTER, IndexError};
 use crate::supervision::Overseer;
+use crate::supervision::{Panic, catch_panic};
 use crate::{clock, task};
+use tumen_core::entities::indexes::{VALUE_LEN_MAX, VALUES_MAX};
+use tumen_core::partitions::request::CallError;
 
-/// Time after which a function hangs. A handler blocks its thread after the same time.
-pub(crate) const HANGS_AFTER: Duration = Duration::from_secs(3);
 /// Number of tries to claim a thread. They take about as long as the way to another thread and back.
 const CLAIM_TRIES: usize = 500;
 
@@ -261,4 +261,50 @@ fn hangs(record: &EntityRecord) -> RoundError {
 
 fn no_thread(why: &dyn std::fmt::Display) -> RoundError {
     refused(format!("an index function has no thread: {why}")).into()
+}
+
+/// Reason why a build or a comparison can't continue.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum RoundError {
+    /// The function hangs in an entity.
+    #[error("the entity {key:?} cannot be indexed: {}", IndexError::Hangs)]
+    Hangs {
+        /// The entity's key.
+        key: String,
+    },
+    /// A read or a write has failed.
+    #[error(transparent)]
+    Failed(#[from] CallError),
+}
+
+/// The sorted values of an entity in each index of its kind. It runs the application's code.
+pub(crate) fn values_of(kind: &EntityKind, record: Option<&EntityRecord>) -> Vec<IndexValues> {
+    let Some(record) = record.filter(|record| !record.is_deletion()) else {
+        return vec![Ok(Vec::new()); kind.indexes.len()];
+    };
+    if hangs_for(record) {
+        return vec![Err(IndexError::Hangs); kind.indexes.len()];
+    }
+    let why = match catch_panic(|| kind.code.index_values(record)) {
+        Ok(Ok(all)) => return all.into_iter().map(|values| within_limits(values?)).collect(),
+        Ok(Err(why)) => why.to_string(),
+        Err(Panic(why)) => why,
+    };
+    vec![Err(IndexError::Unreadable(why)); kind.indexes.len()]
+}
+
+fn within_limits(mut values: Vec<Vec<u8>>) -> IndexValues {
+    values.sort_unstable();
+    values.dedup();
+    match values.iter().map(Vec::len).max() {
+        Some(len) if len > VALUE_LEN_MAX => Err(IndexError::TooLong(len)),
+        _ if values.len() > VALUES_MAX => Err(IndexError::TooMany(values.len())),
+        _ => Ok(values),
+    }
+}
+
+pub(crate) fn has_same_state(former: Option<&EntityRecord>, record: &EntityRecord) -> bool {
+    let is_same =
+        |former: &EntityRecord| former.version() == record.version() && former.state() == record.state();
+    !record.is_deletion() && former.is_some_and(is_same)
 }

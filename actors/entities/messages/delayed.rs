@@ -13,12 +13,12 @@ use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::Row;
 
 use super::dead_letters::page;
-use super::store::{Mail, MailEntry, letters};
+use super::store::{MessageEntry, MessageStore, letters};
 use crate::alarm::Alarm;
 use crate::calls::delivery::Delivery;
 use crate::codec;
 use crate::entities::partition::Partition;
-use crate::entities::partition::store::malformed;
+use crate::entities::replies::malformed;
 use crate::table::Table;
 
 /// Below this length no entity can have used up its share, so a new primary doesn't read the letters.
@@ -36,10 +36,10 @@ impl DelayedCount {
         if table.read().letters_len(Tray::DELAYED) == 0 { Self::Done } else { Self::Postponed }
     }
 
-    pub(crate) fn advance(&mut self, table: &Table, mail: &mut Mail, alarm: &Alarm) {
+    pub(crate) fn advance(&mut self, table: &Table, messages: &mut MessageStore, alarm: &Alarm) {
         if matches!(self, Self::Postponed) && table.read().letters_len(Tray::DELAYED) >= COUNTED_FROM_LEN {
             // From here on the shares have only the changes since this copy.
-            *mail.shared.delayed() = DelayedShares::default();
+            *messages.shared.delayed() = DelayedShares::default();
             let copy = table.copy();
             *self = Self::Running(Box::pin(async move { copy.run(count).await }));
         }
@@ -47,9 +47,9 @@ impl DelayedCount {
         if let Self::Running(counting) = self
             && let Poll::Ready(mut counted) = counting.poll_unpin(&mut alarm.context())
         {
-            counted.merge(&mail.shared.delayed());
-            *mail.shared.delayed() = counted;
-            mail.mark_changed();
+            counted.merge(&messages.shared.delayed());
+            *messages.shared.delayed() = counted;
+            messages.mark_changed();
             *self = Self::Done;
         }
     }
@@ -57,11 +57,11 @@ impl DelayedCount {
 
 /// Letters that can't be read count only towards the partition's limit.
 fn count(table: &Table) -> DelayedShares {
-    let mut shares = DelayedShares::default();
+    let mut time_slices = DelayedShares::default();
     letters(table, Tray::DELAYED, Unbounded)
         .map_while(Result::ok)
-        .for_each(|(_, _, letter)| shares.add(&letter));
-    shares
+        .for_each(|(_, _, letter)| time_slices.add(&letter));
+    time_slices
 }
 
 /// Answers a [`Search`]. It may wait for the disk.
@@ -85,13 +85,13 @@ pub(crate) fn prefetch(table: &Table, body: &[u8]) {
     drop(find(table, body));
 }
 
-pub(crate) fn handle_drop(partition: &Partition, mail: &mut Mail, mut delivery: Delivery) {
+pub(crate) fn handle_drop(partition: &Partition, messages: &mut MessageStore, mut delivery: Delivery) {
     let (moves, row) = match find(partition.records.table(), &delivery.take_body()) {
         Ok(found) => found,
         Err(why) => return partition.reject(delivery, why),
     };
-    if mail.log_request(partition, delivery, MailEntry { moves, ..MailEntry::default() }) {
-        mail.shared.delayed().remove(row.value());
+    if messages.log_request(partition, delivery, MessageEntry { moves, ..MessageEntry::default() }) {
+        messages.shared.delayed().remove(row.value());
     }
 }
 

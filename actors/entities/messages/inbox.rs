@@ -10,30 +10,34 @@ use tumen_core::entities::split_id;
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::store::{MOVED_AT_ONCE, MOVED_LEN, Mail, MailEntry};
+use super::store::{MOVED_AT_ONCE, MOVED_LEN, MessageEntry, MessageStore};
 use crate::calls::delivery::Delivery;
 use crate::calls::state_machine::DurableLog;
 use crate::codec;
-use crate::entities::backup::cuts::Cuts;
 use crate::entities::partition::Partition;
-use crate::entities::partition::store::{encode_reply, malformed};
+use crate::entities::replies::{encode_reply, malformed};
 use crate::entities::scope::outgoing::{backlog_full, seal};
 
 /// Batches of letters that are not accepted yet.
 #[derive(Default)]
-pub(crate) struct Arrivals {
+pub(crate) struct InboxWriter {
     arrived: Vec<Delivery>,
 }
 
-impl Arrivals {
+impl InboxWriter {
     /// Keeps a batch until the end of the event.
-    pub(crate) fn push(&mut self, mail: &mut Mail, delivery: Delivery) {
+    pub(crate) fn push(&mut self, messages: &mut MessageStore, delivery: Delivery) {
         self.arrived.push(delivery);
-        mail.activate();
+        messages.activate();
     }
 
     /// Accepts the batches that have arrived. Returns the number of new letters.
-    pub(crate) fn accept(&mut self, partition: &Partition, mail: &mut Mail, cuts: &Cuts) -> usize {
+    pub(crate) fn accept(
+        &mut self,
+        partition: &Partition,
+        messages: &mut MessageStore,
+        is_held: bool,
+    ) -> usize {
         let mut accepted = 0;
         let mut arrived = std::mem::take(&mut self.arrived).into_iter().peekable();
         while arrived.peek().is_some() {
@@ -46,18 +50,18 @@ impl Arrivals {
                 && let Some(mut delivery) = arrived.next()
             {
                 len += delivery.body.len();
-                match add_batch(partition, mail, &delivery.take_body(), &mut moves) {
+                match add_batch(partition, messages, &delivery.take_body(), &mut moves) {
                     Ok(()) => senders.push(delivery),
                     Err(why) => delivery.reply(Err(why)),
                 }
             }
 
             let count = moves.added.len();
-            match log_accepted(partition, mail, cuts, moves) {
+            match log_accepted(partition, messages, is_held, moves) {
                 Ok(receipt) => {
                     accepted += count;
                     // A sender deletes confirmed letters, so a failover must not lose them here (O6).
-                    senders.into_iter().for_each(|it| mail.quorum.hold(it, Ok(receipt.clone())));
+                    senders.into_iter().for_each(|it| messages.quorum.hold(it, Ok(receipt.clone())));
                 }
                 Err(why) => senders.into_iter().for_each(|it| it.reply(Err(why.clone()))),
             }
@@ -67,7 +71,12 @@ impl Arrivals {
 }
 
 /// Adds the letters of a batch that neither the log nor `moves` has, and their mark.
-fn add_batch(partition: &Partition, mail: &Mail, body: &[u8], moves: &mut Moves) -> Result<(), CallError> {
+fn add_batch(
+    partition: &Partition,
+    messages: &MessageStore,
+    body: &[u8],
+    moves: &mut Moves,
+) -> Result<(), CallError> {
     let (mut batch, earlier) = match codec::decode_body::<(Batch, u64)>(body) {
         Ok((batch, earlier)) => (batch, Some(earlier)),
         Err(_) => (codec::decode_body(body).map_err(|_| malformed())?, None),
@@ -75,7 +84,7 @@ fn add_batch(partition: &Partition, mail: &Mail, body: &[u8], moves: &mut Moves)
 
     let offered = batch.letters.len();
     // A batch and its repetition can meet in one entry, whose marks the log doesn't have yet (O5).
-    for marks in [mail.marks(), &moves.marks] {
+    for marks in [messages.marks(), &moves.marks] {
         let known = batch.letters.len() - batch.new_for(marks).ok_or(CallError::Overloaded)?.len();
         batch.letters.drain(..known);
     }
@@ -85,10 +94,11 @@ fn add_batch(partition: &Partition, mail: &Mail, body: &[u8], moves: &mut Moves)
         return Err(malformed());
     }
     let Some((last, _)) = batch.letters.last() else { return Ok(()) };
-    check_room(partition, mail, batch.source, moves)?;
+    check_room(partition, messages, batch.source, moves)?;
 
     // The entry's own marks come first, because they are newer than the logged ones.
-    let newest = [&moves.marks, mail.marks()].into_iter().find(|it| it.accepted.contains_key(&batch.source));
+    let newest =
+        [&moves.marks, messages.marks()].into_iter().find(|it| it.accepted.contains_key(&batch.source));
     let former = newest.map_or(Some(Tally::default()), |marks| marks.tallies.get(&batch.source).copied());
     let new = batch.letters.len() as u64;
     let tally =
@@ -101,39 +111,48 @@ fn add_batch(partition: &Partition, mail: &Mail, body: &[u8], moves: &mut Moves)
 
 /// Refuses a batch while the partition needs a full node. If its source needs one too, the letters only change their place,
 /// and must do so to be handled. They then enter as fast as the inboxes empty.
-fn check_room(partition: &Partition, mail: &Mail, source: u32, moves: &Moves) -> Result<(), CallError> {
+fn check_room(
+    partition: &Partition,
+    messages: &MessageStore,
+    source: u32,
+    moves: &Moves,
+) -> Result<(), CallError> {
     let Err(why) = partition.log.check_room() else { return Ok(()) };
-    let (_, waiting) = mail.inboxes.size();
+    let (_, waiting) = messages.inboxes.size();
     let is_move = !partition.log.has_room_in(PartitionId::user(source));
     if is_move && waiting + moves.growth() < MOVED_LEN { Ok(()) } else { Err(why) }
 }
 
 /// Logs accepted letters, and returns their receipt.
-fn log_accepted(partition: &Partition, mail: &mut Mail, cuts: &Cuts, moves: Moves) -> Reply {
+fn log_accepted(partition: &Partition, messages: &mut MessageStore, is_held: bool, moves: Moves) -> Reply {
     if !moves.added.is_empty() {
         // During a cut no letter may pass from one partition's copy to another's (O9).
-        if cuts.is_holding(partition.now.instant) || !partition.log.has_tables() {
+        if is_held || !partition.log.has_tables() {
             return Err(CallError::Overloaded);
         }
         partition.check_first_entity()?;
         partition.records.begin_entry(&mut partition.records.room()).reserve(moves.growth())?;
-        mail.log_moves(partition, moves, "")?;
+        messages.log_moves(partition, moves, "")?;
     }
-    encode_reply(&Receipt { full: mail.inboxes.full().clone() })
+    encode_reply(&Receipt { full: messages.inboxes.full().clone() })
 }
 
 /// Answers a request for the counts of the accepted letters.
-pub(crate) fn count_received(mail: &Mail) -> Reply {
-    let marks = mail.marks();
+pub(crate) fn count_received(messages: &MessageStore) -> Reply {
+    let marks = messages.marks();
     encode_reply(&Received { marks: marks.accepted.clone(), tallies: marks.tallies.clone() })
 }
 
 /// Stores a message from outside a handler. Returns whether it is new.
-pub(crate) fn handle_posted(partition: &Partition, mail: &mut Mail, mut delivery: Delivery) -> bool {
-    match posting(partition, mail, &mut delivery) {
+pub(crate) fn handle_posted(
+    partition: &Partition,
+    messages: &mut MessageStore,
+    mut delivery: Delivery,
+) -> bool {
+    match posting(partition, messages, &mut delivery) {
         Ok(moves) => {
             drop(delivery.take_body());
-            mail.log_request(partition, delivery, MailEntry { moves, ..MailEntry::default() })
+            messages.log_request(partition, delivery, MessageEntry { moves, ..MessageEntry::default() })
         }
         Err(why) => {
             partition.reject(delivery, why);
@@ -142,7 +161,11 @@ pub(crate) fn handle_posted(partition: &Partition, mail: &mut Mail, mut delivery
     }
 }
 
-fn posting(partition: &Partition, mail: &Mail, delivery: &mut Delivery) -> Result<Moves, CallError> {
+fn posting(
+    partition: &Partition,
+    messages: &MessageStore,
+    delivery: &mut Delivery,
+) -> Result<Moves, CallError> {
     let posted: Posted<'_> = codec::decode_borrowed(&delivery.body).map_err(|_| malformed())?;
     let (kind, key) = split_id(posted.to).ok_or_else(malformed)?;
     if let Some(note) = &mut delivery.key_note {
@@ -152,14 +175,14 @@ fn posting(partition: &Partition, mail: &Mail, delivery: &mut Delivery) -> Resul
         return Err(refused(needs_upgrade("sending a message")));
     }
     partition.check_first_entity()?;
-    if posted.delay.is_zero() && mail.inboxes.full().contains_key(posted.to) {
+    if posted.delay.is_zero() && messages.inboxes.full().contains_key(posted.to) {
         return Err(backlog_full(posted.to));
     }
     let (due, letter) = seal(&posted, "", partition.unix(), delivery.callers.trace(), "")?;
     if due.is_some() {
-        mail.shared.check_delayed(partition.records.table(), posted.to, letter.len())?;
+        messages.shared.check_delayed(partition.records.table(), posted.to, letter.len())?;
     } else {
-        mail.shared.check_budget("", posted.name, false)?;
+        messages.shared.check_budget("", posted.name, false)?;
     }
     let moves = Moves { added: vec![(due.map_or(Tray::Inbox, Tray::Delayed), letter)], ..Moves::default() };
     partition.log.check_room()?;

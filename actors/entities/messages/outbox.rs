@@ -17,11 +17,11 @@ use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::sorting::CollectOrdered;
 
-use super::store::{MOVED_AT_ONCE, Mail};
+use super::store::{MOVED_AT_ONCE, MessageStore};
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
 use crate::codec;
 use crate::entities::partition::Partition;
-use crate::entities::partition::store::{encode_reply, malformed};
+use crate::entities::replies::{encode_reply, malformed};
 use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
 
@@ -30,7 +30,7 @@ const DELETE_WITHIN: Duration = Duration::from_millis(100);
 
 /// The batches under way, and what follows from their receipts.
 #[derive(Default)]
-pub(crate) struct Couriers {
+pub(crate) struct OutboxSender {
     under_way: FuturesUnordered<BoxFuture<'static, Carried>>,
     /// Letters whose rows are still to be deleted.
     confirmed: Vec<(Tray, Number)>,
@@ -46,12 +46,12 @@ struct Carried {
     receipt: Option<Receipt>,
 }
 
-impl Couriers {
+impl OutboxSender {
     /// Sends what a write quorum has. Returns the next time at which the couriers need the worker.
     pub(crate) fn send(
         &mut self,
         partition: &Partition,
-        mail: &mut Mail,
+        messages: &mut MessageStore,
         alarm: &mut Alarm,
         is_waiting_for_log: bool,
     ) -> Option<Instant> {
@@ -60,23 +60,25 @@ impl Couriers {
 
         // Nothing else wakes the worker when the other replicas have caught up.
         if is_waiting_for_log {
-            mail.quorum.want();
+            messages.quorum.want();
         }
-        let reached = mail.quorum.poll(&partition.log, &partition.lease_guard, &mut alarm.context());
+        let reached = messages.quorum.poll(&partition.log, &partition.lease_guard, &mut alarm.context());
 
         let pause = partition.lease_guard.restore_pause();
         let stamp = stamp(fence.generation, pause.version());
         let has_lease = partition.lease_guard.is_open_at(partition.now.lease);
         // During a restore, letters that it has yet to drop would carry a stamp that receivers accept (O11).
-        let may_send = !pause.blocks_calls() && !mail.is_stale() && has_lease;
+        let may_send = !pause.blocks_calls() && !messages.is_stale() && has_lease;
 
-        let mut outbox = mail.shared.outbox();
+        let mut outbox = messages.shared.outbox();
         if let Some(reached) = reached {
             outbox.handle_replicated(Number::first_at(LogPosition::new(fence.epoch, reached + 1)));
         }
-        for (target, letters) in if may_send { outbox.take_batches(partition.now.mail) } else { Vec::new() } {
+        for (target, letters) in
+            if may_send { outbox.take_batches(partition.now.messages) } else { Vec::new() }
+        {
             let batch = Batch { source: fence.partition.index, stamp, letters };
-            let earlier = partition.log.counts_letters().then(|| self.count_of(target, mail.marks()));
+            let earlier = partition.log.counts_letters().then(|| self.count_of(target, messages.marks()));
             self.under_way.push(Box::pin(carry(partition.router.clone(), target, batch, earlier)));
         }
         let (unsent, _) = outbox.size();
@@ -85,12 +87,12 @@ impl Couriers {
         drop(outbox);
 
         // This sends the new batches. A receipt that arrives here may leave letters behind.
-        let has_receipts = self.take_receipts(partition, mail, alarm);
-        let report_at = mail.report(partition.records.table(), now);
-        let next_at = mail.shared.outbox().next_at();
+        let has_receipts = self.take_receipts(partition, messages, alarm);
+        let report_at = messages.report(partition.records.table(), now);
+        let next_at = messages.shared.outbox().next_at();
         let lanes = if may_send { next_at.map(|at| partition.now.instant_of(at)) } else { None };
 
-        let is_blocked = has_unsent || mail.quorum.is_refused() || mail.is_stale();
+        let is_blocked = has_unsent || messages.quorum.is_refused() || messages.is_stale();
         if is_blocked && !has_lease {
             alarm.set_for_upkeep(LEASE_CHECK_EVERY);
         }
@@ -106,17 +108,22 @@ impl Couriers {
     }
 
     /// Returns whether a batch has ended.
-    pub(crate) fn take_receipts(&mut self, partition: &Partition, mail: &mut Mail, alarm: &Alarm) -> bool {
+    pub(crate) fn take_receipts(
+        &mut self,
+        partition: &Partition,
+        messages: &mut MessageStore,
+        alarm: &Alarm,
+    ) -> bool {
         let mut has_ended = false;
         while let Poll::Ready(Some(Carried { target, receipt })) =
             self.under_way.poll_next_unpin(&mut alarm.context())
         {
-            let confirmed = mail.shared.outbox().handle_receipt(partition.now.mail, target, receipt);
-            let count = self.count_of(target, mail.marks()) + confirmed.len() as u64;
+            let confirmed = messages.shared.outbox().handle_receipt(partition.now.messages, target, receipt);
+            let count = self.count_of(target, messages.marks()) + confirmed.len() as u64;
             self.counts.insert(target, count);
             self.confirmed.extend(confirmed);
             has_ended = true;
-            mail.mark_changed();
+            messages.mark_changed();
         }
         if !self.confirmed.is_empty() {
             self.delete_at.get_or_insert(partition.now.instant + DELETE_WITHIN);
@@ -124,22 +131,22 @@ impl Couriers {
         has_ended
     }
 
-    pub(crate) fn delete_confirmed(&mut self, partition: &Partition, mail: &mut Mail) {
+    pub(crate) fn delete_confirmed(&mut self, partition: &Partition, messages: &mut MessageStore) {
         let is_due = self.delete_at.take_if(|at| *at <= partition.now.instant).is_some();
         while self.confirmed.len() >= if is_due { 1 } else { MOVED_AT_ONCE } {
             // The oldest go first, so that the next primary finds a count and exactly the letters that follow it.
             let count = self.confirmed.len().min(MOVED_AT_ONCE);
             let removed = &self.confirmed[..count];
             // This mark is written once. With it a backup needs a cut even after the last letter has left.
-            let mut marks = Marks { has_sent: !mail.marks().has_sent, ..Marks::default() };
+            let mut marks = Marks { has_sent: !messages.marks().has_sent, ..Marks::default() };
             for (tray, _) in removed {
                 if let Tray::Outbox(target) = tray {
-                    let logged = || mail.marks().confirmed.get(target).copied().unwrap_or(0);
+                    let logged = || messages.marks().confirmed.get(target).copied().unwrap_or(0);
                     *marks.confirmed.entry(*target).or_insert_with(logged) += 1;
                 }
             }
             let moves = Moves { removed: removed.into(), marks, ..Moves::default() };
-            if mail.log_moves(partition, moves, "").is_err() {
+            if messages.log_moves(partition, moves, "").is_err() {
                 return;
             }
             self.confirmed.drain(..count);
@@ -147,14 +154,14 @@ impl Couriers {
     }
 
     /// Answers a request for the counts of the sent letters.
-    pub(crate) fn count_sent(&self, mail: &Mail, body: &[u8]) -> Reply {
+    pub(crate) fn count_sent(&self, messages: &MessageStore, body: &[u8]) -> Reply {
         let marks: BTreeMap<u32, Number> = codec::decode_body(body).map_err(|_| malformed())?;
-        let outbox = mail.shared.outbox();
+        let outbox = messages.shared.outbox();
         let sent = |target: &u32| {
             let covered = marks.get(target).map_or(0, |mark| outbox.count_up_to(*target, *mark)) as u64;
-            (*target, Sent { confirmed: self.count_of(*target, mail.marks()), covered })
+            (*target, Sent { confirmed: self.count_of(*target, messages.marks()), covered })
         };
-        let targets = marks.keys().chain(mail.marks().confirmed.keys()).chain(self.counts.keys());
+        let targets = marks.keys().chain(messages.marks().confirmed.keys()).chain(self.counts.keys());
         encode_reply(&targets.map(sent).collect_map())
     }
 

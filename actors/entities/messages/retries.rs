@@ -17,9 +17,9 @@ use tumen_core::partitions::refusal::{NO_SUCH_ENTITY, Refusal};
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::Supervision;
 
-use super::store::Mail;
+use super::store::InboxLetter;
+use super::store::MessageStore;
 use crate::clock;
-use crate::entities::handlers::activations::InboxLetter;
 use crate::entities::partition::Partition;
 use crate::entities::partition::oversight::Ending;
 
@@ -64,7 +64,7 @@ impl Verdict {
 /// Returns what becomes of a letter that its receiver didn't take. `None`: it stays, and pauses.
 pub(crate) fn judge(
     partition: &Partition,
-    mail: &mut Mail,
+    messages: &mut MessageStore,
     failed: &InboxLetter,
     verdict: Verdict,
 ) -> Option<Moves> {
@@ -95,18 +95,18 @@ pub(crate) fn judge(
         Verdict::LacksRoom(why) => (why, Duration::MAX),
     };
 
-    mail.mark_changed();
+    messages.mark_changed();
     let pause =
         |failures| Some(own_pauses(partition, letter.receiver().0)?.pause(failures, clock::random_u64()));
-    let failure = mail.inboxes.handle_failed(
-        partition.now.mail,
+    let failure = messages.inboxes.handle_failed(
+        partition.now.messages,
         letter.to,
         failed.number,
         why.clone(),
         lacks_room,
         pause,
     )?;
-    if partition.now.mail.since(failure.since) >= retry_for {
+    if partition.now.messages.since(failure.since) >= retry_for {
         return burying(partition, failed.number, &letter, &why);
     }
 

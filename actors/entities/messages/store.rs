@@ -15,13 +15,12 @@ use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::{CollectionId, Row};
 
-use super::replicated::QuorumWaits;
+use super::quorum_waits::QuorumWaits;
 use crate::calls::delivery::{Answer, Delivery};
-use crate::entities::handlers::activations::InboxLetter;
-use crate::entities::kind::Hosting;
+use crate::entities::hosting::Hosting;
 use crate::entities::partition::Partition;
 use crate::entities::partition::reads::{Finished, Reads};
-use crate::entities::scope::outgoing::SharedMail;
+use crate::entities::scope::outgoing::SharedMessages;
 use crate::replication::LockedLog;
 use crate::table::{Table, TableError};
 
@@ -36,7 +35,7 @@ const LAG_MAX: u64 = 4096;
 
 /// A log entry that moves letters.
 #[derive(Default)]
-pub(crate) struct MailEntry<'a> {
+pub(crate) struct MessageEntry<'a> {
     pub(crate) answer: Option<Answer>,
     /// The other changes. They must leave room for the moves.
     pub(crate) changes: Changes,
@@ -45,8 +44,8 @@ pub(crate) struct MailEntry<'a> {
     pub(crate) receiver: &'a str,
 }
 
-pub(crate) struct Mail {
-    pub(crate) shared: SharedMail,
+pub(crate) struct MessageStore {
+    pub(crate) shared: SharedMessages,
     pub(crate) inboxes: Inboxes,
     marks: Marks,
     /// No delayed letter is due before this time. `None`: there is none.
@@ -69,10 +68,10 @@ pub(crate) struct Mail {
     report_at: Option<Instant>,
 }
 
-impl Mail {
+impl MessageStore {
     pub(crate) fn new(table: &Table, hosting: &Arc<Hosting>) -> Self {
-        let mut mail = Self {
-            shared: SharedMail::new(&hosting.letter_budget),
+        let mut messages = Self {
+            shared: SharedMessages::new(&hosting.letter_budget),
             inboxes: Inboxes::default(),
             marks: Marks::default(),
             next_delayed: None,
@@ -86,8 +85,8 @@ impl Mail {
             reporter: hosting.backlogs.register(),
             report_at: None,
         };
-        mail.load(table);
-        mail
+        messages.load(table);
+        messages
     }
 
     pub(crate) const fn marks(&self) -> &Marks {
@@ -275,7 +274,7 @@ impl Mail {
         moves: Moves,
         receiver: &str,
     ) -> Result<(), CallError> {
-        self.log(&mut partition.lock_log(), MailEntry { moves, receiver, ..MailEntry::default() })
+        self.log(&mut partition.lock_log(), MessageEntry { moves, receiver, ..MessageEntry::default() })
     }
 
     /// Logs an entry for a request, unless it repeats one, and answers it. Returns whether the entry was logged.
@@ -283,7 +282,7 @@ impl Mail {
         &mut self,
         partition: &Partition,
         mut delivery: Delivery,
-        entry: MailEntry<'_>,
+        entry: MessageEntry<'_>,
     ) -> bool {
         let mut log = partition.lock_log();
         if let Err(outcome) = log.begin(&mut delivery) {
@@ -291,12 +290,12 @@ impl Mail {
             return false;
         }
         let answer = Some(Answer { delivery, reply: Ok(Bytes::new()) });
-        self.log(&mut log, MailEntry { answer, ..entry }).is_ok()
+        self.log(&mut log, MessageEntry { answer, ..entry }).is_ok()
     }
 
     /// As [`LockedLog::finish`], for an entry that also moves letters.
-    pub(crate) fn log(&mut self, log: &mut LockedLog<'_>, entry: MailEntry<'_>) -> Result<(), CallError> {
-        let MailEntry { answer, mut changes, moves, receiver } = entry;
+    pub(crate) fn log(&mut self, log: &mut LockedLog<'_>, entry: MessageEntry<'_>) -> Result<(), CallError> {
+        let MessageEntry { answer, mut changes, moves, receiver } = entry;
         // Letters are numbered by their entry's position, which is only known under the lock (O3).
         let first = Number::first_at(log.next_position());
         for change in moves.changes(first) {
@@ -381,7 +380,7 @@ impl Mail {
     }
 }
 
-impl Drop for Mail {
+impl Drop for MessageStore {
     fn drop(&mut self) {
         self.hosting.backlogs.remove(self.reporter);
     }
@@ -399,4 +398,11 @@ pub(crate) fn letters(
         Some((tray, number, Bytes::from_owner(row).slice(value_at..)))
     };
     table.items(collection, (start, Unbounded), false).filter_map(move |row| row.map(letter).transpose())
+}
+
+/// An encoded letter, and its number in the inbox.
+#[derive(Clone)]
+pub(crate) struct InboxLetter {
+    pub(crate) number: Number,
+    pub(crate) bytes: Bytes,
 }

@@ -10,9 +10,9 @@ use tumen_core::SortedMap;
 use tumen_core::entities::backup::{Cursor, Export, ExportPage, PartlyRead, encode_gap};
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::store::{PAGE_LEN_MAX, encode_reply, malformed};
 use crate::calls::export_parts::{Parts, parts_of};
 use crate::codec;
+use crate::entities::replies::{PAGE_LEN_MAX, encode_reply, malformed};
 use crate::table::{Scanned, Table};
 
 /// Number of copies that a partition keeps for further pages. One more replaces the one that would expire first. Each keeps its

@@ -5,8 +5,8 @@ use tumen_core::entities::indexes::found::{FoundBy, Withheld};
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::Reply;
 
-use crate::entities::indexes::changes::values_of;
 use crate::entities::kind::EntityKind;
+use crate::entities::kind::index_functions::values_of;
 
 /// Derives the values from the record that `query` reads, so no write can come between the two.
 pub(super) fn answer_if_matching(

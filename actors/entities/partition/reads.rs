@@ -15,13 +15,13 @@ use tumen_core::entities::requests::EXPORT;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::Partition;
+use super::place::ActivationPlace;
 use super::records::Records;
+use super::reminder_windows::Fetched;
 use super::unreadable::UnreadableEntities;
 use crate::alarm::Alarm;
 use crate::call_chain;
 use crate::calls::delivery::{Answer, Delivery};
-use crate::entities::handlers::activations::ActivationPlace;
-use crate::entities::schedules::stored::Fetched;
 use crate::table::{Table, TableError};
 
 /// Number of records that one job reads. They share one hand-off to a reader thread.

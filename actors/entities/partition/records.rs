@@ -15,7 +15,7 @@ use tumen_core::partitions::transaction::Transaction;
 use tumen_core::table::Part;
 
 use super::exports::Exports;
-use super::store::{EntityStore, malformed};
+use super::store::EntityStore;
 use super::unreadable::UnreadableEntities;
 use crate::call_chain;
 use crate::calls::StateMachine;
@@ -23,6 +23,7 @@ use crate::calls::delivery::Delivery;
 use crate::clock;
 use crate::codec::STATE_LEN_MAX;
 use crate::entities::kind::EntityKinds;
+use crate::entities::replies::malformed;
 use crate::table::{Lookup, Reader, Table, from_caches};
 
 /// Maximum length of a partition's entities and collections that have to fit into a state snapshot beside the other workers, in

@@ -3,9 +3,8 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use serde::Serialize;
 use tumen_core::Kind;
 use tumen_core::cluster::restore::Clear;
 use tumen_core::crashes::{Work, fingerprint};
@@ -36,12 +35,10 @@ use crate::calls::{
 };
 use crate::codec;
 use crate::entities::kind::{EntityKinds, EntityType};
+use crate::entities::replies::{PAGE_LEN_MAX, encode_reply, malformed};
 use crate::supervision::{Count, Fault, Overseer, Panic, catch_panic};
 use crate::table::{self, Table, TableError};
 use crate::usage::Receiver;
-
-/// Maximum length of a page without its last entity, in bytes.
-pub(crate) const PAGE_LEN_MAX: usize = 1 << 20;
 
 /// Returns the kind of worker that runs these kinds of entity.
 pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
@@ -232,14 +229,4 @@ impl RunningWorker for EntityStore {
     fn handle(&mut self, message: MessageId, body: Bytes) -> BoxFuture<'_, Reply> {
         Box::pin(std::future::ready(self.query(message, body)))
     }
-}
-
-pub(crate) fn malformed() -> CallError {
-    refused("the request for an entity is malformed; nothing changed")
-}
-
-pub(crate) fn encode_reply(value: &impl Serialize) -> Reply {
-    let mut bytes = BytesMut::new();
-    codec::encode_body_into(value, &mut bytes).map_err(|why| refused(why.to_string()))?;
-    Ok(bytes.freeze())
 }

@@ -18,7 +18,7 @@ use tumen_core::table::collections::ItemChanges;
 
 use super::reader::{Reader, too_much_unread};
 use crate::clock::random_u128;
-use crate::entities::messages::store::{Mail, MailEntry};
+use crate::entities::messages::store::{MessageEntry, MessageStore};
 use crate::entities::partition::Partition;
 use crate::entities::watches::events::last_id;
 use crate::table::TableError;
@@ -26,7 +26,7 @@ use crate::table::TableError;
 /// One entity in one projection, at the end of the log.
 pub(crate) struct Follower<'a> {
     partition: &'a Partition,
-    mail: &'a Mail,
+    messages: &'a MessageStore,
     name: &'a str,
     id: &'a str,
     /// `None`: the entity has no unread changes.
@@ -34,9 +34,14 @@ pub(crate) struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    pub(crate) fn find(partition: &'a Partition, mail: &'a Mail, name: &'a str, id: &'a str) -> Self {
-        let effect = mail.shared.effects().first_of(id, name).cloned();
-        Self { partition, mail, name, id, effect }
+    pub(crate) fn find(
+        partition: &'a Partition,
+        messages: &'a MessageStore,
+        name: &'a str,
+        id: &'a str,
+    ) -> Self {
+        let effect = messages.shared.effects().first_of(id, name).cloned();
+        Self { partition, messages, name, id, effect }
     }
 
     /// The entity has emitted events after those that this record has in the table. It has no cursor yet.
@@ -96,7 +101,7 @@ impl<'a> Follower<'a> {
     /// Drops the cursor. The entity must become owed in the same entry.
     pub(crate) fn abandon(&self, moves: &mut Moves) {
         if let Some(effect) = &self.effect {
-            remove(self.mail, effect, self.unused_position(), moves);
+            remove(self.messages, effect, self.unused_position(), moves);
         }
     }
 
@@ -107,7 +112,7 @@ impl<'a> Follower<'a> {
     /// A position above all that the projection may have seen for this key.
     fn unused_position(&self) -> u64 {
         let own = self.effect.as_ref().map_or(0, ceiling_of);
-        next_position(self.mail.marks().position, self.partition.unix()).max(own)
+        next_position(self.messages.marks().position, self.partition.unix()).max(own)
     }
 
     /// After an error, `moves` is unchanged.
@@ -116,18 +121,18 @@ impl<'a> Follower<'a> {
         let count = usize::from(self.effect.is_none());
         let former_len = self.effect.as_ref().map_or(0, |effect| effect.letter().body.len());
         let growth = letter.len().saturating_sub(former_len);
-        if !self.mail.shared.effects().has_room(self.id, self.name, count, growth) {
+        if !self.messages.shared.effects().has_room(self.id, self.name, count, growth) {
             return Err(self.refuse());
         }
 
         let takes_letter = !moves.removed.is_empty();
-        self.mail.shared.check_budget(self.id, self.name, takes_letter)?;
+        self.messages.shared.check_budget(self.id, self.name, takes_letter)?;
         self.put(letter, moves);
         Ok(())
     }
 
     fn refuse(&self) -> CallError {
-        self.mail.shared.effects().set_full(self.id, self.name);
+        self.messages.shared.effects().set_full(self.id, self.name);
         too_much_unread(self.id, self.name)
     }
 
@@ -169,15 +174,20 @@ fn ceiling_of(effect: &Effect) -> u64 {
 }
 
 /// Removes an effect. The next cursor of its key begins at `position` or above (J2).
-fn remove(mail: &Mail, effect: &Effect, position: u64, moves: &mut Moves) {
+fn remove(messages: &MessageStore, effect: &Effect, position: u64, moves: &mut Moves) {
     moves.removed.push((Tray::Inbox, effect.number));
-    if position > mail.marks().position {
+    if position > messages.marks().position {
         moves.marks.position = moves.marks.position.max(position);
     }
 }
 
 /// Moves a cursor behind a batch, and ends its effect if nothing is left.
-pub(crate) fn advancing(partition: &Partition, mail: &Mail, effect: &Effect, delivered: Delivered) -> Moves {
+pub(crate) fn advancing(
+    partition: &Partition,
+    messages: &MessageStore,
+    effect: &Effect,
+    delivered: Delivered,
+) -> Moves {
     let letter = effect.letter();
     let mut cursor = Cursor::of(&letter);
     cursor.advance(delivered);
@@ -190,7 +200,7 @@ pub(crate) fn advancing(partition: &Partition, mail: &Mail, effect: &Effect, del
 
     let mut moves = Moves::default();
     if last.is_some_and(|last| cursor.has_read(last)) {
-        remove(mail, effect, cursor.position + 1, &mut moves);
+        remove(messages, effect, cursor.position + 1, &mut moves);
         return moves;
     }
     let since = last.and_then(|last| cursor.renew_since(last, partition.unix()));
@@ -204,7 +214,7 @@ pub(crate) fn advancing(partition: &Partition, mail: &Mail, effect: &Effect, del
 /// for a dead letter.
 pub(crate) fn skipping(
     partition: &Partition,
-    mail: &Mail,
+    messages: &MessageStore,
     effect: &Effect,
 ) -> Result<Option<Moves>, CallError> {
     let letter = effect.letter();
@@ -226,7 +236,7 @@ pub(crate) fn skipping(
         _ => Bytes::new(),
     };
     let dead = Letter { cause: &effect.progress.error, since: partition.unix(), body: &body, ..letter };
-    let mut moves = advancing(partition, mail, effect, batch.delivered(1));
+    let mut moves = advancing(partition, messages, effect, batch.delivered(1));
     moves.added.push((Tray::Dead, dead.encode()));
     Ok(Some(moves))
 }
@@ -247,7 +257,7 @@ pub(super) fn owing<'a>(name: &str, ids: impl IntoIterator<Item = &'a str>) -> I
 /// Drops these cursors. Each entity becomes owed in the same entry, unless the partition has forgotten the projection (J4).
 pub(crate) fn log_abandoned(
     partition: &Partition,
-    mail: &mut Mail,
+    messages: &mut MessageStore,
     effects: &[Effect],
 ) -> Result<(), CallError> {
     let mut moves = Moves::default();
@@ -255,22 +265,22 @@ pub(crate) fn log_abandoned(
     let mut entry = partition.records.begin_entry(&mut room);
     for effect in effects {
         let Letter { name, from, .. } = effect.letter();
-        remove(mail, effect, ceiling_of(effect), &mut moves);
+        remove(messages, effect, ceiling_of(effect), &mut moves);
         if partition.records.table().item(MARKS, &Registration::key_of(name))?.is_some() {
             entry.write_items(owing(name, [from]).into(), 0)?;
         }
     }
-    let entry = MailEntry { changes: entry.finish(), moves, receiver: PREFIX, answer: None };
-    mail.log(&mut partition.lock_log(), entry)
+    let entry = MessageEntry { changes: entry.finish(), moves, receiver: PREFIX, answer: None };
+    messages.log(&mut partition.lock_log(), entry)
 }
 
 /// Gives the letters that attempts have planned the cursors that are now present, and drops those of removed effects.
-pub(crate) fn refresh(mail: &Mail, moves: &mut Moves) {
+pub(crate) fn refresh(messages: &MessageStore, moves: &mut Moves) {
     moves.rewritten.retain_mut(|(_, number, bytes)| {
         let Some(planned) = Letter::decode(bytes).filter(|letter| is_projection(letter.name)) else {
             return true;
         };
-        let ledger = mail.shared.effects();
+        let ledger = messages.shared.effects();
         let Some(present) = ledger.get(*number) else { return false };
         *bytes = Letter { cause: planned.cause, ..present.letter() }.encode();
         true

@@ -4,24 +4,17 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::projections::{CHANGES_LEN_MAX, Change, Cursor, Delivered, ProjectionInfo, Unread};
+use tumen_core::entities::projections::{CHANGES_LEN_MAX, Change, Cursor, ProjectionInfo, Unread};
 use tumen_core::entities::watches::events::{EventId, StoredEvent, collection_of};
 use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal};
 use tumen_core::partitions::request::CallError;
 
-use crate::entities::kind::{EntityKind, EntityScope};
-use crate::entities::scope::outgoing::SharedMail;
+use crate::entities::kind::EntityKind;
+use crate::entities::kind::effect::Batch;
+use crate::entities::scope::EntityScope;
+use crate::entities::scope::outgoing::SharedMessages;
 use crate::entities::watches::events::last_id;
 use crate::table::{Table, TableError};
-
-/// The changes for one attempt of a projection.
-#[derive(Default)]
-pub struct Batch {
-    /// The changes, in order.
-    pub changes: Vec<Unread>,
-    /// For [`Change::State`]: the entity, and a table that keeps its items as they were at that moment.
-    pub state: Option<(EntityRecord, Table)>,
-}
 
 /// An entity's cursor with the options of its projection.
 #[derive(Clone)]
@@ -31,18 +24,10 @@ pub(crate) struct Reader {
     pub(crate) cursor: Cursor,
 }
 
-impl Batch {
-    /// What its success means for the cursor, if it could have had `limit` changes.
-    pub(crate) fn delivered(&self, limit: u32) -> Delivered {
-        let (position, number) = self.changes.last().map_or((0, 0), |last| (last.position, last.number));
-        Delivered { position, number, limit }
-    }
-}
-
 impl Reader {
     /// Returns one for each projection of which the entity has unread changes.
-    fn all(mail: &SharedMail, kind: &EntityKind, id: &str) -> Vec<Self> {
-        let ledger = mail.effects();
+    fn all(messages: &SharedMessages, kind: &EntityKind, id: &str) -> Vec<Self> {
+        let ledger = messages.effects();
         let reader = |info: &ProjectionInfo| {
             let cursor = Cursor::of(&ledger.first_of(id, info.name)?.letter());
             Some(Self { id: id.to_owned(), info: *info, cursor })
@@ -134,7 +119,7 @@ pub(crate) async fn count_kept(
     mut kept: u32,
 ) -> Result<u32, CallError> {
     let Some(collection) = stored.and_then(collection_of) else { return Ok(kept) };
-    for Reader { id, info, cursor } in Reader::all(&scope.post.mail, kind, &scope.id) {
+    for Reader { id, info, cursor } in Reader::all(&scope.outgoing.messages, kind, &scope.id) {
         let stored = stored.cloned();
         let read = move |table: &Table| -> Result<u64, TableError> {
             // Without the next event the projection gets the state, and needs no later one.
@@ -146,7 +131,7 @@ pub(crate) async fn count_kept(
         let unread = scope.table.fetch(read).await?;
         let needed = u32::try_from(unread + added as u64).unwrap_or(u32::MAX);
         if unread > 0 && needed > info.max_unread {
-            scope.post.mail.effects().set_full(&id, info.name);
+            scope.outgoing.messages.effects().set_full(&id, info.name);
             return Err(too_much_unread(&id, info.name));
         }
         kept = kept.max(needed);
@@ -156,7 +141,7 @@ pub(crate) async fn count_kept(
 
 /// Brings the unread events of an entity that is being deleted into the caches, because its worker copies them.
 pub(crate) async fn prefetch(kind: &EntityKind, scope: &mut EntityScope) {
-    let readers = Reader::all(&scope.post.mail, kind, &scope.id);
+    let readers = Reader::all(&scope.outgoing.messages, kind, &scope.id);
     let read = move |table: &Table| readers.iter().for_each(|it| drop(it.read_stored(table, 0, usize::MAX)));
     scope.table.fetch(read).await;
 }

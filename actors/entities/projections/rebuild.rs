@@ -20,7 +20,7 @@ use super::cursors::Follower;
 use super::writes::{Followed, RETRY_PAUSE};
 use crate::alarm::Alarm;
 use crate::entities::indexes::rounds::{ROUND_COUNT, next_entities};
-use crate::entities::messages::store::{MOVED_LEN, Mail, MailEntry};
+use crate::entities::messages::store::{MOVED_LEN, MessageEntry, MessageStore};
 use crate::entities::partition::Partition;
 use crate::entities::partition::background::{Purpose, take_turn};
 use crate::table::{Table, TableError};
@@ -54,7 +54,7 @@ impl Rounds {
     pub(crate) fn advance(
         &mut self,
         partition: &Partition,
-        mail: &mut Mail,
+        messages: &mut MessageStore,
         all: &mut [Followed],
         alarm: &Alarm,
         may_begin: bool,
@@ -73,14 +73,15 @@ impl Rounds {
 
             if let Some(turn) = turn
                 && let Some(followed) = all.iter_mut().find(|it| it.registration.name == turn.name)
-                && let Err(error) = log_round(partition, mail, followed)
+                && let Err(error) = log_round(partition, messages, followed)
             {
                 tracing::warn!(projection = turn.name, %error, "projection cannot start over, retrying");
                 self.next = Some(upkeep::sleep(RETRY_PAUSE).map(|()| None).boxed());
                 continue;
             }
 
-            let due = all.iter().find(|it| it.has_rounds() && has_room(partition, mail, &it.registration));
+            let due =
+                all.iter().find(|it| it.has_rounds() && has_room(partition, messages, &it.registration));
             let Some(due) = due else { return !all.iter().any(Followed::has_rounds) };
             self.next = Some(prepare(partition, due));
         }
@@ -88,9 +89,13 @@ impl Rounds {
 }
 
 /// Cursors stay in memory, and those of rounds must leave room for those of handlers.
-fn has_room(partition: &Partition, mail: &Mail, Registration { kind, name, .. }: &Registration) -> bool {
+fn has_room(
+    partition: &Partition,
+    messages: &MessageStore,
+    Registration { kind, name, .. }: &Registration,
+) -> bool {
     let used = partition.records.kinds().hosting.letter_budget.use_by("", name);
-    mail.shared.effects().count_of(kind, name) < CURSORS_MAX && used.of_name <= used.limit / BUDGET_PART
+    messages.shared.effects().count_of(kind, name) < CURSORS_MAX && used.of_name <= used.limit / BUDGET_PART
 }
 
 fn prepare(partition: &Partition, followed: &Followed) -> BoxFuture<'static, Option<Turn>> {
@@ -126,7 +131,11 @@ fn read_round(
 }
 
 /// One entry has the cursors and the progress, so that a failover neither misses nor repeats an entity.
-fn log_round(partition: &Partition, mail: &mut Mail, followed: &mut Followed) -> Result<(), CallError> {
+fn log_round(
+    partition: &Partition,
+    messages: &mut MessageStore,
+    followed: &mut Followed,
+) -> Result<(), CallError> {
     let mut registration = followed.registration.clone();
     let mut owed_after = followed.owed_after.clone();
     let Round { ids, is_last } = read_round(partition.records.table(), &registration, owed_after.as_deref())?;
@@ -138,7 +147,7 @@ fn log_round(partition: &Partition, mail: &mut Mail, followed: &mut Followed) ->
         if moves.growth() >= MOVED_LEN {
             break;
         }
-        Follower::find(partition, mail, &registration.name, id).start_over(Vec::new(), &mut moves);
+        Follower::find(partition, messages, &registration.name, id).start_over(Vec::new(), &mut moves);
         started.push(id);
     }
 
@@ -160,9 +169,9 @@ fn log_round(partition: &Partition, mail: &mut Mail, followed: &mut Followed) ->
     entry.write_items(progress.into(), 0)?;
     entry.reserve(moves.growth())?;
     partition.check_room(&entry)?;
-    mail.log(
+    messages.log(
         &mut partition.lock_log(),
-        MailEntry { changes: entry.finish(), moves, ..MailEntry::default() },
+        MessageEntry { changes: entry.finish(), moves, ..MessageEntry::default() },
     )?;
 
     followed.registration = registration;

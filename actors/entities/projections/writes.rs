@@ -25,7 +25,7 @@ use super::cursors::{self, Follower};
 use super::rebuild::Rounds;
 use crate::alarm::Alarm;
 use crate::calls::state_machine::DurableLog;
-use crate::entities::messages::store::{MOVED_AT_ONCE, Mail};
+use crate::entities::messages::store::{MOVED_AT_ONCE, MessageStore};
 use crate::entities::partition::Partition;
 use crate::entities::scope::outgoing::after;
 use crate::table::{Table, TableError, from_caches};
@@ -156,7 +156,7 @@ impl Projections {
     pub(crate) fn handle_update(
         &mut self,
         partition: &Partition,
-        mail: &Mail,
+        messages: &MessageStore,
         stored: Option<&EntityRecord>,
         record: &EntityRecord,
         entry: &mut Additions<'_>,
@@ -173,7 +173,7 @@ impl Projections {
                 entry.items.push(followed.owe(id));
                 continue;
             };
-            let follower = Follower::find(partition, mail, info.name, id);
+            let follower = Follower::find(partition, messages, info.name, id);
             match deleted {
                 Some(deleted) => followed.delete(partition, &follower, info, deleted, entry)?,
                 // Its cursor or its round finds the new events.
@@ -188,7 +188,7 @@ impl Projections {
     pub(crate) fn handle_replaced(
         &mut self,
         partition: &Partition,
-        mail: &Mail,
+        messages: &MessageStore,
         stored: Option<&EntityRecord>,
         record: &EntityRecord,
         entry: &mut Additions<'_>,
@@ -203,7 +203,7 @@ impl Projections {
         for followed in self.followed.iter_mut().filter(|it| it.registration.kind == record.kind_and_key().0)
         {
             let name = followed.registration.name.clone();
-            let follower = Follower::find(partition, mail, &name, record.id());
+            let follower = Follower::find(partition, messages, &name, record.id());
             if let Some((info, deleted)) = followed.info.zip(deleted)
                 && followed.delete(partition, &follower, info, deleted, entry).is_ok()
             {
@@ -218,20 +218,21 @@ impl Projections {
     pub(crate) fn abandon_cursors(
         &mut self,
         partition: &Partition,
-        mail: &mut Mail,
+        messages: &mut MessageStore,
     ) -> Result<(), CallError> {
         let is_cursor = |effect: &&Effect| is_projection(effect.letter().name);
-        let all: Vec<Effect> = mail.shared.effects().after(None, None).filter(is_cursor).cloned().collect();
+        let all: Vec<Effect> =
+            messages.shared.effects().after(None, None).filter(is_cursor).cloned().collect();
         for effects in all.chunks(MOVED_AT_ONCE) {
             self.followed.iter_mut().for_each(|followed| followed.owed_after = Some(String::new()));
-            cursors::log_abandoned(partition, mail, effects)?;
+            cursors::log_abandoned(partition, messages, effects)?;
         }
         Ok(())
     }
 
     /// Answers a request for the lags.
-    pub(crate) fn lags(&self, mail: &Mail) -> Vec<Lag> {
-        let lags = mail.shared.effects().lags();
+    pub(crate) fn lags(&self, messages: &MessageStore) -> Vec<Lag> {
+        let lags = messages.shared.effects().lags();
         let running = self.followed.iter().filter(|followed| followed.info.is_some());
         running
             .map(|it| Lag { started: (!it.has_rounds()).into(), ..Lag::total(&it.registration.name, &lags) })
@@ -242,14 +243,14 @@ impl Projections {
     pub(crate) fn advance(
         &mut self,
         partition: &Partition,
-        mail: &mut Mail,
+        messages: &mut MessageStore,
         alarm: &mut Alarm,
         may_begin: bool,
     ) {
         self.add_new(partition);
         let logged = self.log_registrations(partition).and_then(|()| self.forget_removed(partition, alarm));
         let has_ended =
-            self.rounds.advance(partition, mail, &mut self.followed, alarm, may_begin && logged.is_ok());
+            self.rounds.advance(partition, messages, &mut self.followed, alarm, may_begin && logged.is_ok());
         if logged.is_err() || !has_ended || !self.new.is_empty() {
             alarm.set_for_upkeep(RETRY_PAUSE);
         }
@@ -284,7 +285,12 @@ impl Projections {
 
 /// Takes over a letter of a backup if it is a cursor, and returns whether it is. Its entity starts over anyway, so only the
 /// changes of deleted entities matter.
-pub(crate) fn restore_cursor(partition: &Partition, mail: &Mail, change: &[u8], moves: &mut Moves) -> bool {
+pub(crate) fn restore_cursor(
+    partition: &Partition,
+    messages: &MessageStore,
+    change: &[u8],
+    moves: &mut Moves,
+) -> bool {
     let mut found = None;
     collections::decode_items(change, |collection, row| found = (collection == Tray::INBOX).then_some(row));
     let letter = found.as_ref().and_then(|row| Letter::decode(row.value()));
@@ -293,7 +299,7 @@ pub(crate) fn restore_cursor(partition: &Partition, mail: &Mail, change: &[u8], 
     };
 
     let held = Cursor::of(&letter).held;
-    let follower = Follower::find(partition, mail, letter.name, letter.from);
+    let follower = Follower::find(partition, messages, letter.name, letter.from);
     if !held.is_empty() && follower.effect.is_none() {
         follower.start_over(held, moves);
     }

@@ -8,12 +8,14 @@ use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
 use tumen_core::table::merge;
 
-use super::stored::{Fetched, StoredReminders};
+use super::stored::StoredReminders;
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
-use crate::entities::handlers::activations::{ActivationPlace, Activations};
+use crate::entities::handlers::activations::Activations;
 use crate::entities::handlers::concurrency::Lanes;
 use crate::entities::partition::Partition;
+use crate::entities::partition::place::ActivationPlace;
 use crate::entities::partition::reads::{Finished, Reads};
+use crate::entities::partition::reminder_windows::Fetched;
 use crate::entities::partition::suspects::Suspects;
 use crate::table::Reader;
 

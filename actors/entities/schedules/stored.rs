@@ -1,22 +1,15 @@
 //! The next reminders of the entities that are only in files. A reader thread fetches a few at a time.
 
-use std::collections::VecDeque;
-
 use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
 
 use crate::entities::handlers::activations::Activations;
 use crate::entities::partition::Partition;
-use crate::table::{Reader, ReminderOrder, Table, TableError};
+use crate::entities::partition::reminder_windows::{Fetch, Fetched, Position, Window};
+use crate::table::{Reader, ReminderOrder, TableError};
 
-/// Number of entities that are fetched at a time, and their length without the last one in bytes.
-const FETCHED_MAX: usize = 256;
-const FETCHED_LEN_MAX: usize = 512 << 10;
 /// A fetch ends with the first reminder that is due later than this, in milliseconds.
 const AHEAD_MS: u64 = 1000;
-/// Number of entities that one fetch passes, so that other jobs get the reader thread.
-const PASSED_MAX: usize = 4096;
-
 #[derive(Default)]
 pub(super) struct StoredReminders {
     /// By the time of their first reminder.
@@ -27,40 +20,6 @@ pub(super) struct StoredReminders {
     behind_crowded: Window,
     /// These kinds.
     crowded: Vec<&'static str>,
-}
-
-#[derive(Default)]
-struct Window {
-    /// Its entities count while the table has this many checkpoints, and no newer record of them.
-    checkpoints: u64,
-    records: VecDeque<(UnixMillis, EntityRecord)>,
-    /// The last one that was fetched.
-    last: Option<Position>,
-    is_complete: bool,
-    is_fetching: bool,
-}
-
-#[derive(Clone)]
-struct Position {
-    time: UnixMillis,
-    id: String,
-}
-
-/// A job for a reader thread.
-pub(super) struct Fetch {
-    order: ReminderOrder,
-    crowded: Vec<&'static str>,
-    checkpoints: u64,
-    after: Position,
-    until: UnixMillis,
-}
-
-/// Its result.
-pub(crate) struct Fetched {
-    order: ReminderOrder,
-    crowded: Vec<&'static str>,
-    checkpoints: u64,
-    window: Result<Window, TableError>,
 }
 
 impl StoredReminders {
@@ -163,56 +122,5 @@ impl StoredReminders {
             ReminderOrder::Due => &mut self.behind_crowded,
             ReminderOrder::Scheduled => &mut self.late,
         }
-    }
-}
-
-impl Window {
-    fn valid<'a>(&'a self, reader: &'a Reader<'_>) -> impl Iterator<Item = &'a (UnixMillis, EntityRecord)> {
-        let valid_len = if self.checkpoints == reader.checkpoints() { self.records.len() } else { 0 };
-        self.records.iter().take(valid_len).filter(|(_, record)| !reader.is_unsaved(record.id()))
-    }
-
-    /// Drops what no longer counts.
-    fn refresh(&mut self, reader: &Reader<'_>) {
-        if self.checkpoints != reader.checkpoints() {
-            *self =
-                Self { checkpoints: reader.checkpoints(), is_fetching: self.is_fetching, ..Self::default() };
-        }
-        while self.records.pop_front_if(|(_, record)| reader.is_unsaved(record.id())).is_some() {}
-    }
-}
-
-impl Fetch {
-    pub(crate) fn run(self, table: &Table) -> Fetched {
-        Fetched {
-            order: self.order,
-            checkpoints: self.checkpoints,
-            window: self.read(table),
-            crowded: self.crowded,
-        }
-    }
-
-    fn read(&self, table: &Table) -> Result<Window, TableError> {
-        let (checkpoints, records) = table.stored_reminders(self.order, self.after.time, &self.after.id);
-        let mut window = Window { checkpoints, is_complete: true, ..Window::default() };
-        let mut len = 0;
-        for (nth, found) in records.enumerate() {
-            let (time, record) = found?;
-            window.last = Some(Position { time, id: record.id().to_owned() });
-            let (kind, _) = record.kind_and_key();
-            if !self.crowded.contains(&kind) {
-                len += record.as_bytes().len();
-                window.records.push_back((time, record));
-            }
-            if time > self.until
-                || nth >= PASSED_MAX
-                || len >= FETCHED_LEN_MAX
-                || window.records.len() >= FETCHED_MAX
-            {
-                window.is_complete = false;
-                break;
-            }
-        }
-        Ok(window)
     }
 }

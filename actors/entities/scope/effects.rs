@@ -9,11 +9,11 @@ use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal, invalid, refused};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::CollectionId;
 
+use super::EntityScope;
 use super::outgoing::{backlog_full, seal};
 use crate::call_chain;
 use crate::codec;
-use crate::entities::kind::EntityScope;
-use crate::entities::partition::store::malformed;
+use crate::entities::replies::malformed;
 
 /// An effect that a handler has cancelled.
 #[derive(Clone, Copy, Debug)]
@@ -32,10 +32,16 @@ impl EntityScope {
     pub fn prepare_for_result(&mut self) -> Result<CollectionId, CallError> {
         self.check_format()?;
         // The result enters the entity's inbox without a check, so the limit has to apply here.
-        if self.post.mail.full_inboxes().get(&*self.id).is_some_and(|fill| *fill > self.post.allowed()) {
+        if self
+            .outgoing
+            .messages
+            .full_inboxes()
+            .get(&*self.id)
+            .is_some_and(|fill| *fill > self.outgoing.allowed())
+        {
             return Err(backlog_full(&self.id));
         }
-        Ok(self.post.incarnate())
+        Ok(self.outgoing.incarnate())
     }
 
     /// Adds an effect.
@@ -48,21 +54,21 @@ impl EntityScope {
         let trace = call_chain::current_trace();
         let (_, letter) = seal(posted, &self.id, self.clock.unix(), trace.as_ref(), &progress)?;
 
-        let count = self.post.produced.as_ref().map_or(0, |produced| produced.letters.len()) + 1;
-        let len = self.post.produced_len() + letter.len();
-        if !self.post.mail.effects().has_room(&self.id, posted.name, count, len) {
+        let count = self.outgoing.produced.as_ref().map_or(0, |produced| produced.letters.len()) + 1;
+        let len = self.outgoing.produced_len() + letter.len();
+        if !self.outgoing.messages.effects().has_room(&self.id, posted.name, count, len) {
             return Err(Refusal::BacklogFull.error(format!(
                 "{BACKLOG_FULL}: {:?} has used up its share of the effects {}; nothing changed; retry later, and see `tumen effects list`",
                 self.id, posted.name
             )));
         }
-        self.post.check_budget(&self.id, posted.name)?;
-        self.post.add_letter(Tray::Inbox, letter)
+        self.outgoing.check_budget(&self.id, posted.name)?;
+        self.outgoing.add_letter(Tray::Inbox, letter)
     }
 
     /// Records that an effect was added whose result the entity takes. The handler may then not delete the entity.
     pub fn await_result(&mut self) {
-        self.post.produced.get_or_insert_default().awaits_result = true;
+        self.outgoing.produced.get_or_insert_default().awaits_result = true;
     }
 
     /// Cancels the unfinished effects that a [`Cancellation::target`] names, and returns them.
@@ -71,8 +77,8 @@ impl EntityScope {
     /// The handler has reached its limit of messages. Nothing was cancelled.
     pub fn cancel_effects(&mut self, target: &str) -> Result<Vec<CancelledEffect>, CallError> {
         let cancellation = Cancellation { entity: &self.id, target, drops_results: false };
-        let claim = self.post.produced.get_or_insert_default().claim.get_or_insert_default();
-        let claimed = self.post.mail.effects().claim(&cancellation, claim);
+        let claim = self.outgoing.produced.get_or_insert_default().claim.get_or_insert_default();
+        let claimed = self.outgoing.messages.effects().claim(&cancellation, claim);
 
         let stored = claimed.iter().map(|effect| (effect.letter().to, effect.progress.may_have_run()));
         let new = self.new_effects().filter(|it| cancellation.covers(it)).map(|it| (it.to, false));
@@ -82,7 +88,7 @@ impl EntityScope {
             .collect();
 
         if !cancelled.is_empty() {
-            self.post.add_letter(Tray::Inbox, cancellation.encode(self.clock.unix()))?;
+            self.outgoing.add_letter(Tray::Inbox, cancellation.encode(self.clock.unix()))?;
         }
         Ok(cancelled)
     }
@@ -94,7 +100,7 @@ impl EntityScope {
     pub fn emit_for_attempt(&mut self, body: &[u8]) -> Reply {
         let Emission { from, incarnation, kept, event } =
             codec::decode_body(body).map_err(|_| malformed())?;
-        if self.post.mail.effects().running(from).is_none() {
+        if self.outgoing.messages.effects().running(from).is_none() {
             return Err(refused("this attempt of the effect was replaced; nothing was emitted"));
         }
         if incarnation.is_some() && incarnation != self.incarnation().map(|present| present.to_string()) {
@@ -109,7 +115,7 @@ impl EntityScope {
     }
 
     fn new_effects(&self) -> impl DoubleEndedIterator<Item = Letter<'_>> {
-        let letters = self.post.produced.iter().flat_map(|produced| &produced.letters);
+        let letters = self.outgoing.produced.iter().flat_map(|produced| &produced.letters);
         let effects =
             letters.filter(|(tray, _)| *tray == Tray::Inbox).filter_map(|(_, bytes)| Letter::decode(bytes));
         effects.filter(|letter| Cancellation::of(letter).is_none())

@@ -20,20 +20,20 @@ use tumen_core::table::CollectionId;
 use tumen_core::trace_context::TraceContext;
 use tumen_core::wire::stable_hash;
 
+use super::EntityScope;
 pub use super::effects::CancelledEffect;
 pub(crate) use super::effects::drop_cancelled_results;
 use crate::call_chain;
 use crate::clock::random_u128;
 use crate::entities::hosting::message_budget::LetterBudget;
-use crate::entities::kind::EntityScope;
 use crate::table::Table;
 
 /// Maximum length of one handler's messages and events together, in bytes. They share one log entry with its state.
-const POST_LEN_MAX: usize = 4 << 20;
+const OUTGOING_LEN_MAX: usize = 4 << 20;
 
 /// The letters whose limits handlers check. The partition's worker changes them.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedMail(Arc<Trays>);
+pub(crate) struct SharedMessages(Arc<Trays>);
 
 #[derive(Debug, Default)]
 struct Trays {
@@ -45,7 +45,7 @@ struct Trays {
     full_inboxes: Mutex<BTreeMap<String, Fill>>,
 }
 
-impl SharedMail {
+impl SharedMessages {
     pub(crate) fn new(budget: &Arc<LetterBudget>) -> Self {
         Self(Arc::new(Trays { budget: Arc::clone(budget), ..Trays::default() }))
     }
@@ -97,8 +97,8 @@ impl SharedMail {
 
 /// The messages and events that a handler has produced so far.
 #[derive(Debug)]
-pub struct Post {
-    pub(crate) mail: SharedMail,
+pub struct Outgoing {
+    pub(crate) messages: SharedMessages,
     /// Hash of the name of the letter that the present handler takes.
     taken: Option<u64>,
     /// See [`EntityScope::incarnation`].
@@ -120,13 +120,13 @@ pub(crate) struct Produced {
     len: usize,
 }
 
-impl Post {
-    pub(crate) const fn new(mail: SharedMail) -> Self {
-        Self { mail, taken: None, incarnation: None, produced: None }
+impl Outgoing {
+    pub(crate) const fn new(messages: SharedMessages) -> Self {
+        Self { messages, taken: None, incarnation: None, produced: None }
     }
 
     pub(crate) fn empty_copy(&self) -> Self {
-        Self { mail: self.mail.clone(), produced: None, ..*self }
+        Self { messages: self.messages.clone(), produced: None, ..*self }
     }
 
     /// Returns the entity's incarnation. A new one is stored if the handler succeeds.
@@ -151,7 +151,7 @@ impl Post {
         if is_first && self.taken.is_some_and(|taken| taken == stable_hash(name.as_bytes())) {
             return Ok(());
         }
-        self.mail.check_budget(sender, name, self.taken.is_some())
+        self.messages.check_budget(sender, name, self.taken.is_some())
     }
 
     /// Length of all that the handler has produced, in bytes.
@@ -162,7 +162,7 @@ impl Post {
     /// Returns the place for something of this length.
     fn reserve(&mut self, len: usize) -> Result<&mut Produced, CallError> {
         let produced = self.produced.get_or_insert_default();
-        if produced.len + len > POST_LEN_MAX {
+        if produced.len + len > OUTGOING_LEN_MAX {
             return Err(too_much());
         }
         produced.len += len;
@@ -180,7 +180,7 @@ impl Post {
 
 fn too_much() -> CallError {
     invalid(format!(
-        "a handler may send {SENT_AT_ONCE_MAX} messages, with {POST_LEN_MAX} bytes of messages and events in all; \
+        "a handler may send {SENT_AT_ONCE_MAX} messages, with {OUTGOING_LEN_MAX} bytes of messages and events in all; \
          nothing changed; continue in a message to the entity itself"
     ))
 }
@@ -194,24 +194,30 @@ impl EntityScope {
         if !self.log.has_tables() {
             return Err(refused(needs_upgrade("sending a message")));
         }
-        if posted.delay.is_zero() && self.post.mail.outbox().fill(target, posted.to) > self.post.allowed() {
+        if posted.delay.is_zero()
+            && self.outgoing.messages.outbox().fill(target, posted.to) > self.outgoing.allowed()
+        {
             return Err(backlog_full(posted.to));
         }
 
         let trace = call_chain::current_trace();
         let (due, letter) = seal(posted, &self.id, self.clock.unix(), trace.as_ref(), "")?;
         if due.is_some() {
-            self.post.mail.check_delayed(&self.table, &self.id, self.post.produced_len() + letter.len())?;
+            self.outgoing.messages.check_delayed(
+                &self.table,
+                &self.id,
+                self.outgoing.produced_len() + letter.len(),
+            )?;
         } else {
-            self.post.check_budget(&self.id, posted.name)?;
+            self.outgoing.check_budget(&self.id, posted.name)?;
         }
-        self.post.add_letter(due.map_or(Tray::Outbox(target), Tray::Delayed), letter)
+        self.outgoing.add_letter(due.map_or(Tray::Outbox(target), Tray::Delayed), letter)
     }
 
     /// Tells this entity from earlier and later ones with its id, once it has emitted an event or awaited an effect. It is the
     /// random id of its collection of events, which every version keeps, backs up, and deletes with the entity.
     pub const fn incarnation(&self) -> Option<CollectionId> {
-        self.post.incarnation
+        self.outgoing.incarnation
     }
 
     /// Adds an encoded event. The entity keeps its last `kept` events.
@@ -219,7 +225,7 @@ impl EntityScope {
     /// # Errors
     /// The event exceeds a limit. It was not added.
     pub fn emit(&mut self, event: Bytes, kept: u32) -> Result<(), CallError> {
-        let count = self.post.produced.as_ref().map_or(0, |produced| produced.events.len());
+        let count = self.outgoing.produced.as_ref().map_or(0, |produced| produced.events.len());
         if !self.log.has_tables() {
             return Err(refused(needs_upgrade("emitting an event")));
         }
@@ -235,7 +241,7 @@ impl EntityScope {
             )
         } else {
             // Short events count with their rows.
-            let produced = self.post.reserve(event.len() + 32)?;
+            let produced = self.outgoing.reserve(event.len() + 32)?;
             produced.events_kept = kept;
             produced.events.push(event);
             return Ok(());

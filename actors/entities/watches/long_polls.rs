@@ -13,9 +13,9 @@ use super::events;
 use crate::call_chain;
 use crate::calls::delivery::Delivery;
 use crate::codec;
-use crate::entities::messages::store::Mail;
+use crate::entities::messages::store::MessageStore;
 use crate::entities::partition::Partition;
-use crate::entities::partition::store::{encode_reply, malformed};
+use crate::entities::replies::{encode_reply, malformed};
 use crate::table::Table;
 
 /// Number of requests that can wait in a partition. Further ones are `Overloaded`, and their readers ask again after a pause.
@@ -58,18 +58,23 @@ impl Watches {
     }
 
     /// Answers a [`Watch`], or lets it wait.
-    pub(crate) fn handle_watch(&mut self, partition: &Partition, mail: &mut Mail, mut delivery: Delivery) {
+    pub(crate) fn handle_watch(
+        &mut self,
+        partition: &Partition,
+        messages: &mut MessageStore,
+        mut delivery: Delivery,
+    ) {
         let Ok(Watch { id, after, waits }) = codec::decode_body(&delivery.take_body()) else {
             return delivery.reply(Err(malformed()));
         };
         // Otherwise the host may skip `send_letters`, which sends the held replies and ends the waits.
-        mail.activate();
+        messages.activate();
         let page = match events::page(partition.records.table(), &id, after) {
             Ok(page) => page,
             Err(error) => return delivery.reply(Err(error.into())),
         };
         match after.filter(|after| waits && page.after == *after && page.events.is_empty()) {
-            None => mail.quorum.hold(delivery, encode_reply(&page)),
+            None => messages.quorum.hold(delivery, encode_reply(&page)),
             Some(_) if self.count >= PARKED_MAX => delivery.reply(Err(CallError::Overloaded)),
             Some(after) => {
                 self.by_id.entry(id).or_default().push(Parked {
@@ -83,7 +88,7 @@ impl Watches {
     }
 
     /// An entity has changed. Answers the requests that wait for it, if it has new events.
-    pub(crate) fn wake(&mut self, partition: &Partition, mail: &mut Mail, id: &str) {
+    pub(crate) fn wake(&mut self, partition: &Partition, messages: &mut MessageStore, id: &str) {
         // All requests of an entity wait for the same event.
         let Some(first) = self.by_id.get(id).and_then(|all| all.first()) else { return };
         // After an error the requests expire, and their readers ask again.
@@ -92,14 +97,14 @@ impl Watches {
             let reply = encode_reply(&page);
             for parked in self.by_id.remove(id).unwrap_or_default() {
                 self.count -= 1;
-                mail.quorum.hold(parked.delivery, reply.clone());
+                messages.quorum.hold(parked.delivery, reply.clone());
             }
         }
     }
 }
 
 /// Answers a query, and adds the id of the entity's last event. No handler can be logged between the two.
-pub(crate) fn handle_query(partition: &Partition, mail: &mut Mail, mut delivery: Delivery) {
+pub(crate) fn handle_query(partition: &Partition, messages: &mut MessageStore, mut delivery: Delivery) {
     let body = delivery.take_body();
     let last = Envelope::decode(&body).map(|query| {
         let table = partition.records.table();
@@ -108,8 +113,9 @@ pub(crate) fn handle_query(partition: &Partition, mail: &mut Mail, mut delivery:
     let reply = call_chain::answering(&delivery.callers, || {
         partition.records.handle_read(partition.now.instant, QUERY, body)
     });
-    mail.activate();
-    mail.quorum
+    messages.activate();
+    messages
+        .quorum
         .hold(delivery, reply.and_then(|reply| Ok(last.transpose()?.unwrap_or_default().append_to(&reply))));
 }
 

@@ -17,10 +17,11 @@ use tumen_core::{SortedMap, encoding};
 use super::events;
 use crate::calls::StateMachine;
 use crate::calls::delivery::Delivery;
-use crate::entities::kind::Hosting;
-use crate::entities::messages::store::Mail;
+use crate::entities::hosting::Hosting;
+use crate::entities::messages::store::MessageStore;
 use crate::entities::partition::Partition;
-use crate::entities::partition::store::{EntityStore, encode_reply, malformed};
+use crate::entities::partition::store::EntityStore;
+use crate::entities::replies::{encode_reply, malformed};
 use crate::table::{Table, from_caches};
 use crate::{call_chain, codec};
 
@@ -80,7 +81,12 @@ impl Waits {
     }
 
     /// Answers a [`Wait`], or parks it.
-    pub(crate) fn handle_wait(&mut self, partition: &Partition, mail: &mut Mail, mut delivery: Delivery) {
+    pub(crate) fn handle_wait(
+        &mut self,
+        partition: &Partition,
+        messages: &mut MessageStore,
+        mut delivery: Delivery,
+    ) {
         // Its node has reported it as dropped already, so it would stay parked.
         if delivery.is_abandoned() {
             return delivery.reply(Err(CallError::Timeout { maybe_applied: false }));
@@ -89,8 +95,8 @@ impl Waits {
         let body = delivery.take_body();
         let accepted = self.accept(partition, &delivery.callers, &body);
         // Otherwise the host may skip `send_letters`, which sends the held replies.
-        mail.activate();
-        mail.quorum.hold(delivery, accepted.and_then(|accepted| encode_reply(&accepted)));
+        messages.activate();
+        messages.quorum.hold(delivery, accepted.and_then(|accepted| encode_reply(&accepted)));
     }
 
     fn accept(
@@ -142,12 +148,17 @@ impl Waits {
     }
 
     /// Opens a line, or keeps a [`Collect`] until its line has answers.
-    pub(crate) fn handle_collect(&mut self, partition: &Partition, mail: &mut Mail, mut delivery: Delivery) {
+    pub(crate) fn handle_collect(
+        &mut self,
+        partition: &Partition,
+        messages: &mut MessageStore,
+        mut delivery: Delivery,
+    ) {
         let Ok(Collect { line, round, dropped }) = codec::decode_body(&delivery.take_body()) else {
             return delivery.reply(Err(malformed()));
         };
         // Otherwise the host may skip `send_letters`, which sends the answers and ends the lines.
-        mail.activate();
+        messages.activate();
         let now = partition.now.instant;
 
         if round == 0 {
@@ -204,11 +215,11 @@ impl Waits {
     }
 
     /// Sends the answers, each once a write quorum has its change. Returns the time at which to call this again.
-    pub(crate) fn send_answers(&mut self, mail: &mut Mail, now: Instant) -> Option<Instant> {
+    pub(crate) fn send_answers(&mut self, messages: &mut MessageStore, now: Instant) -> Option<Instant> {
         let is_sweep = self.sweep_at.take_if(|at| *at <= now).is_some();
         if std::mem::take(&mut self.has_answers) || is_sweep {
             for line in self.lines.values_mut() {
-                line.send_answers(mail, now);
+                line.send_answers(messages, now);
             }
         }
 
@@ -284,7 +295,7 @@ impl Line {
         }
     }
 
-    fn send_answers(&mut self, mail: &mut Mail, now: Instant) {
+    fn send_answers(&mut self, messages: &mut MessageStore, now: Instant) {
         let has_answers = !self.collected.is_empty();
         if !has_answers && now < self.requested_at + COLLECT_FOR {
             return;
@@ -293,7 +304,7 @@ impl Line {
 
         self.answers_len = 0;
         let reply = encode_reply(&Some(std::mem::take(&mut self.collected)));
-        if has_answers { mail.quorum.hold(request, reply) } else { request.reply(reply) }
+        if has_answers { messages.quorum.hold(request, reply) } else { request.reply(reply) }
     }
 }
 

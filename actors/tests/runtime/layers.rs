@@ -1,8 +1,10 @@
 //! In `core`, `actors` and `src`, each top-level module uses only those below it. The modules directly under `node` form no
-//! circle, and the items of `node.rs` count as one of them. A call of a method names no module, so it doesn't count.
+//! circle, and the items of `node.rs` count as one of them. The features under `entities` have an order too, and no circle
+//! among their files has more than four. A call of a method names no module, so it doesn't count.
 //!
 //! A path counts for the module that it names, and for the one that defines its item, so a re-export hides nothing. Comments
-//! and `#[cfg(test)]` modules don't count. Nor does a `pub use` in a top-level module's own file, which keeps a public path.
+//! and `#[cfg(test)]` modules don't count. Nor does a `pub use` in a top-level module's own file or under `entities`, which keeps
+//! a public path.
 //!
 //! `compat` stands beside the order: it may use any module, and only the files at the edge may import it.
 
@@ -15,25 +17,33 @@ use std::path::{Path, PathBuf};
 const CORE_ORDER: &str = "self_checks sorting sorted_map text wire fields encoding time ids random backoff admission partitioner trace_context \
                           storage assignment table cluster partitions entities supervision crashes names load call_chain call_header exchange";
 
-const ACTORS_ORDER: &str = "striped queue_budget actor_port upkeep log_limit subscription restore_pause node_supervisor capacity crashes trace backlog threads limits caller gate call_chain \
+const ACTORS_ORDER: &str = "striped actor_port upkeep log_limit subscription restore_pause node_supervisor crashes trace caller admission call_chain \
                             usage supervision transport cluster alarm tasks streams calls replication partitions entities names exchange node";
 
 const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \
                          methods timers logs reports limits shards node admin cluster partitions supervision tasks replies streams worker kv state \
                          entity index names contexts topics http builder testing old_names prelude __private";
 
+const CORE_ENTITIES_ORDER: &str = "requests handlers messages indexes watches projections effects backup";
+
+const ACTORS_ENTITIES_ORDER: &str = "replies hosting scope kind partition indexes messages watches projections effects handlers \
+                                     schedules backup host worker";
+
+/// Number of files in the largest circle under `entities`.
+const CIRCLE_MAX: usize = 4;
+
 /// For each crate: the files that may import a `compat`, also that of another crate. They send, receive, store or load values.
 const EDGES: [(&str, &str); 4] = [
     (
         "core",
         "cluster/coordinator.rs cluster/coordinator/members.rs cluster/format.rs cluster/kinds.rs \
-         cluster/lease/setting.rs cluster/member.rs entities/mail/effect.rs entities/mail/letter.rs names.rs \
+         cluster/lease/setting.rs cluster/member.rs entities/effects.rs entities/messages/letter.rs names.rs \
          names/kept.rs names/shards.rs names/shards/orders.rs partitions/public_error.rs partitions/session/keys.rs",
     ),
     ("storage", "journal.rs journal/records.rs store/boot_marks.rs"),
     (
         "actors",
-        "calls/delivery.rs entities/host/indexes.rs entities/host/verdicts.rs names/messenger.rs partitions/router/attempt.rs \
+        "calls/delivery.rs entities/indexes/upkeep.rs entities/messages/retries.rs names/messenger.rs partitions/router/attempt.rs \
          partitions/router/casts/batch.rs replication/leadership/kinds.rs replication/store/loading.rs \
          replication/store/offline/logs.rs replication/store/setting_aside.rs replication/store/trimming.rs \
          replication/store/writer.rs",
@@ -93,6 +103,40 @@ fn the_modules_of_src_node_form_no_circle() {
 }
 
 #[test]
+fn no_feature_of_entities_uses_a_higher_one() {
+    for (folder, order) in [("core", CORE_ENTITIES_ORDER), ("actors", ACTORS_ENTITIES_ORDER)] {
+        let order: Vec<&str> = order.split_whitespace().collect();
+        let source = Source::of_crate(folder);
+        let features = source.modules.iter().filter(|module| module.len() == 2 && module[0] == "entities");
+        let features: BTreeSet<&str> = features.map(|module| module[1].as_str()).collect();
+        assert_eq!(features, order.iter().copied().collect(), "give each module a place in the order");
+
+        let rank = |module: &str| order.iter().position(|name| *name == module);
+        let mut uses = source.uses_within("entities", 1);
+        // It only re-exports.
+        uses.remove("entities.rs");
+
+        let mut upward = Vec::new();
+        for (user, used) in uses {
+            upward.extend(used.into_iter().filter(|(used, _)| rank(used) > rank(&user)));
+        }
+        assert!(upward.is_empty(), "in {folder}: move the shared item down, or pass it in: {upward:#?}");
+    }
+}
+
+#[test]
+fn the_files_of_entities_form_only_small_circles() {
+    for folder in ["core", "actors"] {
+        let uses = Source::of_crate(folder).uses_within("entities", usize::MAX);
+        for file in uses.keys() {
+            let mut circle = reached_from(&uses, file);
+            circle.retain(|other| reached_from(&uses, other).contains(file.as_str()));
+            assert!(circle.len() <= CIRCLE_MAX, "in {folder}, these files all need each other: {circle:?}");
+        }
+    }
+}
+
+#[test]
 fn each_way_to_name_a_higher_module_is_found() {
     let upward_from = |low: &str| {
         let code = format!(
@@ -142,7 +186,7 @@ fn each_way_to_close_a_circle_is_found() {
         );
         let mut source = Source::default();
         source.scan(&tokens(&code), &[], Path::new("lib.rs"));
-        circles(&source.uses_within_node()).first().map_or(0, Vec::len)
+        circles(&source.uses_within("node", 1)).first().map_or(0, Vec::len)
     };
 
     assert_eq!(circle_with("use super::middle::Middle;"), 2);
@@ -158,7 +202,7 @@ fn assert_layers(folder: &str, order: &str) {
 }
 
 fn assert_no_circle(folder: &str) {
-    let uses = Source::of_crate(folder).uses_within_node();
+    let uses = Source::of_crate(folder).uses_within("node", 1);
     let circles = circles(&uses);
     assert!(
         circles.is_empty(),
@@ -176,6 +220,20 @@ fn circles(uses: &Uses) -> Vec<Vec<&str>> {
     let mut circles: Vec<_> = uses.keys().filter_map(|module| shortest_circle(uses, module)).collect();
     circles.sort_by_key(Vec::len);
     circles
+}
+
+/// The modules that `start` uses, directly or through others.
+fn reached_from<'a>(uses: &'a Uses, start: &'a str) -> BTreeSet<&'a str> {
+    let mut reached = BTreeSet::new();
+    let mut open = vec![start];
+    while let Some(module) = open.pop() {
+        for used in uses.get(module).into_iter().flat_map(BTreeMap::keys) {
+            if reached.insert(used.as_str()) {
+                open.push(used);
+            }
+        }
+    }
+    reached
 }
 
 fn shortest_circle<'a>(uses: &'a Uses, start: &'a str) -> Option<Vec<&'a str>> {
@@ -248,7 +306,9 @@ impl Source {
                     self.imports.insert(with(&[], name), with(module, name));
                     rest = after;
                 }
-                ["pub", "use", after @ ..] if module.len() == 1 => {
+                ["pub", "use", after @ ..]
+                    if module.len() == 1 || module.starts_with(&["entities".to_owned()]) =>
+                {
                     rest = after;
                     for (path, name) in take_paths(&mut rest, Vec::new()) {
                         self.add_import(module, &name, &path);
@@ -330,27 +390,37 @@ impl Source {
         imports.map(|it| it.file.clone()).collect()
     }
 
-    fn uses_within_node(&self) -> Uses {
+    /// The uses among the modules under `top`. A module more than `depth` levels below it counts as its ancestor.
+    fn uses_within(&self, top: &str, depth: usize) -> Uses {
         let mut uses = Uses::new();
         for Mention { file, module, path } in &self.mentions {
-            if module[0] != "node" {
+            if module[0] != top {
                 continue;
             }
-            let user = module.get(1).map_or("node.rs", String::as_str);
+            let user = self.module_of(module, depth);
 
-            // An item that `node.rs` only re-exports doesn't count for that file.
+            // An item that the file of `top` only re-exports doesn't count for that file.
             let named =
                 self.resolve(module, path, &BTreeMap::new()).filter(|item| self.is_in_submodule(item));
             let defined = self.resolve(module, path, &self.imports);
-            for item in named.iter().chain(&defined).filter(|item| item.len() > 1 && item[0] == "node") {
-                let used = if self.is_in_submodule(item) { item[1].as_str() } else { "node.rs" };
+            for item in named.iter().chain(&defined).filter(|item| item.len() > 1 && item[0] == top) {
+                let used = self.module_of(item, depth);
                 if used != user {
                     let import = format!("{} uses {}", file.display(), item.join("::"));
-                    uses.entry(user.to_owned()).or_default().insert(used.to_owned(), import);
+                    uses.entry(user.clone()).or_default().insert(used, import);
                 }
             }
         }
         uses
+    }
+
+    /// The name of the module that has `item`, at most `depth` levels below its top-level module.
+    fn module_of(&self, item: &[String], depth: usize) -> String {
+        let levels = (1..item.len()).take_while(|last| self.modules.contains(&item[..=*last])).take(depth);
+        match levels.last() {
+            Some(last) => item[1..=last].join("/"),
+            None => format!("{}.rs", item[0]),
+        }
     }
 
     /// Whether `item` is, or lies in, a module below a top-level one.

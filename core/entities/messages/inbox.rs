@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::RESULT_SUFFIX;
 use super::{Fill, Letter, Number};
 use crate::backoff::Backoff;
-use crate::entities::effects::RESULT_SUFFIX;
 use crate::{Moment, UnixMillis};
 
 /// Pause after a failure.

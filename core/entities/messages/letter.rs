@@ -84,9 +84,7 @@ impl<'a> Letter<'a> {
     /// Returns whether an encoded letter is an effect, without reading all of it.
     #[inline]
     pub fn is_effect(bytes: &[u8]) -> bool {
-        bytes
-            .get(HEAD_LEN + 2..)
-            .is_some_and(|to| to.starts_with(crate::entities::effects::PREFIX.as_bytes()))
+        bytes.get(HEAD_LEN + 2..).is_some_and(|to| to.starts_with(super::EFFECT_PREFIX.as_bytes()))
     }
 
     /// Kind and key of the receiver.

@@ -16,12 +16,12 @@ use tumen_core::table::collections::ItemChanges;
 
 use super::opening::own_stamp;
 use super::{Step, log, ready};
-use crate::entities::indexes::changes::IndexError;
-use crate::entities::indexes::comparison::RoundError;
 use crate::entities::indexes::index::Index;
 use crate::entities::indexes::rounds::{Built, Derived};
+use crate::entities::kind::index_functions::RoundError;
 use crate::entities::partition::Partition;
 use crate::entities::partition::background::{Purpose, take_turn};
+use crate::entities::scope::index_values::IndexError;
 
 /// Number of rows in the samples of all partitions together, unless that exceeds a limit below.
 const SAMPLED_ROWS: usize = 512;

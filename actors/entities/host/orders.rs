@@ -1,0 +1,125 @@
+//! An operator's orders about a letter that fails or is dead. It may be a sent message, an effect or a projection's cursor.
+
+use crate::calls::delivery::Delivery;
+use crate::codec;
+use crate::entities::handlers::activations::Activations;
+use crate::entities::messages::retries;
+use crate::entities::messages::store::{MessageEntry, MessageStore};
+use crate::entities::partition::Partition;
+use crate::entities::partition::suspects::Suspects;
+use crate::entities::projections::cursors::{self, Follower};
+use crate::entities::replies::malformed;
+use crate::table::Table;
+use tumen_core::entities::messages::requests::Order;
+use tumen_core::entities::messages::{Letter, Moves, Number, Tray};
+use tumen_core::entities::projections::is_projection;
+use tumen_core::partitions::refusal::{NO_SUCH_LETTER, Refusal};
+use tumen_core::partitions::request::CallError;
+
+/// Reads the letter that an encoded [`Order`] is about.
+pub(super) fn prefetch(table: &Table, body: &[u8]) {
+    if let Ok((number, _)) = codec::decode_body::<(Number, Order)>(body) {
+        drop(table.item(Tray::DEAD, &Tray::Dead.key(number)));
+    }
+}
+
+/// Carries out an [`Order`].
+pub(super) fn carry_out(
+    partition: &Partition,
+    messages: &mut MessageStore,
+    active: &Activations,
+    suspects: &Suspects,
+    mut delivery: Delivery,
+) {
+    let Ok((number, order)) = codec::decode_body(&delivery.take_body()) else {
+        return partition.reject(delivery, malformed());
+    };
+    let (moves, receiver) = match plan(partition, messages, active, suspects, number, order) {
+        Ok(Some(planned)) => planned,
+        Ok(None) => return partition.reject(delivery, Refusal::NoSuchLetter.error(NO_SUCH_LETTER)),
+        Err(why) => return partition.reject(delivery, why),
+    };
+    if messages.log_request(
+        partition,
+        delivery,
+        MessageEntry { moves, receiver: &receiver, ..MessageEntry::default() },
+    ) {
+        // No handler ends here, so nothing else would let the next letter begin after a skip.
+        messages.inboxes.resume(&receiver, Some(number));
+        messages.shared.effects().resume(number);
+    }
+}
+
+/// Returns the moves for an order, and the letter's receiver. `None`: the order is for no such letter.
+fn plan(
+    partition: &Partition,
+    messages: &MessageStore,
+    active: &Activations,
+    suspects: &Suspects,
+    number: Number,
+    order: Order,
+) -> Result<Option<(Moves, String)>, CallError> {
+    let dead = partition.records.table().item(Tray::DEAD, &Tray::Dead.key(number))?;
+    if let Some(letter) = dead.as_ref().and_then(|row| Letter::decode(row.value())) {
+        let mut moves = Moves { removed: [(Tray::Dead, number)].into(), ..Moves::default() };
+        match order {
+            // Its position has passed, so the read model would ignore the skipped change.
+            Order::Retry if is_projection(letter.name) => {
+                Follower::find(partition, messages, letter.name, letter.from)
+                    .start_over(Vec::new(), &mut moves);
+            }
+            Order::Retry => {
+                let retried = Letter { cause: "", since: partition.unix(), ..letter };
+                moves.put(Tray::Inbox, number, retried.encode());
+            }
+            Order::Discard => {}
+            Order::Skip => return Ok(None),
+        }
+        suspects.forget_crashes_of(&letter);
+        return Ok(Some((moves, letter.to.to_owned())));
+    }
+
+    let effect = messages.shared.effects().get(number).cloned();
+    let letter = match &effect {
+        Some(effect) if effect.is_failing() => {
+            Some(Letter { cause: &effect.progress.error, ..effect.letter() })
+        }
+        Some(effect) => Some(Letter { cause: "an operator has skipped it", ..effect.letter() }),
+        None => {
+            let failing = messages.inboxes.failing().find(|((failing, _), _)| *failing == number);
+            failing.and_then(|((_, bytes), failure)| {
+                Some(Letter { cause: &failure.why, ..Letter::decode(bytes)? })
+            })
+        }
+    };
+    let Some(letter) = letter else { return Ok(None) };
+    let is_taken = effect.as_ref().is_some_and(|it| it.is_running() || it.is_claimed());
+
+    let rejected = |why: &str| Err(CallError::Rejected(why.into()));
+    let projection = effect.as_ref().filter(|_| is_projection(letter.name));
+    let moves = match order {
+        Order::Retry => Moves::default(),
+        Order::Discard => {
+            return rejected("this message is still being retried; nothing changed; skip it first");
+        }
+        // The handler's entry takes the letter too, so it would be both handled and dead (O8).
+        Order::Skip if active.is_handling_letter(letter.to) || is_taken => {
+            return rejected(
+                "a handler has this message right now; nothing changed; retry when it has ended",
+            );
+        }
+        Order::Skip => {
+            let moves = match projection {
+                Some(effect) => cursors::skipping(partition, messages, effect)?,
+                None => retries::burying(partition, number, &letter, letter.cause),
+            };
+            let Some(moves) = moves else {
+                return rejected(
+                    "this partition has too many dead letters; nothing changed; drop some first",
+                );
+            };
+            moves
+        }
+    };
+    Ok(Some((moves, letter.to.to_owned())))
+}
