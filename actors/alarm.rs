@@ -65,6 +65,15 @@ impl Alarm {
 
     /// Sends the message when a timer with this due time may run.
     pub(crate) fn set_for_timer(&mut self, due: Option<Instant>, lease_guard: &LeaseGuard) {
+        if lease_guard.restore_pause().holds_work() {
+            return self
+                .set_for_work(due.map(|due| due.max(Instant::now() + LEASE_CHECK_EVERY)), lease_guard);
+        }
+        self.set_for_work(due, lease_guard);
+    }
+
+    /// The same for work that an operator's hold doesn't concern.
+    pub(crate) fn set_for_work(&mut self, due: Option<Instant>, lease_guard: &LeaseGuard) {
         let Some(due) = due else { return };
         if lease_guard.allows_timers_at(lease_guard.now()) || due > Instant::now() + LEASE_CHECK_EVERY {
             self.set(Some(due));
@@ -102,8 +111,10 @@ impl Alarm {
     }
 }
 
-/// Returns whether a timer with this due time runs now. Timers pause while their node has no lease, and
-/// during a restore.
+/// Returns whether a timer with this due time runs now. Timers pause while their node has no lease, during
+/// a restore, and while an operator holds them.
 pub(crate) fn is_timer_due(due: Option<Instant>, lease_guard: &LeaseGuard) -> bool {
-    due.is_some_and(|due| due <= Instant::now()) && lease_guard.allows_timers_at(lease_guard.now())
+    due.is_some_and(|due| due <= Instant::now())
+        && lease_guard.allows_timers_at(lease_guard.now())
+        && !lease_guard.restore_pause().holds_work()
 }

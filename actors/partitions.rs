@@ -8,6 +8,7 @@
 //!
 //! The tables belong to the node, not to the actors that write them, so they survive the restart of an actor.
 
+mod cuts;
 mod held_worker;
 pub mod partition_manager;
 pub mod partition_worker;

@@ -1,12 +1,12 @@
-//! Pauses the application on this node while a restore is unfinished, and its effects while an operator holds them. A check
+//! Pauses the application on this node while a restore is unfinished, and the work that acts by itself while an operator holds it. A check
 //! reads one flag.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use tumen_core::cluster::configuration::Configuration;
-use tumen_core::cluster::restore::{Clear, Restore, Stage};
-use tumen_core::entities::effects::HOLD_KEY;
+use tumen_core::cluster::restore::{Clear, Note, Restore, Stage};
 use tumen_core::ids::ConfigVersion;
 
 use crate::watch;
@@ -23,18 +23,38 @@ struct PauseState {
     blocks_timers: AtomicBool,
     /// The version that has held the effects, or zero.
     effects_hold: AtomicU64,
+    holds_work: AtomicBool,
+    are_projections_released: AtomicBool,
+    /// True if the node's cluster may have been founded in a pause.
+    awaits_restore: AtomicBool,
     restore: watch::Sender<Option<Restore>>,
+    /// What the last restore has not written.
+    missing: Mutex<Option<String>>,
     /// Published last, so that the other fields are at least as new.
     version: watch::Sender<ConfigVersion>,
 }
 
 impl RestorePause {
-    /// The node has another configuration.
-    pub(crate) fn handle_configuration(&self, configuration: &Configuration) {
-        let hold = configuration.get(HOLD_KEY).map_or(0, |entry| entry.version.0);
-        self.shared.effects_hold.store(hold, Ordering::SeqCst);
+    /// Pauses whenever the node lacks its cluster's configuration, which says whether the awaited restore has happened.
+    pub(crate) fn await_restore(&self) {
+        self.shared.awaits_restore.store(true, Ordering::SeqCst);
+        self.handle_configuration(&Configuration::default(), false);
+    }
 
-        let restore = Restore::of(configuration);
+    /// The node has another configuration. It is only a placeholder unless it `is_known`.
+    pub(crate) fn handle_configuration(&self, configuration: &Configuration, is_known: bool) {
+        let hold = Note::EffectsHeld.of(configuration).map_or(0, |entry| entry.version.0);
+        self.shared.effects_hold.store(hold, Ordering::SeqCst);
+        // A node that has just started must not begin what the others hold.
+        self.shared
+            .holds_work
+            .store(!is_known || Note::WorkHeld.of(configuration).is_some(), Ordering::SeqCst);
+        let is_released = Note::ProjectionsReleased.of(configuration).is_some();
+        self.shared.are_projections_released.store(is_released, Ordering::SeqCst);
+        *self.shared.missing.lock() = Note::Missing.text_in(configuration).map(str::to_owned);
+
+        let may_await = !is_known && self.shared.awaits_restore.load(Ordering::SeqCst);
+        let restore = Restore::of(configuration).or_else(|| may_await.then(Restore::awaited));
         self.shared.blocks_timers.store(restore.is_some(), Ordering::SeqCst);
         let blocks_calls = restore.as_ref().is_some_and(|restore| restore.stage == Stage::Data);
         self.shared.blocks_calls.store(blocks_calls, Ordering::SeqCst);
@@ -60,6 +80,33 @@ impl RestorePause {
         (version > 0).then_some(ConfigVersion(version))
     }
 
+    /// Returns whether no attempt of an effect, or of a projection, may begin.
+    pub fn holds_effect(&self, is_projection: bool) -> bool {
+        let is_released = is_projection && self.shared.are_projections_released.load(Ordering::SeqCst);
+        self.effects_hold().is_some() && !is_released
+    }
+
+    /// Returns whether no schedule, timer or task may begin.
+    #[inline]
+    pub fn holds_work(&self) -> bool {
+        self.shared.holds_work.load(Ordering::SeqCst)
+    }
+
+    /// Waits until they may.
+    pub(crate) async fn wait_for_work(&self) {
+        drop(self.shared.version.subscribe().wait_for(|_| !self.holds_work()).await);
+    }
+
+    /// Returns what an abandoned restore has not written, until an operator accepts that.
+    pub fn abandoned(&self) -> Option<String> {
+        if self.blocks_timers() { None } else { self.shared.missing.lock().clone() }
+    }
+
+    /// Returns whether the restore with this id is writing its records.
+    pub(crate) fn is_writing(&self, id: ConfigVersion) -> bool {
+        self.restore().is_some_and(|restore| restore.stage == Stage::Data && restore.id == id)
+    }
+
     /// Returns the restore, if there is one.
     pub fn restore(&self) -> Option<Restore> {
         self.shared.restore.borrow().clone()
@@ -68,8 +115,7 @@ impl RestorePause {
     /// Returns whether an encoded [`Clear`] belongs to the restore that is writing its records.
     #[cold]
     pub(crate) fn allows_clear(&self, request: &[u8]) -> bool {
-        let both = self.restore().zip(Clear::decode(request));
-        both.is_some_and(|(restore, clear)| restore.stage == Stage::Data && restore.id == clear.restore)
+        Clear::decode(request).is_some_and(|clear| self.is_writing(clear.restore))
     }
 
     /// Subscribes to the restore.

@@ -47,6 +47,7 @@ compile_error!(
 pub mod admission;
 pub mod assignment;
 pub mod backoff;
+pub mod backup;
 pub mod call_chain;
 pub mod call_header;
 pub mod cluster;

@@ -12,6 +12,7 @@
 //! would need a division.
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -218,6 +219,24 @@ impl Partitioner {
         })
     }
 
+    /// The partitions of another mapping that can have keys of the partition with this index.
+    pub fn overlap(&self, index: u32, partitions: u32, other: &Self, others: u32) -> Range<u32> {
+        match (self, other) {
+            (Self::Hash, Self::Hash) => {
+                let first_hash = |index: u32| (u128::from(index) << 64).div_ceil(partitions.into());
+                let first = partition_of_hash(first_hash(index) as u64, others);
+                first..partition_of_hash((first_hash(index + 1) - 1) as u64, others) + 1
+            }
+            (Self::Range { .. }, Self::Range { low, high }) => {
+                let (first, last) = self.range(index, partitions);
+                let index_of =
+                    |rank: u64| other.partition_of_rank(rank.clamp(*low, *high), others).unwrap_or(0);
+                index_of(first)..index_of(last) + 1
+            }
+            _ => 0..others,
+        }
+    }
+
     /// The partitions of the next lower and the next higher numbers. Hash partitions have none, because neighbouring
     /// keys lie in arbitrary partitions.
     pub fn adjacent(&self, index: u32, partitions: u32) -> Neighbours {
@@ -409,6 +428,27 @@ mod tests {
         assert!(error_of(&narrow, 20).contains("fewer than 20 numbers"));
         assert_eq!(narrow.validate(19), Ok(()));
         assert!(error_of(&Partitioner::Range { low: 2, high: 1 }, 1).contains("lower bound first"));
+    }
+
+    #[test]
+    fn a_key_stays_within_the_overlap_of_its_partition() {
+        let range = Partitioner::Range { low: 0, high: 999 };
+        for (former, next) in
+            [(&Partitioner::Hash, &Partitioner::Hash), (&range, &range), (&Partitioner::Hash, &range)]
+        {
+            for (before, after) in [(1, 5), (4, 7), (7, 4), (64, 64), (3, 1)] {
+                for key in 0..1000 {
+                    let index = former.partition_of_rank(key, before).unwrap();
+                    let overlap = former.overlap(index, before, next, after);
+                    assert!(
+                        overlap.contains(&next.partition_of_rank(key, after).unwrap()),
+                        "{key}: {overlap:?}"
+                    );
+                }
+            }
+        }
+        assert_eq!(Partitioner::Hash.overlap(5, 64, &Partitioner::Hash, 64), 5..6);
+        assert_eq!(Partitioner::Hash.overlap(63, 64, &Partitioner::Hash, 128), 126..128);
     }
 
     #[test]

@@ -254,6 +254,7 @@ impl Builder {
         bootstrap_expect(u32) |n| n.show();
         arbiter_window(Duration) |time| time.show();
         arbiter_may_lose_data(bool) |is_allowed| is_allowed.show();
+        await_restore(bool) |is_awaited| is_awaited.show();
         arbiter_copy(bool) |is_kept| is_kept.show();
         min_nodes(u32) |n| n.show();
         initial_format(u32) |n| n.show();

@@ -349,6 +349,9 @@ settings_table! {
         /// Keeps a copy of the children, saved state, schedules, metadata and configuration in the arbiter. Once all members
         /// have `false`, they erase the copy, and without a data directory all of these end with the last node.
         plain arbiter_copy: bool = "true";
+        /// A new cluster runs nothing until `tumen restore` has written a backup into it. Give it to all its nodes. An existing
+        /// cluster ignores it.
+        plain await_restore: bool = "false";
     }
 }
 

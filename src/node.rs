@@ -39,6 +39,7 @@ mod lines;
 mod load;
 pub(crate) mod load_survey;
 mod margin;
+mod message_cuts;
 pub(crate) mod message_names;
 mod name_client;
 mod obstacles;

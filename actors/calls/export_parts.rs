@@ -5,24 +5,71 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::backup::{ExportPart, encode_gap};
-use tumen_core::entities::messages::{Number, Tray};
+use tumen_core::entities::messages::{Letter, Number, Tray};
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::wire::{StableHasher, stable_hash};
 
-use crate::clock;
-use crate::table::{Scanned, Table};
+use crate::table::{Scanned, Table, TableError};
 
 /// Length of the items in one part, without its last item.
 pub(crate) const PART_LEN: usize = 256 << 10;
 
 pub(crate) type Parts = Box<dyn Iterator<Item = Reply> + Send>;
 
-/// The parts of an entity: its record, and the items that this table has for it. Returns their mark too.
+/// The parts of a copy, which are read from its table when their page is due.
+pub(crate) struct Pages {
+    parts: std::iter::Peekable<Parts>,
+    /// The last page, for a repeated request.
+    last: Vec<Bytes>,
+    /// Number of parts before it.
+    last_from: u64,
+    /// True after a part could not be read.
+    is_broken: bool,
+}
+
+impl Pages {
+    pub(crate) fn new(parts: impl Iterator<Item = Reply> + Send + 'static) -> Self {
+        Self {
+            parts: (Box::new(parts) as Parts).peekable(),
+            last: Vec::new(),
+            last_from: 0,
+            is_broken: false,
+        }
+    }
+
+    /// Returns about `len_max` bytes of the parts from this one on, and whether more follow. `None`: that is neither the last
+    /// page nor the next one.
+    pub(crate) fn read(
+        &mut self,
+        from: u64,
+        len_max: usize,
+    ) -> Result<Option<(Vec<Bytes>, bool)>, CallError> {
+        if from == self.last_from + self.last.len() as u64 && !self.is_broken {
+            let mut page = Vec::new();
+            let mut len = 0;
+            while len < len_max
+                && let Some(part) = self.parts.next()
+            {
+                // The parts before an error are used up, so a repeated request would get a page without them.
+                let part = part.inspect_err(|_| self.is_broken = true)?;
+                len += part.len();
+                page.push(part);
+            }
+            self.last = page;
+            self.last_from = from;
+        }
+        Ok((from == self.last_from && !self.is_broken)
+            .then(|| (self.last.clone(), self.parts.peek().is_some())))
+    }
+}
+
+/// The parts of an entity: its record, and the items that this table has for it. If it has any, they get this mark.
 pub(crate) fn parts_of(
     table: &Table,
     record: &EntityRecord,
-) -> (u64, impl Iterator<Item = Reply> + Send + use<>) {
-    let record =
-        if record.has_collections() { record.with_mark(clock::random_u64().max(1)) } else { record.clone() };
+    mark: u64,
+) -> impl Iterator<Item = Reply> + Send + use<> {
+    let record = if record.has_collections() { record.with_mark(mark) } else { record.clone() };
 
     let table = table.clone();
     let owner = record.clone();
@@ -53,7 +100,31 @@ pub(crate) fn parts_of(
         })
     });
 
-    (record.mark(), std::iter::once(Ok(Bytes::from_owner(record))).chain(items))
+    std::iter::once(Ok(Bytes::from_owner(record))).chain(items)
+}
+
+/// The mark for the items of an entity. It is their hash, so unchanged data gives unchanged bytes. A restore that finds this
+/// mark may then keep the stored items, because they are the same (B4).
+fn mark_of(table: &Table, record: &EntityRecord) -> Result<u64, TableError> {
+    let mut hasher = StableHasher::new();
+    for collection in record.collections() {
+        hasher.write_bytes(&collection.0);
+        for scanned in table.items_and_gaps(collection) {
+            if let Scanned::Row(row) = scanned? {
+                hasher.write_bytes(&stable_hash(row.as_bytes()).to_le_bytes());
+            }
+        }
+    }
+    Ok(hasher.finish().max(1))
+}
+
+/// Returns a stored letter with its id, if it has one.
+pub(crate) fn with_id(table: &Table, tray: Tray, number: Number, letter: Bytes) -> Bytes {
+    // An id that can't be read is no reason to hold the letter back.
+    match tray.id_collection().map(|collection| table.item(collection, &tray.id_key(number))) {
+        Some(Ok(Some(id))) => Letter::with_id(letter, id.value()),
+        Some(Ok(None) | Err(_)) | None => letter,
+    }
 }
 
 /// All parts of a partition's table that no longer changes. Letters in its outbox become letters in their receivers'
@@ -66,12 +137,16 @@ pub(crate) fn all_parts(
     let table = copy.clone();
     let entities = copy.entities_and_gaps("").flat_map(move |scanned| -> Parts {
         match scanned {
-            Ok(Scanned::Row(record)) => Box::new(parts_of(&table, &record).1),
+            Ok(Scanned::Row(record)) => match mark_of(&table, &record) {
+                Ok(mark) => Box::new(parts_of(&table, &record, mark)),
+                Err(error) => Box::new(std::iter::once(Err(error.into()))),
+            },
             Ok(Scanned::Gap(range)) => Box::new(std::iter::once(Ok(encode_gap(&range.to_string())))),
             Err(error) => Box::new(std::iter::once(Err(error.into()))),
         }
     });
 
+    let table = copy.clone();
     let rows =
         Tray::COLLECTIONS.into_iter().flat_map(move |id| copy.items_and_gaps(id).map(move |row| (id, row)));
     let letters = (0..).zip(rows).filter_map(move |(nth, (collection, scanned))| {
@@ -80,12 +155,14 @@ pub(crate) fn all_parts(
             Ok(Scanned::Gap(_)) => return Some(Ok(encode_gap("delayed messages or dead letters"))),
             Err(error) => return Some(Err(error.into())),
         };
-        let part = match Tray::of_key(collection, row.key())? {
-            (Tray::Outbox(target), number) if Some(&number) <= accepted.get(&target) => return None,
-            (Tray::Outbox(_), _) => {
-                ExportPart::of_letter(Tray::Inbox, Number::restored(false, partition, nth), row.value())
+        let (tray, number) = Tray::of_key(collection, row.key())?;
+        let letter = with_id(&table, tray, number, Bytes::copy_from_slice(row.value()));
+        let part = match tray {
+            Tray::Outbox(target) if Some(&number) <= accepted.get(&target) => return None,
+            Tray::Outbox(_) => {
+                ExportPart::of_letter(Tray::Inbox, Number::restored(false, partition, nth), &letter)
             }
-            (tray, _) => ExportPart::of_letter(tray, Number::restored(true, partition, nth), row.value()),
+            tray => ExportPart::of_letter(tray, Number::restored(true, partition, nth), &letter),
         };
         Some(part.ok_or_else(|| {
             CallError::Rejected("the request for an entity is malformed; nothing changed".into())

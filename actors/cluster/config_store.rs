@@ -66,6 +66,7 @@ thread_local! {
 impl ConfigStore {
     /// Creates an empty store that passes each configuration to `restore_pause`, before any reader sees it.
     pub(crate) fn new(restore_pause: RestorePause) -> Self {
+        restore_pause.handle_configuration(&Configuration::default(), false);
         Self { shared: Arc::new(CurrentConfig { restore_pause, ..CurrentConfig::default() }) }
     }
 
@@ -183,7 +184,7 @@ impl ConfigStore {
     }
 
     fn store_view(&self, view: ConfigView) {
-        self.shared.restore_pause.handle_configuration(&view.configuration);
+        self.shared.restore_pause.handle_configuration(&view.configuration, view.cluster.is_some());
         let stamp = view.stamp;
         self.shared.view.store(Arc::new(view));
         self.shared.stamp.store(stamp, Ordering::Release);

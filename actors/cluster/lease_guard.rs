@@ -41,7 +41,6 @@ pub struct LeaseGuard {
     replaced_at: Arc<AtomicU64>,
     clock: Clock,
     serving_log: ServingLog,
-    restore_pause: RestorePause,
     overseer: Overseer,
 }
 
@@ -58,7 +57,6 @@ impl LeaseGuard {
             replaced_at: Arc::default(),
             clock,
             serving_log,
-            restore_pause: RestorePause::default(),
         }
     }
 
@@ -91,13 +89,13 @@ impl LeaseGuard {
     }
 
     /// The other reason for which a node runs nothing. Each actor that checks the lease checks this too.
-    pub const fn restore_pause(&self) -> &RestorePause {
-        &self.restore_pause
+    pub fn restore_pause(&self) -> &RestorePause {
+        self.overseer.restore_pause()
     }
 
     /// Returns whether timers and reminders may run at this time.
     pub fn allows_timers_at(&self, now: Moment) -> bool {
-        self.is_open_at(now) && !self.restore_pause.blocks_timers()
+        self.is_open_at(now) && !self.restore_pause().blocks_timers()
     }
 
     /// The present time, for [`Self::is_open_at`].

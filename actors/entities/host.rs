@@ -100,7 +100,7 @@ impl EntityHost {
         alarm.set(Some(partition.now.instant));
 
         let records = &partition.records;
-        let messages = MessageStore::new(records.table(), &records.kinds().hosting);
+        let messages = MessageStore::new(records.table(), records.kinds());
         Self {
             active: Activations::default(),
             batch: HandlerBatch::new(records),
@@ -152,7 +152,7 @@ impl EntityHost {
         }
 
         for place in self.schedule.due_checks(self.partition.now.instant) {
-            if self.may_begin_timers() {
+            if self.may_begin_work() {
                 // `advance` replaces a check only by an earlier one, so this one would stay due.
                 self.schedule.set_check(&mut self.active, place, None);
                 self.advance(place, true);
@@ -210,10 +210,12 @@ impl EntityHost {
         let letters = if self.messages.is_active() { self.send_letters() } else { None };
 
         let scheduled = self.schedule.next_at(&self.partition, &self.active, &self.suspects, &self.lanes);
-        let next = [scheduled, upkeep, letters].into_iter().flatten().min();
         // Work that is due and may not begin would raise the alarm without a pause.
-        let earliest = if self.may_begin_timers() { now } else { now + LEASE_CHECK_EVERY };
-        self.alarm.set_for_timer(next.map(|next| next.max(earliest)), &self.partition.lease_guard);
+        let earliest = |may_begin| if may_begin { now } else { now + LEASE_CHECK_EVERY };
+        let scheduled = scheduled.map(|at| at.max(earliest(self.may_begin_timers())));
+        let next = [scheduled, upkeep, letters].into_iter().flatten().min();
+        let next = next.map(|at| at.max(earliest(self.may_begin_work())));
+        self.alarm.set_for_work(next, &self.partition.lease_guard);
     }
 
     fn read_clocks(&mut self) {
@@ -237,6 +239,11 @@ impl EntityHost {
     }
 
     fn may_begin_timers(&self) -> bool {
+        self.may_begin_work() && !self.partition.lease_guard.restore_pause().holds_work()
+    }
+
+    /// Returns whether handlers without a caller may begin. An operator's hold stops only timers and reminders.
+    fn may_begin_work(&self) -> bool {
         self.phase != Phase::Finishing
             && !self.schedule.is_paused(self.partition.now.instant)
             && self.partition.slot.is_open()

@@ -13,7 +13,9 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use tumen_core::SortedMap;
+use tumen_core::backup::{DIRECTORY_KIND as KIND, DirectoryQuery};
 use tumen_core::cluster::recovery::Lineage;
+use tumen_core::cluster::restore::read_id;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, PartitionId};
 use tumen_core::names::conflict::Resolution;
@@ -26,7 +28,7 @@ use tumen_core::names::{
     Directory, FencingToken, Name, Reason, Specification, declaration, era, fences, saved, schedules,
 };
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::refusal::{Refusal, refused};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Supervision;
 
@@ -78,7 +80,7 @@ pub(crate) fn worker_kind(
         Box::new(DirectoryWorker { directory, context, table_feed: None })
     };
     WorkerKind {
-        name: Kind::new("directory").expect("a short name"),
+        name: Kind::new(KIND).expect("a short name"),
         messages: vec![(request_message(), REQUEST), (log_message(), LOG)],
         queries: Vec::new(),
         mode: None,
@@ -226,7 +228,12 @@ impl StateMachine for DirectoryWorker {
         Ok(())
     }
 
-    fn query(&self, message: MessageId, _: Bytes) -> Reply {
+    fn query(&self, message: MessageId, body: Bytes) -> Reply {
+        if message == read_id(KIND)
+            && let Ok(query) = codec::decode::<DirectoryQuery>(&body, body.len())
+        {
+            return Ok(codec::encode(&query.answer(&self.directory)));
+        }
         Err(Refusal::UnknownMessage(message)
             .error(format!("a directory replica does not handle messages of type {message}")))
     }
@@ -285,6 +292,12 @@ impl Primary {
         self.open()?;
         if let Request::Shards { set, order, from } = &request {
             return Ok(encode_body(&self.handle_order(set, order, from)?));
+        }
+
+        // The child's memory is from before the restore, which its save would undo.
+        if matches!(request, Request::Save { .. }) && self.context.lease_guard.restore_pause().blocks_calls()
+        {
+            return Err(refused("a restore is unfinished; the state was not saved"));
         }
 
         self.prepare(&request)?;

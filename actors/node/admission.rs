@@ -58,6 +58,8 @@ pub(super) struct ClusterAdmission {
 pub(super) struct Founder {
     pub(super) cluster: ClusterName,
     pub(super) groups: Vec<(GroupId, GroupSpec)>,
+    /// True if the cluster begins in the pause of a restore.
+    pub(super) awaits_restore: bool,
     /// True if an earlier boot ended while it founded a cluster: it stored Raft data, but committed no cluster.
     pub(super) was_interrupted: bool,
     inner: Mutex<Inner>,
@@ -77,6 +79,7 @@ impl Founder {
     pub(super) fn new(
         cluster: ClusterName,
         groups: Vec<(GroupId, GroupSpec)>,
+        awaits_restore: bool,
         was_interrupted: bool,
         logic: FoundingDecision,
     ) -> Self {
@@ -86,7 +89,7 @@ impl Founder {
             vacant_seeds: BTreeSet::new(),
             last_action: None,
         };
-        Self { cluster, groups, was_interrupted, inner: Mutex::new(inner) }
+        Self { cluster, groups, awaits_restore, was_interrupted, inner: Mutex::new(inner) }
     }
 
     /// Records that this node found a cluster, and founds none.

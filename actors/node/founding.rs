@@ -26,6 +26,7 @@ use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::control;
 use tumen_core::cluster::founding::{CHECK_INTERVAL_MS, FoundingAction};
 use tumen_core::cluster::greeting::{ClusterSummary, Greeting, MeetingOutcome};
+use tumen_core::cluster::restore::Restore;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Generation, Kind, NodeBoot, PartitionId, Version};
 
@@ -90,8 +91,9 @@ pub(super) async fn found_cluster(parts: Arc<Opaque<NodeParts>>) {
         }
     }
 
-    found(&parts, founder, ClusterId(clock::random_u64()), parts.clock.unix(), &Configuration::default())
-        .await;
+    let configuration =
+        if founder.awaits_restore { Restore::awaited().to_configuration() } else { Configuration::default() };
+    found(&parts, founder, ClusterId(clock::random_u64()), parts.clock.unix(), &configuration).await;
 }
 
 /// Founds a cluster with this node as its only voter.

@@ -147,6 +147,8 @@ impl PartitionReports {
             .restore_pause
             .restore()
             .map(|it| Reason::RestoreUnfinished { stage: it.stage, source: it.source });
+        let restore =
+            restore.or_else(|| Some(Reason::RestoreAbandoned { missing: self.restore_pause.abandoned()? }));
         let others = restore.into_iter().chain(self.view.link_reasons.borrow().clone());
         let others = others.chain(self.letters.reasons(self.clock.unix()));
         let others = others.chain(self.collect_damage());

@@ -15,6 +15,7 @@ pub(super) async fn follow(pause: RestorePause, worker_table: WorkerTable, healt
     while restores.changed().await.is_ok() {
         let restore = restores.borrow_and_update().clone();
         match restore {
+            Some(restore) if restore.is_awaited() => tracing::info!("application waits for a restore"),
             Some(Restore { backup, stage, .. }) => {
                 tracing::info!(backup, ?stage, "restore is unfinished, application pauses");
             }

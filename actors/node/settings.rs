@@ -95,6 +95,8 @@ pub struct Settings {
     pub resolver: Resolver,
     /// Number of nodes that found the cluster together.
     pub bootstrap_expect: usize,
+    /// True if a cluster that this node founds runs nothing until a backup is restored.
+    pub awaits_restore: bool,
     /// Settings of the leader's decision logic.
     pub coordinator: coordinator::Config,
     /// The lease that a user has set for this node. `None`: it takes the cluster's, and a new cluster chooses one itself.

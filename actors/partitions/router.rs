@@ -64,8 +64,11 @@ use crate::calls::outcomes::CallOutcomes;
 use crate::calls::worker::{Kinds, KindsByGroup};
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::opaque::Opaque;
+use crate::replication::EpochReleaser;
 use crate::transport::{Service, Transport};
 use crate::{codec, watch};
+use std::sync::OnceLock;
+use tokio::sync::Semaphore;
 
 /// Type of the request for a partition's [`RunningWorkers`]. The value is arbitrary, but must never change.
 const LIST_WORKERS: MessageId = MessageId(0x7475_6d65_6e2e_6c77);
@@ -94,6 +97,10 @@ struct RouterParts {
     is_without_old_nodes: AtomicBool,
     version: watch::Sender<Version>,
     worker_table: WorkerTable,
+    /// Set when the node starts.
+    epoch_releaser: OnceLock<EpochReleaser>,
+    /// One for each partition that copies its state for a backup. More would only take threads from the application.
+    copy_turns: Arc<Semaphore>,
     kinds: KindsByGroup,
     lease_guard: LeaseGuard,
     transport: Transport,
@@ -127,6 +134,8 @@ impl Router {
             is_without_old_nodes: RoutingTable::default().all_know_movable_ids().into(),
             version: watch::Sender::new(Version::ZERO),
             worker_table,
+            epoch_releaser: OnceLock::new(),
+            copy_turns: Arc::new(Semaphore::new(1)),
             kinds,
             lease_guard,
             transport,

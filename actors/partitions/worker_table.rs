@@ -22,6 +22,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::ActorName;
 
+use super::cuts::Cuts;
 use super::partition_worker::PartitionWorkerMsg;
 use super::promotions::Promotions;
 use crate::admission::queue_budget::QueueLoad;
@@ -71,6 +72,7 @@ pub struct WorkerSlot {
     /// The partition's log, once a replicated worker has started.
     log: OnceLock<WorkerLog>,
     tasks: TaskGroup,
+    pub(super) cuts: Arc<Cuts>,
 }
 
 /// Sends messages to one running worker.
@@ -202,6 +204,7 @@ impl WorkerSlot {
             started: AtomicUsize::new(0),
             log: OnceLock::new(),
             tasks: TaskGroup::default(),
+            cuts: Arc::default(),
         }
     }
 

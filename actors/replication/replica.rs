@@ -21,6 +21,7 @@
 mod applied_state;
 mod catching_up;
 mod comparing;
+mod cuts;
 mod disk_state;
 mod entry_buffer;
 mod logged_rows;

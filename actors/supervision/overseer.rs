@@ -33,6 +33,7 @@ use crate::admission::threads::Threads;
 use crate::caller::Callers;
 use crate::clock::Clock;
 use crate::crashes::Crashes;
+use crate::restore_pause::RestorePause;
 use crate::usage::{Limit, Rates, Receiver, Row, Usage, View};
 
 /// Chooses the fault, if any, that a test injects into a handler or hook.
@@ -68,6 +69,7 @@ pub struct Overseer(pub(super) Arc<OverseerRecords>);
 pub(super) struct OverseerRecords {
     /// The clock of the lease.
     lease_clock: Clock,
+    restore_pause: RestorePause,
     lease_end: Arc<AtomicU64>,
     /// True if a handler may be waiting for the lease.
     is_lease_awaited: AtomicBool,
@@ -98,6 +100,7 @@ impl Overseer {
     pub(crate) fn new(clock: Clock, lease_end: Arc<AtomicU64>) -> Self {
         Self(Arc::new(OverseerRecords {
             lease_clock: clock,
+            restore_pause: RestorePause::default(),
             lease_end,
             is_lease_awaited: AtomicBool::new(false),
             is_alone: AtomicBool::new(false),
@@ -118,6 +121,12 @@ impl Overseer {
             reported: ReportedTroubles::default(),
             injector: OnceLock::new(),
         }))
+    }
+
+    /// The pauses and holds of the node's application.
+    #[inline]
+    pub(crate) fn restore_pause(&self) -> &RestorePause {
+        &self.0.restore_pause
     }
 
     /// What the node knows about the callers of its handlers.

@@ -128,6 +128,16 @@ impl Alive {
         // The task that this one replaces may be in a poll on another thread.
         self.tasks.wait_for_aborted().await;
         let Owner { watched, label, entity_policy, .. } = owner;
+        // The task of a stream answers a call, so it doesn't act by itself.
+        let pause = watched.overseer().restore_pause();
+        if pause.holds_work() && stream_of_task(&self.name).is_none() {
+            tokio::select! {
+                biased;
+                () = self.tasks.signal().stopping() => return Ok(()),
+                () = pause.wait_for_work() => {}
+            }
+        }
+
         let entity = entity_policy.is_some().then(|| Arc::clone(&label));
         let part = Part::Task { name: Arc::clone(&self.name), entity };
         let own = watched.watch_part(part, StopSignal::default());

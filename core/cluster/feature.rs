@@ -95,11 +95,14 @@ pub enum Feature {
     Waits,
     /// The node keeps the unread events of [projections](crate::entities::projections).
     Projections,
+    /// The node takes part in a [cut](crate::backup) of all data, restores idempotency keys, reads the ids of letters, and obeys
+    /// a hold of all work.
+    Cuts,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 43] = [
+    pub const ALL: [Self; 44] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -143,6 +146,7 @@ impl Feature {
         Self::Pins,
         Self::Waits,
         Self::Projections,
+        Self::Cuts,
     ];
 }
 

@@ -14,12 +14,14 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::configuration::{Configuration, Json, Key};
+use super::configuration::{Configuration, Entry, ExpectedVersion, Json, Key, Write};
 use crate::encoding::Encoding;
 use crate::ids::{ConfigVersion, Epoch, Generation, MessageId};
 
 /// The reserved key.
 const KEY: &str = "tumen:restore";
+/// The source in the record of a restore that has yet to begin.
+pub const AWAITED: &str = "await_restore";
 /// Maximum number of characters in the name of a backup, and in its source.
 const TEXT_LEN_MAX: usize = 512;
 
@@ -92,6 +94,32 @@ impl Restore {
         })
     }
 
+    /// The record with which a cluster is founded that must run nothing before its restore.
+    pub fn awaited() -> Self {
+        let id = ConfigVersion::ZERO;
+        Self { id, stage: Stage::Data, overwrite: false, backup: String::new(), source: AWAITED.to_owned() }
+    }
+
+    /// A configuration that has only this record.
+    pub fn to_configuration(&self) -> Configuration {
+        let mut configuration = Configuration::default();
+        let expected = ExpectedVersion::Nothing;
+        let write = Write {
+            id: 1,
+            known: ConfigVersion::ZERO,
+            key: Self::key(),
+            expected,
+            value: Some(self.value()),
+        };
+        configuration.write(&write).expect("it is empty");
+        configuration
+    }
+
+    /// Returns whether this is such a record, which any restore may replace.
+    pub fn is_awaited(&self) -> bool {
+        self.backup.is_empty() && self.source == AWAITED
+    }
+
     /// The reserved key of the record.
     pub fn key() -> Key {
         Key::new(KEY).expect("a short name")
@@ -108,6 +136,56 @@ impl Restore {
     /// Returns whether this is a restore of the backup with this name.
     pub fn is_of(&self, backup: &str) -> bool {
         self.backup == storable(backup)
+    }
+}
+
+/// The other reserved keys of the configuration that backups and restores write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Note {
+    /// The moment of the last complete backup, in milliseconds since 1970.
+    LastBackup,
+    /// What the last restore has not written, as a text for people. It counts once that restore is abandoned.
+    Missing,
+    /// No attempt of an effect or a projection begins.
+    EffectsHeld,
+    /// No schedule, timer or task begins either.
+    WorkHeld,
+    /// Projections are exempt from the hold.
+    ProjectionsReleased,
+    /// It never has a value. Deleting it changes nothing, and brings a node the newest configuration.
+    Nothing,
+}
+
+impl Note {
+    /// Its key.
+    pub fn key(self) -> Key {
+        Key::new(self.name()).expect("a short name")
+    }
+
+    /// Its entry.
+    pub fn of(self, configuration: &Configuration) -> Option<&Entry> {
+        configuration.get(self.name())
+    }
+
+    /// Its value, without the quotes of a text.
+    pub fn text_in(self, configuration: &Configuration) -> Option<&str> {
+        Some(self.of(configuration)?.value.as_str().trim_matches('"'))
+    }
+
+    /// Returns the value for a text.
+    pub fn value(text: &str) -> Json {
+        Json::new(&format!("\"{}\"", storable(text))).expect("a short text without quotes")
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::LastBackup => "tumen:last-backup",
+            Self::Missing => "tumen:restore-lacks",
+            Self::EffectsHeld => "tumen:effects-held",
+            Self::WorkHeld => "tumen:work-held",
+            Self::ProjectionsReleased => "tumen:projections-released",
+            Self::Nothing => "tumen:nothing",
+        }
     }
 }
 
@@ -195,6 +273,11 @@ pub fn mark(generation: Generation, id: ConfigVersion) -> u128 {
     MARK | (u128::from(generation.0 & 0xffff) << 64) | u128::from(id.0)
 }
 
+/// Returns the type of the query that reads records of this kind of worker.
+pub fn read_id(kind: &str) -> MessageId {
+    MessageId::of(&format!("tumen.backup.read:{kind}")).in_encoding(Encoding::Named)
+}
+
 /// Returns the type of the message that writes records of this kind of worker.
 pub fn write_id(kind: &str) -> MessageId {
     MessageId::of(&format!("tumen.backup.write:{kind}")).in_encoding(Encoding::Named)
@@ -203,9 +286,8 @@ pub fn write_id(kind: &str) -> MessageId {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::configuration::{ExpectedVersion, Write};
     use crate::ids::LogPosition;
-    use crate::partitions::entry::Entry;
+    use crate::partitions::entry::Entry as LogEntry;
     use crate::partitions::session::Sessions;
 
     #[test]
@@ -231,7 +313,7 @@ mod tests {
         let marks =
             [(1, 7), (1, 5), (0, 9)].map(|(generation, id)| mark(Generation(generation), ConfigVersion(id)));
         for (sequence, nonce) in (1..).zip([0, u128::MAX].into_iter().chain(marks)) {
-            sessions.apply(LogPosition::new(Epoch(1), sequence), &Entry::OpenSession { nonce });
+            sessions.apply(LogPosition::new(Epoch(1), sequence), &LogEntry::OpenSession { nonce });
         }
         let demanded =
             [Some(0), Some(1), Some(2), None].map(|it| sessions.restore_mark(it.map(Generation)).0);

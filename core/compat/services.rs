@@ -238,6 +238,7 @@ impl Feature {
             Self::Presence => "presence",
             Self::Waits => "waits",
             Self::Projections => "projections",
+            Self::Cuts => "cuts",
         }
     }
 }

@@ -142,6 +142,16 @@ impl<'a> ExportPart<'a> {
         split_id(id).map(|_| Self::Items { id, mark, change })
     }
 
+    /// The letters in the `change` of [`Self::Letter`], with their places.
+    pub fn letters_in(change: &[u8]) -> Vec<(Tray, Number, Bytes)> {
+        let mut letters = Vec::new();
+        collections::decode_items(change, |collection, row| {
+            let place = Tray::of_key(collection, row.key());
+            letters.extend(place.map(|(tray, number)| (tray, number, Bytes::copy_from_slice(row.value()))));
+        });
+        letters
+    }
+
     /// Id of the entity.
     pub fn id(&self) -> &str {
         match self {

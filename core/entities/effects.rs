@@ -22,9 +22,6 @@ pub use super::messages::EFFECT_PREFIX as PREFIX;
 use crate::backoff::Backoff;
 pub use crate::compat::effect_progress::{History, Progress};
 
-/// No attempt begins while the configuration has this reserved key.
-pub const HOLD_KEY: &str = "tumen:effects-held";
-
 /// Returns the receiver of an effect that the entity with this key starts.
 pub fn receiver(name: &str, id: u128, key: &str) -> String {
     format!("{PREFIX}{name}:{id:032x}/{key}")

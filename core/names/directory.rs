@@ -528,6 +528,16 @@ impl Directory {
         self.meta.iter()
     }
 
+    /// The metadata behind this key, in order.
+    pub fn meta_after(&self, key: &[u8]) -> impl Iterator<Item = (&Name, &Meta)> {
+        self.meta.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded))
+    }
+
+    /// The claims behind this name, in order.
+    pub fn claims_after(&self, name: &[u8]) -> impl Iterator<Item = (&Name, &Claim)> {
+        self.names.range::<[u8], _>((Bound::Excluded(name), Bound::Unbounded))
+    }
+
     /// Number of names.
     pub fn len(&self) -> usize {
         self.names.len()

@@ -164,6 +164,7 @@ pub(super) fn settings(
         }),
         consistency: config.consistency,
         resolver,
+        awaits_restore: config.await_restore,
         bootstrap_expect: config.bootstrap_expect.map_or(1, |expect| expect as usize),
         coordinator: coordinator::Config { loopback: platform::loopback(), ..config.coordinator() },
         own_lease: config.is_given("lease").then_some(config.lease),

@@ -71,7 +71,7 @@ impl<E: Entity> Effects<'_, E> {
     /// Adds the effect to the handler's changes.
     pub fn start<P: Effect>(self, parameters: P) -> Result<()> {
         let Self(cx) = self;
-        let id = EffectId::random();
+        let id = EffectId(cx.scope.next_effect_id(P::NAME, &|| encoding::fingerprint(&parameters).ok()));
         let incarnation = (P::IS_AWAITED || P::EMITS).then(|| cx.scope.prepare_for_result()).transpose()?;
         let incarnation = incarnation.map(|incarnation| incarnation.to_string());
         let (awaited_by, emits_for) = if P::IS_AWAITED { (incarnation, None) } else { (None, incarnation) };

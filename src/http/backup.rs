@@ -3,10 +3,12 @@
 //! ```text
 //!  GET  /backup                              kinds of worker, and number of partitions
 //!  GET  /backup/kinds/{kind}/{partition}     state of one kind in a partition: {"key":..,"change":..} .. {"end":COUNT}
-//!  POST /backup/cuts                         one consistent copy of all entities and messages, which `?cut=ID` reads
-//!  GET  /backup/{config|meta|children|names}
+//!  POST /backup/cuts                         a copy of all data at one moment, which `?cut=ID` reads
+//!  GET  /backup/{config|meta|children|keys|names}
+//!  PUT  /backup/last                         notes that a backup is complete
 //!  POST /backup/kinds/{kind}                 records; each goes to the partition of its key in this cluster
 //!  POST /backup/{config|meta|children}?existing=count|keep|replace|remove
+//!  POST /backup/keys                         idempotency keys; DELETE drops the present ones
 //!  POST /backup/states/{kind}                a salvaged state
 //!  POST /backup/kinds/{kind}/{partition}/clear
 //! ```
@@ -18,6 +20,8 @@
 //! A node reads the next page of records after the client has received the page before. Neither side holds more than a few
 //! MiB.
 
+mod cuts;
+mod keys;
 // Only for the package `tumen-cli`; it may change in every version.
 #[doc(hidden)]
 pub mod lost_rows;
@@ -27,6 +31,7 @@ mod restoring;
 #[doc(hidden)]
 pub mod salvage;
 mod selection;
+mod settings;
 mod text;
 mod workers;
 
@@ -45,11 +50,12 @@ use futures_util::stream;
 use serde::Serialize;
 use tokio::sync::Semaphore;
 use tumen_actors::codec::STATE_LEN_MAX;
-use tumen_core::Kind;
+use tumen_core::backup::KeyOrder;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::programs::Programs;
-use tumen_core::cluster::restore::{Clear, Stage};
+use tumen_core::cluster::restore::{Clear, Note, Stage};
 use tumen_core::entities::WORKER_KIND;
+use tumen_core::{GroupId, Kind, PartitionId};
 
 use self::records::{Page, Subject};
 use self::restoring::Existing;
@@ -60,7 +66,9 @@ use super::error_response::ErrorResponse;
 use super::json_body::{self, Parser};
 use super::messages::segment;
 use super::restore;
-use super::shapes::{self, BackupCut, Cleared, EndOfRecords, ErrorBody, Gaps, KeptByKind, Restored};
+use super::shapes::{
+    self, BackupCut, Cleared, CompleteBackup, EndOfRecords, ErrorBody, Gaps, KeptByKind, LastBackup, Restored,
+};
 use crate::error::{Error, Result};
 use crate::state::{Octets, user_partition};
 use crate::text::text_of;
@@ -88,6 +96,8 @@ pub(super) struct Contents {
     unregistered: shapes::UnregisteredKinds,
     #[serde(flatten)]
     support: shapes::RestoreSupport,
+    #[serde(flatten)]
+    settings: shapes::BackupSettings,
 }
 
 pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Contents>, ErrorResponse> {
@@ -116,8 +126,15 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
 
     let unregistered = app.node.backups().unregistered_kinds().await;
     let unregistered = unregistered.iter().map(ToString::to_string).collect();
-    let support = shapes::RestoreSupport { can_replace: can_replace(&app) };
-    Ok(Json(Contents { contents, unregistered: shapes::UnregisteredKinds { unregistered }, support }))
+    let support =
+        shapes::RestoreSupport { can_replace: can_replace(&app), has_cuts: app.node.cuts().are_possible() };
+    let settings = shapes::BackupSettings { settings: settings::of(&app.node) };
+    Ok(Json(Contents {
+        contents,
+        unregistered: shapes::UnregisteredKinds { unregistered },
+        support,
+        settings,
+    }))
 }
 
 /// Returns whether all members can read the log entries of a [`Clear`].
@@ -149,7 +166,7 @@ pub(super) async fn stored_example(
     let found = app.node.backups().any_part(&kind, &partitions).await?;
     let mut example = found.map(|part| text_of(&part.key));
     if example.is_none() && kind.as_str() == WORKER_KIND {
-        let backlogs = app.node.cuts().backlogs_when_served(&partitions).await?;
+        let backlogs = app.node.message_cuts().backlogs_when_served(&partitions).await?;
         example = backlogs
             .iter()
             .any(|it| it.waiting + it.delayed + it.dead > 0)
@@ -164,19 +181,95 @@ pub(super) async fn take_cut(
 ) -> Result<Json<BackupCut>, ErrorResponse> {
     app.node.partition_client().check_not_restoring()?;
     let without = parse_partitions(&app.node, parameter(&uri, "without").unwrap_or_default())?;
-    let mut partitions = Selection::All.of_users(&app.node);
-    partitions.retain(|partition| !without.contains(partition));
-    Ok(Json(BackupCut { cut: app.node.cuts().take_cut(&partitions).await? }))
+    let is_one_moment = app.node.cuts().are_possible();
+    let mut places =
+        if is_one_moment { app.node.cuts().places() } else { Selection::All.of_users(&app.node) };
+    places.retain(|place| !without.contains(place));
+
+    let cut = if is_one_moment {
+        Some(app.node.cuts().take(&places).await?)
+    } else {
+        app.node.message_cuts().take_cut(&places).await?
+    };
+    Ok(Json(BackupCut { cut, is_one_moment }))
 }
 
 pub(super) async fn keep_cut(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
-    app.node.cuts().keep_cut(cut_id(&segment(&uri, 2)?)?).await;
+    let cut = cut_id(&segment(&uri, 2)?)?;
+    if app.node.cuts().are_possible() {
+        app.node.cuts().keep(cut).await;
+    } else {
+        app.node.message_cuts().keep_cut(cut).await;
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 
 pub(super) async fn end_cut(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
-    app.node.cuts().end_cut(cut_id(&segment(&uri, 2)?)?).await;
+    let cut = cut_id(&segment(&uri, 2)?)?;
+    if app.node.cuts().are_possible() {
+        app.node.cuts().end(cut).await;
+    } else {
+        app.node.message_cuts().end_cut(cut).await;
+    }
     Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn last_backup(State(app): State<AppState>) -> Json<LastBackup> {
+    Json(LastBackup { age_ms: app.node.restores().backup_age().map(|age| age.as_millis() as u64) })
+}
+
+/// Notes that a backup is complete, unless a later one is noted already.
+pub(super) async fn note_backup(
+    State(app): State<AppState>,
+    body: Body,
+) -> Result<StatusCode, ErrorResponse> {
+    let order = json_body::read_order(&app, body).await?;
+    let CompleteBackup { id, age_ms } = order.parse(r#"{"id":"5f0c3a9e1b7d2c44","age_ms":60000}"#)?;
+    let own = app.node.snapshot().ok_or_else(no_snapshot)?.cluster.to_string();
+    if id != own {
+        return Err(ErrorResponse::bad_request(format!(
+            "this is the cluster {own}, and not that of the backup"
+        )));
+    }
+
+    let restores = app.node.restores();
+    if restores.backup_age().is_none_or(|last| last > Duration::from_millis(age_ms)) {
+        let at_ms = app.node.runtime().lease_guard().clock().unix().0.saturating_sub(age_ms);
+        restores.write_note(Note::LastBackup, Some(&at_ms.to_string())).await?;
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn drop_keys(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    let id = restore::require_writing(&app, &uri)?;
+    restore::require_cuts(&app)?;
+    let selection = Selection::of(&app.node, &uri)?;
+    let mut partitions = app.node.cuts().places();
+    partitions.retain(|place| place.group == GroupId::Users && selection.has(*place));
+
+    let orders = partitions.into_iter().map(|partition| (partition, KeyOrder::Clear(id)));
+    app.node
+        .backups()
+        .change_keys(orders)
+        .await
+        .map_err(|why| ErrorResponse::from(why).after_partial_change())?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn restore_keys(
+    State(app): State<AppState>,
+    uri: Uri,
+    body: Body,
+) -> Result<Json<Restored>, ErrorResponse> {
+    let (lines, _permit) = json_body::read(&app, body, RECORDS_LEN_MAX, "this part of the backup").await?;
+    restore::check_piece(&app, &uri, Stage::Data)?;
+    restore::require_cuts(&app)?;
+    let written = keys::write(&app.node, &lines, &Selection::of(&app.node, &uri)?).await?;
+    Ok(Json(Restored { written, ..Restored::default() }))
+}
+
+pub(super) async fn read_keys(state: State<AppState>, uri: Uri) -> Result<Response, ErrorResponse> {
+    read_subject(state, Ok(Path("keys".to_owned())), uri).await
 }
 
 fn cut_id(text: &str) -> Result<u64, ErrorResponse> {
@@ -191,7 +284,7 @@ pub(super) async fn drop_messages(
     restore::require_writing(&app, &uri)?;
     let partitions = Selection::of(&app.node, &uri)?.of_users(&app.node);
     app.node
-        .cuts()
+        .message_cuts()
         .drop_messages(partitions)
         .await
         .map_err(|why| ErrorResponse::from(why).after_partial_change())?;
@@ -207,12 +300,13 @@ pub(super) async fn read_kind(
     let kind = find_kind(&app, &kind)?;
     let partition = user_partition(&app.node, &partition)?;
     let subject = match parameter(&uri, "cut").map(cut_id).transpose()? {
-        None => Subject::Worker(kind, partition.id),
-        Some(cut) if kind.as_str() == WORKER_KIND => Subject::Cut(cut, partition.id),
-        Some(_) => return Err(ErrorResponse::bad_request("only entities are read from a cut")),
+        Some(cut) if kind.as_str() == WORKER_KIND && !app.node.cuts().are_possible() => {
+            Subject::Messages(cut, partition.id)
+        }
+        _ => Subject::Worker(kind, partition.id),
     };
     app.node.partition_client().check_not_restoring()?;
-    stream_records(app, subject, flag(&uri, "gaps")?).await
+    stream_records(Source::new(app, subject, &uri)?).await
 }
 
 pub(super) async fn read_subject(
@@ -225,7 +319,7 @@ pub(super) async fn read_subject(
     if restore::requested(&app, &uri)?.is_none() {
         app.node.partition_client().check_not_restoring()?;
     }
-    stream_records(app, subject, flag(&uri, "gaps")?).await
+    stream_records(Source::new(app, subject, &uri)?).await
 }
 
 pub(super) async fn restore_kind(
@@ -266,7 +360,12 @@ pub(super) async fn restore_state(
 
 fn target<'a>(app: &'a AppState, kind: Kind, uri: &Uri) -> Result<Target<'a>, ErrorResponse> {
     restore::check_piece(app, uri, Stage::Data)?;
+    let forgets_keys = flag(uri, "forget_keys")?;
+    if forgets_keys {
+        restore::require_cuts(app)?;
+    }
     Ok(Target {
+        forgets_keys,
         node: &app.node,
         kind,
         selection: Selection::of(&app.node, uri)?,
@@ -354,39 +453,78 @@ fn find_subject(name: Result<Path<String>, PathRejection>) -> Result<Subject, Er
     let Path(name) = name.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
     Subject::named(&name).ok_or_else(|| {
         ErrorResponse::not_found(format!(
-            "a backup has no part {name:?}; expected config, meta, children, names or kinds"
+            "a backup has no part {name:?}; expected config, meta, children, keys, names or kinds"
         ))
     })
 }
 
-/// State of a response: the page that is sent next.
-struct RecordStream {
+/// The records that a request asks for.
+struct Source {
     app: AppState,
     subject: Subject,
+    cut: Option<u64>,
+    /// The partitions that the cut lacks.
+    without: Vec<PartitionId>,
+    accepts_gaps: bool,
+}
+
+impl Source {
+    fn new(app: AppState, subject: Subject, uri: &Uri) -> Result<Self, ErrorResponse> {
+        let cut = parameter(uri, "cut").map(cut_id).transpose()?;
+        let without = parse_partitions(&app.node, parameter(uri, "without").unwrap_or_default())?;
+        Ok(Self {
+            app,
+            subject,
+            cut,
+            without: without.into_iter().collect(),
+            accepts_gaps: flag(uri, "gaps")?,
+        })
+    }
+
+    /// Reads a page, and adds the line about its gaps. A client that expects none would take its backup for complete.
+    async fn read_page(&self, after: Bytes) -> Result<Page> {
+        let Self { app, subject, cut, without, accepts_gaps } = self;
+        let mut page = match cut {
+            Some(cut) => cuts::read_page(&app.node, *cut, without, subject, after).await?,
+            None => Page::read(&app.node, subject, after).await?,
+        };
+        let missing = std::mem::take(&mut page.missing);
+        match missing.first() {
+            None => {}
+            Some(_) if *accepts_gaps => page.lines.extend(json_line(&Gaps { missing })),
+            Some(first) => {
+                return Err(Error::failed(format!(
+                    "{} lacks {}; `tumen backup` of 0.1.6 or later saves the rest",
+                    first.partition, first.what
+                )));
+            }
+        }
+        Ok(page)
+    }
+}
+
+/// State of a response: the page that is sent next.
+struct RecordStream {
+    source: Source,
     page: Page,
     records: u64,
 }
 
 /// Sends all records of a subject. An error on the first page is an error response. A later error becomes the last line.
-async fn stream_records(
-    app: AppState,
-    subject: Subject,
-    accepts_gaps: bool,
-) -> Result<Response, ErrorResponse> {
-    let page = read_page(&app, &subject, Bytes::new(), accepts_gaps).await?;
-    let first = Some(RecordStream { app, subject, page, records: 0 });
+async fn stream_records(source: Source) -> Result<Response, ErrorResponse> {
+    let page = source.read_page(Bytes::new()).await?;
+    let first = Some(RecordStream { source, page, records: 0 });
 
     let pages = stream::unfold(first, move |previous| async move {
-        let RecordStream { app, subject, page: Page { mut lines, records, next, .. }, records: before } =
-            previous?;
+        let RecordStream { source, page: Page { mut lines, records, next, .. }, records: before } = previous?;
         let records = before + records;
         let Some(next) = next else {
             lines.extend(json_line(&EndOfRecords { end: records }));
             return Some((Ok::<_, Infallible>(lines), None));
         };
-        let read = app.stopping.run_until_cancelled(read_page(&app, &subject, next, accepts_gaps)).await;
+        let read = source.app.stopping.run_until_cancelled(source.read_page(next)).await;
         let rest = match read.unwrap_or(Err(Error::Stopped)) {
-            Ok(page) => Some(RecordStream { app, subject, page, records }),
+            Ok(page) => Some(RecordStream { source, page, records }),
             Err(why) => {
                 let error = shapes::Error {
                     code: why.code().to_owned(),
@@ -402,23 +540,6 @@ async fn stream_records(
 
     let lines = HeaderValue::from_static("application/x-ndjson");
     Ok(([(CONTENT_TYPE, lines)], Body::from_stream(pages)).into_response())
-}
-
-/// Reads a page, and adds the line about its gaps. A client that expects none would take its backup for complete.
-async fn read_page(app: &AppState, subject: &Subject, after: Bytes, accepts_gaps: bool) -> Result<Page> {
-    let mut page = Page::read(&app.node, subject, after).await?;
-    let missing = std::mem::take(&mut page.missing);
-    match missing.first() {
-        None => {}
-        Some(_) if accepts_gaps => page.lines.extend(json_line(&Gaps { missing })),
-        Some(first) => {
-            return Err(Error::failed(format!(
-                "{} lacks {}; `tumen backup` of 0.1.6 or later saves the rest",
-                first.partition, first.what
-            )));
-        }
-    }
-    Ok(page)
 }
 
 fn json_line(value: &impl Serialize) -> Vec<u8> {

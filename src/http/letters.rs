@@ -6,7 +6,10 @@ use axum::http::{StatusCode, Uri};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use tumen_core::cluster::restore::Note;
+
 use super::app::AppState;
+use super::backup::flag;
 use super::entities::query;
 use super::error_response::ErrorResponse;
 use super::messages::segment;
@@ -73,16 +76,29 @@ pub(super) async fn projections(State(app): State<AppState>) -> Result<Json<Valu
 }
 
 pub(super) async fn held(State(app): State<AppState>) -> Json<Value> {
-    Json(json!({ "held": app.node.admin().are_effects_held() }))
+    let restores = app.node.restores();
+    Json(json!({
+        "held": app.node.admin().are_effects_held(),
+        "all": restores.note(Note::WorkHeld).is_some(),
+        "projections_released": restores.note(Note::ProjectionsReleased).is_some(),
+    }))
 }
 
-pub(super) async fn hold(State(app): State<AppState>) -> Result<StatusCode, ErrorResponse> {
-    app.node.admin().hold_effects().await?;
+pub(super) async fn hold(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    if flag(&uri, "all")? {
+        app.node.admin().hold_all_work().await?;
+    } else {
+        app.node.admin().hold_effects().await?;
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) async fn release(State(app): State<AppState>) -> Result<StatusCode, ErrorResponse> {
-    app.node.admin().release_effects().await?;
+pub(super) async fn release(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    if flag(&uri, "projections")? {
+        app.node.admin().release_projections().await?;
+    } else {
+        app.node.admin().release_effects().await?;
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 

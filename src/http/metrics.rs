@@ -5,6 +5,7 @@
 //! ```
 
 mod actors;
+mod backup;
 mod margin;
 mod page;
 mod projections;
@@ -51,6 +52,7 @@ fn page(app: &AppState) -> String {
     put_cluster(&mut page, node);
     put_health(&mut page, node);
     margin::put(&mut page, node);
+    backup::put(&mut page, node);
     put_invariants(&mut page, node);
     put_requests(&mut page, node);
     put_promotions(&mut page, node);

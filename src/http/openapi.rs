@@ -160,7 +160,7 @@ fn operation(path: &str, parameters: &str, [request, response]: [Option<Value>; 
 fn parameter(name: &str, place: &str, required: bool) -> Value {
     let kind = match name {
         "send" | "force" | "lost" | "watch" | "retain" | "local" | "names" | "gaps" | "check"
-        | "descending" => "boolean",
+        | "descending" | "forget_keys" | "all" | "projections" => "boolean",
         "delay_ms" | "max_age_ms" | "limit" | "add" | "shard_index" => "integer",
         _ => "string",
     };

@@ -1,26 +1,80 @@
 //! `/restore`: pauses the application while the records of a backup are written to `/backup`.
 //!
 //! ```text
-//!  POST /restore ─▶ records ─▶ POST /restore/children?restore=ID ─▶ children ─▶ DELETE /restore?restore=ID
+//!  POST /restore ─▶ records ─▶ POST /restore/restart ─▶ POST /restore/children ─▶ children ─▶ DELETE /restore
 //! ```
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
+use serde::Serialize;
 use tumen_core::ConfigVersion;
 use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::release::Release;
-use tumen_core::cluster::restore::{Restore, Stage};
+use tumen_core::cluster::restore::{Note, Restore, Stage};
 
 use super::app::{AppState, no_snapshot};
 use super::backup::parameter;
 use super::error_response::ErrorResponse;
 use super::json_body;
-use super::shapes::{BeginRestore, RestoreStatus, UnfinishedRestore};
+use super::shapes::{BeginRestore, RestoreMissing, RestoreStatus, UnfinishedRestore};
 
-pub(super) async fn show(State(app): State<AppState>) -> Json<RestoreStatus> {
-    Json(RestoreStatus { unfinished: app.node.restores().restore().map(shape) })
+/// Body of `GET /restore`.
+#[derive(Serialize)]
+pub(super) struct Status {
+    #[serde(flatten)]
+    status: RestoreStatus,
+    #[serde(flatten)]
+    missing: RestoreMissing,
+}
+
+pub(super) async fn show(State(app): State<AppState>) -> Json<Status> {
+    let restores = app.node.restores();
+    let status = RestoreStatus { unfinished: restores.restore().map(shape) };
+    Json(Status { status, missing: RestoreMissing { missing: restores.note(Note::Missing) } })
+}
+
+/// Notes what the restore has yet to write, for the case that it is abandoned.
+pub(super) async fn note_missing(
+    State(app): State<AppState>,
+    uri: Uri,
+    body: Body,
+) -> Result<StatusCode, ErrorResponse> {
+    let order = json_body::read_order(&app, body).await?;
+    let RestoreMissing { missing } = order.parse(r#"{"missing":"meta, children"}"#)?;
+    requested(&app, &uri)?
+        .ok_or_else(|| ErrorResponse::bad_request("the parameter restore=ID is missing"))?;
+    app.node.restores().write_note(Note::Missing, missing.as_deref()).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// An operator accepts what an abandoned restore has not written.
+pub(super) async fn accept_missing(State(app): State<AppState>) -> Result<StatusCode, ErrorResponse> {
+    if app.node.restores().restore().is_some() {
+        let message = "a restore is unfinished; continue it, or end it with `tumen restore --abandon` first";
+        return Err(ErrorResponse::new(StatusCode::CONFLICT, "restoring", message));
+    }
+    app.node.restores().write_note(Note::Missing, None).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn restart(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    require_writing(&app, &uri)?;
+    require_cuts(&app)?;
+    let restarted = app.node.restores().restart_all(app.node.config().stop_deadline).await;
+    restarted.map_err(|why| ErrorResponse::from(why).after_partial_change())?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Checks that all members know the requests that came with cuts.
+pub(super) fn require_cuts(app: &AppState) -> Result<(), ErrorResponse> {
+    if app.node.cuts().are_possible() {
+        return Ok(());
+    }
+    let message =
+        "this step of a restore needs 0.1.12 on all nodes, and the present data format; upgrade first";
+    Err(ErrorResponse::new(StatusCode::CONFLICT, "older_nodes", message))
 }
 
 pub(super) async fn begin(
@@ -38,6 +92,8 @@ pub(super) async fn begin(
 
     let former = app.node.restores().restore();
     let overwrite = match &former {
+        // It has only what its builders have declared.
+        Some(former) if former.is_awaited() => true,
         // The application may have changed the data since, so no record is written again.
         Some(former) if former.is_of(&backup) && former.stage == Stage::Children => {
             return commit(
@@ -76,8 +132,15 @@ pub(super) async fn begin_children(
 pub(super) async fn end(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
     let restore = requested(&app, &uri)?.or_else(|| app.node.restores().restore());
     let restore = restore.ok_or_else(|| ErrorResponse::not_found("no restore is unfinished"))?;
+    let is_abandoned = restore.stage == Stage::Data && !restore.is_awaited();
+    // The note comes first, so that health is not `healthy` in between.
+    if is_abandoned && app.node.restores().note(Note::Missing).is_none() {
+        let missing = format!("some records of {}", restore.source);
+        app.node.restores().write_note(Note::Missing, Some(&missing)).await?;
+    }
+
     app.node.restores().end_restore(restore.id).await?;
-    if restore.stage == Stage::Data {
+    if is_abandoned {
         tracing::warn!(
             backup = restore.backup,
             "restore abandoned, application continues with a part of the backup"

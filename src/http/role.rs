@@ -19,8 +19,8 @@ pub(super) fn required_roles(method: &Method, uri: &Uri, routes: &[JsonRoute]) -
         // These files also have deleted data, and that of other clusters.
         [Some("cluster"), Some("set-aside"), Some(_), ..] => &[Role::Operate],
         _ if is_get => &[Role::Read],
-        // A backup only reads.
-        [Some("backup"), Some("cuts"), ..] => &[Role::Read],
+        // A backup only reads, and notes its time.
+        [Some("backup"), Some("cuts" | "last"), ..] => &[Role::Read],
         [Some("entities"), _, _, Some(_), None | Some("if-exists")] if is_post => {
             if is_query(uri, "entities", routes) { &[Role::Client, Role::Read] } else { &[Role::Client] }
         }

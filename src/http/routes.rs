@@ -161,8 +161,15 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/backup/cuts", post(backup::take_cut))
         .route("/backup/cuts/{id}", put(backup::keep_cut).merge(delete(backup::end_cut)))
         .route("/backup/messages", delete(backup::drop_messages))
+        .route(
+            "/backup/keys",
+            get(backup::read_keys).merge(post(backup::restore_keys)).merge(delete(backup::drop_keys)),
+        )
+        .route("/backup/last", get(backup::last_backup).merge(put(backup::note_backup)))
         .route("/backup/{subject}", get(backup::read_subject).merge(post(backup::restore_subject)))
         .route("/restore", get(restore::show).merge(post(restore::begin)).merge(delete(restore::end)))
+        .route("/restore/restart", post(restore::restart))
+        .route("/restore/missing", put(restore::note_missing).merge(delete(restore::accept_missing)))
         .route("/restore/children", post(restore::begin_children))
         .route("/events", get(events::events))
         .route("/console/stream", get(console::stream))

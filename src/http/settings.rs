@@ -48,19 +48,23 @@ pub(super) fn effective_config(node: &Node) -> impl Serialize {
     ConfigResponse { config: node.cluster_settings().effective_config(), started_with }
 }
 
-pub(super) async fn list(State(app): State<AppState>) -> Json<shapes::ClusterSettings> {
-    let config = app.node.cluster_settings().effective_config();
-    let differences = app.node.admin().setting_differences();
-    let settings = [
+/// The cluster's settings, with their names.
+pub(super) fn values(node: &Node) -> [(&'static str, String); 7] {
+    let config = node.cluster_settings().effective_config();
+    [
         ("mode", config.mode.to_string()),
         ("replication", config.replication.to_string()),
         ("strategy", config.strategy),
         ("partitions", config.partitions.to_string()),
         ("partitioner", config.partitioner.to_string()),
-        (floor::SETTING, app.node.admin().min_replicas().to_string()),
+        (floor::SETTING, node.admin().min_replicas().to_string()),
         (lease_setting::NAME, config.lease.show()),
-    ];
-    let shown = settings.map(|(name, value)| {
+    ]
+}
+
+pub(super) async fn list(State(app): State<AppState>) -> Json<shapes::ClusterSettings> {
+    let differences = app.node.admin().setting_differences();
+    let shown = values(&app.node).map(|(name, value)| {
         let difference = differences.iter().find(|one| one.setting == name);
         shapes::ClusterSetting {
             name: name.to_owned(),

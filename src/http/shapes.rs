@@ -43,8 +43,9 @@ pub use crate::reports::storage::{ClusterStorage, NodeStorage, ResourceRoom};
 pub use crate::reports::views::{NodeView, NodeViews, RecentCalls};
 pub use actors::{ActorRestarted, TroubledActors};
 pub use backup::{
-    BackupContents, BackupCut, BackupKind, BeginRestore, Cleared, EndOfRecords, KeptByKind, RestoreStage,
-    RestoreStatus, RestoreSupport, Restored, UnfinishedRestore, UnregisteredKinds,
+    BackupContents, BackupCut, BackupKind, BackupSettings, BeginRestore, Cleared, CompleteBackup,
+    EndOfRecords, KeptByKind, LastBackup, RestoreMissing, RestoreStage, RestoreStatus, RestoreSupport,
+    Restored, UnfinishedRestore, UnregisteredKinds,
 };
 pub use catching_up::{CatchingUp, NodeCatchUp};
 pub use configuration::{ConfigEntries, ConfigEntry, ConfigNews, ConfigWritten};

@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-pub(crate) use tumen_core::cluster::restore::write_id;
+pub(crate) use tumen_core::cluster::restore::{read_id, write_id};
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::request::MessageId;
 
 use super::{EncodeError, decode, encode};
 
@@ -53,12 +52,6 @@ pub(crate) struct Part {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct WriteParts {
     pub(crate) changes: Vec<Bytes>,
-}
-
-/// Returns the id of the message [`ReadParts`] for this kind. The id determines the worker that handles a message, so it
-/// must depend on the kind.
-pub(crate) fn read_id(kind: &str) -> MessageId {
-    MessageId::of(&format!("tumen.backup.read:{kind}")).in_encoding(ENCODING)
 }
 
 /// Encodes [`ReadParts`], [`WriteParts`] and [`Parts`].

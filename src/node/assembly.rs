@@ -37,6 +37,7 @@ use super::load::Loads;
 use super::load_balancer::follow_load;
 use super::load_survey::LoadSurveys;
 use super::margin::Margins;
+use super::message_cuts::MessageCuts;
 use super::message_names::{MessageNames, MessageSender};
 use super::name_client::NameClient;
 use super::partition_client::PartitionClient;
@@ -134,6 +135,7 @@ impl Node {
             Arc::clone(&config),
             read_args,
         ));
+        let has_kinds = !replicated_kinds.is_empty();
         let backups = Arc::new(Backups::new(partitions.clone(), entity_copies.clone(), replicated_kinds));
         let inquiries = Arc::new(Inquiries {
             loads: Loads::new(cluster.clone()),
@@ -159,7 +161,8 @@ impl Node {
             event_requests: EventRequests::new(partitions.clone(), entities.clone(), lines, stopped.clone()),
             letters: Letters::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),
             reply_streams: Streams::start(runtime.transport().clone(), runtime.lease_guard().clone()),
-            cuts: Cuts::new(partitions.clone(), entities.clone()),
+            cuts: Cuts::new(partitions.clone(), has_kinds),
+            message_cuts: MessageCuts::new(partitions.clone(), entities.clone()),
             restores: Restores::new(partitions.clone()),
             config,
             runtime,

@@ -3,12 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use tumen_actors::calls::Kinds;
 use tumen_actors::{codec, task};
+use tumen_core::backup::{KEYS, KeyOrder};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::restore::{Clear, UNREGISTERED};
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::requests::RESTORE;
+use tumen_core::partitions::session::keys::{owner_of, owners_of_entity};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::{Kind, PartitionId, entities};
 
@@ -38,6 +42,19 @@ pub(crate) fn replicated_kinds(kinds: &Kinds) -> BTreeMap<Kind, bool> {
             (worker_kind.name.clone(), has_parts || worker_kind.runs_entities())
         })
         .collect_map()
+}
+
+/// Encodes the query for the next parts of a worker.
+pub(super) fn parts_request(after: Bytes, len_max: u32) -> Result<Bytes> {
+    encode_backup(&ReadParts { after, len_max, accepts_gaps: true }).map_err(Error::rejected)
+}
+
+/// Decodes its reply.
+pub(super) fn page_of_reply(kind: &Kind, reply: &[u8]) -> Result<Parts> {
+    let page: Parts = decode_backup(reply)
+        .map_err(|why| Error::failed(format!("parts of {kind} cannot be read: {why}")))?;
+    let next = if page.more { page.parts.last().map(|part| part.key.clone()) } else { None };
+    Ok(Parts { next, ..page })
 }
 
 /// The part of a node that reads and writes the parts of a backup.
@@ -98,17 +115,10 @@ impl Backups {
         if kind.as_str() == entities::WORKER_KIND {
             return self.copies.read_entity_parts(partition, &after, len_max).await;
         }
-        let body =
-            encode_backup(&ReadParts { after, len_max, accepts_gaps: true }).map_err(Error::rejected)?;
+        let body = parts_request(after, len_max)?;
         let (reply, position) =
             self.partitions.call_until_served(kind.as_str(), partition, read_id(kind.as_str()), body).await?;
-        let page: Parts = decode_backup(&reply)
-            .map_err(|why| Error::failed(format!("parts of {kind} cannot be read: {why}")))?;
-        Ok(Parts {
-            next: if page.more { page.parts.last().map(|part| part.key.clone()) } else { None },
-            position,
-            ..page
-        })
+        Ok(Parts { position, ..page_of_reply(kind, &reply)? })
     }
 
     /// Returns any part that workers of this kind store in these partitions.
@@ -141,6 +151,43 @@ impl Backups {
         clear: &Clear,
     ) -> Result<Bytes> {
         self.partitions.write_durably(kind, partition, Clear::id(kind.as_str()), clear.encode()).await
+    }
+
+    /// Deletes the idempotency keys of the entities or keys that these parts replace. They would answer a client that repeats a
+    /// request which the restore takes back.
+    pub(crate) async fn forget_keys(&self, kind: &Kind, parts: &[Part]) -> Result<()> {
+        let mut owners = BTreeMap::<PartitionId, Vec<u64>>::new();
+        for part in parts {
+            let owners = owners.entry(self.partition_of_part(kind, part)?).or_default();
+            if kind.as_str() != entities::WORKER_KIND {
+                owners.push(owner_of(kind.as_str(), &part.key));
+            } else if let ExportPart::Record(record) = read_part(&part.change)? {
+                let (kind, key) = record.kind_and_key();
+                owners.extend(owners_of_entity(kind, key));
+            }
+        }
+        self.change_keys(owners.into_iter().map(|(partition, owners)| (partition, KeyOrder::Forget(owners))))
+            .await
+    }
+
+    /// Carries out orders about the idempotency keys of partitions.
+    pub(crate) async fn change_keys(
+        &self,
+        orders: impl Iterator<Item = (PartitionId, KeyOrder)>,
+    ) -> Result<()> {
+        let kind = &Kind::new("keys").map_err(Error::rejected)?;
+        let carry_out = |(partition, order): (PartitionId, KeyOrder)| async move {
+            loop {
+                let reply =
+                    self.partitions.write_durably(kind, partition, KEYS, codec::encode(&order)).await?;
+                let has_more: bool = codec::decode(&reply, reply.len()).map_err(Error::failed)?;
+                if !has_more {
+                    return Ok::<_, Error>(());
+                }
+            }
+        };
+        let orders: Vec<_> = orders.map(carry_out).collect();
+        stream::iter(orders).buffer_unordered(CONCURRENCY).try_collect().await
     }
 
     /// Writes each part to the partition of its key in this cluster. The call can be repeated without harm.

@@ -31,6 +31,7 @@ use super::entity_records::EntityClient;
 use super::events::EventLog;
 use super::inquiries::Inquiries;
 use super::letters::Letters;
+use super::message_cuts::MessageCuts;
 use super::message_names::MessageSender;
 use super::name_client::NameClient;
 use super::partition_client::PartitionClient;
@@ -101,6 +102,7 @@ pub(super) struct Inner {
     pub(super) reply_streams: Arc<Streams>,
     pub(super) backups: Arc<Backups>,
     pub(super) cuts: Cuts,
+    pub(super) message_cuts: MessageCuts,
     pub(super) restores: Restores,
     pub(super) message_sender: Arc<MessageSender>,
     pub(super) json: JsonInterface,
@@ -226,6 +228,10 @@ impl Node {
     #[inline]
     pub(crate) fn cuts(&self) -> &Cuts {
         &self.inner.cuts
+    }
+
+    pub(crate) fn message_cuts(&self) -> &MessageCuts {
+        &self.inner.message_cuts
     }
 
     #[inline]

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_core::backup::{KEYS, RENEW};
 use tumen_core::cluster::release::Release;
 use tumen_core::cluster::restore::{CONFIRM, Clear, Confirm};
 use tumen_core::cluster::snapshot::Snapshot;
@@ -73,6 +74,20 @@ impl PartitionClient {
         Ok(Partition::for_key(&*snapshot, key)?.id)
     }
 
+    /// The partitions of the users.
+    pub(super) fn of_users(&self) -> Vec<PartitionId> {
+        let count = self.snapshot().map_or(0, |snapshot| snapshot.users().spec.partitions);
+        (0..count).map(PartitionId::user).collect()
+    }
+
+    /// The name directories that are not lost.
+    pub(super) fn directories(&self) -> Vec<PartitionId> {
+        let count = self.snapshot().and_then(|it| Some(it.group(GroupId::Names)?.spec.partitions));
+        let lost = self.runtime.lost_partitions();
+        let all = (0..count.unwrap_or(0)).map(|index| PartitionId { group: GroupId::Names, index });
+        all.filter(|id| !lost.contains_key(id)).collect()
+    }
+
     /// Rejects a partition that the known snapshot does not contain.
     pub(super) fn check_partition(&self, partition: PartitionId) -> Result<()> {
         if self.snapshot().is_some_and(|snapshot| snapshot.assignment(partition).is_none()) {
@@ -122,7 +137,9 @@ impl PartitionClient {
         let position = Mutex::default();
         loop {
             self.check_not_lost(|| Ok(partition))?;
-            if ![RESTORE, DROP_ALL, CONFIRM, write_id(kind)].contains(&message) && !Clear::is_id(message) {
+            if ![RESTORE, DROP_ALL, CONFIRM, KEYS, RENEW, write_id(kind)].contains(&message)
+                && !Clear::is_id(message)
+            {
                 self.check_not_restoring()?;
             }
 

@@ -250,6 +250,14 @@ impl<'a> Reader<'a> {
         self.rows().keys.by_time.iter().filter(move |(_, row)| !is_logged(row))
     }
 
+    /// The rows of all idempotency keys, the logged ones included.
+    pub fn keys_at_end(&self) -> impl Iterator<Item = &Row> {
+        let logged = self.logged().into_iter().flat_map(|logged| &logged.runtime);
+        // A hash set has them, and a simulated run must not depend on its order.
+        let logged: BTreeSet<&Row> = logged.filter(|row| key_rows::time_of_key(row).is_some()).collect();
+        self.keys_by_time().map(|(_, row)| row).chain(logged)
+    }
+
     /// The rows of this owner's idempotency keys, at least those with an erasable reply.
     pub fn replies_of(&self, owner: u64) -> BTreeSet<&Row> {
         let committed = self.rows().keys.by_owner.range((owner, Row::deletion(&[]))..);

@@ -27,6 +27,7 @@ mod crashing_code;
 mod damage_storm;
 mod damaged_start;
 mod dead_connections;
+mod disaster;
 mod doctor;
 mod durability;
 mod entity_requests;

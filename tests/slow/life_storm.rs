@@ -6,6 +6,8 @@
 //!                                       └─ actors and clients report to the model ──────────────┘
 //! ```
 //!
+//! Each life ends with a `disaster`: a backup under load, and its restore.
+//!
 //! A new feature goes into `application`, and reports to `model`. A new event is a `Step` in `plan`, with its `Terms`, and
 //! `steps` takes it. A new promise is a function in `promises`, or in `rest` if it may take some time to hold.
 
@@ -13,6 +15,7 @@ mod application;
 mod backup;
 mod changes;
 mod clients;
+pub(crate) mod disaster;
 mod health;
 mod long_effects;
 mod model;
@@ -104,7 +107,9 @@ impl Life {
         }
         life.live_through_unknown_fault().await;
         life.wait_for_schedules().await;
-        eprintln!("seed {seed} has passed after {:.3?}", life.begun.elapsed());
+        let begun = life.begun;
+        Box::pin(life.live_through_disaster()).await;
+        eprintln!("seed {seed} has passed after {:.3?}", begun.elapsed());
     }
 
     async fn start(seed: u64) -> Self {

@@ -13,6 +13,7 @@ mod clients;
 mod http_client;
 
 mod arbiter;
+mod backup_client;
 mod busy_keys;
 mod by_load;
 mod callers;
@@ -51,6 +52,7 @@ mod mailboxes;
 mod margin;
 mod message_names;
 mod methods;
+mod moments;
 mod moves;
 mod optional_moves;
 mod partition_moves;

@@ -1,5 +1,7 @@
 //! One partition's share of a [cut](CutStep): it stops accepting letters for a moment, and keeps a copy of its entities and
 //! letters until a backup has read it. The copy shares its bytes with the table.
+//!
+//! Only a cluster with nodes before 0.1.12 takes such cuts. Others copy [all their data](tumen_core::backup) at one moment.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +15,12 @@ use tumen_core::partitions::refusal::{CUT_LOST, Refusal};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use crate::calls::delivery::{Answer, Delivery};
-use crate::calls::export_parts::{PART_LEN, all_parts};
+use crate::calls::export_parts::{PART_LEN, Pages, all_parts};
 use crate::clock::random_u64;
 use crate::codec;
 use crate::entities::messages::store::MessageStore;
 use crate::entities::partition::Partition;
-use crate::entities::partition::exports::{KEPT_FOR, Pages};
+use crate::entities::partition::exports::KEPT_FOR;
 use crate::entities::partition::reads::Reads;
 use crate::entities::replies::{encode_reply, malformed};
 

@@ -81,7 +81,7 @@ impl Attempt {
         let lease_guard = partition.lease_guard.clone();
 
         async move {
-            let may_run = may_run(quorum, &lease_guard).await;
+            let may_run = may_run(quorum, &lease_guard, false).await;
             let end =
                 if may_run { self.run_traced(watched, Batch::default()).await } else { End::FalseStart };
             Ended { attempt: self, end }
@@ -111,7 +111,7 @@ impl Attempt {
                 messages.effects().get(self.effect.number).map(|it| Cursor::of(&it.letter()).position);
             // This follows the read, so that no failover can undo an event of the batch.
             let quorum = log.wait_for_quorum(None).ok().flatten();
-            let may_run = present == Some(position) && may_run(quorum, &lease_guard).await;
+            let may_run = present == Some(position) && may_run(quorum, &lease_guard, true).await;
             let end = match read {
                 _ if !may_run => End::FalseStart,
                 Ok(batch) => self.deliver(watched, batch, limit).await,
@@ -216,7 +216,11 @@ impl Attempt {
 }
 
 /// Waits for a write quorum, and returns whether the application's code may then run.
-async fn may_run(quorum: Option<(u64, oneshot::Receiver<()>)>, lease_guard: &LeaseGuard) -> bool {
+async fn may_run(
+    quorum: Option<(u64, oneshot::Receiver<()>)>,
+    lease_guard: &LeaseGuard,
+    is_projection: bool,
+) -> bool {
     let Some((_, reached)) = quorum else { return false };
-    reached.await.is_ok() && lease_guard.is_open() && lease_guard.restore_pause().effects_hold().is_none()
+    reached.await.is_ok() && lease_guard.is_open() && !lease_guard.restore_pause().holds_effect(is_projection)
 }

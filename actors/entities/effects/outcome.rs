@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tumen_core::UnixMillis;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::effects::{Effect, EffectPolicy, PREFIX, Progress};
+use tumen_core::entities::effects::{Effect, EffectPolicy, PREFIX, Progress, id_of};
 use tumen_core::entities::messages::RESULT_SUFFIX;
 use tumen_core::entities::messages::{Letter, Moves, Number, Tray};
 use tumen_core::entities::projections::{Delivered, is_projection};
@@ -268,8 +268,9 @@ fn answering(partition: &Partition, effect: &Effect, answer: Option<&Bytes>) -> 
         let name = &format!("{}{RESULT_SUFFIX}", letter.name);
         let message = MessageId::of(name).in_encoding(Encoding::Named);
         // It has no sender, so it becomes a dead letter if the entity rejects it.
+        let id = id_of(letter.to);
         let result =
-            Letter { to: letter.from, from: "", message, name, since: partition.unix(), body, ..letter };
+            Letter { to: letter.from, from: "", message, name, since: partition.unix(), body, id, ..letter };
         moves.added.push((Tray::Inbox, result.encode()));
     }
     Step::ending(effect.number, moves)

@@ -43,6 +43,12 @@ impl Queue {
         Self { code, asking: Default::default() }
     }
 
+    pub(super) fn is_projection(&self) -> bool {
+        self.code
+            .as_ref()
+            .is_some_and(|(_, kind)| tumen_core::entities::projections::is_projection(kind.name))
+    }
+
     /// Creates the queue for the kind of this effect.
     pub(crate) fn of(kinds: &EntityKinds, effect: &Letter<'_>) -> Self {
         Self::new(kinds, split_id(effect.from).unwrap_or_default().0, effect.name)

@@ -88,12 +88,12 @@ impl Effects {
         }
 
         self.end_cancelled(partition, messages);
-        if partition.lease_guard.restore_pause().effects_hold().is_some() {
-            alarm.set_for_upkeep(RELEASE_CHECK_EVERY);
-            return self.mailboxes.iter_mut().for_each(Queue::stop_asking);
-        }
-
         for kind in 0..self.mailboxes.len() {
+            if partition.lease_guard.restore_pause().holds_effect(self.mailboxes[kind].is_projection()) {
+                alarm.set_for_upkeep(RELEASE_CHECK_EVERY);
+                self.mailboxes[kind].stop_asking();
+                continue;
+            }
             for rank in Rank::ALL {
                 self.take_turns(partition, messages, suspects, alarm, kind, rank);
             }

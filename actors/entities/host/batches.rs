@@ -12,6 +12,7 @@ use std::task::Poll;
 use bytes::Buf;
 use futures_util::FutureExt;
 use tumen_core::call_chain::CallChain;
+use tumen_core::entities::handlers::origin::Origin;
 use tumen_core::entities::messages::Letter;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::entities::{EntityRecord, split_id};
@@ -108,11 +109,8 @@ impl EntityHost {
 
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_message = matches!(cause, Cause::Letter(_) | Cause::Call(_));
-        instance.scope().outgoing.begin(if let Cause::Letter(letter) = &cause {
-            Some(&letter.bytes)
-        } else {
-            None
-        });
+        let letter = if let Cause::Letter(letter) = &cause { Some(&letter.bytes[..]) } else { None };
+        instance.scope().outgoing.begin(letter, || origin_of(&cause, &id, stored.as_ref()));
 
         let lane = Lane { kind: kind.name, work: cause.work() };
         let activation = &mut self.active[place];
@@ -185,7 +183,7 @@ impl EntityHost {
                 former_timers: activation.timers.timers(),
                 has_handler_begun: false,
                 has_rejected: false,
-                outgoing: Outgoing::new(self.messages.shared.clone()),
+                outgoing: Outgoing::new(self.messages.shared.clone(), self.messages.gives_ids()),
                 stop_signal: self.stop_signal.clone(),
                 tasks_signal: self.partition.slot.tasks().signal(),
                 spawner: activation.spawner(),
@@ -262,6 +260,24 @@ impl EntityHost {
                 tracing::debug!(entity = ?activation.id, error = %why, "change of an entity not logged, rolled back");
             }
         }
+    }
+}
+
+/// The stored work for which a handler runs.
+fn origin_of(cause: &Cause, id: &str, stored: Option<&EntityRecord>) -> Option<Origin> {
+    match cause {
+        Cause::Letter(letter) => Some(Origin::of_letter(id, Letter::decode(&letter.bytes)?.id?)),
+        Cause::Reminder => {
+            let reminders = stored?.reminders();
+            let fired = reminders.first()?;
+            Some(Origin::of_reminder(id, &fired.name, fired.run_time()))
+        }
+        Cause::Call(_)
+        | Cause::Loading
+        | Cause::Logging
+        | Cause::Timer
+        | Cause::Restart
+        | Cause::Deactivation => None,
     }
 }
 

@@ -214,7 +214,7 @@ impl EntityHost {
         if is_due && self.lanes.park_if_full(kind, Work::Timer, &activation.id) {
             return;
         }
-        if is_due && timer.is_none() && self.may_begin_timers() {
+        if is_due && timer.is_none() && self.may_begin_work() {
             return self.deactivate(place);
         }
 

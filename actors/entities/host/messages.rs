@@ -75,7 +75,7 @@ impl EntityHost {
         let waits = self.waits.send_answers(&mut self.messages, now);
         self.alarm.set(waits);
 
-        let is_waiting_for_log = self.may_begin_timers() && !self.messages.is_ready();
+        let is_waiting_for_log = self.may_begin_work() && !self.messages.is_ready();
         let outbox_sender =
             self.outbox_sender.send(&self.partition, &mut self.messages, &mut self.alarm, is_waiting_for_log);
         self.alarm.set(
@@ -100,7 +100,7 @@ impl EntityHost {
     }
 
     pub(super) fn may_begin_letters(&self) -> bool {
-        self.messages.is_ready() && self.may_begin_timers()
+        self.messages.is_ready() && self.may_begin_work()
     }
 
     /// Begins the handler of a free entity's next letter, if it has one that may begin.

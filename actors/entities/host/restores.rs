@@ -8,10 +8,13 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::effects::PREFIX;
 use tumen_core::entities::messages::requests::stamp;
-use tumen_core::entities::messages::{Moves, Tray};
+use tumen_core::entities::messages::{DELAYED_IDS, Letter, MARKS, Moves, Tray};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
-use tumen_core::table::{Payload, collections};
+use tumen_core::partitions::session::keys::owners_of_entity;
+use tumen_core::partitions::transaction::Transaction;
+use tumen_core::table::collections::ItemChanges;
+use tumen_core::table::{Payload, Row, collections};
 
 use super::EntityHost;
 use crate::calls::delivery::{Answer, Delivery};
@@ -21,7 +24,7 @@ use crate::entities::handlers::activations::Activations;
 use crate::entities::handlers::batch::HandlerBatch;
 use crate::entities::indexes::changes::IndexChanges;
 use crate::entities::kind::index_functions;
-use crate::entities::messages::store::{MessageEntry, MessageStore};
+use crate::entities::messages::store::{MessageEntry, MessageStore, id_rows};
 use crate::entities::partition::Partition;
 use crate::entities::projections::writes::{self, Additions, Projections};
 use crate::entities::replies::malformed;
@@ -29,6 +32,9 @@ use crate::table::Table;
 
 const ONLY_IN_RESTORE: &str = "messages are replaced only by a restore that has paused the application and dropped the \
     waiting ones; nothing changed; use `tumen restore` of version 0.1.2 or later";
+
+/// Number of ids that one entry deletes.
+const IDS_AT_ONCE: usize = 16_384;
 
 /// The former and the new record of an entity.
 struct Replacement {
@@ -69,6 +75,16 @@ impl EntityHost {
             Ok(records) => records,
             Err(why) => return delivery.reply(Err(why)),
         };
+        // Their keys would answer the calls that a client repeats to bring them back.
+        let owners = records
+            .iter()
+            .map(EntityRecord::kind_and_key)
+            .flat_map(|(kind, key)| owners_of_entity(kind, key));
+        let forgotten = self.partition.lock_log().forget_keys(owners.collect());
+        if let Err(why) = forgotten {
+            return delivery.reply(Err(why));
+        }
+
         let deletion = |record: &EntityRecord| Bytes::from_owner(EntityRecord::deletion(record.id()));
         let deletions: Vec<Bytes> = records.iter().map(deletion).collect();
         let last = records.last().map(|record| record.id().to_owned()).unwrap_or_default();
@@ -132,6 +148,9 @@ impl EntityHost {
             tracing::debug!(%error, "cursors of projections not dropped, the restore retries");
             return self.partition.reject(delivery, CallError::Overloaded);
         }
+        if let Err(why) = drop_ids(&self.partition) {
+            return self.partition.reject(delivery, why);
+        }
         let marks = self.messages.marks().for_restore(restore_stamp(&self.partition).unwrap_or_default());
         let moves = Moves { marks, ..Moves::default() };
         if self.messages.log_request(
@@ -188,8 +207,21 @@ fn dropping(partition: &Partition, batch: &HandlerBatch) -> Result<Changes, Call
     }
     let mut room = 0;
     let mut changes = partition.records.begin_entry(&mut room);
-    changes.clear(Tray::COLLECTIONS)?;
+    changes.clear(Tray::COLLECTIONS.into_iter().chain([DELAYED_IDS]))?;
     Ok(changes.finish())
+}
+
+/// Deletes the ids of the letters in outbox and inbox. A restored letter with the same number would otherwise get one of them.
+fn drop_ids(partition: &Partition) -> Result<(), CallError> {
+    let deletions: Vec<Row> =
+        id_rows(partition.records.table()).map(|row| Row::deletion(row.key())).collect();
+    for rows in deletions.chunks(IDS_AT_ONCE) {
+        let mut room = 0;
+        let mut entry = partition.records.begin_entry(&mut room);
+        entry.write_items(ItemChanges::of(MARKS, rows.iter().cloned()).into(), 0)?;
+        partition.lock_log().finish(None, entry.finish())?;
+    }
+    Ok(())
 }
 
 /// The stamp of the restore that is writing its records.
@@ -251,7 +283,7 @@ fn restoring(
                     return Err(CallError::Rejected(ONLY_IN_RESTORE.into()));
                 }
                 if !writes::restore_cursor(partition, messages, change, &mut moves) {
-                    changes.write_items(Payload::Encoded(bytes.slice_ref(change)), change.len())?;
+                    write_letters(&mut changes, change)?;
                 }
             }
             ExportPart::Items { mark, change, .. } => {
@@ -284,6 +316,21 @@ fn restoring(
 
     partition.check_room(&changes)?;
     Ok(Restoring { changes: changes.finish(), moves, replaced })
+}
+
+/// Writes the letters of a part under their numbers.
+fn write_letters(changes: &mut Transaction<'_>, change: &[u8]) -> Result<(), CallError> {
+    for (tray, number, letter) in ExportPart::letters_in(change) {
+        if let Some((collection, id)) = tray.id_collection().zip(Letter::id_in(&letter)) {
+            changes.write_items(
+                ItemChanges::of(collection, [Row::put(&tray.id_key(number), &[id])]).into(),
+                id.len(),
+            )?;
+        }
+        let row = Row::put(&tray.key(number), &[&Letter::without_id(letter)]);
+        changes.write_items(ItemChanges::of(tray.collection(), [row]).into(), change.len())?;
+    }
+    Ok(())
 }
 
 fn index_changes(partition: &Partition, replaced: &Replaced) -> IndexChanges {

@@ -14,7 +14,7 @@ impl EntityHost {
         let LateReminders { records, since, now } =
             self.schedule.late_reminders(&self.partition, &self.active)?;
         for stored in records {
-            if !self.may_begin_timers() {
+            if !self.may_begin_work() {
                 break;
             }
             let id = stored.id();

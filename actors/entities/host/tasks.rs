@@ -73,7 +73,7 @@ impl EntityHost {
     /// Gives the tasks of a free entity a turn. Returns whether a handler has begun or was admitted.
     pub(super) fn serve_tasks(&mut self, place: ActivationPlace) -> bool {
         let now = self.partition.now.instant;
-        if self.active[place].restart_at().is_some_and(|at| at <= now) && self.may_begin_timers() {
+        if self.active[place].restart_at().is_some_and(|at| at <= now) && self.may_begin_work() {
             self.begin(place, Cause::Restart, Trigger::Restart);
             return true;
         }

@@ -80,6 +80,8 @@ fn list_dead(table: &Table, after: Option<Number>, limit: usize) -> Reply {
 
 pub(crate) fn page(all: impl Iterator<Item = Listed>) -> Reply {
     let mut len = 0;
+    // The node that asks may know no ids.
+    let all = all.map(|Listed { number, letter }| Listed { number, letter: Letter::without_id(letter) });
     let fitting = all.take_while(|listed| {
         let fits = len < PAGE_LEN_MAX;
         len += listed.letter.len();

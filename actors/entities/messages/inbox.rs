@@ -13,6 +13,7 @@ use tumen_core::partitions::request::{CallError, Reply};
 use super::store::{MOVED_AT_ONCE, MOVED_LEN, MessageEntry, MessageStore};
 use crate::calls::delivery::Delivery;
 use crate::calls::state_machine::DurableLog;
+use crate::clock::random_u128;
 use crate::codec;
 use crate::entities::partition::Partition;
 use crate::entities::replies::{encode_reply, malformed};
@@ -178,7 +179,8 @@ fn posting(
     if posted.delay.is_zero() && messages.inboxes.full().contains_key(posted.to) {
         return Err(backlog_full(posted.to));
     }
-    let (due, letter) = seal(&posted, "", partition.unix(), delivery.callers.trace(), "")?;
+    let id = messages.gives_ids().then(random_u128);
+    let (due, letter) = seal(&posted, id, "", partition.unix(), delivery.callers.trace(), "")?;
     if due.is_some() {
         messages.shared.check_delayed(partition.records.table(), posted.to, letter.len())?;
     } else {

@@ -24,6 +24,7 @@ use crate::entities::partition::Partition;
 use crate::entities::replies::{encode_reply, malformed};
 use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
+use tumen_core::entities::messages::Letter;
 
 /// Time for which the rows of confirmed letters may stay, so that one entry deletes many.
 const DELETE_WITHIN: Duration = Duration::from_millis(100);
@@ -74,9 +75,15 @@ impl OutboxSender {
         if let Some(reached) = reached {
             outbox.handle_replicated(Number::first_at(LogPosition::new(fence.epoch, reached + 1)));
         }
-        for (target, letters) in
+        for (target, mut letters) in
             if may_send { outbox.take_batches(partition.now.messages) } else { Vec::new() }
         {
+            if !partition.router.routing_table().all_read_letter_ids() {
+                letters = letters
+                    .into_iter()
+                    .map(|(number, letter)| (number, Letter::without_id(letter)))
+                    .collect();
+            }
             let batch = Batch { source: fence.partition.index, stamp, letters };
             let earlier = partition.log.counts_letters().then(|| self.count_of(target, messages.marks()));
             self.under_way.push(Box::pin(carry(partition.router.clone(), target, batch, earlier)));

@@ -10,14 +10,16 @@ use tokio::time::Instant;
 use tumen_core::UnixMillis;
 use tumen_core::entities::effects::{Ledger, is_effect};
 use tumen_core::entities::messages::requests::Backlog;
-use tumen_core::entities::messages::{Inboxes, Letter, MARKS, Marks, Moves, Number, Outbox, Tray};
+use tumen_core::entities::messages::{ID_PREFIX, Inboxes, Letter, MARKS, Marks, Moves, Number, Outbox, Tray};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::{CollectionId, Row};
 
 use super::quorum_waits::QuorumWaits;
 use crate::calls::delivery::{Answer, Delivery};
+use crate::calls::export_parts::with_id;
 use crate::entities::hosting::Hosting;
+use crate::entities::kind::EntityKinds;
 use crate::entities::partition::Partition;
 use crate::entities::partition::reads::{Finished, Reads};
 use crate::entities::scope::outgoing::SharedMessages;
@@ -53,6 +55,10 @@ pub(crate) struct MessageStore {
     pub(crate) quorum: QuorumWaits,
     /// Number of entries that no write quorum had when the log was last locked.
     lag: u64,
+    /// True if the program has effects, whose ids follow from those of letters.
+    gives_ids: bool,
+    /// True if a letter may have an id.
+    has_ids: bool,
     /// False as long as the partition has had nothing to do with letters or events. The host then skips all work for them.
     is_active: bool,
     /// True if the node's figures are out of date.
@@ -69,7 +75,8 @@ pub(crate) struct MessageStore {
 }
 
 impl MessageStore {
-    pub(crate) fn new(table: &Table, hosting: &Arc<Hosting>) -> Self {
+    pub(crate) fn new(table: &Table, kinds: &EntityKinds) -> Self {
+        let hosting = &kinds.hosting;
         let mut messages = Self {
             shared: SharedMessages::new(&hosting.letter_budget),
             inboxes: Inboxes::default(),
@@ -77,6 +84,8 @@ impl MessageStore {
             next_delayed: None,
             quorum: QuorumWaits::default(),
             lag: 0,
+            gives_ids: kinds.all.iter().any(|kind| kind.effects.len() > kind.projections.len()),
+            has_ids: false,
             is_active: false,
             has_changed: false,
             is_stale: false,
@@ -91,6 +100,10 @@ impl MessageStore {
 
     pub(crate) const fn marks(&self) -> &Marks {
         &self.marks
+    }
+
+    pub(crate) const fn gives_ids(&self) -> bool {
+        self.gives_ids
     }
 
     pub(crate) const fn is_active(&self) -> bool {
@@ -153,6 +166,7 @@ impl MessageStore {
     }
 
     fn load(&mut self, table: &Table) {
+        self.has_ids = self.gives_ids || id_rows(table).next().is_some();
         let mut outbox = Outbox::default();
         for (tray, number, letter) in letters(table, Tray::OUTBOX, Unbounded).flatten() {
             if let Tray::Outbox(target) = tray {
@@ -298,7 +312,8 @@ impl MessageStore {
         let MessageEntry { answer, mut changes, moves, receiver } = entry;
         // Letters are numbered by their entry's position, which is only known under the lock (O3).
         let first = Number::first_at(log.next_position());
-        for change in moves.changes(first) {
+        self.has_ids |= moves.added.iter().any(|(_, letter)| Letter::id_in(letter).is_some());
+        for change in moves.changes(first, self.has_ids) {
             changes.push_payload(log.kind(), change).expect("the entry has room for its letters");
         }
         // Memory follows the log, so a refused entry changes nothing here.
@@ -386,18 +401,25 @@ impl Drop for MessageStore {
     }
 }
 
+/// The rows with the ids of the letters in outbox and inbox.
+pub(crate) fn id_rows(table: &Table) -> impl Iterator<Item = Row> + use<> {
+    let rows = table.items(MARKS, (Included(ID_PREFIX), Unbounded), false).flatten();
+    rows.take_while(|row| row.key().starts_with(ID_PREFIX))
+}
+
 /// The letters in one collection from this key on, in order. Only delayed and dead ones can be in files, and fail.
 pub(crate) fn letters(
     table: &Table,
     collection: CollectionId,
     start: Bound<&[u8]>,
 ) -> impl Iterator<Item = Result<(Tray, Number, Bytes), TableError>> + Send + use<> {
+    let ids = table.clone();
     let letter = move |row: Row| {
         let (tray, number) = Tray::of_key(collection, row.key())?;
         let value_at = row.as_bytes().len() - row.value().len();
-        Some((tray, number, Bytes::from_owner(row).slice(value_at..)))
+        Some((tray, number, with_id(&ids, tray, number, Bytes::from_owner(row).slice(value_at..))))
     };
-    table.items(collection, (start, Unbounded), false).filter_map(move |row| row.map(letter).transpose())
+    table.items(collection, (start, Unbounded), false).filter_map(move |row| row.map(&letter).transpose())
 }
 
 /// An encoded letter, and its number in the inbox.

@@ -10,10 +10,10 @@ use tumen_core::SortedMap;
 use tumen_core::entities::backup::{Cursor, Export, ExportPage, PartlyRead, encode_gap};
 use tumen_core::partitions::request::{CallError, Reply};
 
-use crate::calls::export_parts::{Parts, parts_of};
-use crate::codec;
+use crate::calls::export_parts::{Pages, parts_of};
 use crate::entities::replies::{PAGE_LEN_MAX, encode_reply, malformed};
 use crate::table::{Scanned, Table};
+use crate::{clock, codec};
 
 /// Number of copies that a partition keeps for further pages. One more replaces the one that would expire first. Each keeps its
 /// rows and files from being freed.
@@ -22,16 +22,6 @@ const COPIES_MAX: usize = 16;
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(300);
 /// Time for which the last page of a copy can be requested again. It exceeds the 30 s for which a reader retries.
 const KEPT_AFTER_END: Duration = Duration::from_secs(35);
-/// The parts of a copy, which are read from its table when their page is due.
-pub(crate) struct Pages {
-    parts: std::iter::Peekable<Parts>,
-    /// The last page, for a repeated request.
-    last: Vec<Bytes>,
-    /// Number of parts before it.
-    last_from: u64,
-    /// True after a part could not be read.
-    is_broken: bool,
-}
 
 /// The copies of large entities by their marks, each with the time at which it expires. Cheap to clone.
 #[derive(Clone, Default)]
@@ -40,42 +30,6 @@ pub(crate) struct Exports(Arc<Mutex<SortedMap<u64, Kept>>>);
 struct Kept {
     until: Instant,
     pages: Arc<Mutex<Pages>>,
-}
-
-impl Pages {
-    pub(crate) fn new(parts: impl Iterator<Item = Reply> + Send + 'static) -> Self {
-        Self {
-            parts: (Box::new(parts) as Parts).peekable(),
-            last: Vec::new(),
-            last_from: 0,
-            is_broken: false,
-        }
-    }
-
-    /// Returns about `len_max` bytes of the parts from this one on, and whether more follow. `None`: that is neither the last
-    /// page nor the next one.
-    pub(crate) fn read(
-        &mut self,
-        from: u64,
-        len_max: usize,
-    ) -> Result<Option<(Vec<Bytes>, bool)>, CallError> {
-        if from == self.last_from + self.last.len() as u64 && !self.is_broken {
-            let mut page = Vec::new();
-            let mut len = 0;
-            while len < len_max
-                && let Some(part) = self.parts.next()
-            {
-                // The parts before an error are used up, so a repeated request would get a page without them.
-                let part = part.inspect_err(|_| self.is_broken = true)?;
-                len += part.len();
-                page.push(part);
-            }
-            self.last = page;
-            self.last_from = from;
-        }
-        Ok((from == self.last_from && !self.is_broken)
-            .then(|| (self.last.clone(), self.parts.peek().is_some())))
-    }
 }
 
 impl Exports {
@@ -121,8 +75,9 @@ impl Exports {
                 page.parts.push(Bytes::from_owner(record.clone()));
             } else if let Some((record, items)) = table.entity_with_items(record.id())? {
                 // The record was read again with its items, because a handler may have changed both since the scan.
-                let (mark, parts) = parts_of(&items, &record);
-                let mut pages = Pages::new(parts);
+                // Two readers of one entity need two marks, because their copies are kept under them.
+                let mark = clock::random_u64().max(1);
+                let mut pages = Pages::new(parts_of(&items, &record, mark));
                 let (parts, has_more) = pages.read(0, PAGE_LEN_MAX)?.unwrap_or_default();
                 within = has_more.then_some(PartlyRead { mark, read: parts.len() as u64 });
                 page.parts.extend(parts);

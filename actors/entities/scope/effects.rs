@@ -52,7 +52,7 @@ impl EntityScope {
         self.check_format()?;
         let progress = Progress { history, ..Progress::default() }.encode();
         let trace = call_chain::current_trace();
-        let (_, letter) = seal(posted, &self.id, self.clock.unix(), trace.as_ref(), &progress)?;
+        let (_, letter) = seal(posted, None, &self.id, self.clock.unix(), trace.as_ref(), &progress)?;
 
         let count = self.outgoing.produced.as_ref().map_or(0, |produced| produced.letters.len()) + 1;
         let len = self.outgoing.produced_len() + letter.len();

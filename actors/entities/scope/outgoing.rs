@@ -9,6 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tumen_core::UnixMillis;
 use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::entities::effects::Ledger;
+use tumen_core::entities::handlers::origin::Origin;
 use tumen_core::entities::messages::requests::Posted;
 use tumen_core::entities::messages::{
     DelayedShares, Fill, Letter, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, Tray,
@@ -101,6 +102,10 @@ pub struct Outgoing {
     pub(crate) messages: SharedMessages,
     /// Hash of the name of the letter that the present handler takes.
     taken: Option<u64>,
+    /// The stored work for which the present handler runs, if the program has effects.
+    origin: Option<Box<Origin>>,
+    /// True if letters get ids.
+    gives_ids: bool,
     /// See [`EntityScope::incarnation`].
     pub(crate) incarnation: Option<CollectionId>,
     /// `None` until there is something, because most handlers have nothing.
@@ -121,12 +126,12 @@ pub(crate) struct Produced {
 }
 
 impl Outgoing {
-    pub(crate) const fn new(messages: SharedMessages) -> Self {
-        Self { messages, taken: None, incarnation: None, produced: None }
+    pub(crate) const fn new(messages: SharedMessages, gives_ids: bool) -> Self {
+        Self { messages, origin: None, gives_ids, taken: None, incarnation: None, produced: None }
     }
 
     pub(crate) fn empty_copy(&self) -> Self {
-        Self { messages: self.messages.clone(), produced: None, ..*self }
+        Self { messages: self.messages.clone(), produced: None, origin: self.origin.clone(), ..*self }
     }
 
     /// Returns the entity's incarnation. A new one is stored if the handler succeeds.
@@ -134,9 +139,18 @@ impl Outgoing {
         *self.incarnation.get_or_insert_with(|| new_collection(random_u128()))
     }
 
-    /// Prepares for a handler, which may take this letter.
-    pub(crate) fn begin(&mut self, letter: Option<&[u8]>) {
+    /// Prepares for a handler, which may take this letter. `origin` is asked only if it is needed.
+    pub(crate) fn begin(&mut self, letter: Option<&[u8]>, origin: impl FnOnce() -> Option<Origin>) {
+        self.origin = if self.gives_ids { origin().map(Box::new) } else { None };
         self.taken = letter.and_then(Letter::decode).map(|letter| stable_hash(letter.name.as_bytes()));
+    }
+
+    /// Returns the id for a letter of the present handler.
+    fn next_id(&mut self, posted: &Posted<'_>) -> Option<u128> {
+        match &mut self.origin {
+            Some(origin) => Some(origin.next_letter(posted.name, posted.to)),
+            None => self.gives_ids.then(random_u128),
+        }
     }
 
     /// The fullest backlog to which the present handler may add. The handler of a letter may add to a fuller one than a call,
@@ -201,7 +215,8 @@ impl EntityScope {
         }
 
         let trace = call_chain::current_trace();
-        let (due, letter) = seal(posted, &self.id, self.clock.unix(), trace.as_ref(), "")?;
+        let id = self.outgoing.next_id(posted);
+        let (due, letter) = seal(posted, id, &self.id, self.clock.unix(), trace.as_ref(), "")?;
         if due.is_some() {
             self.outgoing.messages.check_delayed(
                 &self.table,
@@ -212,6 +227,14 @@ impl EntityScope {
             self.outgoing.check_budget(&self.id, posted.name)?;
         }
         self.outgoing.add_letter(due.map_or(Tray::Outbox(target), Tray::Delayed), letter)
+    }
+
+    /// Returns the id for an effect of the present handler. `parameters` is asked for their fingerprint if the handler has an
+    /// [`Origin`].
+    pub fn next_effect_id(&mut self, name: &str, parameters: &dyn Fn() -> Option<u64>) -> u128 {
+        let derived =
+            self.outgoing.origin.as_mut().and_then(|origin| Some(origin.next_effect(name, parameters()?)));
+        derived.unwrap_or_else(random_u128)
     }
 
     /// Tells this entity from earlier and later ones with its id, once it has emitted an event or awaited an effect. It is the
@@ -253,6 +276,7 @@ impl EntityScope {
 /// Creates the letter for a message. Also returns its due time, if it is delayed.
 pub(crate) fn seal(
     &Posted { to, message, name, delay, body }: &Posted<'_>,
+    id: Option<u128>,
     from: &str,
     now: UnixMillis,
     trace: Option<&TraceContext>,
@@ -267,7 +291,7 @@ pub(crate) fn seal(
     let due = (!delay.is_zero()).then(|| after(now, delay));
     let since = due.unwrap_or(now);
     let trace = &Letter::trace_text(trace);
-    Ok((due, Letter { to, from, message, name, since, trace, rejection: "", cause, body }.encode()))
+    Ok((due, Letter { to, from, message, name, since, trace, rejection: "", cause, body, id }.encode()))
 }
 
 /// Rounds up, because `now` is rounded down and a message must not come early.

@@ -418,7 +418,8 @@ impl ChildActor {
     async fn run_hooks(&self, host: &mut dyn ChildHost, moves: bool) {
         let watched = &self.control.watched;
         self.tasks.close();
-        if moves {
+        // A successor must not continue with memory from before a restore.
+        if moves && !self.lease_guard.restore_pause().blocks_calls() {
             match watched.run(Activity::HandOver, host.hand_over()).within(self.control.stop_limit()).await {
                 Ok(Some(handed)) => {
                     let within = self.control.stop_limit();

@@ -73,6 +73,7 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
     let snapshots = &parts.view.snapshots;
     let configuration = &parts.configuration;
 
+    runtime.router.set_epoch_releaser(environment::epoch_releaser(parts));
     runtime.replication.start(environment::in_sync_update_sender(parts), environment::epoch_releaser(parts));
     if let Some(file) = parts.admission.members_store.clone() {
         let me = parts.id.clone();

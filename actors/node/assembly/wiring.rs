@@ -78,6 +78,9 @@ impl CommonParts {
 
         let serving_log = ServingLog::new(id.clone(), clock);
         let lease_guard = LeaseGuard::closed(clock, serving_log.clone());
+        if settings.awaits_restore {
+            lease_guard.restore_pause().await_restore();
+        }
         let memory = settings.capacity.memory_limits();
         lease_guard.overseer().queue_budget().follow(memory.own, memory.machine);
         let snapshots = Snapshots::default();
@@ -135,7 +138,13 @@ pub(super) fn founder(settings: &Settings, was_interrupted: bool, former: &[Know
         waits_for_members: !settings.consistency.is_available(),
     };
     let logic = FoundingDecision::new(settings.name.clone(), config, former.to_vec());
-    Some(Founder::new(settings.cluster.clone(), settings.groups.clone(), was_interrupted, logic))
+    Some(Founder::new(
+        settings.cluster.clone(),
+        settings.groups.clone(),
+        settings.awaits_restore,
+        was_interrupted,
+        logic,
+    ))
 }
 
 pub(super) fn admission(

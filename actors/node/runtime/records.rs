@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tumen_core::cluster::configuration::{ExpectedVersion, Json, Key};
+use tumen_core::cluster::configuration::{ExpectedVersion, Json};
 use tumen_core::cluster::power_cuts;
-use tumen_core::cluster::restore::Restore;
-use tumen_core::entities::effects::HOLD_KEY;
+use tumen_core::cluster::restore::{Note, Restore};
 use tumen_core::ids::{ConfigVersion, PartitionId};
 
 use super::Runtime;
@@ -50,18 +49,17 @@ impl Runtime {
         Box::pin(async move { Ok(write.await?.version) })
     }
 
-    /// Holds or releases all effects. Returns the version of the change.
+    /// Writes or deletes a note. Returns the version of the configuration, which this node then has.
     ///
     /// # Errors
     /// As [`Runtime::configure`].
-    pub fn write_effects_hold(
+    pub fn write_note(
         &self,
-        is_held: bool,
+        note: Note,
+        value: Option<Json>,
         within: Duration,
     ) -> BoxFuture<'_, Result<ConfigVersion, ConfigFailure>> {
-        let key = Key::new(HOLD_KEY).expect("a short name");
-        let value = is_held.then(|| Json::new("true").expect("it is JSON"));
-        let write = self.parts.configuration.write(key, ExpectedVersion::Anything, value, within);
+        let write = self.parts.configuration.write(note.key(), ExpectedVersion::Anything, value, within);
         Box::pin(async move { Ok(write.await?.version) })
     }
 }

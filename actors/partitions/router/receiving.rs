@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use foldhash::HashMapExt;
 use tumen_core::Moment;
+use tumen_core::backup;
 use tumen_core::cluster::restore;
 use tumen_core::ids::GroupId;
 use tumen_core::partitions::fence::Fence;
@@ -195,6 +196,10 @@ impl Router {
             task::spawn(async move { drop(task::spawn_blocking(erase).await) });
             return None;
         }
+        if matches!(delivery.message, backup::CUT | backup::KEYS | backup::RENEW) {
+            self.serve_for_backup(&slot, delivery);
+            return None;
+        }
         if delivery.message == restore::CONFIRM {
             let reply = self.confirm_restore(&slot, &delivery.body);
             delivery.reply(reply);
@@ -226,6 +231,7 @@ fn erase_replies(slot: &WorkerSlot, body: &[u8]) -> Reply {
 #[inline]
 pub(super) fn is_for_slot(delivery: &Delivery) -> bool {
     matches!(delivery.message, LIST_WORKERS | DESCRIBE | ERASE | restore::CONFIRM | restore::UNREGISTERED)
+        || matches!(delivery.message, backup::CUT | backup::KEYS | backup::RENEW)
         || delivery.is_session_request()
 }
 

@@ -1,14 +1,20 @@
 //! The router's share of backups and restores.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use tumen_core::Kind;
+use tumen_core::backup::{self, KeyOrder};
 use tumen_core::cluster::restore;
+use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::{Epoch, GroupId, Kind};
 
 use super::Router;
+use crate::calls::delivery::Delivery;
 use crate::calls::{StateMachine, WorkerFactory};
 use crate::codec;
 use crate::partitions::worker_table::WorkerSlot;
+use crate::replication::EpochReleaser;
 
 /// Answers [`restore::UNREGISTERED`].
 pub(super) fn list_unregistered(slot: &WorkerSlot) -> Reply {
@@ -25,6 +31,53 @@ impl Router {
             WorkerFactory::Replicated(create) => Some(create()),
             WorkerFactory::Unreplicated(_) => None,
         }
+    }
+
+    /// The node has started.
+    pub(crate) fn set_epoch_releaser(&self, releaser: EpochReleaser) {
+        self.shared.epoch_releaser.get_or_init(|| releaser);
+    }
+
+    /// Answers the requests of [`backup`].
+    pub(super) fn serve_for_backup(&self, slot: &WorkerSlot, delivery: Delivery) {
+        let malformed =
+            || CallError::Rejected("the request of a backup is malformed; nothing changed".into());
+        let body = delivery.body.clone();
+        if delivery.message == backup::RENEW {
+            let epoch = codec::decode(&body, body.len()).map_err(|_| malformed());
+            return delivery.reply(epoch.and_then(|epoch| self.renew_epoch(slot, epoch)));
+        }
+
+        let Some(log) = slot.log() else { return delivery.reply(Err(CallError::NotReady)) };
+        if delivery.message == backup::CUT {
+            let Ok((id, step)) = codec::decode(&body, body.len()) else {
+                return delivery.reply(Err(malformed()));
+            };
+            let partition = slot.fence().partition;
+            // A directory is small, and the tables of names wait for it.
+            let turns = (partition.group == GroupId::Users).then(|| Arc::clone(&self.shared.copy_turns));
+            return slot.cuts.handle(log, partition, turns, id, step, delivery);
+        }
+
+        match codec::decode(&body, body.len()) {
+            Ok(KeyOrder::Clear(id)) if !self.shared.lease_guard.restore_pause().is_writing(id) => {
+                delivery.reply(Err(CallError::NotReady));
+            }
+            Ok(order) => log.change_keys(&order, delivery),
+            Err(_) => delivery.reply(Err(malformed())),
+        }
+    }
+
+    /// The next primary has the fencing token of a new snapshot, and starts its workers as after a crash.
+    fn renew_epoch(&self, slot: &WorkerSlot, former: Epoch) -> Reply {
+        let Fence { partition, epoch, .. } = slot.fence();
+        if epoch > former {
+            return Ok(Bytes::new());
+        }
+        if let Some(release) = self.shared.epoch_releaser.get() {
+            release(partition, epoch);
+        }
+        Err(CallError::NotReady)
     }
 
     /// Answers a [`restore::Confirm`].

@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use parking_lot::{MappedMutexGuard, Mutex};
 use tokio::sync::oneshot;
+use tumen_core::backup::KeyOrder;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::messages::Tray;
 use tumen_core::ids::{ConfigVersion, Epoch, PartitionId};
@@ -26,6 +27,7 @@ use crate::codec;
 use crate::opaque::Opaque;
 use crate::replication::capacity_guard::CapacityGuard;
 use crate::replication::driver::Driver;
+use crate::replication::leadership::state::StateAtCut;
 use crate::replication::local_node::LocalNode;
 use crate::replication::perform::Perform;
 use crate::replication::replica::{Handled, LocalReplica, PrimaryState, ReplicaActions, plan_erasure};
@@ -290,6 +292,26 @@ impl WorkerLog {
         })
     }
 
+    /// Begins a cut at the end of the log. No later entry commits until the hold ends.
+    pub(crate) fn begin_cut(&self) -> Result<OpenCut, CallError> {
+        let now = self.services.local.now();
+        let (end, key_time) = self.drive(|out| self.replica.begin_cut(now, &self.fence, out))?;
+        Ok(OpenCut { log: self.clone(), end, key_time })
+    }
+
+    fn drive<T>(&self, act: impl FnOnce(&mut ReplicaActions) -> T) -> T {
+        self.services.driver.drive(&self.replica, act)
+    }
+
+    /// Carries out a restore's order about idempotency keys, and answers it as a write.
+    pub(crate) fn change_keys(&self, order: &KeyOrder, delivery: Delivery) {
+        let now = self.services.local.now();
+        let changed =
+            self.lock(now).serving().and_then(|primary| primary.change_keys(now, &self.fence, order));
+        self.finish_reads(vec![Answer { delivery, reply: changed.map(|has_more| codec::encode(&has_more)) }]);
+        self.flush();
+    }
+
     /// Erases stored replies. It may take long, and must run on a blocking thread.
     pub(crate) fn erase_replies(&self, request: Erase) -> Result<Erased, CallError> {
         // Only the committed rows are searched.
@@ -360,6 +382,40 @@ impl WorkerLog {
     }
 }
 
+/// A cut whose copy is not taken yet. The replica continues when this is dropped.
+pub(crate) struct OpenCut {
+    log: WorkerLog,
+    end: LogPosition,
+    /// Time of the clock of the idempotency keys at the cut.
+    pub(crate) key_time: u64,
+}
+
+impl OpenCut {
+    /// Lets the log commit again. Returns whether it was held until now.
+    pub(crate) fn end_hold(&self) -> bool {
+        let WorkerLog { services, replica, fence, .. } = &self.log;
+        self.log.drive(|out| replica.end_hold_of_cut(services.local.now(), fence, out))
+    }
+
+    /// Waits until a write quorum has the cut, so that no failover can undo what a backup has. `false`: the epoch has ended.
+    pub(crate) async fn wait_for_quorum(&self) -> bool {
+        let Ok(Some((_, reached))) = self.log.wait_for_quorum(None) else { return false };
+        reached.await.is_ok()
+    }
+
+    /// Copies the state after that wait. It may take long, and must run on a blocking thread.
+    pub(crate) fn copy(&self) -> Option<StateAtCut> {
+        self.log.replica.copy_at(self.end)
+    }
+}
+
+impl Drop for OpenCut {
+    fn drop(&mut self) {
+        self.end_hold();
+        self.log.drive(|out| self.log.replica.end_cut(out));
+    }
+}
+
 /// A log that is locked for the requests of one batch. They log no steps. No handler may run meanwhile, and the caller must call
 /// [`WorkerLog::flush`] afterwards.
 pub(crate) struct LockedLog<'a> {
@@ -421,6 +477,12 @@ impl LockedLog<'_> {
             delivery.reply(Err(why.clone()));
             why
         })
+    }
+
+    /// Deletes the idempotency keys of these owners.
+    pub(crate) fn forget_keys(&mut self, owners: Vec<u64>) -> Result<(), CallError> {
+        let Self { log, now, .. } = *self;
+        self.serving()?.change_keys(now, &log.fence, &KeyOrder::Forget(owners)).map(drop)
     }
 
     /// Position of the next entry. Meaningless if the log refuses entries.

@@ -24,6 +24,8 @@ pub(super) struct AppliedState {
     is_partial: bool,
     has_replay: bool,
     hold: Option<Hold>,
+    /// The last sequence that may be applied until a backup has copied the state.
+    cut_end: Option<u64>,
 }
 
 /// Position at which a state pauses.
@@ -47,6 +49,7 @@ impl AppliedState {
             is_partial: false,
             has_replay: false,
             hold: None,
+            cut_end: None,
         }
     }
 
@@ -137,7 +140,8 @@ impl AppliedState {
         fence: Option<&Fence>,
     ) -> u64 {
         let hold_end = self.hold.map_or(u64::MAX, |hold| hold.last_sequence);
-        let commit_index = replica_log.commit_position().sequence.min(hold_end);
+        let commit_index =
+            replica_log.commit_position().sequence.min(hold_end).min(self.cut_end.unwrap_or(u64::MAX));
         if self.position.sequence >= commit_index {
             return 0;
         }
@@ -182,6 +186,14 @@ impl AppliedState {
             }
             _ => false,
         }
+    }
+
+    pub(super) const fn cut_end(&self) -> Option<u64> {
+        self.cut_end
+    }
+
+    pub(super) const fn set_cut_end(&mut self, sequence: Option<u64>) {
+        self.cut_end = sequence;
     }
 
     pub(super) fn held_since(&self) -> Option<Moment> {

@@ -1,13 +1,16 @@
 //! The table at the end of a primary's log, and the idempotency keys in it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use smallvec::SmallVec;
 use tumen_core::entities::EntityRecord;
 use tumen_core::partitions::entry::{Changes, Entry};
 use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::erasure::Erase;
-use tumen_core::partitions::session::key_rows::{ErasableReply, KeyClock, KeyRows};
+use tumen_core::partitions::session::key_rows::{CopiedKey, ErasableReply, KeyClock, KeyRows, owner_of_row};
 use tumen_core::partitions::session::keys::owner_of;
 use tumen_core::table::{Part, Payload, Row};
 
@@ -25,6 +28,8 @@ pub(super) struct LoggedRows {
     overlay: OverlayWriter,
     kinds: TableKinds,
     pub(super) clock: KeyClock,
+    /// The keys by their owners, while a restore deletes some. It would otherwise search all for each of its requests.
+    pub(super) by_owner: Option<BTreeMap<u64, Vec<Row>>>,
 }
 
 /// The keys of a primary, for one decision.
@@ -41,7 +46,7 @@ impl LoggedRows {
         let kinds = state.table_kinds().clone();
         entries.iter().for_each(|(position, entry)| overlay.log(*position, kinds.changes_in(entry)));
         let clock = KeyClock::after(overlay.table().read().key_time());
-        Self { overlay, kinds, clock }
+        Self { overlay, kinds, clock, by_owner: None }
     }
 
     pub(super) const fn table(&self) -> &Table {
@@ -60,6 +65,7 @@ impl LoggedRows {
 
     /// Returns the entries that delete expired keys, and that tell the next primary the age of the others.
     pub(super) fn take_expiry(&mut self, retention: Duration) -> Vec<Entry> {
+        self.by_owner = None;
         let reader = self.overlay.table().read();
         let mut keys = reader.keys_by_time().peekable();
         let before = self.clock.expired_before(retention);
@@ -68,6 +74,59 @@ impl LoggedRows {
         let rows: Vec<_> =
             expired.map(|(_, row)| Row::deletion(row.key())).chain(clock).map(Payload::Runtime).collect();
         entries_with(&rows)
+    }
+
+    /// Returns the entries that delete the next keys.
+    pub(super) fn clearing_keys(&self) -> Vec<Entry> {
+        let reader = self.table().read();
+        let rows: Vec<_> = reader.keys_at_end().take(EXPIRED_AT_ONCE).map(deletion_of).collect();
+        entries_with(&rows)
+    }
+
+    /// Returns the entries that delete the keys of these owners.
+    pub(super) fn forgetting(&mut self, owners: &[u64]) -> Vec<Entry> {
+        let table = self.overlay.table();
+        let by_owner = self.by_owner.get_or_insert_with(|| {
+            let mut by_owner = BTreeMap::<u64, Vec<Row>>::new();
+            for row in table.read().keys_at_end() {
+                if let Some(owner) = owner_of_row(row) {
+                    by_owner.entry(owner).or_default().push(row.clone());
+                }
+            }
+            by_owner
+        });
+        let rows = owners.iter().filter_map(|owner| by_owner.get(owner)).flatten();
+        entries_with(&rows.map(deletion_of).collect::<Vec<_>>())
+    }
+
+    /// Returns the entries that store the keys of a backup, with the life that they had left. The first has the position `at`.
+    pub(super) fn restoring(
+        &mut self,
+        keys: &[CopiedKey],
+        at: LogPosition,
+        retention: Duration,
+    ) -> Result<Vec<Entry>, CallError> {
+        self.by_owner = None;
+        let reader = self.overlay.table().read();
+        if reader.room(Part::Runtime, KEYS_LEN_MAX) == 0 {
+            return Err(refused(
+                "a partition has no room for further idempotency keys; restore --without keys",
+            ));
+        }
+        if reader.keys_at_end().next().is_none() {
+            self.clock.make_room_for(retention);
+        }
+
+        let mut rows = BTreeMap::<Vec<u8>, Row>::new();
+        for key in keys.iter().filter(|key| Duration::from_millis(key.age_ms) < retention) {
+            let owner_of = |key: &[u8]| owner_of_row(rows.get(key).or(reader.runtime_row(key))?);
+            let row = key.to_row(self.clock.time(), at, owner_of);
+            let row = row.ok_or_else(|| refused("the record of an idempotency key is damaged"))?;
+            rows.insert(row.key().to_vec(), row);
+        }
+        // The next primary would otherwise count from the youngest key, and so prolong the life of all.
+        let rows = [self.clock.take_row()].into_iter().chain(rows.into_values());
+        Ok(entries_with(&rows.map(Payload::Runtime).collect::<Vec<_>>()))
     }
 
     /// Returns the entries that erase the replies of these rows, unless their keys have expired or changed since.
@@ -119,6 +178,10 @@ pub(super) fn deletions_in(entry: &Entry) -> impl Iterator<Item = &EntityRecord>
         Payload::Entity(record) if record.is_deletion() => Some(record),
         _ => None,
     })
+}
+
+fn deletion_of(row: &Row) -> Payload {
+    Payload::Runtime(Row::deletion(row.key()))
 }
 
 fn entries_with(rows: &[Payload]) -> Vec<Entry> {

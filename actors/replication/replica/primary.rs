@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use tumen_core::backup::KeyOrder;
 use tumen_core::cluster::capacity::KEYS_FULL;
 use tumen_core::cluster::restore;
 use tumen_core::cluster::snapshot::Mode;
@@ -45,6 +46,8 @@ pub(crate) struct PrimaryState {
     log_mode: Mode,
     /// Number of entries without a write quorum at which requests are refused.
     pending_entries_max: u64,
+    /// Time for which an idempotency key is kept.
+    key_retention: Duration,
     /// Time of the last event for which entries may have waited.
     now: Moment,
     /// Executed requests up to the end of the log. Set once the partition is open.
@@ -139,6 +142,7 @@ impl PrimaryState {
             mode,
             log_mode: config.mode,
             pending_entries_max: config.pending_entries_max,
+            key_retention: config.key_retention,
             now: Moment::ZERO,
             sessions: None,
             rows: None,
@@ -524,6 +528,33 @@ impl PrimaryState {
         Ok(self.logic.own_replica().last())
     }
 
+    /// The present time of the clock by which idempotency keys expire.
+    pub(super) fn key_time(&mut self, now: Moment) -> Option<u64> {
+        let clock = &mut self.rows.as_mut()?.clock;
+        clock.handle_time(now + upkeep::skipped());
+        Some(clock.time())
+    }
+
+    /// Logs a restore's change of the idempotency keys. Returns whether the order has to be repeated.
+    pub(crate) fn change_keys(
+        &mut self,
+        now: Moment,
+        fence: &Fence,
+        order: &KeyOrder,
+    ) -> Result<bool, CallError> {
+        self.key_time(now);
+        let next = LogPosition::new(fence.epoch, self.log_end() + 1);
+        let (Some(rows), false) = (&mut self.rows, self.is_closed) else { return Err(CallError::NotReady) };
+
+        let entries = match order {
+            KeyOrder::Clear(_) => rows.clearing_keys(),
+            KeyOrder::Forget(owners) => rows.forgetting(owners),
+            KeyOrder::Write(keys) => rows.restoring(keys, next, self.key_retention)?,
+        };
+        let has_more = matches!(order, KeyOrder::Clear(_)) && !entries.is_empty();
+        self.append_all(fence, entries).map(|()| has_more)
+    }
+
     /// Number of the idempotency keys from before the switch of formats. They are no rows, so their replies only expire.
     pub(crate) fn keys_in_sessions(&self) -> usize {
         self.sessions.as_ref().map_or(0, Sessions::keys_len)
@@ -577,9 +608,11 @@ impl PrimaryState {
     }
 
     /// Returns whether replies of this kind don't wait for other replicas, although the log does so for the sake of
-    /// other kinds.
+    /// other kinds. While a backup holds the log, all replies wait (B7).
     fn replies_immediately(&self, kind: KindIndex) -> bool {
-        self.log_mode != Mode::Async && self.kinds.mode_of(kind, self.mode) == Mode::Async
+        self.log_mode != Mode::Async
+            && !self.logic.is_held()
+            && self.kinds.mode_of(kind, self.mode) == Mode::Async
     }
 
     /// Returns whether the partition has opened under this epoch.
@@ -673,6 +706,7 @@ impl PrimaryState {
         {
             let next = LogPosition::new(fence.epoch, self.logic.own_replica().last().sequence + 1);
             rows.clock.handle_time(now + upkeep::skipped());
+            rows.by_owner = None;
             if self.kinds.has_tables()
                 && let Some((changes, reply)) = entry.changes_and_reply()
                 && let Some(row) = self.open_requests.key_row(sessions, rows.clock.time(), next, keyed, reply)

@@ -6,25 +6,31 @@
 //! DIR/incomplete.json                                              in its place, if data could not be read
 //! ```
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use flate2::Compression;
 use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
+use indicatif::HumanDuration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tumen::http::shapes::MissingData;
 use tumen::text::{self, TextError};
 
+use super::backup::{bar, now_ms};
 use super::client::CliError;
 
 /// The newest format. This version reads it and all older ones.
-const FORMAT: u32 = 2;
-/// Format of a backup without gaps and salvaged states, which older versions can restore too.
+const FORMAT: u32 = 3;
+/// Format of a backup that is not of one moment. It has no idempotency keys, and its messages have no ids.
+const FORMAT_WITHOUT_CUT: u32 = 2;
+/// Format of such a backup without gaps and salvaged states, which all versions can restore.
 const PLAIN_FORMAT: u32 = 1;
 /// File name of the manifest of a backup that lacks data. No script or older version takes it for a whole one.
 pub(super) const INCOMPLETE: &str = "incomplete.json";
@@ -50,8 +56,13 @@ pub(super) struct Manifest {
     pub(super) partitions: u32,
     /// The cluster's mode, which determines what the acknowledgement of a write guarantees.
     pub(super) mode: String,
-    /// Start of the backup, in milliseconds since 1970. Each record shows its value at some moment between this time and the
-    /// end.
+    /// The cluster's settings by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) settings: BTreeMap<String, String>,
+    /// `true` if all records show the same moment. Otherwise each shows some moment between the start and the end.
+    #[serde(default)]
+    pub(super) is_one_moment: bool,
+    /// Start of the backup, in milliseconds since 1970.
     pub(super) begun_at_ms: u64,
     /// End of the backup, in milliseconds since 1970.
     pub(super) ended_at_ms: u64,
@@ -76,10 +87,29 @@ impl Manifest {
         format!("{}@{}", self.id, self.begun_at_ms)
     }
 
+    /// Time since the backup began.
+    pub(super) fn age(&self) -> Duration {
+        Duration::from_millis(now_ms().saturating_sub(self.begun_at_ms))
+    }
+
+    /// Its origin, for people.
+    pub(super) fn description(&self) -> String {
+        let moment = if self.is_one_moment { "of one moment" } else { "NOT of one moment" };
+        let cluster = match &*self.cluster {
+            "" => String::new(),
+            name => format!(" of the cluster {name} ({})", self.id),
+        };
+        format!("the backup{cluster} is {} old, and {moment}", HumanDuration(self.age()))
+    }
+
     /// Sets the version of tumen, and the oldest format that can describe the backup.
     pub(super) fn with_versions(self) -> Self {
         let is_plain = self.missing.is_empty() && !self.files.iter().any(|file| file.is_state);
-        let format = if is_plain { PLAIN_FORMAT } else { FORMAT };
+        let format = match (self.is_one_moment, is_plain) {
+            (true, _) => FORMAT,
+            (false, true) => PLAIN_FORMAT,
+            (false, false) => FORMAT_WITHOUT_CUT,
+        };
         Self { format, tumen: env!("CARGO_PKG_VERSION").to_owned(), ..self }
     }
 }
@@ -92,7 +122,7 @@ pub(super) struct FileInfo {
     /// The kind of worker whose state the file holds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) kind: Option<String>,
-    /// The subject of a file without worker state: `config`, `meta`, `children` or `names`.
+    /// The subject of a file without worker state: `config`, `meta`, `children`, `keys` or `names`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) subject: Option<String>,
     /// `true` if the file has no lines, but the salvaged state of one partition's worker.
@@ -118,6 +148,19 @@ pub(super) fn file_error(path: &Path) -> impl Fn(io::Error) -> CliError {
     move |why| CliError::File { path: path.to_owned(), why: why.to_string() }
 }
 
+/// A URL would be taken for a local folder with a colon in its name.
+fn refuse_url(dir: &Path) -> Result<(), CliError> {
+    let text = dir.to_string_lossy();
+    let is_scheme =
+        |scheme: &str| scheme.chars().all(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter));
+    if !text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme)) {
+        return Ok(());
+    }
+    let why = "this is a URL, and tumen reads and writes only local directories; nothing was done. Let restic or rclone \
+        carry the directory, as the nightly job in `deploy` does";
+    Err(CliError::File { path: dir.to_owned(), why: why.into() })
+}
+
 /// A backup that is being written.
 #[derive(Debug)]
 pub(super) struct NewArchive {
@@ -132,6 +175,7 @@ impl NewArchive {
     /// # Errors
     /// The directory cannot be created, or it is not empty.
     pub(super) fn new(dir: &Path) -> Result<Self, CliError> {
+        refuse_url(dir)?;
         let created_dir = !dir.exists();
         fs::create_dir_all(dir).map_err(file_error(dir))?;
         if fs::read_dir(dir).map_err(file_error(dir))?.next().is_some() {
@@ -212,6 +256,30 @@ impl NewFile {
         Ok(())
     }
 
+    /// Creates a file without a name beside this one, for records that have to wait for their turn.
+    pub(super) fn spool(&self, number: u32) -> Result<Self, CliError> {
+        let path = self.path.with_added_extension(format!("{number}.partial"));
+        let file = File::create_new(&path).map_err(file_error(&path))?;
+        fs::remove_file(&path).map_err(file_error(&path))?;
+        let state = NewFileState { file, hash: Sha256::new(), records: 0, bytes: 0 };
+        Ok(Self { path, state: Mutex::new(state) })
+    }
+
+    /// Appends all that such a file has.
+    pub(super) fn append_spool(&self, spool: Self) -> Result<(), CliError> {
+        let NewFileState { mut file, records, bytes, .. } = spool.state.into_inner();
+        let mut state = self.state.lock();
+        let mut buffer = vec![0; CHUNK_LEN.min(bytes as usize)];
+        file.rewind().map_err(file_error(&self.path))?;
+        while let len @ 1.. = file.read(&mut buffer).map_err(file_error(&self.path))? {
+            state.file.write_all(&buffer[..len]).map_err(file_error(&self.path))?;
+            state.hash.update(&buffer[..len]);
+        }
+        state.records += records;
+        state.bytes += bytes;
+        Ok(())
+    }
+
     /// Empties the file.
     pub(super) fn clear(&self) -> Result<(), CliError> {
         let state = &mut *self.state.lock();
@@ -220,6 +288,11 @@ impl NewFile {
         state.records = 0;
         state.bytes = 0;
         Ok(())
+    }
+
+    /// Deletes the file.
+    pub(super) fn remove(self) -> Result<(), CliError> {
+        fs::remove_file(&self.path).map_err(file_error(&self.path))
     }
 
     /// Completes the file.
@@ -244,7 +317,7 @@ impl NewFile {
 /// A backup that was written to its end.
 #[derive(Debug)]
 pub(super) struct Archive {
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     pub(super) manifest: Manifest,
 }
 
@@ -254,6 +327,7 @@ impl Archive {
     /// # Errors
     /// The directory holds no complete backup, or one of a newer format.
     pub(super) fn open(dir: &Path) -> Result<Self, CliError> {
+        refuse_url(dir)?;
         let path = dir.join(if dir.join(INCOMPLETE).exists() { INCOMPLETE } else { MANIFEST });
         let refused = |why: String| CliError::File { path: path.clone(), why };
         let text = text::read_file(&path).map_err(|why| match why {
@@ -286,8 +360,31 @@ impl Archive {
         Ok(Self { dir: dir.to_owned(), manifest })
     }
 
+    /// Compares the checksums of all files.
+    pub(super) fn check_all(&self) -> Result<(), CliError> {
+        let files = &self.manifest.files;
+        let checking =
+            bar(files.iter().map(|file| file.bytes).sum(), "checksums {bar:30} {bytes}/{total_bytes}");
+        files.iter().try_for_each(|file| self.check(file, |len| checking.inc(len)))?;
+        checking.finish_and_clear();
+        Ok(())
+    }
+
+    /// Passes on each line of a file.
+    pub(super) fn each_line(
+        &self,
+        info: &FileInfo,
+        mut visit: impl FnMut(&[u8]) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        let mut records = self.records(info, CHUNK_LEN)?;
+        while let Some((lines, _)) = records.next()? {
+            lines.split_inclusive(|byte| *byte == b'\n').try_for_each(&mut visit)?;
+        }
+        Ok(())
+    }
+
     /// Compares a file's checksum. Calls `read` with the length of each piece that was read.
-    pub(super) fn check(&self, info: &FileInfo, read: impl Fn(u64)) -> Result<(), CliError> {
+    fn check(&self, info: &FileInfo, read: impl Fn(u64)) -> Result<(), CliError> {
         let path = self.dir.join(&info.name);
         let mut file = File::open(&path).map_err(file_error(&path))?;
         let mut hash = Sha256::new();
@@ -304,8 +401,7 @@ impl Archive {
         if HEXLOWER.encode(&hash.finalize()) == info.sha256 {
             return Ok(());
         }
-        let why =
-            "the file is damaged: its SHA-256 differs from the one in backup.json; nothing was restored";
+        let why = "the file is damaged: its SHA-256 differs from the one in backup.json; nothing was changed";
         Err(CliError::File { path, why: why.into() })
     }
 

@@ -1,7 +1,7 @@
 //! `tumen backup`: writes all data of a cluster into a directory.
 //!
 //! ```text
-//! GET /backup ─▶ kinds, partitions ─▶ partitions in parallel ─▶ lines ─▶ gzip ─▶ one file per kind ─▶ backup.json
+//! GET /backup ─▶ a cut ─▶ partitions in parallel ─▶ lines ─▶ gzip ─▶ one file per kind ─▶ backup.json
 //! ```
 
 mod reading;
@@ -13,12 +13,11 @@ use std::time::{Instant, SystemTime};
 
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
-use tumen::http::shapes::{BackupContents, UnregisteredKinds};
-use tumen_core::entities::WORKER_KIND;
+use tumen::http::shapes::{BackupContents, BackupSettings, CompleteBackup, LastBackup, UnregisteredKinds};
 
-use self::reading::Reader;
+use self::reading::{Reader, Target};
 pub(super) use self::reading::{in_parallel, read_records};
-use super::archive::{FileInfo, INCOMPLETE, Manifest, NewArchive};
+use super::archive::{Archive, FileInfo, INCOMPLETE, Manifest, NewArchive};
 use super::client::{CliError, Client, CommonArgs};
 use super::interrupt::on_interrupt;
 use super::missing::{Missing, missing_text};
@@ -28,7 +27,9 @@ use super::output::{print_line, table};
 pub(super) const CONCURRENCY: usize = 4;
 
 /// The subjects of a backup besides the state of workers.
-pub(super) const SUBJECTS: [&str; 4] = ["config", "meta", "children", "names"];
+pub(super) const SUBJECTS: [&str; 5] = ["config", "meta", "children", KEYS, "names"];
+/// The subject of the idempotency keys.
+pub(super) const KEYS: &str = "keys";
 
 /// Options of `tumen backup`.
 #[derive(Debug, Args)]
@@ -36,14 +37,27 @@ pub(super) struct BackupArgs {
     /// Directory to write to. It must be empty or not exist.
     #[arg(value_parser = super::paths::parser())]
     dir: PathBuf,
-    /// Exclude a kind of worker, or config, meta, children or names. Repeatable.
+    /// Exclude a kind of worker, or config, meta, children, keys or names. Repeatable.
     #[arg(long, value_name = "KIND")]
     without: Vec<String>,
+    /// Check the files of the backup in this directory, and write none. This needs no cluster.
+    #[arg(long, conflicts_with_all = ["without", "record_later", "record"])]
+    check: bool,
+    /// Don't count this as the cluster's last backup yet, because it has to be uploaded first.
+    #[arg(long, conflicts_with = "record")]
+    record_later: bool,
+    /// Count the backup in this directory as the cluster's last one, and write none. Status and metrics then show its age.
+    #[arg(long, conflicts_with = "without")]
+    record: bool,
     #[command(flatten)]
     pub(super) common: CommonArgs,
 }
 
 pub(super) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
+    if args.check || args.record {
+        return check(client, args);
+    }
+
     let contents = contents(client)?;
     let known: Vec<&str> = contents.kinds.iter().map(|one| &*one.kind).chain(SUBJECTS).collect();
     check_without(&args.without, &known)?;
@@ -69,9 +83,74 @@ pub(super) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
     }
 
     let kinds: Vec<&str> = kinds.iter().map(|one| &*one.kind).collect();
-    create(&args.dir, args.common.json, |archive| {
-        Ok(Manifest { unregistered, ..write(client, args, &contents, &kinds, archive)? })
-    })
+    let settings = client.get::<BackupSettings>("/backup")?.value.settings;
+    let manifest = create(&args.dir, args.common.json, |archive| {
+        Ok(Manifest { unregistered, settings, ..write(client, args, &contents, &kinds, archive)? })
+    })?;
+
+    if !manifest.is_one_moment {
+        eprintln!(
+            "warning: this backup is NOT of one moment, and has no idempotency keys, because the cluster has nodes before 0.1.12 or \
+             an older data format. Stop the writers for a backup, or finish the upgrade"
+        );
+    }
+    if !args.record_later
+        && let Err(why) = record(client, &manifest)
+    {
+        eprintln!("warning: the backup is complete, but status and metrics don't show it: {why}");
+    }
+    Ok(())
+}
+
+/// Checks an existing backup, and with `--record` tells its cluster.
+fn check(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
+    let archive = Archive::open(&args.dir)?;
+    let manifest = &archive.manifest;
+    archive.check_all()?;
+    for file in manifest.files.iter().filter(|file| !file.is_state) {
+        let mut records = 0;
+        archive.each_line(file, |_| {
+            records += 1;
+            Ok(())
+        })?;
+        if records != file.records {
+            return Err(CliError::Backup(format!(
+                "{} has {records} records, and not {}",
+                file.name, file.records
+            )));
+        }
+    }
+    if !manifest.missing.is_empty() {
+        return Err(CliError::Backup(format!(
+            "the backup is INCOMPLETE. It lacks:{}",
+            missing_text(&manifest.missing)
+        )));
+    }
+
+    if args.record {
+        record(client, manifest)?;
+    }
+    if args.common.json {
+        return Ok(print_line(serde_json::to_string(manifest).map_err(io::Error::from)?)?);
+    }
+    let noted = if args.record { ", and the cluster has noted it" } else { "" };
+    print_line(file_table(&manifest.files))?;
+    print_line(manifest.description())?;
+    Ok(print_line(format_args!("{}: all files are whole{noted}", args.dir.display()))?)
+}
+
+/// Tells the cluster that it has this backup. Nodes of older versions keep no such note.
+fn record(client: &Client, manifest: &Manifest) -> Result<(), CliError> {
+    let complete = CompleteBackup::new(manifest.id.clone(), manifest.age().as_millis() as u64);
+    match client.put_order("/backup/last", &complete) {
+        Err(CliError::Rejected(why)) if ["not_found", "method_not_allowed"].contains(&&*why.code) => Ok(()),
+        noted => noted,
+    }
+}
+
+/// Age of the cluster's last complete backup, in milliseconds. Nodes of older versions don't know it.
+pub(super) fn age_ms(client: &Client) -> Option<u64> {
+    client.get::<LastBackup>("/backup/last").ok()?.value.age_ms
 }
 
 /// Lets `fill` write the files of a new backup, adds the manifest, and prints the result.
@@ -82,7 +161,7 @@ pub(super) fn create(
     dir: &Path,
     json: bool,
     fill: impl FnOnce(&NewArchive) -> Result<Manifest, CliError>,
-) -> Result<(), CliError> {
+) -> Result<Manifest, CliError> {
     let begun = Instant::now();
     let begun_at_ms = now_ms();
     let archive = Arc::new(NewArchive::new(dir)?);
@@ -123,7 +202,7 @@ pub(super) fn create(
             begun.elapsed().as_secs_f32()
         ))?;
     }
-    Ok(())
+    Ok(manifest)
 }
 
 /// Returns the kinds and subjects that the cluster can back up. Fails on a node of a version without backups.
@@ -177,22 +256,25 @@ fn write(
         bar(u64::from(partitions) * kinds.len() as u64, "{msg} {bar:30} {pos}/{len} partitions, {elapsed}");
     let reader = Reader { client, partitions, missing: Missing::new(client, partitions), bar: &bar };
 
-    let mut files = Vec::new();
-    for kind in kinds {
-        bar.set_message((*kind).to_owned());
-        let file = archive.file(&format!("{kind}.kind.jsonl.gz"))?;
-        match *kind {
-            WORKER_KIND => reader.write_entities(&file)?,
-            kind => reader.write_kind(kind, "", &file)?,
-        }
-        files.push(FileInfo { kind: Some((*kind).to_owned()), ..file.finish()? });
+    let mut targets = Vec::new();
+    for name in kinds {
+        targets.push(Target { name, is_kind: true, file: archive.file(&format!("{name}.kind.jsonl.gz"))? });
     }
+    for name in SUBJECTS.into_iter().filter(|subject| !args.without.iter().any(|name| name == subject)) {
+        targets.push(Target { name, is_kind: false, file: archive.file(&format!("{name}.jsonl.gz"))? });
+    }
+    let is_one_moment = reader.write_all(&targets)?;
 
-    for subject in SUBJECTS.into_iter().filter(|subject| !args.without.iter().any(|name| name == subject)) {
-        bar.set_message(subject);
-        let file = archive.file(&format!("{subject}.jsonl.gz"))?;
-        reader.copy(&format!("/backup/{subject}?gaps=true"), &file)?;
-        files.push(FileInfo { subject: Some(subject.to_owned()), ..file.finish()? });
+    let mut files = Vec::new();
+    for Target { name, is_kind, file } in targets {
+        if name == KEYS && !is_kind && !is_one_moment {
+            // Older versions can restore such a backup, and know no such file.
+            file.remove()?;
+        } else if is_kind {
+            files.push(FileInfo { kind: Some(name.to_owned()), ..file.finish()? });
+        } else {
+            files.push(FileInfo { subject: Some(name.to_owned()), ..file.finish()? });
+        }
     }
 
     bar.finish_and_clear();
@@ -200,6 +282,7 @@ fn write(
         cluster: contents.cluster.clone(),
         id: contents.id.clone(),
         partitions,
+        is_one_moment,
         mode: contents.mode.clone(),
         without: args.without.clone(),
         files,

@@ -336,6 +336,13 @@ impl Client {
         self.check_status(response, true).map(drop)
     }
 
+    /// Sends a PUT request with a JSON body, and ignores the body of the response.
+    pub(super) fn put_order(&self, path: &str, body: &impl Serialize) -> Result<(), CliError> {
+        let request = self.prepare(self.agent.put(self.url(path)).header("accept", "application/json"));
+        let response = request.send_json(body).map_err(|why| self.connection_error(&why, true))?;
+        self.check_status(response, true).map(drop)
+    }
+
     /// Sends a DELETE request and ignores the body of the response.
     pub(super) fn delete(&self, path: &str) -> Result<(), CliError> {
         let request = self.prepare(self.agent.delete(self.url(path)).header("accept", "application/json"));

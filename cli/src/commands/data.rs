@@ -58,7 +58,7 @@ impl DataCommand {
             Self::Salvage { source, to, older_rows } => {
                 let older_rows = if *older_rows { OlderRows::Include } else { OlderRows::Omit };
                 check_outside(&source.dir, to)?;
-                create(to, source.json, |archive| write_files(&source.dir, older_rows, archive))
+                create(to, source.json, |archive| write_files(&source.dir, older_rows, archive)).map(drop)
             }
         }
     }

@@ -23,6 +23,7 @@ use tumen::http::shapes::{
     Cluster, Invariants, Partition, PartitionStats, Partitions, Ready, Seeds, UnreachedSeed,
 };
 use tumen_core::cluster::mark::Mark;
+use tumen_core::cluster::restore::AWAITED;
 use tumen_core::cluster::transport::reachability::format_wait;
 
 use self::survey::Survey;
@@ -146,10 +147,22 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         found.insert(0, loss_finding(&lost));
     }
     if let Some(restore) = super::restore::unfinished(client)? {
-        let what = format!("The restore of {} is unfinished: {}.", restore.source, restore.stage.effect());
-        let advice =
-            "If its command has ended, run the same one again, or end it with `tumen restore --abandon`.";
+        let (what, advice) = if restore.source == AWAITED {
+            let what = "The cluster was founded with `await_restore`, and runs nothing.".to_owned();
+            (what, "Run `tumen restore DIR`, or begin empty with `tumen restore --abandon`.")
+        } else {
+            let what =
+                format!("The restore of {} is unfinished: {}.", restore.source, restore.stage.effect());
+            (
+                what,
+                "If its command has ended, run the same one again, or end it with `tumen restore --abandon`.",
+            )
+        };
         found.insert(0, Finding::new("restore_unfinished", what, advice));
+    } else if let Some(missing) = super::restore::abandoning::missing(client)? {
+        let what = format!("A restore was abandoned, and the cluster lacks {missing}.");
+        let advice = "Restore a backup again, or keep the present data with `tumen restore --accept`.";
+        found.insert(0, Finding::new("restore_abandoned", what, advice));
     }
     if let Some(what) = two_clusters(client)? {
         let advice = "First save the data of the cluster that you remove: `tumen backup DIR`.";

@@ -4,6 +4,8 @@ use clap::Subcommand;
 use serde::Deserialize;
 use tumen::node::PendingEffect;
 
+use tumen::http::shapes::RestoreSupport;
+
 use super::client::{CliError, Client, CommonArgs, encoded};
 use super::messages::{SearchArgs, entity_query, shown, time_until};
 use super::output::{print_line, table};
@@ -17,9 +19,21 @@ pub(super) enum EffectsCommand {
     /// List the effects that wait or run. `tumen messages retry ID` retries one now, and `skip ID` makes it a dead letter.
     List(SearchArgs),
     /// Put all effects on hold. Running attempts finish, and no new one begins, even after a restart or a restore.
-    Hold(CommonArgs),
-    /// Let the held effects run.
-    Release(CommonArgs),
+    Hold {
+        /// Hold all work that acts by itself: no schedule, timer or task begins either.
+        #[arg(long)]
+        all: bool,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Let all that is held run.
+    Release {
+        /// Let only the projections run.
+        #[arg(long)]
+        projections: bool,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
 }
 
 /// Response of `GET /cluster/effects`.
@@ -32,6 +46,10 @@ struct Page {
 #[derive(Deserialize)]
 struct Hold {
     held: bool,
+    #[serde(default)]
+    all: bool,
+    #[serde(default)]
+    projections_released: bool,
 }
 
 impl EffectsCommand {
@@ -39,37 +57,49 @@ impl EffectsCommand {
     pub(super) const fn common(&self) -> &CommonArgs {
         match self {
             Self::List(args) => &args.list.common,
-            Self::Hold(common) | Self::Release(common) => common,
+            Self::Hold { common, .. } | Self::Release { common, .. } => common,
         }
     }
 
     pub(super) fn run(&self, client: &Client) -> Result<(), CliError> {
+        // An older node would ignore the parameter, and release everything.
+        if matches!(self, Self::Hold { all: true, .. } | Self::Release { projections: true, .. })
+            && !client.get::<RestoreSupport>("/backup")?.value.has_cuts
+        {
+            let why = "this option needs 0.1.12 on all nodes. Nothing was changed. Finish the upgrade first";
+            return Err(CliError::Backup(why.into()));
+        }
         match self {
             Self::List(args) => return list(client, args),
-            Self::Hold(_) => hold(client)?,
-            Self::Release(_) => client.delete(HOLD)?,
+            Self::Hold { all, .. } => hold(client, *all)?,
+            Self::Release { projections, .. } => {
+                client.delete(&format!("{HOLD}?projections={projections}"))?
+            }
         }
 
-        let is_held = matches!(self, Self::Hold(_));
+        let held = held(client)?;
         if self.common().json {
-            return Ok(print_line(serde_json::json!({ "held": is_held }))?);
+            return Ok(print_line(serde_json::json!({ "held": held.is_some() }))?);
         }
-        Ok(print_line(if is_held { HELD } else { "effects are released" })?)
+        Ok(print_line(held.as_deref().unwrap_or("effects are released"))?)
     }
 }
 
-pub(super) fn hold(client: &Client) -> Result<(), CliError> {
-    client.order("PUT", HOLD)
+pub(super) fn hold(client: &Client, all: bool) -> Result<(), CliError> {
+    client.order("PUT", &format!("{HOLD}?all={all}"))
 }
 
-/// Nodes of older versions hold nothing.
-pub(super) fn are_held(client: &Client) -> Result<bool, CliError> {
-    match client.get::<Hold>(HOLD) {
-        Ok(hold) => Ok(hold.value.held),
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(false),
-        Err(CliError::Unexpected { .. }) => Ok(false),
-        Err(why) => Err(why),
-    }
+/// Says what is held, if anything is. Nodes of older versions hold nothing.
+pub(super) fn held(client: &Client) -> Result<Option<String>, CliError> {
+    let hold = match client.get::<Hold>(HOLD) {
+        Ok(hold) if hold.value.held || hold.value.all => hold.value,
+        Err(CliError::Rejected(why)) if why.code == "not_found" => return Ok(None),
+        Ok(_) | Err(CliError::Unexpected { .. }) => return Ok(None),
+        Err(why) => return Err(why),
+    };
+    let others = if hold.all { "schedules, timers, tasks and " } else { "" };
+    let exempt = if hold.projections_released { "; projections run" } else { "" };
+    Ok(Some(format!("{others}{HELD}{exempt}")))
 }
 
 /// Returns the first effects, of one entity or of all.
@@ -106,8 +136,8 @@ fn list(client: &Client, args: &SearchArgs) -> Result<(), CliError> {
     if found.len() >= args.list.limit {
         print_line("there may be more; raise --limit")?;
     }
-    if are_held(client)? {
-        print_line(HELD)?;
+    if let Some(held) = held(client)? {
+        print_line(held)?;
     }
     Ok(())
 }

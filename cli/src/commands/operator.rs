@@ -173,8 +173,8 @@ pub(super) enum OperatorCommand {
     /// Back up all data of the running cluster into a directory.
     ///
     /// A backup contains the state of all workers, the configuration, metadata, children and singletons. It also lists the
-    /// names of other actors, but a restore ignores them. Writes continue during the backup: each key is saved with its
-    /// value at some moment of the backup.
+    /// names of other actors, but a restore ignores them. All data and the idempotency keys are saved as they were at one
+    /// moment. Writes wait for that moment, and then continue.
     ///
     /// If rows or partitions cannot be read, the command saves the rest, lists what is missing, and exits with code 1.
     Backup(backup::BackupArgs),
@@ -394,6 +394,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         two_clusters: Option<&'a str>,
         #[serde(skip_serializing_if = "Option::is_none")]
         restore: Option<&'a tumen::http::shapes::UnfinishedRestore>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        backup_age_ms: Option<u64>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         catching_up: Vec<tumen::http::shapes::NodeCatchUp>,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -426,6 +428,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let lost = lost_partitions(client)?;
     let two_clusters = founding::two_clusters(client)?;
     let restore = restore::unfinished(client)?;
+    let backup_age_ms = backup::age_ms(client);
     let catching_up = transfers::catching_up(client)?;
     let format = data_format(client)?;
     let lease = settings::lease(client)?;
@@ -450,6 +453,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             not_ready_because: because,
             two_clusters: two_clusters.as_deref(),
             restore: restore.as_ref(),
+            backup_age_ms,
             catching_up,
             data_format: format.as_ref(),
             failback_paused,
@@ -523,6 +527,10 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
 
     if let Some(two_clusters) = two_clusters {
         print_line(format_args!("{:<12}{two_clusters}", "CONFLICT"))?;
+    }
+    if let Some(age_ms) = backup_age_ms {
+        let age = indicatif::HumanDuration(std::time::Duration::from_millis(age_ms));
+        print_line(format_args!("{:<12}the last complete one is {age} old", "BACKUP"))?;
     }
     if let Some(restore) = restore {
         print_line(format_args!("{:<12}{}", "RESTORE", restore.message))?;

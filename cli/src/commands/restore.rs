@@ -1,13 +1,16 @@
 //! `tumen restore`: writes a backup into a cluster while its application pauses.
 //!
 //! ```text
-//! backup.json ─▶ checksums ─▶ check for existing data ─▶ begin ─▶ (delete) ─▶ workers, config, meta ─▶ children ─▶ end
+//! backup.json ─▶ checksums ─▶ check for existing data ─▶ begin ─▶ (delete) ─▶ data ─▶ restart ─▶ children ─▶ end
 //! ```
 
+pub(super) mod abandoning;
+mod entity;
 pub(super) mod lost_rows;
 mod replacing;
 mod scope;
-mod waiting_effects;
+mod settings;
+mod waiting_work;
 
 use std::collections::BTreeSet;
 use std::io::BufRead;
@@ -23,12 +26,14 @@ use tumen::MessageBacklog;
 use tumen::http::shapes::{
     BackupKind, BeginRestore, KeptByKind, RestoreStage, RestoreStatus, Restored, UnfinishedRestore,
 };
+use tumen_core::cluster::restore::AWAITED;
 use tumen_core::entities::WORKER_KIND;
 
 use self::replacing::Replacement;
 use self::scope::Scope;
+use self::waiting_work::WaitingWork;
 use super::archive::{Archive, FileInfo, Records};
-use super::backup::{CONCURRENCY, SUBJECTS, bar, check_without, contents, file_table};
+use super::backup::{CONCURRENCY, KEYS, SUBJECTS, bar, check_without, contents, file_table};
 use super::client::{CliError, Client, CommonArgs, encoded};
 use super::confirmation::Consent;
 use super::effects;
@@ -38,6 +43,8 @@ use super::output::{print_error, print_line};
 
 /// Maximum time to retry while a node is overloaded.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum time for the restart of all workers and children.
+const RESTART_WITHIN: Duration = Duration::from_secs(3600);
 /// Pause between two retries.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -45,16 +52,24 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
     /// Directory written by `tumen backup`.
-    #[arg(required_unless_present = "abandon", value_parser = super::paths::parser())]
+    #[arg(required_unless_present_any = ["abandon", "accept"], value_parser = super::paths::parser())]
     dir: Option<PathBuf>,
-    /// End an unfinished restore. The application continues with the records that were written so far.
-    #[arg(long, conflicts_with_all = ["dir", "overwrite", "dry_run", "without", "replace", "partition", "incomplete", "hold_effects"])]
+    /// End an unfinished restore. The application continues with the records that were written so far, and health names the
+    /// others.
+    #[arg(long, conflicts_with_all = ["dir", "overwrite", "dry_run", "without", "replace", "partition", "incomplete", "hold_effects", "entity"])]
     abandon: bool,
+    /// Accept what an abandoned restore has not written, so that health no longer reports it.
+    #[arg(long, conflicts_with_all = ["dir", "abandon", "overwrite", "dry_run", "without", "replace", "partition", "incomplete", "hold_effects", "entity"])]
+    accept: bool,
+    /// Bring back only this entity, with its collections, schedules and idempotency keys, while the application runs. Its
+    /// messages and effects in the backup are listed, and not sent again.
+    #[arg(long, value_name = "KIND/KEY", conflicts_with_all = ["overwrite", "without", "replace", "partition", "hold_effects"])]
+    entity: Option<String>,
     /// Overwrite existing values under the same keys, and replace different children with the same names. All other data of
     /// the cluster stays.
     #[arg(long)]
     overwrite: bool,
-    /// Roll back to the backup: DELETE the cluster's data, messages, configuration, metadata and children, and write those of
+    /// Roll back to the backup: DELETE the cluster's data, messages, idempotency keys, configuration, metadata and children, and write those of
     /// the backup. Nothing is deleted before the cluster has read every record. Kinds that --without excludes, here or in the
     /// backup, stay.
     #[arg(long, conflicts_with_all = ["overwrite", "incomplete"])]
@@ -66,17 +81,24 @@ pub(super) struct RestoreArgs {
     /// Accept a backup that lacks some data because it was unreadable.
     #[arg(long)]
     incomplete: bool,
+    /// Accept states of entities that the cluster's program cannot read. Calls to these entities fail until a deploy.
+    #[arg(long)]
+    unreadable: bool,
+    /// Accept a cluster whose mode can lose more writes than that of the backup's cluster.
+    #[arg(long)]
+    weaker_mode: bool,
     /// With --overwrite: drop the messages that wait in the cluster, and its dead letters. Those of the backup take their place.
     #[arg(long, requires = "overwrite")]
     drop_messages: bool,
-    /// Hold all effects until `tumen effects release`. Use it for a drill: otherwise the backup's unfinished charges and mails
-    /// are sent at once.
+    /// Hold all effects, projections, schedules, timers and tasks until `tumen effects release`. Use it for a drill: otherwise
+    /// the backup's charges and mails are sent at once.
     #[arg(long)]
     hold_effects: bool,
-    /// Verify the checksums, check whether the backup can be restored here, and count its unfinished effects. Nothing is written.
+    /// Verify the checksums, let the cluster's program read each state, compare the settings, and count the unfinished effects
+    /// and overdue schedules. Nothing is written.
     #[arg(long)]
     dry_run: bool,
-    /// Exclude a kind of worker, or config, meta or children. Repeatable.
+    /// Exclude a kind of worker, or config, meta, children or keys. Repeatable.
     #[arg(long, value_name = "KIND")]
     without: Vec<String>,
     #[command(flatten)]
@@ -101,8 +123,9 @@ struct FileResult {
 pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     let begun = Instant::now();
     let dir = match &args.dir {
-        Some(dir) if !args.abandon => dir,
-        _ => return abandon(client, args.common.json),
+        Some(dir) => dir,
+        None if args.accept => return abandoning::accept(client, args.common.json),
+        None => return abandoning::abandon(client, args.common.json),
     };
 
     let archive = Archive::open(dir)?;
@@ -118,10 +141,10 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
         .collect();
     check_without(&args.without, &Vec::from_iter(known))?;
 
-    let bytes = files.iter().map(|file| file.bytes).sum();
-    let checking = bar(bytes, "checksums {bar:30} {bytes}/{total_bytes}");
-    files.iter().try_for_each(|file| archive.check(file, |len| checking.inc(len)))?;
-    checking.finish_and_clear();
+    archive.check_all()?;
+    if let Some(id) = &args.entity {
+        return entity::run(client, &archive, id, args);
+    }
 
     // Names are not restored, because they belong to the actors that registered them.
     let is_wanted = |file: &&FileInfo| {
@@ -131,29 +154,40 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     check_kinds(client, &hosted, &files)?;
 
     let scope = Scope::new(client, args)?;
-    let source = std::path::absolute(dir).unwrap_or_else(|_| dir.clone()).display().to_string();
-    let begin = scope.begin(&archive.manifest.name(), &source, args);
+    if archive.manifest.is_one_moment && !scope.has_cuts {
+        let why = "this backup needs 0.1.12 on all nodes, and the present data format. Nothing was changed. Upgrade first";
+        return Err(CliError::Backup(why.into()));
+    }
+    let differences = settings::differences(client, &archive.manifest)?;
+    differences.iter().for_each(|difference| eprintln!("warning: {difference}"));
+    if !args.weaker_mode {
+        settings::check_mode(&differences)?;
+    }
+
+    let begin = scope.begin(&archive.manifest.name(), &source_of(&archive), args);
     let continues = check_unfinished(client, &begin)?;
     check_others(client, &archive, &files, &scope, begin.overwrite || continues)?;
     if args.overwrite && !args.drop_messages && !continues && files.iter().any(|file| has_entities(file)) {
         check_no_messages(client)?;
     }
     let replacement = args.replace.then(|| Replacement::new(client, &archive, &hosted, args)).transpose()?;
-    check_records(client, &archive, &files, &scope, args.replace)?;
+    check_records(client, &archive, &files, &scope, args)?;
 
-    let is_held = args.hold_effects || effects::are_held(client)?;
     if args.dry_run {
-        let waiting = waiting_effects::count(&archive, &files)?;
+        let waiting = WaitingWork::of(&archive, &files)?;
         let wanted: Vec<FileInfo> = files.into_iter().cloned().collect();
         if args.common.json {
-            return Ok(print_line(
-                serde_json::json!({ "restored": [], "dry_run": true, "effects": waiting }),
-            )?);
+            let manifest = &archive.manifest;
+            return Ok(print_line(serde_json::json!({
+                "restored": [], "dry_run": true, "effects": waiting.effects, "overdue_schedules": waiting.overdue_schedules,
+                "cluster": manifest.cluster, "age_ms": manifest.age().as_millis() as u64,
+                "is_one_moment": manifest.is_one_moment, "differences": differences,
+            }))?);
         }
         print_line(file_table(&wanted))?;
-        if !waiting.is_empty() {
-            print_line(waiting_effects::text(&waiting, is_held))?;
-        }
+        print_line(archive.manifest.description())?;
+        let held = if args.hold_effects { Some(effects::HELD.to_owned()) } else { effects::held(client)? };
+        waiting.lines(held.as_deref()).iter().try_for_each(print_line)?;
         if let Some(replacement) = &replacement {
             print_line(format_args!("the restore would first delete the present data of {replacement}"))?;
         }
@@ -164,7 +198,12 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
 
     confirm(args, replacement.as_ref())?;
     if args.hold_effects {
-        effects::hold(client)?;
+        effects::hold(client, scope.has_cuts)?;
+        if !scope.has_cuts {
+            eprintln!(
+                "warning: nodes before 0.1.12 hold only effects; schedules, timers and tasks run after the restore"
+            );
+        }
     }
 
     let counts = FileResults::default();
@@ -177,6 +216,9 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
         if let Some(replacement) = replacement
             && unfinished.stage == RestoreStage::Data
         {
+            if scope.is_whole() {
+                abandoning::note_missing(client, unfinished.id, &unfinished.source, &files)?;
+            }
             replacement.delete(&scope, unfinished.id)?;
             // Under the next id the primaries refuse a deletion that arrives late.
             unfinished = begin()?;
@@ -209,12 +251,17 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
             "{left} records were not written, because other clients wrote to their keys in the meantime"
         ))?;
     }
-    if is_held {
-        print_line(effects::HELD)?;
+    if let Some(held) = effects::held(client)? {
+        print_line(held)?;
     }
     let dir = dir.display();
     let seconds = begun.elapsed().as_secs_f32();
     Ok(print_line(format_args!("{dir}: restored {} in {seconds:.1} s", written_text(&counts)))?)
+}
+
+/// The place of a backup, as health and status show it.
+fn source_of(archive: &Archive) -> String {
+    std::path::absolute(&archive.dir).unwrap_or_else(|_| archive.dir.clone()).display().to_string()
 }
 
 /// Refuses a backup with gaps, unless the operator accepts them.
@@ -237,20 +284,31 @@ fn check_whole(archive: &Archive, args: &RestoreArgs) -> Result<(), CliError> {
     Err(CliError::Backup(format!("{lacks}\nNothing was changed. {advice}")))
 }
 
-/// Lets the cluster's program read the salvaged states, and with `checks_all` every record of a worker.
+/// Lets the cluster's program read the state of every worker and entity.
 fn check_records(
     client: &Client,
     archive: &Archive,
     files: &[&FileInfo],
     scope: &Scope,
-    checks_all: bool,
+    args: &RestoreArgs,
 ) -> Result<(), CliError> {
-    let files = files.iter().filter(|file| file.is_state || checks_all && file.kind.is_some());
+    // A node before 0.1.6 would ignore the parameter, and write the records.
+    let is_checked =
+        |file: &FileInfo| scope.can_check && file.kind.is_some() && !(args.unreadable && has_entities(file));
+    let files = files.iter().filter(|file| file.is_state || is_checked(file));
     let checking = bar(files.clone().map(|file| file.records).sum(), "checking {bar:30} {pos}/{len} records");
     for file in files {
         let path = format!("{}?check=true{}", path(file), scope.query());
         send(client, archive, file, &path, |_, records| checking.inc(records)).map_err(|why| {
-            CliError::Backup(format!("{} cannot be restored: {why}. The restore has not begun", file.name))
+            let advice = if has_entities(file) {
+                ". Deploy a program that can read it, or add --unreadable"
+            } else {
+                ""
+            };
+            CliError::Backup(format!(
+                "{} cannot be restored: {why}. The restore has not begun{advice}",
+                file.name
+            ))
         })?;
     }
     checking.finish_and_clear();
@@ -294,7 +352,7 @@ pub(super) fn unfinished(client: &Client) -> Result<Option<UnfinishedRestore>, C
 /// The node cannot pause for a restore, or the restore of another backup is unfinished.
 fn check_unfinished(client: &Client, begin: &BeginRestore) -> Result<bool, CliError> {
     match client.get::<RestoreStatus>("/restore").map(|status| status.value.unfinished) {
-        Ok(Some(other)) if other.backup != begin.backup && !begin.overwrite => {
+        Ok(Some(other)) if other.backup != begin.backup && other.source != AWAITED && !begin.overwrite => {
             Err(CliError::Backup(format!(
                 "the restore of another backup, {}, is unfinished. Nothing was changed. Continue it, end it with --abandon, or write this backup over its data with --overwrite",
                 other.source
@@ -324,22 +382,6 @@ fn confirm(args: &RestoreArgs, replacement: Option<&Replacement<'_>>) -> Result<
     args.consent.ask(&format!("The restore{scope} {loss}."))
 }
 
-fn abandon(client: &Client, json: bool) -> Result<(), CliError> {
-    let restore = unfinished(client)?;
-    if let Some(restore) = &restore {
-        client.delete(&format!("/restore?restore={}", restore.id))?;
-    }
-    Ok(match restore {
-        restore if json => {
-            print_line(serde_json::json!({ "abandoned": restore.map(|restore| restore.source) }))
-        }
-        Some(UnfinishedRestore { source, .. }) => print_line(format_args!(
-            "the restore of {source} is abandoned; the application continues with a part of that backup"
-        )),
-        None => print_line("no restore is unfinished; nothing was changed"),
-    }?)
-}
-
 /// Writes the files that a restore still lacks, and ends it.
 fn write_files(
     client: &Client,
@@ -353,6 +395,13 @@ fn write_files(
         files.iter().partition(|file| file.subject.as_deref() == Some("children"));
     let writing =
         bar(files.iter().map(|file| file.records).sum(), "{msg} {bar:30} {pos}/{len} records, {elapsed}");
+    let note_missing = |unfinished: &UnfinishedRestore, files: &[&FileInfo]| {
+        if scope.is_whole() {
+            abandoning::note_missing(client, unfinished.id, &unfinished.source, files)
+        } else {
+            Ok(())
+        }
+    };
 
     if unfinished.stage == RestoreStage::Data {
         if data.iter().any(|file| has_entities(file)) && !archive.manifest.keeps_messages {
@@ -362,8 +411,16 @@ fn write_files(
                 dropped => dropped?,
             }
         }
-        data.iter()
-            .try_for_each(|file| restore(client, archive, file, scope, &unfinished, counts, &writing))?;
+        for (at, file) in data.iter().enumerate() {
+            note_missing(&unfinished, &[&data[at..], &children].concat())?;
+            restore(client, archive, file, scope, &unfinished, counts, &writing)?;
+        }
+        if scope.is_whole() {
+            note_missing(&unfinished, &children)?;
+            client
+                .waiting_at_least(RESTART_WITHIN)
+                .order("POST", &format!("/restore/restart?restore={}", unfinished.id))?;
+        }
         unfinished = client.post_bytes(&format!("/restore/children?restore={}", unfinished.id), b"")?.value;
     }
 
@@ -371,6 +428,7 @@ fn write_files(
         .iter()
         .try_for_each(|file| restore(client, archive, file, scope, &unfinished, counts, &writing))?;
     writing.finish_and_clear();
+    note_missing(&unfinished, &[])?;
     client.delete(&format!("/restore?restore={}", unfinished.id))
 }
 
@@ -421,7 +479,8 @@ fn check_others(
 ) -> Result<(), CliError> {
     let mut conflicts = Vec::new();
     let mut checked_kinds = BTreeSet::new();
-    for file in files.iter().filter(|file| file.records > 0) {
+    // Keys belong to data, which is checked itself.
+    for file in files.iter().filter(|file| file.records > 0 && file.subject.as_deref() != Some(KEYS)) {
         if let Some(kind) = &file.kind {
             if overwrite || !checked_kinds.insert(kind) {
                 continue;
@@ -469,8 +528,8 @@ fn path(file: &FileInfo) -> String {
 
 /// Approximate number of bytes per request, small enough to leave the node time for other work. Children and configuration
 /// values get smaller pieces, because each child has to start and each value needs a commit by a majority.
-const fn piece_len(file: &FileInfo) -> usize {
-    if file.kind.is_some() { 256 << 10 } else { 32 << 10 }
+fn piece_len(file: &FileInfo) -> usize {
+    if file.kind.is_some() || file.subject.as_deref() == Some(KEYS) { 256 << 10 } else { 32 << 10 }
 }
 
 /// Writes the records of one file.
@@ -485,6 +544,7 @@ fn restore(
 ) -> Result<(), CliError> {
     bar.set_message(file.about().to_owned());
     let existing = match (&file.kind, overwrite) {
+        (Some(_), _) if scope.forgets_keys => "&forget_keys=true",
         (Some(_), _) => "",
         (None, true) => "&existing=replace",
         (None, false) => "&existing=keep",

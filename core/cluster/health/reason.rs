@@ -217,6 +217,11 @@ pub enum Reason {
         /// Place of the backup.
         source: String,
     },
+    /// A restore was abandoned, and no operator has accepted that yet.
+    RestoreAbandoned {
+        /// What it has not written.
+        missing: String,
+    },
     /// The primaries can't read the stored states of these entities, so calls to them fail.
     EntitiesUnreadable {
         /// Number of such entities.
@@ -406,6 +411,7 @@ impl Reason {
             Self::ShortOfRoom { resource: Resource::Memory, is_full: true, .. }
             | Self::FullAndLeftOut { resource: Resource::Memory, .. } => "memory_full",
             Self::RestoreUnfinished { .. } => "restore_unfinished",
+            Self::RestoreAbandoned { .. } => "restore_abandoned",
             Self::EntitiesUnreadable { .. } => "entities_unreadable",
             Self::IndexesNotReady { .. } => "indexes_not_ready",
             Self::MessagesStuck { .. } => "messages_stuck",
@@ -474,6 +480,7 @@ impl Reason {
             | Self::DirectoryLow { .. }
             | Self::UnknownData(_)
             | Self::RestoreUnfinished { .. }
+            | Self::RestoreAbandoned { .. }
             | Self::CopiesJoining { .. }
             | Self::MessagesStuck { .. }
             | Self::TablesDamaged { .. }
@@ -585,6 +592,7 @@ impl Reason {
             | Self::NodeAway { .. }
             | Self::DiskStalled { .. }
             | Self::RestoreUnfinished { .. }
+            | Self::RestoreAbandoned { .. }
             | Self::NodeRestarted { .. }
             | Self::NodeSilent { .. }
             | Self::Arbiter { .. }
@@ -742,6 +750,13 @@ impl fmt::Display for Reason {
                 let first = troubled.first;
                 write!(f, "{first} refuses writes: {entries} entries wait for other replicas")
             }
+            Self::RestoreUnfinished { source, .. } if source == restore::AWAITED => f.write_str(
+                "the cluster runs nothing until its restore; run `tumen restore DIR`, or begin empty with `tumen restore --abandon`",
+            ),
+            Self::RestoreAbandoned { missing } => write!(
+                f,
+                "a restore was abandoned, and the cluster lacks {missing}; restore again, or run `tumen restore --accept`"
+            ),
             Self::RestoreUnfinished { stage, source } => {
                 write!(f, "the restore of {source} is unfinished: {}; {}", stage.effect(), restore::ADVICE)
             }

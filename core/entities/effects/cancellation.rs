@@ -40,8 +40,19 @@ impl<'a> Cancellation<'a> {
         let to = &receiver(name, 0, split_id(self.entity).unwrap_or_default().1);
         let message = MessageId::of(name);
         let body = self.target.as_bytes();
-        Letter { to, from: self.entity, message, name, since, trace: "", rejection: "", cause: "", body }
-            .encode()
+        Letter {
+            to,
+            from: self.entity,
+            message,
+            name,
+            since,
+            id: None,
+            trace: "",
+            rejection: "",
+            cause: "",
+            body,
+        }
+        .encode()
     }
 
     /// Returns whether it applies to this effect of its entity. No entity can cancel a projection.

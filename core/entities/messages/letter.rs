@@ -5,6 +5,10 @@
 //! ```
 //!
 //! Numbers are little-endian. Each text follows its length (u16).
+//!
+//! A letter with an [id](Letter::id) has the format 2, and the id (u128) follows its message. That form exists in memory, in
+//! backups, and between nodes that all know it. A table has the format 1, and the id in a [row of its own](super::Tray::id_key), so a
+//! release that knows no ids still delivers the letter.
 
 use bytes::{Buf, Bytes};
 
@@ -16,6 +20,9 @@ use crate::partitions::request::MessageId;
 use crate::trace_context::TraceContext;
 
 const FORMAT: u8 = 1;
+const FORMAT_WITH_ID: u8 = 2;
+/// Length of an id, in bytes.
+const ID_LEN: usize = 16;
 /// Length of format, type and time, in bytes.
 const HEAD_LEN: usize = 17;
 /// Length at which a text is cut, in bytes. Ids and traces are shorter.
@@ -42,6 +49,8 @@ pub struct Letter<'a> {
     pub cause: &'a str,
     /// The message, with field names.
     pub body: &'a [u8],
+    /// The [origin](crate::entities::handlers::origin) of its handler. Only programs with effects give letters one.
+    pub id: Option<u128>,
 }
 
 impl<'a> Letter<'a> {
@@ -50,8 +59,8 @@ impl<'a> Letter<'a> {
         let texts = [self.to, self.from, self.name, self.trace, self.rejection, self.cause]
             .map(|text| &text[..text.floor_char_boundary(TEXT_LEN_MAX)]);
         let len = HEAD_LEN + texts.iter().map(|text| 2 + text.len()).sum::<usize>() + self.body.len();
-        let mut bytes = Vec::with_capacity(len);
-        bytes.push(FORMAT);
+        let mut bytes = Vec::with_capacity(len + self.id.map_or(0, |_| ID_LEN));
+        bytes.push(if self.id.is_some() { FORMAT_WITH_ID } else { FORMAT });
         bytes.extend(self.message.0.to_le_bytes());
         bytes.extend(self.since.0.to_le_bytes());
         for text in texts {
@@ -59,12 +68,21 @@ impl<'a> Letter<'a> {
             bytes.extend_from_slice(text.as_bytes());
         }
         bytes.extend_from_slice(self.body);
+        if let Some(id) = self.id {
+            bytes.extend(id.to_le_bytes());
+        }
         bytes.into()
     }
 
     /// Reads a letter. `None`: it is damaged, or has a later format.
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
-        let mut rest = bytes.strip_prefix(&[FORMAT])?;
+        let (mut rest, id) = match bytes.split_first()? {
+            (&FORMAT, rest) => (rest, None),
+            (&FORMAT_WITH_ID, rest) => {
+                rest.split_last_chunk().map(|(rest, id)| (rest, Some(u128::from_le_bytes(*id))))?
+            }
+            _ => return None,
+        };
         let message = MessageId(rest.try_get_u64_le().ok()?);
         let since = UnixMillis(rest.try_get_u64_le().ok()?);
         let mut text = || {
@@ -78,7 +96,28 @@ impl<'a> Letter<'a> {
         let rejection = text()?;
         let cause = text()?;
         let has_ids = split_id(to).is_some() && (from.is_empty() || split_id(from).is_some());
-        has_ids.then_some(Self { to, from, message, name, since, trace, rejection, cause, body: rest })
+        has_ids.then_some(Self { to, from, message, name, since, trace, rejection, cause, body: rest, id })
+    }
+
+    /// The id of an encoded letter, as its row has it.
+    pub fn id_in(bytes: &[u8]) -> Option<&[u8; ID_LEN]> {
+        bytes.strip_prefix(&[FORMAT_WITH_ID])?.last_chunk()
+    }
+
+    /// Returns an encoded letter in the format 1.
+    pub fn without_id(bytes: Bytes) -> Bytes {
+        match Self::id_in(&bytes) {
+            Some(_) => [&[FORMAT], &bytes[1..bytes.len() - ID_LEN]].concat().into(),
+            None => bytes,
+        }
+    }
+
+    /// Gives a letter of the format 1 the id from its row.
+    pub fn with_id(bytes: Bytes, id: &[u8]) -> Bytes {
+        match bytes.strip_prefix(&[FORMAT]) {
+            Some(rest) if id.len() == ID_LEN => [&[FORMAT_WITH_ID], rest, id].concat().into(),
+            _ => bytes,
+        }
     }
 
     /// Returns whether an encoded letter is an effect, without reading all of it.

@@ -5,6 +5,7 @@
 //! | outbox | number, target partition | letter |
 //! | inbox, dead | number | letter |
 //! | delayed | due time, number | letter |
+//! | marks, or ids of delayed letters | `id:`, the letter's key | [`Letter::id`] |
 //! | marks | source partition | number, and its [`Tally`] if the letters were counted |
 //! | marks | `>`, target partition | [`Marks::confirmed`] |
 //! | marks | `restore` | [`Marks::restored`] |
@@ -25,13 +26,18 @@ use crate::table::{CollectionId, Payload, Row};
 /// The collection of a partition's [`Marks`].
 pub const MARKS: CollectionId = CollectionId(*b"tumen.mail.marks");
 
+/// The collection of the ids of delayed letters.
+pub const DELAYED_IDS: CollectionId = CollectionId(*b"tumen.mail.ids..");
+/// Beginning of the key of each id.
+pub const ID_PREFIX: &[u8] = b"id:";
+
 // `Marks::of` takes every key of four bytes for a source partition, so no other key may have that length.
 const RESTORED: &[u8] = b"restore";
 const SENT: &[u8] = b"sent.";
 const POSITION: &[u8] = b"position";
 const CONFIRMED: u8 = b'>';
-/// Upper bound of what a row adds to its value, in bytes.
-const ROW_OVERHEAD: usize = 64;
+/// Upper bound of what a letter's rows add to it, in bytes.
+const ROW_OVERHEAD: usize = 112;
 
 /// The place of a letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -79,6 +85,20 @@ impl Tray {
             key.extend_from_slice(&target.to_be_bytes());
         }
         key
+    }
+
+    /// The collection of the rows with its letters' ids, which are in memory if the letters are. A dead letter keeps no id.
+    pub const fn id_collection(self) -> Option<CollectionId> {
+        match self {
+            Self::Outbox(_) | Self::Inbox => Some(MARKS),
+            Self::Delayed(_) => Some(DELAYED_IDS),
+            Self::Dead => None,
+        }
+    }
+
+    /// The key of such a row.
+    pub fn id_key(self, number: Number) -> Vec<u8> {
+        [ID_PREFIX, &self.key(number)].concat()
     }
 
     /// Reads a [key](Self::key). `None`: it is no key of a letter.
@@ -235,8 +255,9 @@ impl Moves {
         added.chain(rewritten).map(|letter| letter.len() + ROW_OVERHEAD).sum()
     }
 
-    /// Returns the changes of the entry whose letters are numbered from `first` on. There are at most five.
-    pub fn changes(&self, first: Number) -> impl Iterator<Item = Payload> {
+    /// Returns the changes of the entry whose letters are numbered from `first` on. There are at most seven.
+    /// `has_ids` is false if none of the letters has an id.
+    pub fn changes(&self, first: Number, has_ids: bool) -> impl Iterator<Item = Payload> {
         let change = move |collection: CollectionId| {
             let mut change = None;
             for (tray, number) in self.removed.iter().filter(|(tray, _)| tray.collection() == collection) {
@@ -245,7 +266,7 @@ impl Moves {
             for (nth, (tray, letter)) in self.added.iter().enumerate() {
                 if tray.collection() == collection {
                     let change = change.get_or_insert_with(|| ItemChanges::new(collection));
-                    change.put(&tray.key(first.plus(nth)), letter);
+                    change.put(&tray.key(first.plus(nth)), &Letter::without_id(letter.clone()));
                 }
             }
             for (tray, number, letter) in self.rewritten.iter().filter(|it| it.0.collection() == collection) {
@@ -253,6 +274,31 @@ impl Moves {
             }
             change
         };
-        Tray::COLLECTIONS.into_iter().filter_map(change).chain(self.marks.change()).map(Payload::from)
+        let ids = [MARKS, DELAYED_IDS].into_iter().filter(move |_| has_ids);
+        let ids = ids.filter_map(move |collection| self.change_of_ids(collection, first));
+        Tray::COLLECTIONS
+            .into_iter()
+            .filter_map(change)
+            .chain(ids)
+            .chain(self.marks.change())
+            .map(Payload::from)
+    }
+
+    fn change_of_ids(&self, collection: CollectionId, first: Number) -> Option<ItemChanges> {
+        let mut change = None;
+        for (tray, number) in self.removed.iter().filter(|(tray, _)| tray.id_collection() == Some(collection))
+        {
+            change.get_or_insert_with(|| ItemChanges::new(collection)).delete(&tray.id_key(*number));
+        }
+        for (nth, (tray, letter)) in self.added.iter().enumerate() {
+            if let Some(id) = Letter::id_in(letter)
+                && tray.id_collection() == Some(collection)
+            {
+                change
+                    .get_or_insert_with(|| ItemChanges::new(collection))
+                    .put(&tray.id_key(first.plus(nth)), id);
+            }
+        }
+        change
     }
 }

@@ -12,7 +12,18 @@ use crate::{Moment, UnixMillis};
 const fn letter<'a>(to: &'a str, body: &'a [u8]) -> Letter<'a> {
     let message = MessageId(7);
     let since = UnixMillis(5);
-    Letter { to, from: "a/1", message, name: "Pay", since, trace: "", rejection: "", cause: "", body }
+    Letter {
+        to,
+        from: "a/1",
+        message,
+        name: "Pay",
+        since,
+        id: None,
+        trace: "",
+        rejection: "",
+        cause: "",
+        body,
+    }
 }
 
 const fn at(millis: u64) -> Moment {
@@ -42,7 +53,7 @@ fn moves_and_marks_read_back() {
     let moves = Moves { added, marks: marks.clone(), ..Moves::default() };
     let mut found = Vec::new();
     let mut mark_rows = Vec::new();
-    for change in moves.changes(Number(100)) {
+    for change in moves.changes(Number(100), false) {
         let read = decode_items(&change.bytes(), |id, row| match Tray::of_key(id, row.key()) {
             Some(place) => found.push(place),
             None => mark_rows.push(row),

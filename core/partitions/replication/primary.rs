@@ -174,6 +174,8 @@ pub struct Primary<E> {
     opening_sequence: u64,
     /// Sequence number up to which W members have the log.
     quorum_index: u64,
+    /// Set while a backup holds the partition: no later entry commits.
+    held_at: Option<u64>,
 }
 
 impl<E: Payload> Primary<E> {
@@ -207,6 +209,7 @@ impl<E: Payload> Primary<E> {
             renewing: false,
             opening_sequence: 0,
             quorum_index: 0,
+            held_at: None,
         };
 
         let mut effects = Vec::new();

@@ -12,9 +12,10 @@
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
 
 use super::erasure::REPLY_ERASED;
-use super::keys::{FirstUse, KeyNote};
+use super::keys::{FirstUse, KeyNote, derived_key};
 use super::stored_reply::StoredReply;
 use super::{RecordedResult, RequestVerdict};
 use crate::partitions::entry::encoding::{put_position, put_reply, read_position, read_reply};
@@ -25,6 +26,8 @@ use crate::table::Row;
 use crate::time::Moment;
 
 const KEY: u8 = b'y';
+/// Length of the time in a row.
+const TIME_LEN: usize = 8;
 /// Length of the time and the fingerprint in a row.
 const NOTE_AT: usize = 16;
 /// Key of the row with the newest time of the [`KeyClock`].
@@ -149,9 +152,74 @@ impl<'a> ErasableReply<'a> {
     }
 }
 
+/// An idempotency key as a backup has it: without the clock and the log of its partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopiedKey {
+    /// The digest under which it was stored.
+    pub digest: u128,
+    /// Time since its first use, in milliseconds.
+    pub age_ms: u64,
+    /// The value of its row, without the time.
+    pub record: Bytes,
+}
+
+impl CopiedKey {
+    /// Copies a row, when the clock of its partition shows `now`. `None`: it is not the row of a key.
+    pub fn of(row: &Row, now: u64) -> Option<Self> {
+        let age_ms = now.saturating_sub(time_of_key(row)?);
+        let digest = u128::from_be_bytes(row.key()[1..].try_into().ok()?);
+        Some(Self { digest, age_ms, record: Bytes::copy_from_slice(&row.value()[TIME_LEN..]) })
+    }
+
+    /// Its [owner](super::keys::owner_of), if it has a note.
+    pub fn owner(&self) -> Option<u64> {
+        owner_in(self.record.get(NOTE_AT - TIME_LEN..)?)
+    }
+
+    /// Returns its row for the entry at the position `at`, when the clock shows `now`. `None`: it is damaged.
+    ///
+    /// Two owners may have used one key in two partitions that are now one. The second then gets the row that it would have got
+    /// here, so `owner_of` returns the owner of a present row.
+    pub fn to_row(&self, now: u64, at: LogPosition, owner_of: impl Fn(&[u8]) -> Option<u64>) -> Option<Row> {
+        let mut rest = self.record.clone();
+        rest.try_get_u64_le().ok()?;
+        if rest.try_get_u8().ok()? != 0 {
+            KeyNote::decode(&mut rest)?;
+        }
+
+        let mut value = BytesMut::with_capacity(TIME_LEN + self.record.len());
+        value.put_u64_le(now.saturating_sub(self.age_ms));
+        value.put_slice(&self.record[..self.record.len() - rest.len()]);
+        if !rest.is_empty() {
+            // A repetition waits until this position is committed, which one of another log may never be.
+            read_position(&mut rest).ok()?;
+            drop(read_reply(&mut rest.clone()).ok()?);
+            put_position(&mut value, at);
+            value.put_slice(&rest);
+        }
+
+        let mut digest = KeyDigest(self.digest);
+        if let Some(owner) = self.owner()
+            && owner_of(&row_key(digest)).is_some_and(|present| present != owner)
+        {
+            digest = derived_key(digest, &owner.to_le_bytes());
+        }
+        Some(Row::put(&row_key(digest), &[&value]))
+    }
+}
+
+/// The owner of the key in a row, if it has a note.
+pub fn owner_of_row(row: &Row) -> Option<u64> {
+    owner_in(row.value().get(NOTE_AT..)?)
+}
+
+fn owner_in(note: &[u8]) -> Option<u64> {
+    note.strip_prefix(&[1])?.try_get_u64_le().ok()
+}
+
 /// Returns whether this is the row of one of this owner's keys, without decoding it.
 pub fn has_owner(row: &Row, owner: u64) -> bool {
-    matches!(row.value().get(NOTE_AT..), Some([1, note @ ..]) if note.starts_with(&owner.to_le_bytes()))
+    owner_of_row(row) == Some(owner)
 }
 
 /// Marks a row with a reply as that of a call which deleted its entity.
@@ -205,6 +273,14 @@ impl KeyClock {
         self.time = self.time.max(start.time.saturating_add(millis(now.since(start.at))));
     }
 
+    /// Jumps ahead, so that keys can be as old as `retention`. That would age the present ones, so there must be none.
+    pub fn make_room_for(&mut self, retention: Duration) {
+        if self.time < millis(retention) {
+            self.time = millis(retention);
+            self.start = None;
+        }
+    }
+
     /// The present time.
     pub const fn time(&self) -> u64 {
         self.time
@@ -217,10 +293,13 @@ impl KeyClock {
 
     /// Returns the row that tells the next primary the time, if one is due.
     pub fn take_due_row(&mut self, retention: Duration) -> Option<Row> {
-        (self.time - self.logged >= millis(CLOCK_EVERY_MAX.min(retention / 16))).then(|| {
-            self.logged = self.time;
-            Row::put(CLOCK, &[&self.time.to_le_bytes()])
-        })
+        (self.time - self.logged >= millis(CLOCK_EVERY_MAX.min(retention / 16))).then(|| self.take_row())
+    }
+
+    /// Returns that row in any case.
+    pub fn take_row(&mut self) -> Row {
+        self.logged = self.time;
+        Row::put(CLOCK, &[&self.time.to_le_bytes()])
     }
 }
 

@@ -50,6 +50,11 @@ pub fn owner_of(kind: &str, key: &[u8]) -> u64 {
     XxHash3_64::oneshot_with_seed(stable_hash(kind.as_bytes()), key)
 }
 
+/// Returns the owners of an entity's idempotency keys: that of its calls, and that of the messages that are sent to it.
+pub fn owners_of_entity(kind: &str, key: &str) -> [u64; 2] {
+    [owner_of(kind, key.as_bytes()), owner_of(&sent_kind(kind), key.as_bytes())]
+}
+
 impl KeyNote {
     /// Creates the note for a call to this kind of entity or worker. `key` is the key of the call, and empty if the call
     /// goes to a partition.
@@ -199,6 +204,6 @@ fn note_key(key: KeyDigest, LogPosition { epoch, sequence }: LogPosition) -> Key
 }
 
 /// Users' keys are hashed without a seed, so none of them has the same digest.
-fn derived_key(key: KeyDigest, more: &[u8]) -> KeyDigest {
+pub(super) fn derived_key(key: KeyDigest, more: &[u8]) -> KeyDigest {
     KeyDigest(XxHash3_128::oneshot_with_seed(NOTE.0, &[&key.0.to_le_bytes(), more].concat()))
 }

@@ -41,6 +41,12 @@ pub struct Reminder {
 }
 
 impl Reminder {
+    /// The time that identifies its next run. A repeating reminder keeps it through its retries.
+    pub fn run_time(&self) -> UnixMillis {
+        let offset_ms = if self.period_ms > 0 { self.retry_offset_ms(self.failures) } else { 0 };
+        UnixMillis(self.due.0.saturating_sub(offset_ms))
+    }
+
     /// Time from the regular time of a repeating reminder to its retry with this number. The last retry ends the period.
     fn retry_offset_ms(&self, retry: u8) -> u64 {
         // The phase of a stored retry is computed from these delays, so changing one shifts that reminder.
@@ -123,8 +129,9 @@ impl Reminders {
         if self.take(name).is_none() && self.0.len() >= REMINDERS_MAX {
             return Err(ReminderError::TooMany);
         }
-        // This rounds up, because a period of zero would mean that the reminder fires once.
-        let delay = u64::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        // This rounds up, because a period of zero would mean that the reminder fires once. Nor may a reminder that has just
+        // fired be due at the same time again: its effects would get the same ids.
+        let delay = u64::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX).max(1);
         let due = UnixMillis(now.0.saturating_add(delay));
         let period_ms = if repeats { delay } else { 0 };
         self.insert(Reminder { name: name.to_owned(), due, period_ms, failures: 0 });

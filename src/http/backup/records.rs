@@ -19,7 +19,7 @@ use crate::node::Node;
 
 /// Approximate number of bytes of changes in one page. A page is small so that it does not keep a runtime thread or a worker
 /// busy for long.
-const PAGE_LEN: u32 = 256 << 10;
+pub(super) const PAGE_LEN: u32 = 256 << 10;
 /// Number of names, or of metadata keys, in one page.
 const PAGE_RECORDS: usize = 4096;
 
@@ -28,8 +28,10 @@ const PAGE_RECORDS: usize = 4096;
 pub(super) enum Subject {
     /// The state of one kind of worker, in one partition.
     Worker(Kind, PartitionId),
-    /// The entities and messages of one partition, in the cut with this id.
-    Cut(u64, PartitionId),
+    /// The entities and messages of one partition, in a cut beside older nodes.
+    Messages(u64, PartitionId),
+    /// The idempotency keys. Only a cut has them.
+    Keys,
     Config,
     Meta,
     Children,
@@ -40,6 +42,7 @@ impl Subject {
     /// Finds a subject by its name in a path. Kinds of worker have other paths.
     pub(super) fn named(name: &str) -> Option<Self> {
         match name {
+            "keys" => Some(Self::Keys),
             "config" => Some(Self::Config),
             "meta" => Some(Self::Meta),
             "children" => Some(Self::Children),
@@ -174,8 +177,8 @@ impl Page {
         parts.into_iter().try_for_each(|part| self.push(&record(part)))
     }
 
-    /// Reads the next records after a key, or the first ones if the key is empty.
-    pub(super) async fn read(node: &Node, subject: &Subject, after: Bytes) -> Result<Self> {
+    /// Begins a page, with the gaps that lost directories leave in its subject.
+    pub(super) fn new(node: &Node, subject: &Subject) -> Self {
         let mut page = Self::default();
         if matches!(subject, Subject::Meta | Subject::Children) {
             let lost = node.runtime().lost_partitions();
@@ -183,7 +186,12 @@ impl Page {
             let what = "metadata and children that this node doesn't know, because the directory is lost";
             page.missing.extend(directories.map(|directory| MissingData::new(directory, what)));
         }
+        page
+    }
 
+    /// Reads the next records after a key, or the first ones if the key is empty.
+    pub(super) async fn read(node: &Node, subject: &Subject, after: Bytes) -> Result<Self> {
+        let mut page = Self::new(node, subject);
         match subject {
             Subject::Worker(kind, partition) => {
                 page.push_parts(
@@ -191,8 +199,9 @@ impl Page {
                     node.backups().read_parts(kind, *partition, after, PAGE_LEN).await?,
                 )?;
             }
-            Subject::Cut(cut, partition) => {
-                page.push_parts(*partition, node.cuts().read_cut(*cut, *partition, &after).await?)?;
+            Subject::Keys => return Err(Error::refused("idempotency keys are read from a cut; pass cut=ID")),
+            Subject::Messages(cut, partition) => {
+                page.push_parts(*partition, node.message_cuts().read_cut(*cut, *partition, &after).await?)?;
             }
             // The whole configuration has at most 4 MiB.
             Subject::Config => {

@@ -101,7 +101,7 @@ pub(super) async fn restore(
             records.retain(|record| selection.has_name(&record.name.0));
             write_each(records, |record| restore_child(node, record, existing)).await
         }
-        Subject::Names | Subject::Worker(..) | Subject::Cut(..) => Err(without_records(
+        Subject::Names | Subject::Keys | Subject::Worker(..) | Subject::Messages(..) => Err(without_records(
             Error::refused("names cannot be restored, because each belongs to the actor that registered it")
                 .into(),
         )),

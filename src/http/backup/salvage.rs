@@ -203,3 +203,8 @@ impl Salvage<'_> {
         (self.sink)(&Piece { content, bytes: &page.lines, records: page.records, percent: self.percent })
     }
 }
+
+/// Returns the part in a line of a backup's file of entities.
+pub fn part_in(line: &[u8]) -> Option<Vec<u8>> {
+    serde_json::from_slice::<super::records::PartRecord>(line).ok().map(|record| record.change.0.into())
+}

@@ -9,6 +9,7 @@ use tumen_actors::task;
 use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::WORKER_KIND;
+use tumen_core::entities::backup::ExportPart;
 use tumen_core::partitions::entry::{Change, KindId};
 use tumen_core::table::Payload;
 
@@ -30,6 +31,8 @@ pub(super) struct Target<'a> {
     pub(super) selection: Selection,
     /// `true`: it only checks that this program can read the data.
     pub(super) is_check: bool,
+    /// `true`: the idempotency keys of all that it replaces are deleted.
+    pub(super) forgets_keys: bool,
 }
 
 impl Target<'_> {
@@ -69,15 +72,17 @@ impl Target<'_> {
         if self.is_check {
             return self.check(selected).map(|()| 0);
         }
+        if self.forgets_keys {
+            self.node.backups().forget_keys(&self.kind, &selected).await?;
+        }
         let written = selected.len() as u64;
         self.node.backups().write_parts(&self.kind, selected).await.map(|()| written)
     }
 
     /// Applies the parts to a state that is then dropped.
     fn check(&self, parts: Vec<Part>) -> Result<()> {
-        // Their records were decoded for their keys, and are stored without the application's code.
         if self.kind.as_str() == WORKER_KIND {
-            return Ok(());
+            return parts.iter().try_for_each(|part| self.check_entity(&part.change));
         }
         let change = |part: Part| Change {
             kind: KindId::Name(self.kind.clone()),
@@ -91,6 +96,19 @@ impl Target<'_> {
             .map_err(|_| self.unreadable("applying it panicked"))?
             .map(drop)
             .map_err(|why| self.unreadable(why))
+    }
+
+    /// Reads the state of an entity. That of a kind which this program lacks is only stored, and waits for a deploy.
+    fn check_entity(&self, part: &[u8]) -> Result<()> {
+        let Some(ExportPart::Record(record)) = ExportPart::decode(part) else { return Ok(()) };
+        let Ok(kind) = self.node.entity_client().entity_kinds().get(record.kind_and_key().0) else {
+            return Ok(());
+        };
+        let checked =
+            catch_unwind(AssertUnwindSafe(|| kind.code.check(&record).map_err(|why| why.to_string())));
+        checked.unwrap_or_else(|_| Err("reading it panicked".to_owned())).map_err(|why| {
+            Error::rejected(format!("this program cannot read the entity {:?}: {why}", record.id()))
+        })
     }
 
     fn new_state(&self) -> Result<Box<dyn StateMachine>> {

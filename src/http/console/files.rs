@@ -27,6 +27,7 @@ const FILES: &[(&str, &str, &str)] = &[
     script!("main.js"),
     script!("map.js"),
     script!("margin.js"),
+    script!("backup.js"),
     script!("nodes.js"),
     script!("playground.js"),
     script!("projections.js"),

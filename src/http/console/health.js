@@ -65,6 +65,7 @@ const ADVICE = {
   rows_unavailable: "Start or upgrade the named nodes, which may have these rows.",
   rows_lost: "Put the file back, or see what would be given up with `tumen partition accept-loss --all --dry-run`.",
   keys_full: "Wait until older idempotency keys expire, or lower `idempotency_retention`. Run `tumen cluster upgrade` if the cluster still has an old data format.",
+  restore_abandoned: "Restore a backup again, or keep the present data with `tumen restore --accept`.",
   restore_unfinished: "Run the same `tumen restore` again to continue, or `tumen restore --abandon`.",
   calls_failing: "`tumen doctor` says whether a link, a node or a kind is at fault.",
   directory_low: "Delete kept states with tumen children delete-states, or remove unused metadata.",

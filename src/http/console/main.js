@@ -5,6 +5,7 @@ import { byId, show } from "./dom.js";
 import { showHealth, showInvariants } from "./health.js";
 import { showLoad } from "./load.js";
 import { showMap } from "./map.js";
+import { refreshBackup } from "./backup.js";
 import { refreshMargin } from "./margin.js";
 import { showNodes } from "./nodes.js";
 import { openPlayground } from "./playground.js";
@@ -28,6 +29,7 @@ function onFrame(frame, isFirst) {
   if (frame.loads) state.rates = showLoad(state);
   showHealth(state);
   refreshMargin();
+  refreshBackup();
   showInvariants(state);
   showMap(state);
   showNodes(state);

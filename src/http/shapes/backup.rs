@@ -1,5 +1,7 @@
 //! JSON types of `/backup` and `/restore`, which `tumen backup` and `tumen restore` use.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 pub use tumen_core::cluster::restore::Stage as RestoreStage;
 
@@ -67,8 +69,56 @@ pub struct Restored {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct BackupCut {
-    /// Id of a copy of all entities and their messages. `null` if no message was ever sent, so that a backup needs none.
+    /// Id of the copy. Beside older nodes it is `null` if no message was ever sent.
     pub cut: Option<u64>,
+    /// `true` if the copy has all data. Beside older nodes it has only the entities and their messages.
+    #[serde(default)]
+    pub is_one_moment: bool,
+}
+
+/// Body of `PUT /backup/last`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CompleteBackup {
+    /// Identity of the backup's cluster.
+    pub id: String,
+    /// Time since the backup began, in milliseconds.
+    pub age_ms: u64,
+}
+
+impl CompleteBackup {
+    /// Creates the body.
+    pub const fn new(id: String, age_ms: u64) -> Self {
+        Self { id, age_ms }
+    }
+}
+
+/// Response to `GET /backup/last`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LastBackup {
+    /// Time since the last complete backup began, in milliseconds. `null` if the cluster never had one.
+    pub age_ms: Option<u64>,
+}
+
+/// Further field of the response to `GET /backup`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct BackupSettings {
+    /// The cluster's settings by name. A restore compares them, and changes none.
+    pub settings: BTreeMap<String, String>,
+}
+
+/// Further field of the response to `GET /restore`, and the body of `PUT /restore/missing`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RestoreMissing {
+    /// What the unfinished or abandoned restore has not written, for people.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing: Option<String>,
 }
 
 /// Last line of the records that `GET /backup/..` sends. Without it the records are incomplete.
@@ -122,6 +172,8 @@ pub struct UnfinishedRestore {
 pub struct RestoreSupport {
     /// `true` if all nodes can check records, delete data for a restore, and restore single partitions.
     pub can_replace: bool,
+    /// `true` if all nodes can copy their data at one moment, restore idempotency keys, and hold all work.
+    pub has_cuts: bool,
 }
 
 /// Body of `POST /backup/kinds/{kind}/{partition}/clear`, and its response.

@@ -207,8 +207,11 @@ impl Driver {
             let is_last = self.board.state.lock().is_finishing;
             self.review_pending();
 
+            let is_held = self.lease_guard().restore_pause().holds_work();
             let next = match self.own_actor() {
-                Some(actor) => self.round(&actor, !is_last && !self.stop_signal.is_stopping()).await,
+                Some(actor) => {
+                    self.round(&actor, !is_last && !is_held && !self.stop_signal.is_stopping()).await
+                }
                 None => None,
             };
             if is_last {

@@ -1,6 +1,5 @@
 //! Lets operators look after sent messages that fail, wait or are dead, and list, hold and release effects.
 
-use tumen_core::cluster::feature::Feature;
 use tumen_core::entities::messages::requests::{Backlog, Order};
 
 use super::admin::Admin;
@@ -9,6 +8,9 @@ use crate::node::handle::Node;
 use crate::node::letters::{
     MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage, needs_release,
 };
+use tumen_core::ConfigVersion;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::restore::Note;
 
 impl Admin<'_> {
     /// Counts the messages that entities have [sent](crate::EntityContext::send) and that are not handled yet.
@@ -109,7 +111,39 @@ impl Admin<'_> {
         if !all_control_effects(self.node) {
             return Err(needs_release());
         }
-        self.set_effects_hold(true).await
+        self.write_hold(&[(Note::ProjectionsReleased, false), (Note::EffectsHeld, true)]).await
+    }
+
+    /// Holds all work that acts by itself, as a restore drill needs it: besides effects and projections, no schedule, timer or
+    /// task begins until [`Admin::release_effects`]. Calls and sent messages are still handled.
+    ///
+    /// # Errors
+    /// As [`Admin::hold_effects`], or a member runs a release before 0.1.12.
+    pub async fn hold_all_work(&self) -> Result<()> {
+        self.check_all_hold_work()?;
+        // The hold of effects comes last, because each log marks its version for later primaries.
+        self.write_hold(&[
+            (Note::ProjectionsReleased, false),
+            (Note::WorkHeld, true),
+            (Note::EffectsHeld, true),
+        ])
+        .await
+    }
+
+    /// Lets the projections run, while all else that is held stays so.
+    ///
+    /// # Errors
+    /// As [`Admin::hold_all_work`].
+    pub async fn release_projections(&self) -> Result<()> {
+        self.check_all_hold_work()?;
+        self.write_hold(&[(Note::ProjectionsReleased, true)]).await
+    }
+
+    fn check_all_hold_work(&self) -> Result<()> {
+        if self.node.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::Cuts)) {
+            return Ok(());
+        }
+        Err(Error::refused("this needs tumen 0.1.12 on all nodes; nothing changed; finish the upgrade first"))
     }
 
     /// Ends [`Self::hold_effects`].
@@ -117,7 +151,12 @@ impl Admin<'_> {
     /// # Errors
     /// The cluster has no leader, or a partition has not confirmed the release. Repeat the call.
     pub async fn release_effects(&self) -> Result<()> {
-        self.set_effects_hold(false).await
+        self.write_hold(&[
+            (Note::EffectsHeld, false),
+            (Note::WorkHeld, false),
+            (Note::ProjectionsReleased, false),
+        ])
+        .await
     }
 
     /// Returns whether effects are [held](Self::hold_effects), as far as this node knows.
@@ -125,9 +164,13 @@ impl Admin<'_> {
         self.node.runtime().lease_guard().restore_pause().effects_hold().is_some()
     }
 
-    async fn set_effects_hold(&self, is_held: bool) -> Result<()> {
-        let version =
-            self.node.runtime().write_effects_hold(is_held, self.node.call_options().within).await?;
+    /// Sets or deletes these notes, in this order.
+    async fn write_hold(&self, notes: &[(Note, bool)]) -> Result<()> {
+        let restores = self.node.restores();
+        let mut version = ConfigVersion::ZERO;
+        for (note, is_set) in notes {
+            version = restores.write_note(*note, is_set.then_some("true")).await?;
+        }
         self.node.restores().confirm_everywhere(version).await.map_err(|why| {
             Error::failed(format!(
                 "the order is stored, but a partition has not confirmed it ({}); repeat it",

@@ -3,19 +3,14 @@
 use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use tumen_actors::clock::random_u128;
 
 /// Identity of an effect. It is printed and serialised as 32 hexadecimal digits.
 ///
-/// It is random, because any counter would go back with a deletion or a restore.
+/// It follows from the schedule or the sent message that caused the effect, so a restore repeats it. Otherwise it is random.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EffectId(pub(crate) u128);
 
 impl EffectId {
-    pub(crate) fn random() -> Self {
-        Self(random_u128())
-    }
-
     /// Returns its bits, for example to build a UUID.
     pub const fn as_u128(self) -> u128 {
         self.0

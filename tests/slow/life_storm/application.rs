@@ -81,7 +81,7 @@ impl Release {
             if self.rebalances {
                 node = node.rebalance_children_after(2 * SECOND);
             }
-            node = node
+            node = super::disaster::business::register(node)
                 .provide(self)
                 .register::<Part>()
                 .register::<Account>()

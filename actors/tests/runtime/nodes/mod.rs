@@ -93,6 +93,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
     // All nodes of a world are on one machine.
     let loopback = Loopback::new("world", "net");
     Settings {
+        awaits_restore: false,
         name: name(n),
         cluster: ClusterName::new("test").expect("valid"),
         address: format!("127.0.0.1:{}", 7000 + n),

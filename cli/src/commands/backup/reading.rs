@@ -10,8 +10,9 @@ use tumen::http::shapes::{BackupCut, EndOfRecords, ErrorBody, Gaps, MissingData}
 use tumen_core::PartitionId;
 use tumen_core::compat::failure::asks_for_cut;
 use tumen_core::entities::WORKER_KIND;
+use tumen_core::wire::stable_hash;
 
-use super::CONCURRENCY;
+use super::{CONCURRENCY, KEYS};
 use crate::commands::archive::{CHUNK_LEN, NewFile, next_line};
 use crate::commands::client::{CliError, Client, encoded};
 use crate::commands::missing::{Missing, is_unavailable};
@@ -20,6 +21,12 @@ use crate::commands::missing::{Missing, is_unavailable};
 const CUT_TRIES: u32 = 5;
 /// Growth of the pause between two cuts. A cut that met damage needs the time for its repair.
 const CUT_PAUSE: Duration = Duration::from_secs(2);
+/// Time for which a node may try to take a cut. It first waits for failovers.
+const CUT_WITHIN: Duration = Duration::from_secs(120);
+/// Number of partitions whose records wait in files of their own.
+const SPOOLS_MAX: usize = 16;
+/// Mean distance of the lines that can end a chunk, in bytes.
+const CHUNK_LEN_MEAN: u64 = 128 << 10;
 /// Interval at which a backup asks the primaries to keep its cut.
 const KEEP_CUT_EVERY: Duration = Duration::from_secs(60);
 
@@ -31,34 +38,54 @@ pub(super) struct Reader<'a> {
     pub(super) bar: &'a ProgressBar,
 }
 
+/// One file of a backup that is being written.
+pub(super) struct Target<'a> {
+    /// Its kind or subject.
+    pub(super) name: &'a str,
+    pub(super) is_kind: bool,
+    pub(super) file: NewFile,
+}
+
 impl Reader<'_> {
-    /// Backs up the entities. If they send messages, it reads one cut, and begins again if a primary has lost its copy.
-    pub(super) fn write_entities(&self, file: &NewFile) -> Result<(), CliError> {
-        let position = self.bar.position();
+    /// Fills the files from one cut, and begins again if a primary has lost its copy. Returns whether all are of one moment.
+    pub(super) fn write_all(&self, targets: &[Target<'_>]) -> Result<bool, CliError> {
         for failures in 0..CUT_TRIES - 1 {
-            match self.write_cut(file) {
+            match self.write_cut(targets) {
                 Err(why) if is_unavailable(&why) => self.missing.find_unserved(&why)?,
                 Err(CliError::Rejected(why)) if asks_for_cut(&why.message) => {}
                 ended => return ended,
             }
-            file.clear()?;
-            self.bar.set_position(position);
+            targets.iter().try_for_each(|target| target.file.clear())?;
+            self.bar.set_position(0);
             std::thread::sleep(CUT_PAUSE * failures);
         }
-        self.write_cut(file)
+        self.write_cut(targets)
     }
 
-    fn write_cut(&self, file: &NewFile) -> Result<(), CliError> {
+    fn write_cut(&self, targets: &[Target<'_>]) -> Result<bool, CliError> {
         let client = self.client;
-        let cut = match client
-            .post_bytes::<BackupCut>(&format!("/backup/cuts?without={}", self.missing.unserved()), b"")
-        {
-            Ok(taken) => taken.value.cut,
+        let without = self.missing.unserved();
+        let path = format!("/backup/cuts?without={without}");
+        let taken = match client.waiting_at_least(CUT_WITHIN).post_bytes::<BackupCut>(&path, b"") {
+            Ok(taken) => taken.value,
             // A node of an older version takes the path for a subject, and its cluster has no messages.
-            Err(CliError::Rejected(why)) if ["not_found", "wrong_role"].contains(&&*why.code) => None,
+            Err(CliError::Rejected(why)) if ["not_found", "wrong_role"].contains(&&*why.code) => {
+                BackupCut::default()
+            }
             Err(why) => return Err(why),
         };
-        let Some(cut) = cut else { return self.write_kind(WORKER_KIND, "", file) };
+
+        let write = |target: &Target<'_>| {
+            self.bar.set_message(target.name.to_owned());
+            let cut = taken.cut.filter(|_| taken.is_one_moment || target.name == WORKER_KIND);
+            let query = cut.map(|cut| format!("&cut={cut}&without={without}")).unwrap_or_default();
+            match target.name {
+                kind if target.is_kind => self.write_kind(kind, &query, &target.file),
+                KEYS if cut.is_none() => Ok(()),
+                subject => self.copy(&format!("/backup/{subject}?gaps=true{query}"), &target.file),
+            }
+        };
+        let Some(cut) = taken.cut else { return targets.iter().try_for_each(write).map(|()| false) };
 
         let path = &format!("/backup/cuts/{cut}");
         let (is_reading, ended) = mpsc::channel::<()>();
@@ -69,35 +96,42 @@ impl Reader<'_> {
                     drop(client.order("PUT", path));
                 }
             });
-            let written = self.write_kind(WORKER_KIND, &format!("&cut={cut}"), file);
+            let written = targets.iter().try_for_each(write);
             drop(is_reading);
             written
         });
 
         // Otherwise the copies expire.
         drop(client.delete(path));
-        written
+        written.map(|()| taken.is_one_moment)
     }
 
-    /// Backs up the partitions of one kind, several in parallel.
-    pub(super) fn write_kind(&self, kind: &str, query: &str, file: &NewFile) -> Result<(), CliError> {
+    /// Backs up the partitions of one kind, several in parallel. The file has them in order, so that unchanged data gives
+    /// unchanged bytes.
+    fn write_kind(&self, kind: &str, query: &str, file: &NewFile) -> Result<(), CliError> {
         let partitions: Vec<_> = (0..self.partitions).map(PartitionId::user).collect();
-        in_parallel(&partitions, |partition| {
-            let path = format!("/backup/kinds/{}/{partition}?gaps=true{query}", encoded(kind));
-            self.missing.read(*partition, kind, || self.copy(&path, file))?;
-            self.bar.inc(1);
-            Ok(())
-        })
+        for group in partitions.chunks(SPOOLS_MAX) {
+            let spools = group.iter().map(|partition| Ok((*partition, file.spool(partition.index)?)));
+            let spools: Vec<_> = spools.collect::<Result<_, CliError>>()?;
+            in_parallel(&spools, |(partition, spool)| {
+                let path = format!("/backup/kinds/{}/{partition}?gaps=true{query}", encoded(kind));
+                self.missing.read(*partition, kind, || self.copy(&path, spool))?;
+                self.bar.inc(1);
+                Ok(())
+            })?;
+            spools.into_iter().try_for_each(|(_, spool)| file.append_spool(spool))?;
+        }
+        Ok(())
     }
 
     /// Copies the records of a path. After an error the file has those that arrived before it.
-    pub(super) fn copy(&self, path: &str, file: &NewFile) -> Result<(), CliError> {
+    fn copy(&self, path: &str, file: &NewFile) -> Result<(), CliError> {
         let mut chunk = Vec::new();
         let mut records = 0;
         let add = |line: &[u8]| {
             chunk.extend_from_slice(line);
             records += 1;
-            if chunk.len() >= CHUNK_LEN {
+            if ends_chunk(line, chunk.len()) {
                 file.append(&std::mem::take(&mut chunk), std::mem::take(&mut records))?;
             }
             Ok(())
@@ -108,6 +142,13 @@ impl Reader<'_> {
         }
         read
     }
+}
+
+/// Returns whether the records that are compressed together end with this line. Its content decides, so a changed record changes
+/// the bytes of no later chunk.
+fn ends_chunk(line: &[u8], chunk_len: usize) -> bool {
+    chunk_len >= CHUNK_LEN
+        || (chunk_len >= CHUNK_LEN / 16 && stable_hash(line) % CHUNK_LEN_MEAN < line.len() as u64)
 }
 
 /// Runs a job for each item, several at a time. None begins after an error.

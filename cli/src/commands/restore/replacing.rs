@@ -10,7 +10,7 @@ use tumen_core::entities::WORKER_KIND;
 use super::scope::{Scope, lasting};
 use super::{RestoreArgs, path, piece_len, post_piece};
 use crate::commands::archive::{Archive, FileInfo};
-use crate::commands::backup::{bar, in_parallel, read_records};
+use crate::commands::backup::{KEYS, bar, in_parallel, read_records};
 use crate::commands::client::{CliError, Client, encoded};
 
 /// Codes of the health reasons under which a restore would stop after it has deleted a part of the data.
@@ -23,6 +23,8 @@ pub(super) struct Replacement<'a> {
     /// A kind that came after the backup is among them.
     kinds: Vec<&'a str>,
     subjects: Vec<&'a FileInfo>,
+    /// True if a kind stays. Its idempotency keys can't be told from the others, so only those of replaced data are deleted.
+    keeps_kinds: bool,
 }
 
 /// The part of a record that identifies it.
@@ -65,10 +67,11 @@ impl<'a> Replacement<'a> {
         }
 
         let is_subject = |file: &&FileInfo| {
-            file.subject.as_deref().is_some_and(|name| name != "names" && is_replaced(name))
+            file.subject.as_deref().is_some_and(|name| ![KEYS, "names"].contains(&name) && is_replaced(name))
         };
         let subjects = manifest.files.iter().filter(is_subject).collect();
-        Ok(Self { client, archive, kinds: kinds.map(|one| &*one.kind).collect(), subjects })
+        let kinds: Vec<&str> = kinds.map(|one| &*one.kind).collect();
+        Ok(Self { client, archive, keeps_kinds: kinds.len() < hosted.len(), kinds, subjects })
     }
 
     /// Deletes the data, while the restore with this id pauses the application.
@@ -84,6 +87,9 @@ impl<'a> Replacement<'a> {
         deleting.finish_and_clear();
         if self.kinds.contains(&WORKER_KIND) {
             self.client.delete(&format!("/backup/messages?restore={id}{}", scope.query()))?;
+        }
+        if scope.forgets_keys && !self.keeps_kinds {
+            self.client.delete(&format!("/backup/{KEYS}?restore={id}{}", scope.query()))?;
         }
         Ok(())
     }

@@ -7,24 +7,33 @@ use tumen::http::shapes::{BeginRestore, PartitionDetail, Partitions, RestoreSupp
 use tumen_core::wire::stable_hash;
 
 use super::{RETRY_DELAY, RestoreArgs};
+use crate::commands::backup::KEYS;
 use crate::commands::client::{CliError, Client, encoded};
 use crate::commands::doctor::lost_partitions;
 
 /// Time within which all nodes learn that a loss was accepted.
 const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 
-/// Names of partitions and directories. Empty: all.
+/// What a restore changes besides the records that it writes. The default is nothing.
 #[derive(Default)]
-pub(super) struct Scope(BTreeSet<String>);
+pub(super) struct Scope {
+    /// Names of partitions and directories. Empty: all.
+    names: BTreeSet<String>,
+    /// True if the cluster can read records without writing them.
+    pub(super) can_check: bool,
+    /// True if the cluster can restore idempotency keys, and restart its actors.
+    pub(super) has_cuts: bool,
+    /// True if the keys of each entity or key that it writes are deleted first.
+    pub(super) forgets_keys: bool,
+}
 
 impl Scope {
     /// # Errors
     /// A partition is unknown or lost, or a node is too old for these options.
     pub(super) fn new(client: &Client, args: &RestoreArgs) -> Result<Self, CliError> {
+        let RestoreSupport { can_replace, has_cuts, .. } = client.get("/backup")?.value;
         // An older node would ignore the parameters, and write every record.
-        if (args.replace || !args.partition.is_empty())
-            && !client.get::<RestoreSupport>("/backup")?.value.can_replace
-        {
+        if (args.replace || !args.partition.is_empty()) && !can_replace {
             return Err(CliError::Backup(
                 "--replace and --partition need 0.1.6 or later on all nodes, and the present data format. Nothing was \
                  changed. Finish the upgrade first".into(),
@@ -46,13 +55,21 @@ impl Scope {
                 .get::<PartitionDetail>(&format!("/partitions/{}", encoded(id)))
                 .map(|found| found.value.partition.id)
         };
-        args.partition.iter().map(name_of).collect::<Result<_, _>>().map(Self)
+        let names = args.partition.iter().map(name_of).collect::<Result<_, _>>()?;
+        let forgets_keys =
+            has_cuts && (args.overwrite || args.replace) && !args.without.iter().any(|name| name == KEYS);
+        Ok(Self { names, can_check: can_replace, has_cuts, forgets_keys })
+    }
+
+    /// Returns whether the restore concerns the whole application. Its actors then restart, as after a crash.
+    pub(super) fn is_whole(&self) -> bool {
+        self.has_cuts && self.names.is_empty()
     }
 
     /// The request that begins the restore. A command with other partitions, or without `--replace`, does not continue it.
     pub(super) fn begin(&self, backup: &str, dir: &str, args: &RestoreArgs) -> BeginRestore {
         let mut options = if args.replace { " --replace".to_owned() } else { String::new() };
-        if !self.0.is_empty() {
+        if !self.names.is_empty() {
             options += &format!(" --partition {}", self.list());
         }
         let backup = match options.is_empty() {
@@ -68,7 +85,7 @@ impl Scope {
 
     /// The last parameter of a request, if it needs one.
     pub(super) fn query(&self) -> String {
-        if self.0.is_empty() { String::new() } else { format!("&partitions={}", self.list()) }
+        if self.names.is_empty() { String::new() } else { format!("&partitions={}", self.list()) }
     }
 
     /// Its partitions, without directories.
@@ -79,11 +96,11 @@ impl Scope {
             .partitions
             .into_iter()
             .map(|partition| partition.id);
-        Ok(all.filter(|id| self.0.is_empty() || self.0.contains(id)).collect())
+        Ok(all.filter(|id| self.names.is_empty() || self.names.contains(id)).collect())
     }
 
     fn list(&self) -> String {
-        self.0.iter().map(String::as_str).collect::<Vec<_>>().join(",")
+        self.names.iter().map(String::as_str).collect::<Vec<_>>().join(",")
     }
 }
 

@@ -66,6 +66,10 @@ impl<E: Payload> Primary<E> {
         let last = self.own.last();
         let opening = self.opening_sequence;
         let quorum_index = self.quorum_index;
+        require!(
+            self.held_at.is_none_or(|held_at| quorum_index <= held_at),
+            "the primary has committed up to {quorum_index}, behind its hold"
+        );
         let committed = self.own.commit_position();
 
         require!(self.own.is_written(self.own_seal_write), "the epoch opened before the own seal is on disk");

@@ -59,6 +59,24 @@ impl<E: Payload> Primary<E> {
         effects
     }
 
+    /// Commits no entry behind the present end of the log, in any mode, and returns that end. Entries are still appended and
+    /// sent, so to all others this looks like slow replicas.
+    pub fn hold(&mut self) -> LogPosition {
+        self.held_at = Some(self.own.log.end());
+        self.own.last()
+    }
+
+    /// Returns whether a [hold](Self::hold) lasts. It ends by itself if the epoch is released, or many entries wait.
+    pub const fn is_held(&self) -> bool {
+        self.held_at.is_some()
+    }
+
+    /// Ends a [hold](Self::hold).
+    pub fn handle_hold_ended(&mut self, now: Moment) -> Vec<Effect<E>> {
+        self.held_at = None;
+        self.handle_appended(now)
+    }
+
     /// The next entries for the replica on this node, if there are any and its window has room. They count as sent.
     pub fn take_batch(
         &mut self,
@@ -215,7 +233,12 @@ impl<E: Payload> Primary<E> {
         }
 
         let next = self.pending.as_ref().map_or(u64::MAX, |pending| self.quorum_index_of(&pending.next));
-        let quorum_index = self.quorum_index_of(&self.record).min(next);
+        // A backup must neither delay a move, nor fill the log until it refuses writes.
+        let waiting = self.own.log.end().saturating_sub(self.quorum_index);
+        if self.phase == Phase::Releasing || waiting > self.config.pending_entries_max / 2 {
+            self.held_at = None;
+        }
+        let quorum_index = self.quorum_index_of(&self.record).min(next).min(self.held_at.unwrap_or(u64::MAX));
         if quorum_index >= self.opening_sequence && quorum_index > self.quorum_index {
             self.quorum_index = quorum_index;
             self.own.advance_commit_index(now, quorum_index);
@@ -281,7 +304,7 @@ impl<E> Primary<E> {
     /// mode the end of this node's log.
     pub fn commit_index(&self) -> u64 {
         match (self.config.mode, self.phase) {
-            (Mode::Async, Phase::Serving | Phase::Releasing) => self.own.log.end(),
+            (Mode::Async, Phase::Serving | Phase::Releasing) => self.held_at.unwrap_or(self.own.log.end()),
             (Mode::Async | Mode::Sync | Mode::Strong, _) => self.quorum_index,
         }
     }

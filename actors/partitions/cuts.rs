@@ -1,0 +1,252 @@
+//! One partition's share of the [cuts](tumen_core::backup) of backups. They end with its epoch.
+//!
+//! ```text
+//!  Held ─ Release ─▶ Copying ─▶ Copied ─ End, or five minutes without a request ─▶ gone
+//!    └─ its time ends ─▶ Lost ◀─┘ the epoch ends
+//! ```
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use tumen_core::backup::{PAGE_LEN, Section, Step};
+use tumen_core::entities::messages::requests::CutPage;
+use tumen_core::entities::messages::{MARKS, Marks};
+use tumen_core::partitions::refusal::{CUT_LOST, Refusal};
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::session::key_rows::CopiedKey;
+use tumen_core::{PartitionId, SortedMap};
+
+use crate::calls::delivery::Delivery;
+use crate::calls::export_parts::{Pages, all_parts};
+use crate::replication::{OpenCut, StateAtCut, WorkerLog};
+use crate::{codec, task, watch};
+
+/// Number of cuts that a partition keeps. One more replaces the one that would expire first. Each keeps a copy of the workers'
+/// states, and the table's files from being freed.
+const CUTS_MAX: usize = 4;
+/// Time for which a cut waits for its next request.
+const KEPT_FOR: Duration = Duration::from_secs(300);
+/// Longest hold, whatever its request says.
+const HELD_MAX: Duration = Duration::from_secs(10);
+/// Maximum wait for a write quorum. The state applies nothing meanwhile.
+const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
+
+/// The cuts of a partition, by their ids.
+#[derive(Default)]
+pub(super) struct Cuts(Mutex<SortedMap<u64, Arc<Cut>>>);
+
+struct Cut {
+    /// Set from the hold to its end.
+    held: Mutex<Option<OpenCut>>,
+    stage: watch::Sender<Stage>,
+    expires_at: Mutex<Instant>,
+    /// Its timer, and then also the task that copies.
+    tasks: Mutex<Vec<AbortOnDropHandle<()>>>,
+}
+
+#[derive(Clone)]
+enum Stage {
+    Held,
+    Copying,
+    Copied(Arc<Mutex<Copied>>),
+    Lost,
+}
+
+struct Copied {
+    state: StateAtCut,
+    key_time: u64,
+    /// Set once the cut is complete.
+    entities: Option<Pages>,
+    configuration: Vec<(String, String)>,
+}
+
+impl Cuts {
+    /// Answers a step. A partition copies its workers only with one of the `turns`, if it has to take one.
+    pub(super) fn handle(
+        self: &Arc<Self>,
+        log: &WorkerLog,
+        partition: PartitionId,
+        turns: Option<Arc<Semaphore>>,
+        id: u64,
+        step: Step,
+        delivery: Delivery,
+    ) {
+        let known = self.0.lock().get(&id).cloned();
+        let done = |()| Bytes::new();
+        match (step, known) {
+            (Step::Hold { within }, None) => {
+                delivery.reply(self.hold(log, id, within.min(HELD_MAX)).map(done))
+            }
+            // A repetition must not hold the log again, because others may have been released.
+            (Step::Hold { .. }, Some(_)) => delivery.reply(Ok(Bytes::new())),
+            (Step::Release, Some(cut)) => delivery.reply(cut.release(turns).map(done)),
+            (Step::End, _) => {
+                self.remove(id);
+                delivery.reply(Ok(Bytes::new()));
+            }
+            (step, Some(cut)) => {
+                *cut.expires_at.lock() = Instant::now() + KEPT_FOR;
+                let stage = cut.stage.subscribe();
+                task::spawn(async move { delivery.reply(answer_from_copy(stage, partition, step).await) });
+            }
+            (_, None) => delivery.reply(Err(lost())),
+        }
+    }
+
+    fn hold(self: &Arc<Self>, log: &WorkerLog, id: u64, within: Duration) -> Result<(), CallError> {
+        let cut = Arc::new(Cut {
+            held: Mutex::new(Some(log.begin_cut()?)),
+            stage: watch::Sender::new(Stage::Held),
+            expires_at: Mutex::new(Instant::now() + KEPT_FOR),
+            tasks: Mutex::default(),
+        });
+        let timer =
+            task::spawn(expire(Arc::downgrade(self), Arc::downgrade(&cut), id, Instant::now() + within));
+        cut.tasks.lock().push(AbortOnDropHandle::new(timer));
+
+        let mut all = self.0.lock();
+        let first = all.iter().min_by_key(|(_, cut)| *cut.expires_at.lock()).map(|(id, _)| *id);
+        let is_full = all.len() >= CUTS_MAX;
+        all.insert(id, cut);
+        drop(all);
+
+        if let Some(first) = first
+            && is_full
+        {
+            self.remove(first);
+        }
+        Ok(())
+    }
+
+    fn remove(&self, id: u64) {
+        // The map's lock ends with this statement, because the end of a hold sends replies.
+        let removed = self.0.lock().remove(&id);
+        drop(removed);
+    }
+}
+
+impl fmt::Debug for Cuts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cuts").finish_non_exhaustive()
+    }
+}
+
+impl Cut {
+    /// Ends the hold, and begins the copy if that has lasted.
+    fn release(&self, turns: Option<Arc<Semaphore>>) -> Result<(), CallError> {
+        let mut held = self.held.lock();
+        match held.take() {
+            Some(open) if open.end_hold() => {
+                self.stage.send_replace(Stage::Copying);
+                let stage = self.stage.clone();
+                let copying = task::spawn(async move {
+                    let copied = copy(open, turns).await;
+                    stage.send_replace(
+                        copied.map_or(Stage::Lost, |copy| Stage::Copied(Arc::new(Mutex::new(copy)))),
+                    );
+                });
+                self.tasks.lock().push(AbortOnDropHandle::new(copying));
+            }
+            Some(_) => drop(self.stage.send_replace(Stage::Lost)),
+            None => {}
+        }
+        drop(held);
+        if matches!(*self.stage.borrow(), Stage::Lost) { Err(lost()) } else { Ok(()) }
+    }
+
+    /// Ends a hold that nobody has released. Otherwise a backup that dies would stop all writes.
+    fn give_up_hold(&self) {
+        let mut held = self.held.lock();
+        if held.take().is_some() {
+            self.stage.send_replace(Stage::Lost);
+        }
+    }
+}
+
+async fn expire(all: Weak<Cuts>, cut: Weak<Cut>, id: u64, held_until: Instant) {
+    sleep_until(held_until).await;
+    cut.upgrade().iter().for_each(|cut| cut.give_up_hold());
+
+    while let Some(expires_at) = cut.upgrade().map(|cut| *cut.expires_at.lock())
+        && Instant::now() < expires_at
+    {
+        sleep_until(expires_at).await;
+    }
+    all.upgrade().iter().for_each(|all| all.remove(id));
+}
+
+async fn copy(open: OpenCut, turns: Option<Arc<Semaphore>>) -> Option<Copied> {
+    if timeout(COMMITTED_WITHIN, open.wait_for_quorum()).await != Ok(true) {
+        return None;
+    }
+    let _turn = match turns {
+        Some(turns) => turns.acquire_owned().await.ok(),
+        None => None,
+    };
+
+    let key_time = open.key_time;
+    let state = task::spawn_blocking(move || open.copy()).await.ok()??;
+    Some(Copied { state, key_time, entities: None, configuration: Vec::new() })
+}
+
+async fn answer_from_copy(mut stage: watch::Receiver<Stage>, partition: PartitionId, step: Step) -> Reply {
+    let reached = stage.wait_for(|stage| !matches!(stage, Stage::Copying)).await.map(|stage| stage.clone());
+    let Ok(Stage::Copied(copy)) = reached else { return Err(lost()) };
+    // It may wait for the disk, or run the application's code.
+    task::spawn_blocking(move || copy.lock().answer(partition, step)).await.map_err(|_| lost())?
+}
+
+impl Copied {
+    fn answer(&mut self, partition: PartitionId, step: Step) -> Reply {
+        match step {
+            Step::Collect => {
+                let rows: Vec<_> = self.state.table.all_items(MARKS).collect::<Result<_, _>>()?;
+                let accepted: BTreeMap<_, _> = Marks::of(rows.iter()).accepted;
+                Ok(codec::encode(&accepted))
+            }
+            Step::Complete { accepted, configuration } => {
+                let table = self.state.table.clone();
+                self.entities.get_or_insert_with(|| Pages::new(all_parts(table, partition.index, accepted)));
+                self.configuration = configuration;
+                Ok(Bytes::new())
+            }
+            Step::Read(section) => self.read(section),
+            Step::Hold { .. } | Step::Release | Step::Keep | Step::End => Ok(Bytes::new()),
+        }
+    }
+
+    fn read(&mut self, section: Section) -> Reply {
+        // Only a cut whose holds have all lasted is completed.
+        let entities = self.entities.as_mut().ok_or_else(lost)?;
+        match section {
+            Section::Entities(from) => {
+                let (parts, more) = entities.read(from, PAGE_LEN)?.ok_or_else(lost)?;
+                Ok(codec::encode(&CutPage { parts, more }))
+            }
+            Section::State(message, body) => self.state.query(message, body),
+            Section::Keys(from) => {
+                let mut len = 0;
+                let rows = self.state.keys.iter().skip(from as usize).take_while(|row| {
+                    let fits = len < PAGE_LEN;
+                    len += row.as_bytes().len();
+                    fits
+                });
+                Ok(codec::encode(
+                    &rows.filter_map(|row| CopiedKey::of(row, self.key_time)).collect::<Vec<_>>(),
+                ))
+            }
+            Section::Configuration => Ok(codec::encode(&self.configuration)),
+        }
+    }
+}
+
+fn lost() -> CallError {
+    Refusal::CutLost.error(CUT_LOST)
+}

@@ -1,0 +1,81 @@
+//! Copies a primary's state at one position of its log, for a [cut](tumen_core::backup).
+//!
+//! ```text
+//!  commits   ───┤ held ├──────────────────────────────▶   writes wait only here
+//!  applying  ───┤ stops at the cut's position ├───────▶   the copy is taken here
+//! ```
+
+use std::sync::Arc;
+
+use tumen_core::partitions::fence::Fence;
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::request::CallError;
+use tumen_core::time::Moment;
+
+use super::{LocalReplica, PrimaryState, ReplicaActions};
+use crate::replication::leadership::state::StateAtCut;
+
+impl LocalReplica {
+    /// Holds the commits, and stops the state, at the end of the log. Returns that position, and the time of the keys' clock.
+    ///
+    /// # Errors
+    /// This is not the primary, or another cut is being taken.
+    pub(crate) fn begin_cut(
+        &self,
+        now: Moment,
+        fence: &Fence,
+        out: &mut ReplicaActions,
+    ) -> Result<(LogPosition, u64), CallError> {
+        self.with(out, |inner, _, _| {
+            let primary = PrimaryState::serving(inner.role.primary(), fence)?;
+            if inner.applied.cut_end().is_some() {
+                return Err(CallError::Overloaded);
+            }
+            let key_time = primary.key_time(now).ok_or(CallError::NotReady)?;
+            let end = primary.logic.hold();
+            inner.applied.set_cut_end(Some(end.sequence));
+            Ok((end, key_time))
+        })
+    }
+
+    /// Lets the primary commit again. Returns whether it was held all the time.
+    pub(crate) fn end_hold_of_cut(&self, now: Moment, fence: &Fence, out: &mut ReplicaActions) -> bool {
+        let mut has_lasted = false;
+        self.tell_primary_of(fence, out, |logic| {
+            has_lasted = logic.is_held();
+            logic.handle_hold_ended(now)
+        });
+        has_lasted
+    }
+
+    /// Copies the state, once the cut's position is committed. It must run on a blocking thread. `None`: the state is elsewhere.
+    pub(crate) fn copy_at(&self, end: LogPosition) -> Option<StateAtCut> {
+        loop {
+            let mut inner = self.lock();
+            // A running comparison notices that the state has moved on, and starts again.
+            inner.applied.end_hold();
+            inner.apply_committed();
+            let is_committed = inner.role.replica_log().commit_position().sequence >= end.sequence;
+            if inner.applied.error().is_some()
+                || !is_committed
+                || inner.applied.cut_end() != Some(end.sequence)
+            {
+                return None;
+            }
+
+            let shared = Arc::clone(inner.applied.state());
+            // Copying a worker can take long, and the log must continue meanwhile.
+            drop(inner);
+            let state = shared.lock();
+            if state.applied().sequence >= end.sequence {
+                return (state.applied() == end).then(|| state.copy_for_cut());
+            }
+            // Another task was reading the state, and has released it by now.
+        }
+    }
+
+    /// Lets the state follow the log again.
+    pub(crate) fn end_cut(&self, out: &mut ReplicaActions) {
+        self.with(out, |inner, _, _| inner.applied.set_cut_end(None));
+    }
+}

@@ -1,0 +1,173 @@
+//! Backs up and restores a simulated cluster, with the requests of `tumen backup` and `tumen restore`.
+
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use tumen::testing::TestCluster;
+
+use crate::SECOND;
+use crate::http_client::http;
+
+const ENTITIES: &str = "tumen.entities";
+/// The subjects besides kinds and keys, in the order in which `--replace` deletes them.
+const SUBJECTS: [&str; 3] = ["children", "meta", "config"];
+
+/// The records of a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Backup {
+    pub(crate) is_one_moment: bool,
+    /// Each kind with its lines.
+    pub(crate) kinds: Vec<(String, String)>,
+    /// The lines of [`SUBJECTS`].
+    pub(crate) subjects: [String; 3],
+    pub(crate) keys: String,
+}
+
+/// What a restore does with the cluster's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Existing {
+    /// There is none.
+    Empty,
+    Overwrite,
+    Replace,
+}
+
+/// An operator at one node.
+#[derive(Clone, Copy)]
+pub(crate) struct Operator<'a> {
+    cluster: &'a TestCluster,
+    node: usize,
+}
+
+impl<'a> Operator<'a> {
+    pub(crate) fn of(cluster: &'a TestCluster) -> Self {
+        Self { cluster, node: cluster.numbers()[0] }
+    }
+
+    /// Backs up all kinds that can be. As the command does, it begins again if a primary has lost its copy.
+    pub(crate) async fn back_up(self) -> Backup {
+        let mut failures = Vec::new();
+        while failures.len() < 5 {
+            match self.try_backup().await {
+                Ok(backup) => return backup,
+                Err(why) => failures.push(why),
+            }
+            sleep(2 * SECOND).await;
+        }
+        panic!("no backup: {failures:#?}");
+    }
+
+    async fn try_backup(self) -> Result<Backup, String> {
+        let contents = self.json("GET /backup", "").await;
+        let taken: Value = serde_json::from_str(&self.try_request("POST /backup/cuts", "").await?).unwrap();
+        let is_one_moment = taken["is_one_moment"] == true;
+        let of_entities = taken["cut"].as_u64().map(|cut| format!("?cut={cut}")).unwrap_or_default();
+        let of_others = if is_one_moment { of_entities.as_str() } else { "" };
+
+        let mut kinds = Vec::new();
+        for kind in contents["kinds"].as_array().unwrap().iter().filter(|it| it["backs_up"] == true) {
+            let kind = kind["kind"].as_str().unwrap();
+            let query = if kind == ENTITIES { &of_entities } else { of_others };
+            let mut lines = String::new();
+            for index in 0..contents["partitions"].as_u64().unwrap() {
+                lines += &self.records(&format!("kinds/{kind}/partition-{index}{query}")).await?;
+            }
+            kinds.push((kind.to_owned(), lines));
+        }
+
+        let mut subjects = SUBJECTS.map(|_| String::new());
+        for (subject, lines) in SUBJECTS.iter().zip(&mut subjects) {
+            *lines = self.records(&format!("{subject}{of_others}")).await?;
+        }
+        let keys =
+            if is_one_moment { self.records(&format!("keys{of_others}")).await? } else { String::new() };
+
+        if let Some(cut) = taken["cut"].as_u64() {
+            self.request(&format!("DELETE /backup/cuts/{cut}"), "").await;
+        }
+        Ok(Backup { is_one_moment, kinds, subjects, keys })
+    }
+
+    pub(crate) async fn restore(self, backup: &Backup, existing: Existing) {
+        let contents = self.json("GET /backup", "").await;
+        let keeps_kinds = contents["kinds"].as_array().unwrap().len() > backup.kinds.len();
+        let begin = json!({ "backup": "monday", "overwrite": existing != Existing::Empty }).to_string();
+        let mut id = self.json("POST /restore", &begin).await["id"].clone();
+        if existing == Existing::Replace {
+            self.delete(backup, &id, contents["partitions"].as_u64().unwrap()).await;
+            if backup.is_one_moment && !keeps_kinds {
+                self.request(&format!("DELETE /backup/keys?restore={id}"), "").await;
+            }
+            id = self.json("POST /restore", &begin).await["id"].clone();
+        }
+
+        self.request(&format!("DELETE /backup/messages?restore={id}"), "").await;
+        let forgets_keys = existing == Existing::Overwrite || (existing == Existing::Replace && keeps_kinds);
+        for (kind, lines) in &backup.kinds {
+            self.request(
+                &format!("POST /backup/kinds/{kind}?restore={id}&forget_keys={forgets_keys}"),
+                lines,
+            )
+            .await;
+        }
+        if backup.is_one_moment {
+            self.request(&format!("POST /backup/keys?restore={id}"), &backup.keys).await;
+        }
+
+        let existing = if existing == Existing::Empty { "keep" } else { "replace" };
+        let [children, meta, config] = &backup.subjects;
+        self.request(&format!("POST /backup/config?restore={id}&existing={existing}"), config).await;
+        self.request(&format!("POST /backup/meta?restore={id}&existing={existing}"), meta).await;
+        if backup.is_one_moment {
+            self.request(&format!("POST /restore/restart?restore={id}"), "").await;
+        }
+
+        let id = self.json(&format!("POST /restore/children?restore={id}"), "").await["id"].clone();
+        self.request(&format!("POST /backup/children?restore={id}&existing={existing}"), children).await;
+        self.request(&format!("DELETE /restore?restore={id}"), "").await;
+    }
+
+    async fn delete(self, backup: &Backup, id: &Value, partitions: u64) {
+        for (subject, saved) in SUBJECTS.iter().zip(&backup.subjects) {
+            let saved: Vec<Value> = saved.lines().map(key_of).collect();
+            let present = self.records(&format!("{subject}?restore={id}")).await.unwrap();
+            let later: String =
+                present.split_inclusive('\n').filter(|line| !saved.contains(&key_of(line))).collect();
+            self.request(&format!("POST /backup/{subject}?restore={id}&existing=remove"), &later).await;
+        }
+
+        for (kind, _) in &backup.kinds {
+            for index in 0..partitions {
+                let clear = format!("POST /backup/kinds/{kind}/partition-{index}/clear?restore={id}");
+                let mut cleared = self.json(&clear, "{}").await;
+                while !cleared["after"].is_null() {
+                    cleared = self.json(&clear, &cleared.to_string()).await;
+                }
+            }
+        }
+    }
+
+    async fn records(self, subject: &str) -> Result<String, String> {
+        let text = self.try_request(&format!("GET /backup/{subject}"), "").await?;
+        let last_at = text.trim_end().rfind('\n').map_or(0, |at| at + 1);
+        let (records, last) = text.split_at(last_at);
+        if last.starts_with(r#"{"end""#) { Ok(records.to_owned()) } else { Err(format!("{subject}: {last}")) }
+    }
+
+    pub(crate) async fn json(self, line: &str, body: &str) -> Value {
+        serde_json::from_str(&self.request(line, body).await).unwrap()
+    }
+
+    pub(crate) async fn request(self, line: &str, body: &str) -> String {
+        self.try_request(line, body).await.unwrap()
+    }
+
+    pub(crate) async fn try_request(self, line: &str, body: &str) -> Result<String, String> {
+        let (status, text) = http(self.cluster, self.node, line, &[], body).await;
+        if status < 300 { Ok(text) } else { Err(format!("{line}: {status} {text}")) }
+    }
+}
+
+fn key_of(line: &str) -> Value {
+    let record: Value = serde_json::from_str(line).unwrap();
+    record.get("key").unwrap_or(&record["name"]).clone()
+}
