@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::extract::OriginalUri;
 use axum::http::Method;
 use axum::http::header::{COOKIE, HeaderMap, ORIGIN};
 use axum::http::request::Parts;
@@ -40,6 +41,15 @@ pub struct Access {
 }
 
 impl Access {
+    pub(super) fn new(node: Node, hook: Hook, head: &Parts, target: Target) -> Self {
+        let mut request = head.clone();
+        // A nested router has removed its prefix, without which two routes may look alike.
+        if let Some(OriginalUri(whole)) = head.extensions.get() {
+            request.uri = whole.clone();
+        }
+        Self { node, hook, request, target, identity: Arc::default(), found_by: None }
+    }
+
     /// The receiver's role: [`Role::Entity`], [`Role::Worker`], or [`Role::Child`], which includes singletons. It is
     /// [`Role::Callback`] for a [socket](Self::socket).
     pub const fn role(&self) -> Role {
@@ -169,7 +179,7 @@ impl Access {
         self.request.headers.get(name)?.to_str().ok()
     }
 
-    /// The request without its body.
+    /// The request without its body. Its path is whole, with the prefix of any nested router.
     pub const fn request(&self) -> &Parts {
         &self.request
     }
@@ -208,10 +218,14 @@ impl Access {
     /// call, so that a rule for lookups or for `GET` admits no query by accident.
     pub(super) fn for_found(&self, route: &JsonRoute, key: &str) -> Self {
         const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-        let path = format!("/entities/{}/{}/{}", route.kind, utf8_percent_encode(key, RESERVED), route.name);
+        // The path of the lookup ends with the five segments `/indexes/KIND/INDEX/query/NAME`.
+        let prefix = self.request.uri.path().rsplitn(6, '/').last().unwrap_or_default();
+        let escaped_key = utf8_percent_encode(key, RESERVED);
+        let path = format!("{prefix}/entities/{}/{escaped_key}/{}", route.kind, route.name);
         let mut request = self.request.clone();
         request.method = Method::POST;
         request.uri = path.parse().unwrap_or_default();
+        request.extensions.insert(OriginalUri(request.uri.clone()));
 
         let message = Some(route.name);
         let target = Target { key: key.to_owned(), message, lookup: None, ..self.target };

@@ -7,7 +7,7 @@ use tumen::index::Index;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 
-use crate::http_client::http;
+use crate::http_client::{HttpClient, http};
 
 const ANN: (&str, &str) = ("cookie", "user=ann");
 const TOKEN: (&str, &str) = ("authorization", "Bearer a-token-of-an-operator");
@@ -254,4 +254,23 @@ async fn the_hook_decides_on_each_entity_and_a_changed_one_is_left_out() {
 
     let (status, refusal) = find(&cluster, &lookup, ("cookie", "user=unknown")).await;
     assert!(status == 503 && !refusal.to_string().contains("password"), "{refusal}");
+}
+
+#[tokio::test]
+async fn the_hook_sees_each_path_with_the_prefix_of_its_server() {
+    async fn hook(access: Access) -> Result<bool> {
+        access.set_identity(access.request().uri.path())?;
+        Ok(access.request().uri.path().starts_with("/api/tumen/"))
+    }
+
+    let cluster = start(|node| office(node).authorize(hook).allow_lookups()).await;
+    let client = HttpClient::with(axum::Router::new().nest("/api", cluster.node(0).http_routes("/tumen")));
+
+    for request in [
+        "POST /api/tumen/entities/invoice/a/reader",
+        "GET /api/tumen/indexes/invoice/customer/query/reader?value=ann",
+    ] {
+        let (_, reply) = client.send(request, "").await;
+        assert!(reply.contains(r#""/api/tumen/entities/invoice/a/reader""#), "{request}: {reply}");
+    }
 }

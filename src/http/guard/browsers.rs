@@ -106,8 +106,7 @@ pub(super) async fn serve(
     // A browser adds its cookies to the requests of any page, so the hook must never see those of a foreign one.
     let is_trusted = is_from_trusted_page(rules, request.headers());
     let (head, body) = request.into_parts();
-    let access =
-        Access { node, hook, request: head.clone(), target, identity: Arc::default(), found_by: None };
+    let access = Access::new(node, hook, &head, target);
     let identity = Arc::clone(&access.identity);
     let mut request = Request::from_parts(head, body);
     let lookup = access.index().map(|_| access.clone());

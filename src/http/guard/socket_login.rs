@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::Request;
+use axum::extract::{OriginalUri, Request};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use tumen_actors::call_chain;
@@ -40,14 +40,7 @@ impl SocketLogin {
             _ if !is_trusted => {}
             None => return Ok(Self { identity: call_chain::identity(), access: None, offers_token }),
             Some(hook) => {
-                let access = Access {
-                    node: node.clone(),
-                    hook,
-                    request: head.clone(),
-                    target: Target::SOCKET,
-                    identity: Arc::default(),
-                    found_by: None,
-                };
+                let access = Access::new(node.clone(), hook, head, Target::SOCKET);
                 match access.clone().decide().await {
                     Ok(true) => {
                         let identity = access.identity.lock().take().or_else(call_chain::identity);
@@ -63,6 +56,10 @@ impl SocketLogin {
             return Err(Box::new(refuse(error, is_trusted, false, IntoResponse::into_response)));
         };
         let mut request = Request::from_parts(head.clone(), Body::empty());
+        // Without its prefix, `/game/ready` would pass for the probe that needs no token.
+        if let Some(OriginalUri(whole)) = head.extensions.get() {
+            *request.uri_mut() = whole.clone();
+        }
         if guard.overrides_hook(&mut request, &[Role::Client]) {
             // Middleware may have taken an identity from the cookie of a foreign page.
             return Ok(Self { identity: None, access: None, offers_token });
