@@ -4,31 +4,32 @@
 //!  client ◀─ frames, pings, close frame ─▶ connection ◀─ texts and bytes ─▶ `Socket` in the handler
 //! ```
 
+mod traffic;
+
 use std::fmt;
-use std::pin::pin;
 use std::time::Duration;
 
 use axum::extract::FromRequestParts;
-use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
+use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade, close_code};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tumen_actors::call_chain;
 use tumen_actors::clock::random_u64;
 
+use self::traffic::{READ_BUFFER_LEN, Unread, closing, pass_messages};
 use super::error_response::ErrorResponse;
 use super::guard::SocketLogin;
 use crate::error::{Error, Result};
 use crate::node::Node;
 
-/// axum's default of 128 KiB would be most of an idle socket's memory.
-const READ_BUFFER_LEN: usize = 4 << 10;
 const MESSAGE_LEN_MAX: usize = 1 << 20;
+/// The length that RFC 6455 allows a ping and a close frame.
+const CONTROL_LEN_MAX: usize = 125;
 /// A third of the time after which nginx closes an idle connection.
 const PING_EVERY: Duration = Duration::from_secs(20);
 /// Time in which a client confirms a close frame.
@@ -126,7 +127,7 @@ impl SocketUpgrade {
     }
 
     /// Returns the response that opens the socket, and then runs `handler`. The handler is dropped if it still runs 5 s after
-    /// its socket has closed.
+    /// its socket has closed and it has last taken a message.
     pub fn on_upgrade<F: Future<Output = ()> + Send + 'static>(
         self,
         handler: impl FnOnce(Socket) -> F + Send + 'static,
@@ -145,13 +146,13 @@ impl SocketUpgrade {
             None => handler,
         };
 
-        let mut response = upgrade.on_upgrade(async move |socket| {
+        let mut response = limit_frames(upgrade).on_upgrade(async move |socket| {
             let mut handler = handler;
             let mut connection = Box::pin(terms.serve(socket, channels));
             tokio::select! {
                 biased;
-                () = &mut connection => drop(timeout(FINISH_WITHIN, handler).await),
-                () = &mut handler => connection.await,
+                unread = &mut connection => Box::pin(finish_handler(handler, unread)).await,
+                () = &mut handler => drop(connection.await),
             }
         });
         finish(&mut response);
@@ -161,6 +162,8 @@ impl SocketUpgrade {
 
 impl Socket {
     /// Waits for the client's next text or binary message. `None`: the socket has closed. It can be a branch of `select!`.
+    ///
+    /// Up to 256 messages or 1 MiB wait for a handler that doesn't call this. Beyond that, the socket closes with 1009.
     pub async fn recv(&mut self) -> Option<Message> {
         self.received.recv().await
     }
@@ -175,24 +178,34 @@ impl Socket {
 }
 
 impl Terms {
-    /// Runs the connection until it has closed.
-    async fn serve(self, mut socket: WebSocket, channels: Channels) {
+    /// Runs the connection until it has closed. Returns the messages that the handler has yet to get.
+    async fn serve(self, mut socket: WebSocket, channels: Channels) -> Unread {
+        let mut unread = Unread::new(channels.to_handler);
         let frame = tokio::select! {
             biased;
             () = self.turn_to_close() => closing(close_code::RESTART, "the node stops"),
-            ended = self.login.ended() => match ended {
-                Ok(()) => closing(close_code::POLICY, "the application no longer allows this socket"),
-                Err(_) => closing(close_code::AGAIN, "the application has not confirmed that it still allows this socket"),
-            },
-            frame = channels.pass_messages(&mut socket, self.ping_every) => frame,
+            ended = self.login.ended() => {
+                unread.discard();
+                match ended {
+                    Ok(()) => closing(close_code::POLICY, "the application no longer allows this socket"),
+                    Err(_) => closing(close_code::AGAIN, "the application has not confirmed that it still allows this socket"),
+                }
+            }
+            frame = pass_messages(&mut socket, &mut unread, channels.from_handler, self.ping_every) => frame,
         };
 
+        let is_too_long = frame.as_ref().is_some_and(|frame| frame.code == close_code::SIZE);
         let close = async {
             drop(socket.send(Message::Close(frame)).await);
             // A connection that closes with unread data is reset, and the client may then lose the frame.
             while let Some(Ok(_)) = socket.recv().await {}
+            // The rest of such a message can't be read, so only time helps.
+            if is_too_long {
+                std::future::pending::<()>().await;
+            }
         };
         drop(Box::pin(timeout(CLOSE_WITHIN, close)).await);
+        unread
     }
 
     /// Waits for a random moment of the node's stop, or for its end.
@@ -203,61 +216,29 @@ impl Terms {
     }
 }
 
-impl Channels {
-    /// Passes messages in both directions, and pings. Returns the close frame to send.
-    async fn pass_messages(mut self, socket: &mut WebSocket, ping_every: Duration) -> Option<CloseFrame> {
-        let mut next_ping = pin!(sleep(ping_every));
-        let mut is_answered = true;
-        // A message for which the handler has no room yet.
-        let mut held = None;
-
-        loop {
-            // Not biased, so that neither direction can starve the other.
-            let outgoing = tokio::select! {
-                room = self.to_handler.reserve(), if held.is_some() => {
-                    if let (Ok(room), Some(message)) = (room, held.take()) {
-                        room.send(message);
-                    }
-                    is_answered = true;
-                    continue;
-                }
-                frame = socket.recv(), if held.is_none() => {
-                    match frame? {
-                        Ok(message @ (Message::Text(_) | Message::Binary(_))) => held = Some(message),
-                        Ok(Message::Ping(_) | Message::Pong(_)) => {}
-                        Ok(Message::Close(frame)) => return frame,
-                        Err(_) => return closing(close_code::PROTOCOL, "a message is too long or malformed"),
-                    }
-                    is_answered = true;
-                    continue;
-                }
-                message = self.from_handler.recv() => match message {
-                    Some(Message::Close(frame)) => return frame,
-                    Some(message) => message,
-                    None => return closing(close_code::NORMAL, ""),
-                },
-                () = &mut next_ping => {
-                    // While the handler is behind, an answer may be waiting unread.
-                    if !is_answered && held.is_none() {
-                        return closing(close_code::AWAY, "the client has not answered a ping");
-                    }
-                    is_answered = false;
-                    next_ping.as_mut().reset(Instant::now() + ping_every);
-                    Message::Ping(Bytes::new())
-                }
-            };
-
-            let began_at = Instant::now();
-            timeout(ping_every, socket.send(outgoing)).await.ok()?.ok()?;
-            // Nothing was read meanwhile, so that time doesn't count against the client.
-            let later = next_ping.deadline() + began_at.elapsed();
-            next_ping.as_mut().reset(later);
+/// Runs the handler of a closed socket for as long as it takes its messages, and for a moment longer.
+async fn finish_handler(handler: BoxFuture<'static, ()>, unread: Unread) {
+    let time_is_up = async {
+        if unread.pass_rest(FINISH_WITHIN).await {
+            sleep(FINISH_WITHIN).await;
         }
+    };
+    tokio::select! {
+        biased;
+        () = handler => {}
+        () = time_is_up => {}
     }
 }
 
-fn closing(code: u16, reason: &'static str) -> Option<CloseFrame> {
-    Some(CloseFrame { code, reason: reason.into() })
+/// Lets no frame be longer than a message, because axum reads a whole frame into memory before it checks its message.
+fn limit_frames(upgrade: WebSocketUpgrade) -> WebSocketUpgrade {
+    // The application may have changed either limit, and only `Debug` shows them.
+    let options = format!("{upgrade:?}");
+    let option = |name: &str| options.split_once(name)?.1.split_once(')')?.0.parse::<usize>().ok();
+    match option("max_message_size: Some(").zip(option("max_frame_size: Some(")) {
+        Some((message, frame)) => upgrade.max_frame_size(frame.min(message.max(CONTROL_LEN_MAX))),
+        None => upgrade,
+    }
 }
 
 impl fmt::Debug for SocketUpgrade {

@@ -1,7 +1,7 @@
 //! `SocketUpgrade` on a real port: origins, logins, identities, pings and the stop.
 
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -65,8 +65,18 @@ async fn greet(upgrade: SocketUpgrade) -> Response {
     upgrade.on_upgrade(async move |socket| socket.send(name).await.unwrap())
 }
 
+/// Returns the length of each message. It raises only axum's limit for messages, and not that for frames.
+async fn measure(upgrade: SocketUpgrade) -> Response {
+    upgrade.configure(|upgrade| upgrade.max_message_size(4 << 20)).on_upgrade(async |mut socket| {
+        while let Some(message) = socket.recv().await {
+            drop(socket.send(message.into_data().len().to_string()).await);
+        }
+    })
+}
+
 fn routes() -> Router {
-    Router::new().route("/talk", get(talk)).route("/lurk", get(lurk)).route("/greet", get(greet))
+    let routes = Router::new().route("/talk", get(talk)).route("/lurk", get(lurk));
+    routes.route("/greet", get(greet)).route("/measure", get(measure))
 }
 
 fn start(runtime: &Runtime, setup: impl FnOnce(Builder) -> Builder) -> (Node, SocketAddr) {
@@ -178,6 +188,104 @@ fn a_socket_needs_a_trusted_page_and_a_login_and_keeps_its_identity() {
     assert_eq!(say(&mut second, "2"), "ann bob bob");
     runtime.block_on(node.stop());
     assert_eq!(read(&mut second), "1012");
+}
+
+#[test]
+fn the_hook_sees_the_whole_path_of_a_nested_route() {
+    if own_process::has_passed() {
+        return;
+    }
+    let runtime = Runtime::new().unwrap();
+    let live = Router::new().route("/live", get(greet)).route("/ready", get(greet));
+    let nested = Router::new().nest("/staff", live.clone()).nest("/guests", live);
+    let hook = async |access: Access| {
+        access.set_identity(&access.request().uri.to_string())?;
+        Ok(access.socket().is_some_and(|path| !path.starts_with("/staff/")))
+    };
+    let (node, http) = start(&runtime, |builder| builder.routes(nested).authorize(hook));
+
+    assert_eq!(connect(http, "/staff/live", &[]).err(), Some(403));
+    assert_eq!(connect(http, "/staff/ready", &[]).err(), Some(403), "it is not the node's open probe");
+    assert_eq!(read(&mut connect(http, "/guests/live?a=1", &[]).unwrap()), "/guests/live?a=1");
+    runtime.block_on(node.stop());
+}
+
+/// Opens a socket whose handler never reads, and sends it this many messages.
+fn lurk_after(http: SocketAddr, messages: usize) -> Client {
+    let mut client = connect(http, "/lurk", &[]).unwrap();
+    (0..messages).for_each(|_| client.send(Frame::text("unread")).unwrap());
+    client
+}
+
+#[test]
+fn unread_messages_hide_no_ping_no_close_and_no_silence() {
+    if own_process::has_passed() {
+        return;
+    }
+    let runtime = Runtime::new().unwrap();
+    let (node, http) = start(&runtime, |builder| builder);
+
+    let mut client = lurk_after(http, 3);
+    client.send(Frame::Ping("there?".into())).unwrap();
+    wait_until(|| matches!(client.read().unwrap(), Frame::Pong(_)));
+    client.close(None).unwrap();
+    wait_until(|| matches!(client.read().unwrap(), Frame::Close(None)));
+
+    let mut frames = Vec::new();
+    lurk_after(http, 3).get_mut().read_to_end(&mut frames).unwrap();
+    assert!(frames.ends_with(b"the client has not answered a ping"));
+
+    assert_eq!(read(&mut lurk_after(http, 300)), "1009");
+    runtime.block_on(node.stop());
+}
+
+#[test]
+fn a_late_handler_gets_all_messages_that_precede_a_close() {
+    if own_process::has_passed() {
+        return;
+    }
+    let runtime = Runtime::new().unwrap();
+    let (counted, count) = std::sync::mpsc::channel();
+    let late = async move |upgrade: SocketUpgrade| {
+        upgrade.on_upgrade(async move |mut socket| {
+            tokio::time::sleep(2 * SECOND).await;
+            let mut messages = 0;
+            while socket.recv().await.is_some() {
+                messages += 1;
+            }
+            counted.send(messages).unwrap();
+        })
+    };
+    let (node, http) = start(&runtime, |builder| builder.routes(Router::new().route("/late", get(late))));
+
+    let mut client = connect(http, "/late", &[]).unwrap();
+    (0..20).for_each(|_| client.send(Frame::text("unread")).unwrap());
+    client.close(None).unwrap();
+    assert_eq!(count.recv_timeout(PATIENCE), Ok(20));
+    runtime.block_on(node.stop());
+}
+
+#[test]
+fn the_close_code_names_what_is_wrong_with_a_frame() {
+    if own_process::has_passed() {
+        return;
+    }
+    let runtime = Runtime::new().unwrap();
+    let (node, http) = start(&runtime, |builder| builder);
+    let answer_to = |path: &str, frame: &[u8]| {
+        let mut client = connect(http, path, &[]).unwrap();
+        client.get_mut().write_all(frame).unwrap();
+        read(&mut client)
+    };
+
+    // The head of a long frame is enough, so the node has set no memory aside for it.
+    let head_of = |len: u64| [&[0x82, 0xff][..], &len.to_be_bytes(), &[0; 4]].concat();
+    assert_eq!(answer_to("/talk", &head_of(14 << 20)), "1009");
+    assert_eq!(answer_to("/measure", &head_of(5 << 20)), "1009");
+    assert_eq!(answer_to("/measure", &[head_of(2 << 20), vec![0; 2 << 20]].concat()), "2097152");
+    assert_eq!(answer_to("/talk", &[0x81, 0x81, 0, 0, 0, 0, 0xff]), "1007");
+    assert_eq!(answer_to("/talk", &[0x83, 0x80, 0, 0, 0, 0]), "1002");
+    runtime.block_on(node.stop());
 }
 
 #[test]
