@@ -23,7 +23,7 @@ pub use self::begun::{Begun, Progress};
 pub use self::cast_pace::CastPace;
 pub use self::durations::Durations;
 pub use self::last_resort::LastResort;
-pub use self::limit::{Limit, Request, Size, Tenant, TenantLoad, Ticket, Totals};
+pub use self::limit::{Limit, Request, Size, Sort, Tenant, TenantLoad, Ticket, Totals};
 pub use self::mailbox::{Admission, Call};
 pub use self::slices::Slices;
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep_until};
-use tumen_core::admission::{Request, Tenant, overdue_after};
+use tumen_core::admission::{Request, Sort, Tenant, overdue_after};
 use tumen_core::call_chain::CallChain;
 
 use super::backlog::Backlog;
@@ -68,7 +68,7 @@ impl Claim {
         Self {
             limit: Arc::clone(&method.limit),
             method: Some(Arc::clone(method)),
-            request: Request { tenant, depth: callers.holders(), work: callers.work() },
+            request: Request { tenant, depth: callers.holders(), work: callers.work(), sort: Sort::Handler },
             is_nested: !callers.actors().is_empty(),
             backlog: Arc::clone(backlog),
         }

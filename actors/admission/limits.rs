@@ -10,7 +10,9 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tumen_core::SortedMap;
-use tumen_core::admission::{Durations, Request, Size, Tenant, Work};
+use tumen_core::admission::{Durations, Request, Size, Sort, Tenant, Work};
+use tumen_core::entities::effects::Tenants;
+use tumen_core::entities::split_id;
 use tumen_core::partitions::request::MessageId;
 
 pub(crate) use self::last_resorts::{LastResorts, Watch};
@@ -34,6 +36,7 @@ pub struct Limits {
 }
 
 /// A limit that the application declares.
+#[derive(Debug)]
 pub struct DeclaredLimit {
     /// Its name.
     pub name: String,
@@ -143,9 +146,16 @@ impl DeclaredLimit {
         catch_unwind(|| Tenant::Named(tenant_of_key(key).into())).ok()
     }
 
-    /// Returns the request of a cast, a timer, a sent message or an effect.
+    /// Returns the request of a cast, a timer or a sent message.
     pub(crate) fn request_without_caller(&self, key: Option<&str>) -> Request {
-        Request { tenant: self.tenant(key, None).unwrap_or(Tenant::Background), depth: 0, work: Work::New }
+        let tenant = self.tenant(key, None).unwrap_or(Tenant::Background);
+        Request { tenant, depth: 0, work: Work::New, sort: Sort::Handler }
+    }
+}
+
+impl Tenants for DeclaredLimit {
+    fn of_entity(&self, id: &str) -> Tenant {
+        self.request_without_caller(split_id(id).map(|(_, key)| key)).tenant
     }
 }
 

@@ -7,7 +7,8 @@
 //! 3. `reader` reads the events behind the cursor for that attempt. Until then, it keeps them from being trimmed.
 //! 4. After a success, `cursors` advances the cursor, or ends it if nothing is left.
 //!
-//! A new projection, or a higher version, owes all entities a start. `rebuild` gives them cursors, a few at a time.
+//! A new projection, or a higher version, owes all entities a start. `rebuild` gives them cursors, a few at a time, and a
+//! write gives its entity one at once.
 
 pub(crate) mod cursors;
 pub(crate) mod reader;

@@ -1,8 +1,12 @@
 //! A concurrency limit with fair queueing. Each tenant has a queue, and a free permit goes to:
 //!
 //! 1. a nested call of a permit's holder, the deepest first, and then to begun work;
-//! 2. the tenant that holds the fewest permits;
-//! 3. the tenant that has waited longest for its turn.
+//! 2. any other work before a rebuild;
+//! 3. the tenant that holds the fewest permits;
+//! 4. the tenant that has waited longest for its turn.
+//!
+//! A permit can't be taken back, so taking turns is not enough: attempts that hang would soon have all. Therefore effects leave a
+//! part to calls, and rebuilds a part to other effects. Handlers and effects wait in two *lines*, so that one can pass the other.
 //!
 //! All holders may be waiting for nested calls that need a permit too, on any node and of any limit. So a nested call also
 //! gets a permit beyond the size if no call of its depth holds one. The deepest waiting call therefore never waits for ever.
@@ -15,6 +19,9 @@ use std::time::Duration;
 use super::{Depths, Durations, Work};
 use crate::time::Moment;
 
+const HANDLERS: usize = 0;
+const EFFECTS: usize = 1;
+
 /// The permits of one limit on one node, and the requests that wait. `T` identifies a request.
 #[derive(Debug)]
 pub struct Limit<T> {
@@ -22,8 +29,10 @@ pub struct Limit<T> {
     permits: Permits,
     /// Only tenants that hold a permit or wait for one.
     tenants: BTreeMap<Tenant, Share<T>>,
-    /// The tenants that wait and may hold a further permit, the next one first.
-    turns: BTreeMap<Turn, Tenant>,
+    /// For each line, the tenants that wait and may hold a further permit, the next one first.
+    turns: [BTreeMap<Turn, Tenant>; 2],
+    /// True if effects have to leave permits to calls.
+    has_calls: bool,
     waiting: u32,
     /// Rises with each request and each turn.
     number: u64,
@@ -60,6 +69,20 @@ pub struct Request {
     pub depth: u8,
     /// What its refusal would cost.
     pub work: Work,
+    /// What needs the permit.
+    pub sort: Sort,
+}
+
+/// What needs a permit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Sort {
+    /// The handler of a call, a cast, a timer or a sent message.
+    #[default]
+    Handler,
+    /// An attempt of an effect or a projection.
+    Effect,
+    /// An attempt of a projection that starts over with an entity which nobody has written since.
+    Rebuild,
 }
 
 /// The place of a request in its tenant's queue.
@@ -67,6 +90,7 @@ pub struct Request {
 pub struct Ticket {
     priority: Priority,
     number: u64,
+    line: usize,
 }
 
 /// What a limit has done since its creation.
@@ -97,6 +121,7 @@ pub struct TenantLoad {
 struct Priority {
     depth: Reverse<u8>,
     is_begun: Reverse<bool>,
+    is_rebuild: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,26 +129,31 @@ struct Turn {
     priority: Priority,
     running: u32,
     number: u64,
+    /// It orders the two lines of one tenant.
+    first: Ticket,
 }
 
 /// The permits that all tenants hold, or one.
 #[derive(Debug, Default)]
 struct Permits {
     running: u32,
+    /// Number of those that effects hold, rebuilds included.
+    effects: u32,
+    rebuilds: u32,
     depths: Depths,
-    /// Time for which the last ones were held.
+    /// Time for which the last handlers have held one.
     held: Durations,
 }
 
 #[derive(Debug)]
 struct Share<T> {
     permits: Permits,
-    /// Each request with the time at which it was made.
-    queue: BTreeMap<Ticket, (T, Moment)>,
+    /// For each line, the requests with the times at which they were made.
+    queues: [BTreeMap<Ticket, (T, Moment)>; 2],
     /// The limit's number at the tenant's last turn.
     served_at: u64,
-    /// Its key among the turns.
-    turn: Option<Turn>,
+    /// Its keys among the turns.
+    turns: [Option<Turn>; 2],
 }
 
 impl<T> Limit<T> {
@@ -133,12 +163,18 @@ impl<T> Limit<T> {
             size,
             permits: Permits::default(),
             tenants: BTreeMap::new(),
-            turns: BTreeMap::new(),
+            turns: Default::default(),
+            has_calls: false,
             waiting: 0,
             number: 0,
             totals: Totals::default(),
             totals_at: Moment::ZERO,
         }
+    }
+
+    /// Lets effects leave a part of the permits to calls. It must precede all requests.
+    pub const fn expect_calls(&mut self) {
+        self.has_calls = true;
     }
 
     /// Changes the size. The holders of surplus permits keep them.
@@ -152,17 +188,21 @@ impl<T> Limit<T> {
     /// Queues a request, until [`Self::grant_next`] returns it or it is [withdrawn](Self::withdraw).
     pub fn push(&mut self, now: Moment, request: &Request, item: T) -> Ticket {
         self.number += 1;
-        let priority =
-            Priority { depth: Reverse(request.depth), is_begun: Reverse(request.work == Work::Begun) };
-        let ticket = Ticket { priority, number: self.number };
+        let priority = Priority {
+            depth: Reverse(request.depth),
+            is_begun: Reverse(request.work == Work::Begun),
+            is_rebuild: request.sort == Sort::Rebuild,
+        };
+        let line = if request.sort == Sort::Handler { HANDLERS } else { EFFECTS };
+        let ticket = Ticket { priority, number: self.number, line };
 
         let share = self.tenants.entry(request.tenant.clone()).or_insert_with(|| Share {
             permits: Permits::default(),
-            queue: BTreeMap::new(),
+            queues: Default::default(),
             served_at: ticket.number,
-            turn: None,
+            turns: [None; 2],
         });
-        share.queue.insert(ticket, (item, now));
+        share.queues[line].insert(ticket, (item, now));
         self.waiting += 1;
         self.update_turn(&request.tenant);
         ticket
@@ -170,27 +210,26 @@ impl<T> Limit<T> {
 
     /// Removes a request that waits.
     pub fn withdraw(&mut self, tenant: &Tenant, ticket: Ticket) {
-        let removed = self.tenants.get_mut(tenant).and_then(|share| share.queue.remove(&ticket));
+        let removed =
+            self.tenants.get_mut(tenant).and_then(|share| share.queues[ticket.line].remove(&ticket));
         self.waiting -= u32::from(removed.is_some());
         self.update_turn(tenant);
     }
 
     /// Returns the next request that gets a permit. [`Self::release`] must follow for it.
     pub fn grant_next(&mut self, now: Moment) -> Option<T> {
-        let (turn, tenant) = self.turns.first_key_value()?;
-        let depth = turn.priority.depth.0;
-        if !self.permits.has_room(self.size.concurrent, depth) {
-            return None;
-        }
+        let firsts = self.turns.iter().filter_map(BTreeMap::first_key_value);
+        let (turn, tenant) = firsts.filter(|(turn, _)| self.has_room(turn.first)).min()?;
+        let ticket = turn.first;
         let tenant = tenant.clone();
         self.advance_totals(now);
 
         let share = self.tenants.get_mut(&tenant)?;
-        let (_, (item, asked_at)) = share.queue.pop_first()?;
+        let (item, asked_at) = share.queues[ticket.line].remove(&ticket)?;
         self.number += 1;
         share.served_at = self.number;
-        share.permits.add(depth);
-        self.permits.add(depth);
+        share.permits.add(ticket);
+        self.permits.add(ticket);
 
         self.waiting -= 1;
         self.totals.granted += 1;
@@ -202,9 +241,9 @@ impl<T> Limit<T> {
     /// Takes back a permit that was held for this time.
     pub fn release(&mut self, now: Moment, request: &Request, held: Duration) {
         self.advance_totals(now);
-        self.permits.remove(request.depth, held);
+        self.permits.remove(request, held);
         if let Some(share) = self.tenants.get_mut(&request.tenant) {
-            share.permits.remove(request.depth, held);
+            share.permits.remove(request, held);
         }
         self.update_turn(&request.tenant);
     }
@@ -214,7 +253,7 @@ impl<T> Limit<T> {
         self.totals.refused += 1;
     }
 
-    /// Returns a low estimate of the wait of the request that was queued last. It counts the tenant's own queue, and one turn
+    /// Returns a low estimate of the wait of the request that was queued last. It counts the tenant's own handlers, and one turn
     /// of each other tenant. So the tenant with the longest queue is the first whose calls would be late.
     pub fn expected_wait(&self, tenant: &Tenant, ticket: Ticket) -> Duration {
         let Some(share) = self.tenants.get(tenant) else { return Duration::ZERO };
@@ -224,8 +263,8 @@ impl<T> Limit<T> {
 
         let held = self.permits.held.usual();
         let own_held = share.permits.held.usual();
-        let own = own_held * (share.queue.len() as u32).saturating_sub(1);
-        let others = held * (self.turns.len() as u32 - u32::from(share.turn.is_some()));
+        let own = own_held * (share.queues[HANDLERS].len() as u32).saturating_sub(1);
+        let others = held * (self.turns[HANDLERS].len() as u32 - u32::from(share.turns[HANDLERS].is_some()));
 
         // The present holders may be about to end, and the requests ahead then begin together.
         let among_all = ((own + others) / self.size.concurrent.max(1)).saturating_sub(held);
@@ -233,7 +272,7 @@ impl<T> Limit<T> {
         among_all.max(among_own)
     }
 
-    /// The time for which a tenant has usually held a permit, since it last had no work.
+    /// The time for which a tenant's handlers have usually held a permit, since it last had no work.
     pub fn usually_held_by(&self, tenant: &Tenant) -> Duration {
         self.tenants.get(tenant).map_or(Duration::ZERO, |share| share.permits.held.usual())
     }
@@ -265,8 +304,15 @@ impl<T> Limit<T> {
         self.tenants.iter().map(|(tenant, share)| TenantLoad {
             tenant: tenant.clone(),
             running: share.permits.running,
-            waiting: share.queue.len() as u32,
+            waiting: share.queues.iter().map(|queue| queue.len() as u32).sum(),
         })
+    }
+
+    fn has_room(&self, ticket: Ticket) -> bool {
+        let size = self.size.concurrent;
+        let for_effects = if self.has_calls { most_of(size) } else { size };
+        self.permits.has_room(ticket, size, for_effects)
+            && (!ticket.priority.is_rebuild || self.permits.rebuilds < most_of(for_effects))
     }
 
     fn advance_totals(&mut self, now: Moment) {
@@ -277,21 +323,33 @@ impl<T> Limit<T> {
     /// Puts a tenant whose queue or permits have changed at its place among the turns.
     fn update_turn(&mut self, tenant: &Tenant) {
         let Some(share) = self.tenants.get_mut(tenant) else { return };
-        if let Some(turn) = share.turn.take() {
-            self.turns.remove(&turn);
+        let size = self.size.of_tenant();
+        // No call has the tenant `Background`.
+        let for_effects = if self.has_calls && *tenant != Tenant::Background { most_of(size) } else { size };
+        let running = share.permits.running;
+
+        for line in [HANDLERS, EFFECTS] {
+            if let Some(turn) = share.turns[line].take() {
+                self.turns[line].remove(&turn);
+            }
+            if let Some((&first, _)) = share.queues[line].first_key_value()
+                && share.permits.has_room(first, size, for_effects)
+            {
+                let turn = Turn { priority: first.priority, running, number: share.served_at, first };
+                share.turns[line] = Some(turn);
+                self.turns[line].insert(turn, tenant.clone());
+            }
         }
 
-        let running = share.permits.running;
-        match share.queue.first_key_value().map(|(ticket, _)| ticket.priority) {
-            Some(priority) if share.permits.has_room(self.size.of_tenant(), priority.depth.0) => {
-                let turn = Turn { priority, running, number: share.served_at };
-                share.turn = Some(turn);
-                self.turns.insert(turn, tenant.clone());
-            }
-            None if running == 0 => _ = self.tenants.remove(tenant),
-            Some(_) | None => {}
+        if running == 0 && share.queues.iter().all(BTreeMap::is_empty) {
+            self.tenants.remove(tenant);
         }
     }
+}
+
+/// Returns three quarters of these permits, and at least one.
+fn most_of(permits: u32) -> u32 {
+    (permits - permits.div_ceil(4)).max(1)
 }
 
 impl Size {
@@ -301,18 +359,26 @@ impl Size {
 }
 
 impl Permits {
-    const fn has_room(&self, size: u32, depth: u8) -> bool {
-        self.running < size || depth > self.depths.deepest()
+    const fn has_room(&self, ticket: Ticket, size: u32, for_effects: u32) -> bool {
+        let is_within_part = ticket.line == HANDLERS || self.effects < for_effects;
+        (self.running < size && is_within_part) || ticket.priority.depth.0 > self.depths.deepest()
     }
 
-    fn add(&mut self, depth: u8) {
+    fn add(&mut self, ticket: Ticket) {
         self.running += 1;
-        self.depths.add(depth);
+        self.effects += u32::from(ticket.line == EFFECTS);
+        self.rebuilds += u32::from(ticket.priority.is_rebuild);
+        self.depths.add(ticket.priority.depth.0);
     }
 
-    fn remove(&mut self, depth: u8, held: Duration) {
+    fn remove(&mut self, request: &Request, held: Duration) {
         self.running -= 1;
-        self.depths.remove(depth);
-        self.held.add(held);
+        self.effects -= u32::from(request.sort != Sort::Handler);
+        self.rebuilds -= u32::from(request.sort == Sort::Rebuild);
+        self.depths.remove(request.depth);
+        // An attempt that has hung says nothing about the wait of a call, which doesn't need its permit.
+        if request.sort == Sort::Handler {
+            self.held.add(held);
+        }
     }
 }

@@ -15,7 +15,7 @@ mod requests;
 use std::time::Duration;
 
 pub use self::cancellation::Cancellation;
-pub use self::fairness::Rank;
+pub use self::fairness::{Rank, Tenants};
 pub use self::ledger::{Effect, Ledger};
 pub use self::requests::{AttemptId, EMIT, Emission, REPORT, STARTER_DELETED};
 pub use super::messages::EFFECT_PREFIX as PREFIX;

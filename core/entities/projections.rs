@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | [`Registration`] | [`MARKS`](super::messages::MARKS), under `projection:` and the name | while the partition follows the projection |
 //! | [`Cursor`] | the body of the entity's one effect | while the entity has unread changes |
-//! | an *owed* entity | its id is a key of [`owed_collection`] | until a round lets the projection start over with it |
+//! | an *owed* entity | its id is a key of [`owed_collection`] | until a round or a write lets the projection start over with it |
 //!
 //! So an entity whose changes are all read stores nothing.
 
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::cursor::{Change, Cursor, Delivered, Unread, next_position};
 use super::indexes;
-use crate::ids::Epoch;
+use crate::ids::{Epoch, NodeName};
 use crate::partitions::request::MessageId;
 use crate::table::{CollectionId, Row};
 use crate::wire::StableHasher;
@@ -69,12 +69,22 @@ pub struct ProjectionInfo {
     pub from_state: bool,
     /// False if the node acts as if its program lacked it.
     pub enabled: bool,
+    /// Returns whether the program can read this stored event.
+    pub can_read: fn(&[u8]) -> bool,
 }
 
 impl ProjectionInfo {
     /// A projection without options.
     pub const fn new(name: &'static str) -> Self {
-        Self { name, version: 0, batch: 500, max_unread: 100_000, from_state: false, enabled: true }
+        Self {
+            name,
+            version: 0,
+            batch: 500,
+            max_unread: 100_000,
+            from_state: false,
+            enabled: true,
+            can_read: |_| true,
+        }
     }
 }
 
@@ -116,6 +126,17 @@ impl Registration {
     pub fn start_over(&mut self) {
         self.started_until = Some(String::new());
     }
+}
+
+/// A projection that some member has, and that a primary lacks. So that node owes it all its changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Missing {
+    /// The name of its effect.
+    pub name: String,
+    /// The primary.
+    pub node: NodeName,
+    /// Time since which this is known.
+    pub since: UnixMillis,
 }
 
 /// How far a projection is behind, in one partition or in several.

@@ -148,7 +148,10 @@ async fn start_node(
     let overseer = runtime.lease_guard().overseer();
     overseer.name_messages(application.message_names.iter().flatten().copied());
     overseer.callers().set_ending_methods(&application.ending_methods);
-    let limits = application.limits.into_iter().map(|(name, limit)| limit.declare(name)).collect();
+    let limits: Vec<_> = application.limits.into_iter().map(|(name, limit)| limit.declare(name)).collect();
+    for limit in limits.iter().filter(|limit| application.limits_of_methods.contains(&&*limit.name)) {
+        limit.permits.expect_calls();
+    }
     overseer.limits().declare(limits, &application.limited);
     runtime.log_last_crash();
     callback_guard.report_to(overseer);

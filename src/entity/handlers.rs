@@ -153,7 +153,8 @@ impl<E: Entity> EntityHandlers<E> {
     #[doc(hidden)]
     #[must_use]
     pub fn projection<P: Projection<Entity = E>>(mut self) -> Self {
-        let (info, _) = P::options();
+        let (mut info, _) = P::options();
+        info.can_read = projections::can_read::<P>;
         if info.enabled {
             self.effects.push(projections::kind_of::<P>);
             self.projections.push(info);

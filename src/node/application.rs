@@ -30,6 +30,8 @@ pub(crate) struct Application {
     pub(crate) limits: Vec<(String, Limit)>,
     /// The name of each handled message and of each effect, with that of its limit.
     pub(crate) limited: Vec<(&'static str, Option<&'static str>)>,
+    /// The limits that a method names, and not only effects.
+    pub(crate) limits_of_methods: Vec<&'static str>,
     /// True if the node sends messages as it does beside members without movable ids, for a test.
     pub(crate) always_sends_paths: bool,
     pub(crate) hidden_feature: Option<Feature>,
@@ -59,6 +61,7 @@ impl Application {
             ending_methods: Vec::new(),
             limits: Vec::new(),
             limited: Vec::new(),
+            limits_of_methods: Vec::new(),
             always_sends_paths: false,
             hidden_feature: None,
             providers: Providers::new(),
@@ -84,6 +87,7 @@ impl Application {
             self.ending_methods.extend(entry.ends_with_caller.then_some(entry.id));
             if entry.id == MessageId::of(entry.name) {
                 self.limited.push((entry.name, entry.limit));
+                self.limits_of_methods.extend(entry.limit);
             }
         }
     }

@@ -1,9 +1,13 @@
 //! Compares load shedding with doing nothing, on workloads that follow from a seed.
 //!
-//! A tenant whose calls all succeed without shedding, with a fifth of their time to spare, must lose none with it.
+//! A tenant whose calls all succeed without shedding, with a fifth of their time to spare, must lose none with it. All
+//! tenants together must gain from it. Some workloads also have [`background`] work, whose rule holds in both cases.
+
+mod background;
 
 use std::cell::RefCell;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
@@ -14,6 +18,7 @@ use tumen::testing::TestCluster;
 use tumen_core::random::SeededRng;
 use tumen_harness::storm_seeds;
 
+use self::background::{Background, Pool};
 use crate::SECOND;
 
 const MILLI: Duration = Duration::from_millis(1);
@@ -30,6 +35,7 @@ struct Workload {
     nodes: usize,
     pool_sizes: Vec<usize>,
     tenants: Vec<Tenant>,
+    background: Background,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -144,11 +150,20 @@ async fn a_tenant_with_time_to_spare_loses_no_call_to_shedding() {
     let mut protected = 0;
     let mut answers_without = 0;
     let mut answers_with = 0;
+    let mut background_jobs = 0;
 
     for seed in storm_seeds(1, 100) {
         let workload = Workload::draw(seed);
-        let without = workload.run(seed, false).await;
-        let with = workload.run(seed, true).await;
+        let (without, background_without) = workload.run(seed, false).await;
+        let (with, background_with) = workload.run(seed, true).await;
+
+        match background_without.and(background_with) {
+            Ok(jobs) => background_jobs += jobs,
+            Err(violation) => {
+                eprintln!("seed {seed}: {violation} in {:?}", workload.background);
+                failed_seeds.push(seed);
+            }
+        }
 
         for ((tenant, without), with) in workload.tenants.iter().zip(without).zip(with) {
             let has_time_to_spare = without.early == tenant.calls;
@@ -164,7 +179,20 @@ async fn a_tenant_with_time_to_spare_loses_no_call_to_shedding() {
 
     failed_seeds.dedup();
     eprintln!("{protected} tenants had time to spare; {answers_with} answers against {answers_without}");
+    eprintln!("{background_jobs} jobs have run in the background");
     assert!(failed_seeds.is_empty(), "{} seeds have failed: {failed_seeds:?}", failed_seeds.len());
+    assert!(answers_with > answers_without + answers_without / 100, "shedding has gained less than 1 %");
+}
+
+/// The test above has only one seed unless it runs long.
+#[tokio::test]
+async fn background_work_takes_turns() {
+    for seed in [4, 6, 12] {
+        let mut workload = Workload::draw(seed);
+        workload.tenants.clear();
+        let (_, jobs) = workload.run(seed, true).await;
+        assert!(jobs.as_ref().is_ok_and(|jobs| *jobs > 0), "seed {seed}: {jobs:?} in {workload:?}");
+    }
 }
 
 impl Workload {
@@ -175,15 +203,14 @@ impl Workload {
             nodes: *random.pick(&[1, 2]),
             pool_sizes: (0..=count).map(|_| *random.pick(&[1, 5, 20])).collect(),
             tenants: (0..count).map(|number| Tenant::draw(number, &mut random)).collect(),
+            background: Background::draw(&mut random),
         }
     }
 
-    async fn run(&self, seed: u64, sheds: bool) -> Vec<Tally> {
-        let setup = |node: tumen::Builder| {
-            let node = node.partitions(4).register::<AnEntity>().register::<Inner>().register::<AWorker>();
-            node.register::<AChild>().shards::<AChild>("set", 16, ())
-        };
-        let cluster = TestCluster::new(self.nodes).seed(seed).start(setup).await;
+    /// Also returns the result of [`Background::run`].
+    async fn run(&self, seed: u64, sheds: bool) -> (Vec<Tally>, Result<usize, String>) {
+        let pools: Vec<Pool> = (0..self.nodes).map(|_| self.background.new_pool()).collect();
+        let cluster = self.start(seed, &pools).await;
         cluster.wait_for_shards().await;
         cluster.node(0).admin().set_shedding(None, sheds).await.unwrap();
         POOLS.set(self.pool_sizes.iter().map(|size| Arc::new(Semaphore::new(*size))).collect());
@@ -198,8 +225,10 @@ impl Workload {
             }
         }
 
+        let (answers, background) =
+            tokio::join!(biased; calls.join_all(), self.background.run(&cluster, &pools));
         let mut tallies = vec![Tally::default(); self.tenants.len()];
-        for (tenant, answered_after) in calls.join_all().await {
+        for (tenant, answered_after) in answers {
             let tally = &mut tallies[tenant.number];
             match answered_after {
                 Some(took) if took <= tenant.deadline * 4 / 5 => tally.early += 1,
@@ -207,7 +236,33 @@ impl Workload {
                 None => tally.failed += 1,
             }
         }
-        tallies
+        (tallies, background)
+    }
+
+    /// A rebuild needs a deploy that adds the projection.
+    async fn start(&self, seed: u64, pools: &[Pool]) -> TestCluster {
+        let program = |projects| {
+            let add_background = self.background.program(projects);
+            let pools = pools.to_vec();
+            let starts = AtomicUsize::new(0);
+            move |node: tumen::Builder| {
+                // Each node starts once with each program.
+                let node = add_background(node, &pools[starts.fetch_add(1, Ordering::Relaxed)]);
+                let node =
+                    node.partitions(4).register::<AnEntity>().register::<Inner>().register::<AWorker>();
+                node.register::<AChild>().shards::<AChild>("set", 16, ())
+            }
+        };
+        let cluster = TestCluster::new(self.nodes).seed(seed);
+        if !self.background.has_rebuild() {
+            return cluster.start(program(true)).await;
+        }
+
+        let cluster = cluster.disks().start(program(false)).await;
+        self.background.prepare(&cluster.node(0)).await;
+        cluster.deploy(program(true));
+        cluster.rolling_restart().await;
+        cluster
     }
 }
 

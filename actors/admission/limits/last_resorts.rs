@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tumen_core::admission::{LastResort, Request, Tenant, Work};
+use tumen_core::admission::{LastResort, Request, Sort, Tenant, Work};
 use tumen_core::call_chain::CallChain;
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::{Moment, SortedMap};
@@ -66,7 +66,7 @@ impl LastResorts {
         };
 
         let tenant = callers.identity().cloned().map_or(Tenant::Anonymous, Tenant::Named);
-        let permit = limit.request(Request { tenant, depth: 0, work: Work::New });
+        let permit = limit.request(Request { tenant, depth: 0, work: Work::New, sort: Sort::Handler });
         if !permit.is_granted() {
             limit.count_refusal();
             return Err(CallError::Overloaded);

@@ -8,7 +8,7 @@ use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::Moment;
-use tumen_core::admission::{Limit, Request, Size, Tenant, TenantLoad, Ticket, Totals};
+use tumen_core::admission::{Limit, Request, Size, TenantLoad, Ticket, Totals};
 use tumen_core::sorting::SharedSort;
 
 /// Rates are those of the last one to two windows.
@@ -65,6 +65,15 @@ impl ConcurrencyLimit {
     pub(crate) fn new(size: Size) -> Arc<Self> {
         let state = State { limit: Limit::new(size), windows: [(Moment::ZERO, Totals::default()); 2] };
         Arc::new(Self { origin: Instant::now(), state: Mutex::new(state) })
+    }
+
+    /// See [`Limit::expect_calls`].
+    pub fn expect_calls(&self) {
+        self.state.lock().limit.expect_calls();
+    }
+
+    pub(crate) fn size(&self) -> Size {
+        self.state.lock().limit.size()
     }
 
     /// Changes its size.
@@ -195,10 +204,6 @@ impl Permit {
                 self.ticket = limit.push(now, &self.request, Arc::clone(&self.waiter));
             }
         });
-    }
-
-    pub(crate) const fn tenant(&self) -> &Tenant {
-        &self.request.tenant
     }
 
     pub(super) const fn depth(&self) -> u8 {

@@ -1,21 +1,29 @@
 //! One partition's requests for its node's permits to run a kind of effect.
+//!
+//! ```text
+//!  a tenant has a ready effect ─▶ a permit of its rank ─▶ one of its kind ─▶ one of the declared limit ─▶ attempt
+//! ```
+//!
+//! Each tenant asks for one effect of each rank, and the limits decide whose turn it is. So neither a tenant nor a partition with
+//! many effects starves the others.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use tumen_core::admission::{Request, Tenant, Work};
-use tumen_core::entities::effects::{EffectPolicy, Rank};
+use tumen_core::admission::{Request, Size, Sort, Tenant, Work};
+use tumen_core::entities::effects::{Effect, EffectPolicy, Ledger, Rank};
 use tumen_core::entities::messages::Letter;
 use tumen_core::entities::split_id;
 
-use crate::admission::limits::{Limits, Permit};
+use crate::admission::limits::{DeclaredLimit, Limits, Permit};
 use crate::entities::{EffectKind, EntityKind, EntityKinds};
 
 pub(super) struct Queue {
     /// `None`: this program has no such effect.
     code: Option<(Arc<EntityKind>, Arc<EffectKind>)>,
-    /// Only one effect of each rank asks, so a partition with many doesn't starve the others.
-    asking: [Permits; 3],
+    /// For each rank, the tenants that may have a ready effect, in the order of their last turns.
+    lines: [VecDeque<(Tenant, Permits)>; Rank::ALL.len()],
 }
 
 /// The permits of one attempt, in the order in which it asks for them.
@@ -40,7 +48,7 @@ impl Queue {
             let kind = entity.effects.iter().find(|kind| kind.name == name)?;
             Some((Arc::clone(entity), Arc::clone(kind)))
         });
-        Self { code, asking: Default::default() }
+        Self { code, lines: Default::default() }
     }
 
     pub(super) fn is_projection(&self) -> bool {
@@ -54,40 +62,57 @@ impl Queue {
         Self::new(kinds, split_id(effect.from).unwrap_or_default().0, effect.name)
     }
 
-    /// Waits for the permits of this effect's next attempt. `None`: this program has no such effect.
+    /// Waits until an effect of this rank has its permits. It has no turn if this program has no such effect. `index` is that
+    /// of the kind in the ledger.
     pub(super) fn poll_turn(
         &mut self,
+        ledger: &mut Ledger,
+        index: usize,
         rank: Rank,
-        effect: &Letter<'_>,
         limits: &Limits,
         cx: &Context<'_>,
-    ) -> Poll<Option<Turn>> {
-        let Some((entity, kind)) = &self.code else { return Poll::Ready(None) };
-        let permits = &mut self.asking[rank as usize];
-        let any = || Request { tenant: Tenant::Background, depth: 0, work: Work::New };
-        ready!(
-            permits.of_rank.get_or_insert_with(|| kind.rank_permits[rank as usize].request(any())).poll(cx)
-        );
-        ready!(permits.of_kind.get_or_insert_with(|| kind.permits.request(any())).poll(cx));
+    ) -> Poll<(Effect, Option<Turn>)> {
+        let policy = self.policy();
+        let limit = self.limit(limits);
+        let line = &mut self.lines[rank as usize];
+        line.extend(ledger.take_new_tenants(index, rank).map(|tenant| (tenant, Permits::default())));
 
-        if let Some(limit) = kind.policy.limit.and_then(|name| limits.named(name)) {
-            let request = limit.request_without_caller(split_id(effect.from).map(|(_, key)| key));
-            // Another effect may have become the next one during the wait.
-            drop(permits.declared.take_if(|permit| *permit.tenant() != request.tenant));
-            ready!(permits.declared.get_or_insert_with(|| limit.permits.request(request)).poll(cx));
+        let mut place = 0;
+        // No further tenant could get a permit of the rank, so each event polls only these.
+        while place < line.len().min(policy.concurrency.into()) {
+            let (tenant, permits) = &mut line[place];
+            // A tenant asks only if it has an effect. That may change during the wait, so the ledger picks it afterwards.
+            let may_ask =
+                permits.of_rank.is_some() || ledger.next_turn(index, rank, tenant, &policy).is_some();
+            if may_ask
+                && let Some((_, kind)) = &self.code
+                && permits.poll(kind, limit, rank, tenant, cx).is_pending()
+            {
+                place += 1;
+                continue;
+            }
+
+            let Some((tenant, permits)) = line.remove(place) else { break };
+            if let Some(effect) = ledger.next_turn(index, rank, &tenant, &policy) {
+                line.push_back((tenant, Permits::default()));
+                let turn = self.code.clone().map(|(entity, kind)| Turn { entity, kind, permits });
+                return Poll::Ready((effect.clone(), turn));
+            }
         }
-
-        let permits = std::mem::take(permits);
-        Poll::Ready(Some(Turn { entity: Arc::clone(entity), kind: Arc::clone(kind), permits }))
+        Poll::Pending
     }
 
     /// A limit grants a permit to a waiting request even if nobody polls that any more.
     pub(super) fn stop_asking(&mut self) {
-        self.asking = Default::default();
+        let asking = self.policy().concurrency.into();
+        for (_, permits) in self.lines.iter_mut().flat_map(|line| line.iter_mut().take(asking)) {
+            *permits = Permits::default();
+        }
     }
 
-    pub(super) fn stop_asking_for(&mut self, rank: Rank) {
-        self.asking[rank as usize] = Permits::default();
+    /// The declared limit that its kind names.
+    pub(super) fn limit<'a>(&self, limits: &'a Limits) -> Option<&'a Arc<DeclaredLimit>> {
+        limits.named(self.kind()?.policy.limit?)
     }
 
     pub(crate) fn kind(&self) -> Option<&EffectKind> {
@@ -96,5 +121,33 @@ impl Queue {
 
     pub(crate) fn policy(&self) -> EffectPolicy {
         self.kind().map_or(EffectPolicy::DEFAULT, |kind| kind.policy)
+    }
+}
+
+impl Permits {
+    fn poll(
+        &mut self,
+        kind: &EffectKind,
+        limit: Option<&Arc<DeclaredLimit>>,
+        rank: Rank,
+        tenant: &Tenant,
+        cx: &Context<'_>,
+    ) -> Poll<()> {
+        let request = |sort| Request { tenant: tenant.clone(), depth: 0, work: Work::New, sort };
+        let of_rank = self.of_rank.get_or_insert_with(|| {
+            let permits = &kind.rank_permits[rank as usize];
+            // A tenant that waits for its own part of the declared limit would otherwise collect all permits of the kind.
+            if let Some(limit) = limit {
+                permits.resize(Size { per_tenant: limit.permits.size().per_tenant, ..permits.size() });
+            }
+            permits.request(request(Sort::Effect))
+        });
+        ready!(of_rank.poll(cx));
+
+        let sort = if rank == Rank::Rebuild { Sort::Rebuild } else { Sort::Effect };
+        ready!(self.of_kind.get_or_insert_with(|| kind.permits.request(request(sort))).poll(cx));
+
+        let Some(limit) = limit else { return Poll::Ready(()) };
+        self.declared.get_or_insert_with(|| limit.permits.request(request(sort))).poll(cx)
     }
 }

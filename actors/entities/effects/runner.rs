@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
-use tumen_core::entities::effects::{Effect, PREFIX, Rank};
+use tumen_core::entities::effects::{Effect, PREFIX, Rank, Tenants};
 use tumen_core::entities::messages::Number;
 
 use super::attempt::{Attempt, Ended};
@@ -100,16 +100,18 @@ impl Effects {
         }
     }
 
-    /// Ends pauses, and adds the queues of new kinds. Returns whether an effect may be ready.
+    /// Adds the queues of new kinds, and ends pauses. Returns whether an effect may be ready.
     fn follow_ledger(&mut self, partition: &Partition, messages: &MessageStore) -> bool {
         let mut ledger = messages.shared.effects();
-        if ledger.next_at().is_some() {
-            ledger.handle_time(partition.unix());
-        }
         while let Some((entity_kind, name)) = ledger.kind(self.mailboxes.len()) {
             let queue = Queue::new(partition.records.kinds(), entity_kind, name);
-            ledger.set_policy(self.mailboxes.len(), &queue.policy());
+            let limit = queue.limit(partition.watched.overseer().limits());
+            let tenants = limit.map(|limit| Arc::clone(limit) as Arc<dyn Tenants>);
+            ledger.set_policy(self.mailboxes.len(), &queue.policy(), tenants);
             self.mailboxes.push(queue);
+        }
+        if ledger.next_at().is_some() {
+            ledger.handle_time(partition.unix());
         }
         ledger.has_work()
     }
@@ -135,14 +137,11 @@ impl Effects {
     ) {
         for _ in 0..STEPS_AT_ONCE {
             let queue = &mut self.mailboxes[kind];
-            let Some(effect) = messages.shared.effects().next_turn(kind, rank, &queue.policy()).cloned()
-            else {
-                return queue.stop_asking_for(rank);
-            };
             let limits = partition.watched.overseer().limits();
-            let Poll::Ready(turn) = queue.poll_turn(rank, &effect.letter(), limits, &alarm.context()) else {
-                return;
-            };
+            let polled =
+                queue.poll_turn(&mut messages.shared.effects(), kind, rank, limits, &alarm.context());
+            let Poll::Ready((effect, turn)) = polled else { return };
+
             // Such an attempt would prolong the node's stop, or be cut off by it.
             let is_too_late =
                 queue.policy().finishes_in_place && partition.records.kinds().hosting.in_place.is_stopping();

@@ -29,10 +29,10 @@ pub struct EffectKind {
     /// Its limits.
     pub policy: EffectPolicy,
     pub(crate) code: Box<dyn EffectType>,
-    /// One for each attempt that may run. The node's partitions get them in turn.
+    /// One for each attempt that may run. The node's tenants and partitions get them in turn.
     pub(crate) permits: Arc<ConcurrencyLimit>,
     /// An attempt first needs one of its [`Rank`].
-    pub(crate) rank_permits: [Arc<ConcurrencyLimit>; 3],
+    pub(crate) rank_permits: [Arc<ConcurrencyLimit>; Rank::ALL.len()],
 }
 
 impl EffectKind {

@@ -50,6 +50,31 @@ impl<'a> Follower<'a> {
         self.write_within_share(&Cursor::new(self.unused_position(), after, self.partition.unix()), moves)
     }
 
+    /// As [`Self::begin`], for an entity with which the projection has yet to start over.
+    pub(super) fn begin_owed(&self, moves: &mut Moves) -> Result<(), CallError> {
+        self.write_within_share(&self.new_start(), moves)
+    }
+
+    /// The entity has emitted events, and has a cursor. If that is a rebuild, it no longer yields to other work.
+    pub(super) fn hasten(&self, moves: &mut Moves) {
+        if self.effect.as_ref().is_some_and(|effect| effect.is_rebuild)
+            && let Some(mut cursor) = self.cursor()
+        {
+            cursor.is_rebuild = false;
+            self.put(self.letter_with(&cursor), moves);
+        }
+    }
+
+    /// A round has reached the entity.
+    pub(super) fn rebuild(&self, moves: &mut Moves) {
+        if self.effect.is_some() {
+            return self.start_over(Vec::new(), moves);
+        }
+        let mut cursor = self.new_start();
+        cursor.is_rebuild = true;
+        self.put(self.letter_with(&cursor), moves);
+    }
+
     /// Lets the projection start over with the entity. `held` replaces the changes of earlier entities, if there is no cursor.
     pub(crate) fn start_over(&self, held: Vec<Unread>, moves: &mut Moves) {
         let above_held = held.last().map_or(0, |last| last.position + 1);
@@ -76,14 +101,18 @@ impl<'a> Follower<'a> {
         let unused = self.unused_position();
         let mut cursor = self.cursor().unwrap_or_else(|| Cursor::new(unused, last, self.partition.unix()));
         cursor.starts_over |= is_owed;
+        cursor.is_rebuild = false;
 
         let reader = Reader { id: self.id.to_owned(), info, cursor };
         let mut unread = reader.read_stored(table, unused, usize::MAX)?;
+        let is_unreadable = reader.cursor.starts_over && !reader.can_read(&unread.changes);
         let mut cursor = reader.cursor;
         let fits = cursor.held.iter().chain(&unread.changes).map(Unread::counted_len).sum::<usize>()
             <= CHANGES_LEN_MAX;
         // No event is promised to a projection that has yet to start over, so that need not refuse the deletion.
-        let has_gap = unread.state.is_some() || (!fits && cursor.starts_over && cursor.held.is_empty());
+        let has_gap = unread.state.is_some()
+            || is_unreadable
+            || (!fits && cursor.starts_over && cursor.held.is_empty());
         if has_gap {
             unread.changes.clear();
         } else if !fits {
@@ -93,7 +122,7 @@ impl<'a> Follower<'a> {
         let position = unused.max(unread.changes.last().map_or(0, |last| last.position)) + 1;
         let change = if has_gap { Change::DeletedAfterGap } else { Change::Deleted };
         cursor.held.extend(unread.changes);
-        cursor.held.push(Unread { position, number: 0, change });
+        cursor.held.push(Unread { position, number: 0, change, version: Some(info.version) });
         cursor.rewind(position, false);
         self.write_within_share(&cursor, moves)
     }
@@ -105,7 +134,13 @@ impl<'a> Follower<'a> {
         }
     }
 
-    fn cursor(&self) -> Option<Cursor> {
+    fn new_start(&self) -> Cursor {
+        let mut cursor = Cursor::new(self.unused_position(), 0, self.partition.unix());
+        cursor.starts_over = true;
+        cursor
+    }
+
+    pub(super) fn cursor(&self) -> Option<Cursor> {
         self.effect.as_ref().map(|effect| Cursor::of(&effect.letter()))
     }
 

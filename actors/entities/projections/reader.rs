@@ -40,18 +40,62 @@ impl Reader {
         let limit = self.cursor.limit_of(attempt, self.info.batch) as usize;
         // Their success resets the count of attempts, on which the positions of a start depend. So they come alone (J2).
         if !self.cursor.held.is_empty() {
-            return Ok(Batch {
-                changes: self.cursor.held.iter().take(limit).cloned().collect(),
-                state: None,
-            });
+            return Ok(Batch { changes: self.read_held(limit), state: None });
         }
-        self.read_stored(table, self.cursor.range_of(attempt), limit)
+
+        let start = self.cursor.range_of(attempt);
+        let batch = self.read_stored(table, start, limit)?;
+        // A reset makes the read model forget the entity, so all events must be certain to follow (J7).
+        let resets = batch.changes.first().is_some_and(|first| first.change == Change::Reset);
+        if resets && !self.can_read_stored(table)? {
+            let mut from_state = self.clone();
+            from_state.info.from_state = true;
+            return from_state.read_stored(table, start, limit);
+        }
+        Ok(batch)
+    }
+
+    /// Returns the next changes of deleted entities. Only another version, which starts over, may leave out their events.
+    fn read_held(&self, limit: usize) -> Vec<Unread> {
+        let mut changes = Vec::new();
+        for life in self.cursor.held.split_inclusive(|held| held.version.is_some()) {
+            match life.last() {
+                Some(deletion)
+                    if deletion.version.is_some_and(|it| it != self.info.version) && !self.can_read(life) =>
+                {
+                    changes.push(Unread { change: Change::DeletedAfterGap, ..deletion.clone() });
+                }
+                _ => changes.extend(life.iter().take(limit).cloned()),
+            }
+        }
+        changes.truncate(limit);
+        changes
+    }
+
+    /// Returns whether the program can read the events among these changes.
+    pub(super) fn can_read(&self, changes: &[Unread]) -> bool {
+        changes.iter().all(|unread| match &unread.change {
+            Change::Event(event) => (self.info.can_read)(event),
+            _ => true,
+        })
+    }
+
+    fn can_read_stored(&self, table: &Table) -> Result<bool, TableError> {
+        let Some(collection) = table.entity(&self.id)?.as_ref().and_then(collection_of) else {
+            return Ok(true);
+        };
+        for row in table.items(collection, (Excluded(&EventId::key_of(0)), Unbounded), false) {
+            if StoredEvent::of(&row?).is_some_and(|event| !(self.info.can_read)(event.body)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Reads up to `limit` changes of the stored entity. If the projection has to start over, they begin at the position `start`.
     pub(super) fn read_stored(&self, table: &Table, start: u64, limit: usize) -> Result<Batch, TableError> {
         let Cursor { position, after, starts_over, .. } = self.cursor;
-        let first = |number, change| Unread { position: start, number, change };
+        let first = |number, change| Unread { position: start, number, change, version: None };
         // A handler may be logged meanwhile, so record and events are taken at one moment.
         let Some((record, table)) = table.entity_with_items(&self.id)? else {
             let deletion = (starts_over || after > 0).then(|| first(0, Change::DeletedAfterGap));
@@ -97,7 +141,7 @@ fn events_after(
             break;
         };
         let change = Change::Event(Bytes::copy_from_slice(event.body));
-        let unread = Unread { position: position + nth, number: after + nth, change };
+        let unread = Unread { position: position + nth, number: after + nth, change, version: None };
         len += unread.counted_len();
         changes.push(unread);
         if len > CHANGES_LEN_MAX {

@@ -26,7 +26,7 @@ use crate::entities::partition::background::{Purpose, take_turn};
 use crate::table::{Table, TableError};
 use crate::upkeep;
 
-/// No round begins while a projection has this many cursors in the partition.
+/// No round begins while a projection has this many rebuilds in the partition.
 const CURSORS_MAX: usize = 1024;
 /// Nor while they take more than the node's memory for letters divided by this.
 const BUDGET_PART: usize = 8;
@@ -95,7 +95,8 @@ fn has_room(
     Registration { kind, name, .. }: &Registration,
 ) -> bool {
     let used = partition.records.kinds().hosting.letter_budget.use_by("", name);
-    messages.shared.effects().count_of(kind, name) < CURSORS_MAX && used.of_name <= used.limit / BUDGET_PART
+    messages.shared.effects().rebuilds_of(kind, name) < CURSORS_MAX
+        && used.of_name <= used.limit / BUDGET_PART
 }
 
 fn prepare(partition: &Partition, followed: &Followed) -> BoxFuture<'static, Option<Turn>> {
@@ -147,7 +148,9 @@ fn log_round(
         if moves.growth() >= MOVED_LEN {
             break;
         }
-        Follower::find(partition, messages, &registration.name, id).start_over(Vec::new(), &mut moves);
+        if registration.started_until.is_none() || !followed.started_early.contains(id) {
+            Follower::find(partition, messages, &registration.name, id).rebuild(&mut moves);
+        }
         started.push(id);
     }
 
@@ -174,6 +177,8 @@ fn log_round(
         MessageEntry { changes: entry.finish(), moves, ..MessageEntry::default() },
     )?;
 
+    let ahead = registration.started_until.as_ref().map(|until| followed.started_early.split_off(until));
+    followed.started_early = ahead.unwrap_or_default();
     followed.registration = registration;
     followed.owed_after = owed_after;
     Ok(())

@@ -3,9 +3,10 @@
 //! ```text
 //!  a write ─┬─ the program has the projection ─▶ the entity gets a cursor ─▶ its effect reads the events
 //!           └─ it lacks it, or a restore writes ─▶ the entity is owed ─┐
-//!  a new name or version ─▶ all entities are owed ─────────────────────┴─▶ rounds ─▶ a cursor that starts over
+//!  a new name or version ─▶ all entities are owed ─────────────────────┴─▶ a round or a write ─▶ a cursor that starts over
 //! ```
 
+use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ use crate::table::{Table, TableError, from_caches};
 
 /// Pause before work that could not be done is tried again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Beyond this many in a partition, an entity starts over with each write until its round has come.
+const STARTED_EARLY_MAX: usize = 16_384;
 
 pub(crate) struct Projections {
     followed: Vec<Followed>,
@@ -48,6 +51,10 @@ pub(super) struct Followed {
     pub(super) info: Option<ProjectionInfo>,
     /// Set while entities may be owed: none of them has an id up to this one.
     pub(super) owed_after: Option<String>,
+    /// The entities ahead of the rounds with which a write has let it start over. The next primary only repeats that.
+    pub(super) started_early: BTreeSet<String>,
+    /// Those whose writes the log may yet refuse.
+    starting_early: Vec<String>,
 }
 
 /// What projections add to a log entry. The letters that they remove are effects.
@@ -112,7 +119,13 @@ impl Projections {
         let first =
             from_caches(|| partition.records.table().all_items(owed_collection(&registration.name)).next());
         let owed_after = (!matches!(first, Some(None))).then(String::new);
-        self.followed.push(Followed { registration, info, owed_after });
+        self.followed.push(Followed {
+            registration,
+            info,
+            owed_after,
+            started_early: BTreeSet::new(),
+            starting_early: Vec::new(),
+        });
         self.is_unlogged = true;
     }
 
@@ -176,8 +189,11 @@ impl Projections {
             let follower = Follower::find(partition, messages, info.name, id);
             match deleted {
                 Some(deleted) => followed.delete(partition, &follower, info, deleted, entry)?,
-                // Its cursor or its round finds the new events.
-                None if follower.effect.is_some() || followed.is_owed(partition.records.table(), id)? => {}
+                // Its cursor finds the new events.
+                None if follower.effect.is_some() => follower.hasten(entry.moves),
+                None if followed.is_owed(partition.records.table(), id)? => {
+                    followed.start_early(&follower, id, entry)
+                }
                 None => follower.begin(stored, entry.moves)?,
             }
         }
@@ -248,6 +264,7 @@ impl Projections {
         may_begin: bool,
     ) {
         self.add_new(partition);
+        self.followed.iter_mut().for_each(|followed| followed.confirm_early_starts(partition, messages));
         let logged = self.log_registrations(partition).and_then(|()| self.forget_removed(partition, alarm));
         let has_ended =
             self.rounds.advance(partition, messages, &mut self.followed, alarm, may_begin && logged.is_ok());
@@ -311,13 +328,47 @@ impl Followed {
         self.info.is_some() && (self.registration.started_until.is_some() || self.owed_after.is_some())
     }
 
-    /// Returns whether a round has yet to start over with this entity.
+    /// Returns whether the projection has yet to start over with this entity.
     pub(super) fn is_owed(&self, table: &Table, id: &str) -> Result<bool, TableError> {
-        if self.registration.started_until.as_deref().is_some_and(|until| id > until) {
+        if self.is_ahead_of_rounds(id) && !self.started_early.contains(id) {
             return Ok(true);
         }
         Ok(self.owed_after.is_some()
             && table.item(owed_collection(&self.registration.name), id.as_bytes())?.is_some())
+    }
+
+    fn is_ahead_of_rounds(&self, id: &str) -> bool {
+        self.registration.started_until.as_deref().is_some_and(|until| id > until)
+    }
+
+    /// Gives an owed entity that has emitted events its turn at once.
+    fn start_early(&mut self, follower: &Follower<'_>, id: &str, entry: &mut Additions<'_>) {
+        // Without room for a cursor it stays owed, which need not refuse the write.
+        if follower.begin_owed(entry.moves).is_err() {
+            return;
+        }
+        if self.owed_after.is_some() {
+            entry.items.push(self.settle(id));
+        }
+        if self.is_ahead_of_rounds(id) {
+            self.starting_early.push(id.to_owned());
+        }
+    }
+
+    /// The rounds may leave out only an entity whose cursor the log has taken (J8). No attempt has begun since its write.
+    fn confirm_early_starts(&mut self, partition: &Partition, messages: &MessageStore) {
+        for id in self.starting_early.drain(..) {
+            let cursor = Follower::find(partition, messages, &self.registration.name, &id).cursor();
+            if cursor.is_some_and(|cursor| cursor.starts_over) && self.started_early.len() < STARTED_EARLY_MAX
+            {
+                self.started_early.insert(id);
+            }
+        }
+    }
+
+    /// The change by which this entity is no longer owed one by one.
+    fn settle(&self, id: &str) -> ItemChanges {
+        ItemChanges::of(owed_collection(&self.registration.name), [Row::deletion(id.as_bytes())])
     }
 
     pub(super) fn owe(&mut self, id: &str) -> ItemChanges {
@@ -337,9 +388,7 @@ impl Followed {
         let is_owed = self.is_owed(partition.records.table(), deleted.id())?;
         follower.delete(info, deleted, is_owed, entry.moves)?;
         if is_owed {
-            entry
-                .items
-                .push(ItemChanges::of(owed_collection(info.name), [Row::deletion(deleted.id().as_bytes())]));
+            entry.items.push(self.settle(deleted.id()));
         }
         Ok(())
     }

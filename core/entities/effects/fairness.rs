@@ -2,12 +2,16 @@
 //!
 //! An attempt can't be taken back, so taking turns is not enough: attempts that hang would soon have all places. Therefore
 //! an entity that fails, or has an attempt under way, competes only for a part of them.
+//!
+//! Each tenant has its own line of entities, so that none waits behind a tenant that can get no permit.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use super::EffectPolicy;
 use crate::SortedMap;
+use crate::admission::Tenant;
 use crate::entities::messages::{FULL_COUNT, FULL_LEN, Number, is_within_share};
 
 /// Number of waiting effects that the entities share.
@@ -24,17 +28,25 @@ pub enum Rank {
     Few,
     /// Any further attempt.
     Many,
+    /// In place of `First`, the attempt of a projection for which no write waits.
+    Rebuild,
+}
+
+/// Tells whose an entity is.
+pub trait Tenants: Debug + Send + Sync {
+    /// Returns the tenant of the entity with this id.
+    fn of_entity(&self, id: &str) -> Tenant;
 }
 
 impl Rank {
     /// All ranks, in the order of their indexes.
-    pub const ALL: [Self; 3] = [Self::First, Self::Few, Self::Many];
+    pub const ALL: [Self; 4] = [Self::First, Self::Few, Self::Many, Self::Rebuild];
 
     /// Number of a node's places that attempts of this rank may have together.
     pub fn places(self, policy: &EffectPolicy) -> usize {
         let all = usize::from(policy.concurrency);
         match self {
-            Self::First => all,
+            Self::First | Self::Rebuild => all,
             Self::Few => (all / 4).max(1),
             Self::Many => all * 3 / 8,
         }
@@ -45,11 +57,21 @@ impl Rank {
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     shares: SortedMap<Arc<str>, Share>,
-    /// For each rank, the entities that may have such an attempt, by their tickets.
-    lines: [BTreeMap<u64, Arc<str>>; 3],
+    lines: [Lines; Rank::ALL.len()],
+    /// `None`: all entities have the same.
+    pub(super) tenants: Option<Arc<dyn Tenants>>,
     last_ticket: u64,
     count: usize,
     len: usize,
+}
+
+/// The entities that may have an attempt of one rank.
+#[derive(Debug, Default)]
+struct Lines {
+    /// Each tenant's, by their tickets. Only [`Turns::next`] removes a tenant.
+    by_tenant: BTreeMap<Tenant, BTreeMap<u64, Arc<str>>>,
+    /// The tenants that were added since [`Turns::take_new_tenants`].
+    new: Vec<Tenant>,
 }
 
 /// The effects of one kind and entity.
@@ -61,6 +83,9 @@ struct Share {
     running: BTreeSet<Number>,
     len: usize,
     is_failing: bool,
+    is_rebuild: bool,
+    /// Set once it has been in a line.
+    tenant: Option<Tenant>,
     /// Its place in the lines.
     ticket: u64,
 }
@@ -121,11 +146,32 @@ impl Turns {
             share.running.insert(number);
         }
 
-        for line in &mut self.lines {
-            line.remove(&former_ticket);
-            if !share.ready.is_empty() {
-                line.insert(share.ticket, Arc::clone(entity));
+        if let Some(tenant) = &share.tenant {
+            for line in self.lines.iter_mut().filter_map(|lines| lines.by_tenant.get_mut(tenant)) {
+                line.remove(&former_ticket);
             }
+        }
+        if share.ready.is_empty() {
+            return;
+        }
+
+        let ranks = share.ranks();
+        let find_tenant = || self.tenants.as_ref().map_or(Tenant::Background, |it| it.of_entity(entity));
+        let tenant = share.tenant.get_or_insert_with(find_tenant);
+        for &rank in ranks {
+            let Lines { by_tenant, new } = &mut self.lines[rank as usize];
+            let line = by_tenant.entry(tenant.clone()).or_insert_with(|| {
+                new.push(tenant.clone());
+                BTreeMap::new()
+            });
+            line.insert(share.ticket, Arc::clone(entity));
+        }
+    }
+
+    /// A call of [`Self::set`] must follow.
+    pub(super) fn set_rebuild(&mut self, entity: &str, is_rebuild: bool) {
+        if let Some(share) = self.shares.get_mut(entity) {
+            share.is_rebuild = is_rebuild;
         }
     }
 
@@ -136,19 +182,26 @@ impl Turns {
         }
     }
 
-    /// Returns the next effect of this rank. Entities without one leave its line until they change.
-    pub(super) fn next(&mut self, rank: Rank, policy: &EffectPolicy) -> Option<Number> {
-        loop {
-            let first = self.lines[rank as usize].first_entry()?;
+    pub(super) fn take_new_tenants(&mut self, rank: Rank) -> impl Iterator<Item = Tenant> {
+        self.lines[rank as usize].new.drain(..)
+    }
+
+    /// Returns a tenant's next effect of this rank. Entities without one leave its line until they change.
+    pub(super) fn next(&mut self, rank: Rank, tenant: &Tenant, policy: &EffectPolicy) -> Option<Number> {
+        let lines = &mut self.lines[rank as usize].by_tenant;
+        let line = lines.get_mut(tenant)?;
+        while let Some(first) = line.first_entry() {
             if let Some(number) = self.shares.get(first.get()).and_then(|share| share.next(rank, policy)) {
                 return Some(number);
             }
             first.remove();
         }
+        lines.remove(tenant);
+        None
     }
 
     pub(super) fn has_lines(&self) -> bool {
-        self.lines.iter().any(|line| !line.is_empty())
+        self.lines.iter().any(|lines| !lines.by_tenant.is_empty())
     }
 
     pub(super) fn has_running(&self, entity: &str) -> bool {
@@ -193,15 +246,18 @@ impl Turns {
 }
 
 impl Share {
+    /// The ranks that its next attempt can have.
+    fn ranks(&self) -> &'static [Rank] {
+        if self.is_failing || !self.running.is_empty() {
+            return &[Rank::Few, Rank::Many];
+        }
+        if self.is_rebuild { &[Rank::Rebuild] } else { &[Rank::First] }
+    }
+
     fn next(&self, rank: Rank, policy: &EffectPolicy) -> Option<Number> {
-        let is_first = self.running.is_empty() && !self.is_failing;
         let few = if self.is_failing { 1 } else { usize::from(policy.concurrency) / 16 };
-        let has_rank = match rank {
-            Rank::First => is_first,
-            Rank::Few => !is_first && self.running.len() < few,
-            Rank::Many => !is_first,
-        };
-        if !has_rank {
+        let has_place = if rank == Rank::Few { self.running.len() < few } else { rank.places(policy) > 0 };
+        if !has_place || !self.ranks().contains(&rank) {
             return None;
         }
 

@@ -12,11 +12,12 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 
 use super::fairness::{Demand, Turns};
-use super::{AttemptId, Cancellation, EffectPolicy, History, Progress, Rank, id_of};
+use super::{AttemptId, Cancellation, EffectPolicy, History, Progress, Rank, Tenants, id_of};
 use crate::UnixMillis;
+use crate::admission::Tenant;
 use crate::entities::messages::requests::Backlog;
 use crate::entities::messages::{Letter, Number};
-use crate::entities::projections::{Lag, is_projection};
+use crate::entities::projections::{Cursor, Lag, is_projection};
 use crate::entities::split_id;
 
 /// All effects and cancellations in a partition's inbox.
@@ -41,6 +42,8 @@ struct Kind {
     entity_kind: String,
     name: String,
     turns: Turns,
+    /// Number of its effects that are rebuilds.
+    rebuilds: usize,
     /// True if an effect is meant to wait long behind the attempt of an earlier one.
     has_long_turns: bool,
 }
@@ -58,6 +61,8 @@ pub struct Effect {
     pub refused_since: Option<UnixMillis>,
     /// True if it was cancelled together with the deletion of its entity.
     pub drops_result: bool,
+    /// See [`Cursor::is_rebuild`].
+    pub is_rebuild: bool,
     bytes: Bytes,
     /// Its length without later progress, which counts towards the limits.
     len: usize,
@@ -125,6 +130,7 @@ impl Ledger {
                 entity_kind,
                 name: letter.name.to_owned(),
                 turns: Turns::default(),
+                rebuilds: 0,
                 has_long_turns: false,
             });
             self.kinds.len() - 1
@@ -133,6 +139,11 @@ impl Ledger {
         self.kinds[kind].turns.add(&entity, number, bytes.len());
         if progress.failing_since.is_some() {
             self.kinds[kind].turns.set_failing(&entity, true);
+        }
+        let is_rebuild = is_projection(letter.name) && Cursor::of(&letter).is_rebuild;
+        if is_rebuild {
+            self.kinds[kind].turns.set_rebuild(&entity, true);
+            self.kinds[kind].rebuilds += 1;
         }
 
         let state =
@@ -143,6 +154,7 @@ impl Ledger {
             progress,
             refused_since: None,
             drops_result: false,
+            is_rebuild,
             bytes: bytes.clone(),
             len: bytes.len(),
             is_full: false,
@@ -217,6 +229,14 @@ impl Ledger {
         effect.since = letter.since;
         effect.progress = Progress::decode(letter.cause);
         effect.bytes = bytes.clone();
+
+        if effect.is_rebuild && !Cursor::of(&letter).is_rebuild {
+            effect.is_rebuild = false;
+            self.kinds[effect.kind].turns.set_rebuild(&effect.entity, false);
+            self.kinds[effect.kind].rebuilds -= 1;
+            let state = effect.state;
+            self.set_state(number, state);
+        }
     }
 
     /// Removes an effect or a cancellation whose deletion was logged.
@@ -230,6 +250,7 @@ impl Ledger {
             self.pauses.remove(&(until, number));
         }
         self.kinds[effect.kind].turns.remove(&effect.entity, number, effect.len);
+        self.kinds[effect.kind].rebuilds -= usize::from(effect.is_rebuild);
         self.release(effect.cancelled_by);
     }
 
@@ -238,8 +259,9 @@ impl Ledger {
         std::mem::take(&mut self.cancelled_attempts)
     }
 
-    /// Records the limits that this program has for the kind with this index.
-    pub fn set_policy(&mut self, kind: usize, policy: &EffectPolicy) {
+    /// Records the limits that this program has for the kind with this index, before its first pause ends.
+    pub fn set_policy(&mut self, kind: usize, policy: &EffectPolicy, tenants: Option<Arc<dyn Tenants>>) {
+        self.kinds[kind].turns.tenants = tenants;
         self.kinds[kind].has_long_turns = policy.ordered && policy.within > EffectPolicy::DEFAULT.within;
     }
 
@@ -305,9 +327,21 @@ impl Ledger {
         self.kinds[effect.kind].turns.set(&effect.entity, number, demand);
     }
 
-    /// The effect of a kind that gets the next place of this rank.
-    pub fn next_turn(&mut self, kind: usize, rank: Rank, policy: &EffectPolicy) -> Option<&Effect> {
-        let number = self.kinds[kind].turns.next(rank, policy)?;
+    /// Returns the tenants that may have got an effect of this kind and rank. A tenant is not returned again until
+    /// [`Self::next_turn`] has found none for it.
+    pub fn take_new_tenants(&mut self, kind: usize, rank: Rank) -> impl Iterator<Item = Tenant> {
+        self.kinds[kind].turns.take_new_tenants(rank)
+    }
+
+    /// The effect of a kind that gets a tenant's next place of this rank.
+    pub fn next_turn(
+        &mut self,
+        kind: usize,
+        rank: Rank,
+        tenant: &Tenant,
+        policy: &EffectPolicy,
+    ) -> Option<&Effect> {
+        let number = self.kinds[kind].turns.next(rank, tenant, policy)?;
         self.get(number)
     }
 
@@ -353,10 +387,10 @@ impl Ledger {
         self.get(self.kinds[self.find_kind(entity, name)?].turns.first_of(entity)?)
     }
 
-    /// Number of the effects with this name that a kind of entity has.
-    pub fn count_of(&self, entity_kind: &str, name: &str) -> usize {
+    /// Number of the cursors of a kind's projection that are rebuilds.
+    pub fn rebuilds_of(&self, entity_kind: &str, name: &str) -> usize {
         let kind = self.kinds.iter().find(|kind| kind.name == name && kind.entity_kind == entity_kind);
-        kind.map_or(0, |kind| kind.turns.count())
+        kind.map_or(0, |kind| kind.rebuilds)
     }
 
     /// A handler was refused, because this projection has too much to read.

@@ -36,6 +36,9 @@ pub struct Cursor {
     pub after: u64,
     /// True if the projection has to forget what it knows about the entity.
     pub starts_over: bool,
+    /// True if a round has created it, and the entity has not been written since. It then yields to all other work.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rebuild: bool,
     /// The unread changes of earlier entities with this key. They come first.
     pub held: Vec<Unread>,
     /// Number of changes in the next batch, while batches grow again after a failure.
@@ -54,6 +57,9 @@ pub struct Unread {
     pub number: u64,
     /// Its content.
     pub change: Change,
+    /// For a held deletion, the version of the projection at that time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<u32>,
 }
 
 /// What has happened to an entity.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_actors::entities::{AttemptInfo, Batch, EffectError, EffectKind, EffectType};
+use tumen_actors::supervision::catch_panic;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::effects::EffectPolicy;
 use tumen_core::entities::messages::Letter;
@@ -63,6 +64,8 @@ use crate::node::NodeCell;
 pub struct Projected<E: EntityEvents> {
     /// It is greater for each later change of this key, also after a deletion. A repeated change has the same one, so ignore a
     /// change unless its position is above the last one that you have applied for the key. It is positive, and has gaps.
+    ///
+    /// It exceeds 2^53, beyond which JavaScript rounds numbers. So put it into JSON as a text.
     pub position: i64,
     /// What has happened.
     pub change: Change<E>,
@@ -164,6 +167,12 @@ async fn context(node: &NodeCell, letter: Letter<'_>, info: Arc<AttemptInfo>) ->
         node: node.wait().await,
         info,
     }
+}
+
+/// Returns whether a stored event is one of this program's.
+pub(in crate::entity) fn can_read<P: Projection>(event: &[u8]) -> bool {
+    catch_panic(|| decode::<<P::Entity as EntityEvents>::Event>(event, Encoding::Named).is_ok())
+        .unwrap_or(false)
 }
 
 fn read<E: EntityEvents>(batch: &Batch, unread: &Unread) -> Result<Projected<E>> {

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use tumen_core::admission::{LastResort, Limit, Request, Size, Tenant, Work};
+use tumen_core::admission::{LastResort, Limit, Request, Size, Sort, Tenant, Work};
 
 use super::at;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 fn of(tenant: &str) -> Request {
-    Request { tenant: Tenant::Named(tenant.into()), depth: 0, work: Work::New }
+    Request { tenant: Tenant::Named(tenant.into()), depth: 0, work: Work::New, sort: Sort::Handler }
 }
 
 fn limit(concurrent: u32, per_tenant: Option<u32>) -> Limit<&'static str> {
@@ -45,6 +45,23 @@ fn tenants_take_turns() {
     }
     assert_eq!(order, ["a", "b", "c", "a", "b", "a"]);
     assert_eq!(limit.tenants().count(), 0);
+}
+
+#[test]
+fn effects_leave_permits_to_calls_and_rebuilds_to_both() {
+    let mut limit = limit(4, None);
+    limit.expect_calls();
+    let mut grant = |sort, name| {
+        (0..4).for_each(|_| _ = limit.push(at(0), &Request { sort, ..of("a") }, name));
+        granted(&mut limit)
+    };
+    assert_eq!(grant(Sort::Rebuild, "rebuild"), ["rebuild"; 2]);
+    assert_eq!(grant(Sort::Effect, "effect"), ["effect"]);
+    assert_eq!(grant(Sort::Handler, "call"), ["call"]);
+
+    // The oldest live request is next, so calls don't starve effects either.
+    limit.release(at(0), &Request { sort: Sort::Rebuild, ..of("a") }, SECOND);
+    assert_eq!(granted(&mut limit), ["effect"]);
 }
 
 #[test]
