@@ -58,6 +58,7 @@ mod parts;
 mod periodic_checks;
 mod placement_reports;
 mod power_cuts;
+mod projection_reports;
 mod raft_events;
 mod raft_node;
 mod recovering;

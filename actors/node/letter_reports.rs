@@ -1,37 +1,41 @@
 //! Reports between nodes about sent messages that are stuck or dead. A topic retains every node's last report.
 
-use std::time::Duration;
-
 use parking_lot::Mutex;
 use tumen_core::UnixMillis;
 use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::entities::messages::requests::Backlog;
 
+use super::projection_reports::{ProjectionReports, STUCK_AFTER};
 use super::retained_report::RetainedReport;
 use crate::cluster::pubsub::Hub;
 use crate::entities::EntityKinds;
-
-/// Age at which a waiting message is stuck. A failover takes far less.
-const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 pub(super) struct LetterReports {
     kinds: EntityKinds,
     retained: RetainedReport<Backlog>,
     /// The sum of the reports of all members.
     total: Mutex<Backlog>,
+    projections: ProjectionReports,
 }
 
 impl LetterReports {
     pub(super) fn new(kinds: EntityKinds, hub: &Hub) -> Self {
-        Self { kinds, retained: RetainedReport::new(hub, "stuck-messages"), total: Mutex::default() }
+        let projections = ProjectionReports::new(kinds.clone(), hub);
+        Self {
+            kinds,
+            retained: RetainedReport::new(hub, "stuck-messages"),
+            total: Mutex::default(),
+            projections,
+        }
     }
 
-    /// Publishes this node's report and collects those of the members. Returns true if their sum has changed.
+    /// Publishes this node's report and collects those of the members. Returns true if the reasons have changed.
     pub(super) fn refresh(&self, snapshot: &Snapshot, now: UnixMillis) -> bool {
         self.publish(now);
         let total: Backlog = self.retained.collect(|it| snapshot.names(it)).map(|(_, backlog)| backlog).sum();
-        std::mem::replace(&mut *self.total.lock(), total) != total
+        let has_changed = std::mem::replace(&mut *self.total.lock(), total) != total;
+        self.projections.refresh(snapshot, now) || has_changed
     }
 
     fn publish(&self, now: UnixMillis) {
@@ -54,5 +58,6 @@ impl LetterReports {
             .then_some(stuck)
             .into_iter()
             .chain((letters > 0).then_some(Reason::DeadLetters { letters }))
+            .chain(self.projections.reasons(now))
     }
 }

@@ -38,14 +38,28 @@ pub(super) fn read(runtime: &Runtime) -> LimitSettings {
     let shedding = Shedding::of(view.configuration());
     let describe = |limit: &DeclaredLimit| {
         let Size { concurrent, per_tenant } = size_of(limit, view.configuration());
-        let is_resized = resized(limit, view.configuration()).is_some();
-        LimitSetting { name: limit.name.clone(), concurrent, per_tenant, is_resized }
+        let is_resized = resized(&limit.name, view.configuration()).is_some();
+        LimitSetting {
+            name: limit.name.clone(),
+            concurrent,
+            per_tenant,
+            is_resized,
+            declared_concurrent: Some(limit.size.concurrent),
+            declared_per_tenant: limit.size.per_tenant,
+        }
     };
 
+    let limits = runtime.lease_guard().overseer().limits();
+    let stored =
+        view.configuration().under(KEY_PREFIX).filter_map(|(key, _)| key.as_str().strip_prefix(KEY_PREFIX));
+    let undeclared =
+        stored.filter(|name| limits.named(name).is_none() && resized(name, view.configuration()).is_some());
+
     LimitSettings {
-        limits: runtime.lease_guard().overseer().limits().declared().iter().map(|it| describe(it)).collect(),
+        limits: limits.declared().iter().map(|it| describe(it)).collect(),
         shedding: !shedding.is_off,
         shedding_off_for: shedding.off_for.into_iter().collect(),
+        undeclared: undeclared.map(str::to_owned).collect(),
     }
 }
 
@@ -64,11 +78,11 @@ fn apply(runtime: &Runtime) {
 }
 
 fn size_of(limit: &DeclaredLimit, configuration: &Configuration) -> Size {
-    let Some(resized) = resized(limit, configuration) else { return limit.size };
+    let Some(resized) = resized(&limit.name, configuration) else { return limit.size };
     Size { concurrent: resized.concurrent, per_tenant: resized.per_tenant.or(limit.size.per_tenant) }
 }
 
-fn resized(limit: &DeclaredLimit, configuration: &Configuration) -> Option<Resized> {
-    let entry = configuration.get(&format!("{KEY_PREFIX}{}", limit.name))?;
+fn resized(name: &str, configuration: &Configuration) -> Option<Resized> {
+    let entry = configuration.get(&format!("{KEY_PREFIX}{name}"))?;
     serde_json::from_str(entry.value.as_str()).ok()
 }

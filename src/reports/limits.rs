@@ -13,6 +13,9 @@ pub struct LimitSettings {
     pub shedding: bool,
     /// The kinds for which it is off in any case.
     pub shedding_off_for: Vec<String>,
+    /// The limits that have an operator's size, and that this node doesn't declare.
+    #[serde(default)]
+    pub undeclared: Vec<String>,
 }
 
 /// The size of one declared limit, on each node.
@@ -27,6 +30,10 @@ pub struct LimitSetting {
     pub per_tenant: Option<u32>,
     /// True if an operator's size replaces the declared one.
     pub is_resized: bool,
+    /// Number of permits that this node's program declares. `None`: the node's release doesn't report it.
+    pub declared_concurrent: Option<u32>,
+    /// The same for one tenant. `None` also if it may hold all.
+    pub declared_per_tenant: Option<u32>,
 }
 
 /// The load of one concurrency limit on one node. Its rates are those of the last 5 to 10 s.

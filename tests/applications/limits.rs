@@ -1,5 +1,7 @@
 //! Declared concurrency limits: tenants, work without a caller, nested calls, and what an operator sees and changes.
 
+mod background;
+
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -278,6 +280,68 @@ async fn an_operator_resizes_a_limit_for_all_nodes() {
         cluster.node(0).admin().set_shedding(Some(kind), false).await.unwrap();
     }
     assert_eq!(cluster.node(0).admin().limits().shedding_off_for, ["job", "order", "pricer"]);
+}
+
+#[tokio::test]
+async fn an_operators_size_shows_after_a_deploy_and_can_be_reset_without_its_limit() {
+    let program =
+        |name: &'static str, permits| move |node: Builder| node.limit(name, Limit::concurrent(permits));
+    let cluster = TestCluster::new(1).seed(1).disks().start(program("db", 2)).await;
+    let limits = async || http(&cluster, 0, "GET /cluster/limits", &[], "").await.1;
+    cluster.node(0).admin().resize_limit("db", 5, None).await.unwrap();
+
+    cluster.deploy(program("db", 30));
+    cluster.rolling_restart().await;
+    assert!(limits().await.contains(r#""is_resized":true,"declared_concurrent":30"#), "{}", limits().await);
+
+    cluster.deploy(program("disk", 1));
+    cluster.rolling_restart().await;
+    assert!(limits().await.contains(r#""undeclared":["db"]"#), "{}", limits().await);
+    assert_fails(cluster.node(0).admin().resize_limit("db", 6, None).await, "no limit");
+    cluster.node(0).admin().reset_limit("db").await.unwrap();
+    assert!(limits().await.contains(r#""undeclared":[]"#), "{}", limits().await);
+    assert_fails(cluster.node(0).admin().reset_limit("bd").await, "no limit");
+}
+
+/// This is the advice of `tumen doctor` for an overloaded actor.
+#[tokio::test]
+async fn a_limit_on_its_callers_leaves_no_transfer_to_an_overloaded_actor_half_done() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Account;
+
+    #[tumen::entity("account")]
+    impl Account {
+        #[limit("transfers")]
+        async fn transfer(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+            DEBITS.set(DEBITS.get() + 1);
+            cx.entity::<Self>("shop").credit().await
+        }
+
+        async fn credit(&mut self) {
+            query().await;
+        }
+    }
+
+    thread_local! {
+        static DEBITS: Cell<u32> = const { Cell::new(0) };
+    }
+
+    for (permits, stays_whole) in [(1000, false), (10, true)] {
+        let setup =
+            move |node: Builder| node.limit("transfers", Limit::concurrent(permits)).register::<Account>();
+        let cluster = TestCluster::new(1).seed(1).start(setup).await;
+        let transfer = async |number: u32| {
+            sleep(SECOND * number / 125).await;
+            drop(cluster.node(0).entity::<Account>(number.to_string()).transfer().await);
+        };
+        join_all((0..375).map(transfer)).await;
+        sleep(10 * SECOND).await;
+
+        let debits = DEBITS.take();
+        let credits = DONE.take();
+        assert!(credits >= 40, "{credits}");
+        assert_eq!(debits == credits, stays_whole, "{debits} debits, {credits} credits");
+    }
 }
 
 #[tokio::test]

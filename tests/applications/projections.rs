@@ -1,6 +1,7 @@
 //! Projections get each change of each entity in order, through outages, deletions and deploys.
 
 mod application;
+mod rollbacks;
 
 use tokio::time::sleep;
 use tumen::Error;

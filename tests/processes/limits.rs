@@ -61,7 +61,13 @@ fn a_tenant_gets_only_its_permits_and_an_operator_changes_them() {
     wait_for_use(2, 3);
     runtime.block_on(node.entity::<Customer>("quiet").touch()).unwrap();
 
+    assert!(!run("status").contains("tumen limits reset"));
     run("limits resize db 4 --per-tenant 4");
+    let status = run("status");
+    assert!(
+        status.contains("db has 4 permits (4 for each tenant) in place of the declared 3 (2"),
+        "{status}"
+    );
     wait_for_use(4, 1);
     ENDS.add_permits(exports.len());
     for export in exports {

@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use tumen_core::SortedMap;
 use tumen_core::entities::messages::requests::Backlog;
-use tumen_core::entities::projections::Lag;
+use tumen_core::entities::projections::{Lag, Missing};
 
 /// The last report of each running entity worker that has to do with letters, by a number of its own.
 #[derive(Debug, Default)]
@@ -13,6 +13,7 @@ pub struct Backlogs(Mutex<Reports>);
 struct Reports {
     last_worker: u64,
     by_worker: SortedMap<u64, Report>,
+    missing: Vec<Missing>,
 }
 
 #[derive(Debug)]
@@ -32,6 +33,15 @@ impl Backlogs {
     /// The same for the projection with this name.
     pub fn lag_of(&self, name: &str) -> Lag {
         Lag::total(name, self.0.lock().by_worker.values().flat_map(|report| &report.lags))
+    }
+
+    /// The projections that primaries lack, in the whole cluster.
+    pub fn missing(&self) -> Vec<Missing> {
+        self.0.lock().missing.clone()
+    }
+
+    pub(crate) fn set_missing(&self, missing: Vec<Missing>) {
+        self.0.lock().missing = missing;
     }
 
     /// The used part of the limit of the fullest kind of effect in any partition.

@@ -34,7 +34,7 @@ enum LimitsCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Give a limit the size that the program declares.
+    /// Give a limit the size that the program declares, or delete the size of one that it no longer has.
     Reset {
         /// Name of the limit.
         name: String,
@@ -85,23 +85,55 @@ impl LimitsArgs {
     }
 }
 
-/// Returns the state of shedding if an operator has turned any of it off. A node of an older version has no switch.
+/// Returns the state of shedding if an operator has turned any of it off.
 pub(super) fn shedding_off(client: &Client) -> Result<Option<String>, CliError> {
-    let settings: LimitSettings = match client.get(PATH) {
-        Ok(response) => response.value,
-        Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => return Ok(None),
-        Err(why) => return Err(why),
-    };
+    let Some(settings) = read(client)? else { return Ok(None) };
     let is_all_on = settings.shedding && settings.shedding_off_for.is_empty();
     Ok((!is_all_on).then(|| shedding_text(&settings)))
 }
 
+/// Describes each size that an operator has set, because no deploy changes it.
+pub(super) fn resized(client: &Client) -> Result<Vec<String>, CliError> {
+    let Some(settings) = read(client)? else { return Ok(Vec::new()) };
+    let resized = settings.limits.iter().filter(|limit| limit.is_resized).map(resized_text);
+    Ok(resized.chain(settings.undeclared.iter().map(|name| undeclared_text(name))).collect())
+}
+
+/// A node of an older version has no such settings.
+fn read(client: &Client) -> Result<Option<LimitSettings>, CliError> {
+    match client.get(PATH) {
+        Ok(response) => Ok(Some(response.value)),
+        Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => Ok(None),
+        Err(why) => Err(why),
+    }
+}
+
+fn resized_text(limit: &LimitSetting) -> String {
+    let LimitSetting { name, concurrent, .. } = limit;
+    let each =
+        |permits: Option<u32>| permits.map(|it| format!(" ({it} for each tenant)")).unwrap_or_default();
+    let own = each(limit.per_tenant);
+    let declared = limit
+        .declared_concurrent
+        .map_or_else(|| "size".to_owned(), |all| format!("{all}{}", each(limit.declared_per_tenant)));
+    format!(
+        "{name} has {concurrent} permits{own} in place of the declared {declared}, until `tumen limits reset {name}`"
+    )
+}
+
+fn undeclared_text(name: &str) -> String {
+    format!("{name} is not declared, but keeps an operator's size until `tumen limits reset {name}`")
+}
+
 fn text(settings: &LimitSettings) -> String {
-    let limits = if settings.limits.is_empty() {
+    let mut limits = if settings.limits.is_empty() {
         "the application declares no limit".to_owned()
     } else {
         table(["LIMIT", "PERMITS", "PER TENANT", "SET BY"], settings.limits.iter().map(row))
     };
+    for name in &settings.undeclared {
+        limits += &format!("\n{}", undeclared_text(name));
+    }
     format!("{limits}\n\nshedding is {}", shedding_text(settings))
 }
 

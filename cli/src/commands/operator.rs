@@ -418,6 +418,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         margin: Option<Margin>,
         #[serde(skip_serializing_if = "Option::is_none")]
         shedding: Option<String>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        resized_limits: Vec<String>,
     }
 
     let response = client.get::<Cluster>("/cluster")?;
@@ -434,6 +436,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let lease = settings::lease(client)?;
     let margin = margin::of_cluster(client)?;
     let shedding = limits::shedding_off(client)?;
+    let resized_limits = limits::resized(client)?;
     let arbiter = doctor::arbiter::reasons(client)?;
     let failback_paused = health::reasons(client, "failback_paused")?;
     let storage = storage::of_cluster(client)?;
@@ -465,6 +468,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             lease,
             margin,
             shedding,
+            resized_limits,
             lost,
         };
         return Ok(print_line(serde_json::to_string(&status).map_err(io::Error::from)?)?);
@@ -505,6 +509,9 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     }
     if let Some(state) = shedding {
         print_line(format_args!("{:<12}{state}", "shedding"))?;
+    }
+    for text in resized_limits {
+        print_line(format_args!("{:<12}{text}", "limit"))?;
     }
     for (label, text) in storage::lines(&storage).into_iter().chain(set_aside::status_line(&set_aside)) {
         print_line(format_args!("{label:<12}{text}"))?;

@@ -367,6 +367,17 @@ pub enum Reason {
         /// The used part of the fuller limit.
         percent: u64,
     },
+    /// The changes of a member's partitions have not reached a projection for long.
+    ProjectionStuck {
+        /// Its kind and function, such as `cart.sales`.
+        name: String,
+        /// The member.
+        node: NodeName,
+        /// Time for which they have waited.
+        seconds: u64,
+        /// True if that member lacks the projection, and another has it.
+        is_missing: bool,
+    },
 }
 
 impl Reason {
@@ -415,6 +426,7 @@ impl Reason {
             Self::EntitiesUnreadable { .. } => "entities_unreadable",
             Self::IndexesNotReady { .. } => "indexes_not_ready",
             Self::MessagesStuck { .. } => "messages_stuck",
+            Self::ProjectionStuck { .. } => "projection_stuck",
             Self::DeadLetters { .. } => "dead_letters",
             Self::TablesDamaged { stage, .. } => stage.code(),
             Self::CertificateExpires { .. } => "certificate_expires",
@@ -483,6 +495,7 @@ impl Reason {
             | Self::RestoreAbandoned { .. }
             | Self::CopiesJoining { .. }
             | Self::MessagesStuck { .. }
+            | Self::ProjectionStuck { .. }
             | Self::TablesDamaged { .. }
             | Self::DeadLetters { .. }
             | Self::IndexesNotReady { .. }
@@ -501,6 +514,7 @@ impl Reason {
             | Self::ShortOfRoom { node, .. }
             | Self::FullAndLeftOut { node, .. }
             | Self::NodeRestarted { node }
+            | Self::ProjectionStuck { node, .. }
             | Self::TablesDamaged { node, .. }
             | Self::ActorsTroubled { node, .. }
             | Self::FailbackPaused(PausedFailback { node, .. })
@@ -577,6 +591,7 @@ impl Reason {
             Self::FullAndLeftOut { limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", 0)],
             Self::ShortOfRoom { room, limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", *room)],
             Self::ActorsTroubled { actors, seconds, .. } => vec![("actors", *actors), ("seconds", *seconds)],
+            Self::ProjectionStuck { seconds, .. } => vec![("seconds", *seconds)],
             Self::DeadLetters { letters } => vec![("letters", *letters)],
             Self::CallsFailing { failed, calls, .. } => vec![("calls", *calls), ("failed", *failed)],
             Self::HttpConnectionsFull { limit } => vec![("limit", *limit)],
@@ -840,8 +855,15 @@ impl fmt::Display for Reason {
                 let refusal = if *full > 0 { ", and further ones are refused" } else { "" };
                 write!(
                     f,
-                    "sent messages wait ({messages}, the oldest for {seconds} s){refusal}; `tumen messages failing` shows why"
+                    "sent messages, effects or projections wait ({messages}, the oldest for {seconds} s){refusal}; `tumen messages failing` shows why"
                 )
+            }
+            Self::ProjectionStuck { name, node, seconds, is_missing: true } => write!(
+                f,
+                "the projection {name} has not run on {node} for {seconds} s, because that node lacks it or has not enabled it"
+            ),
+            Self::ProjectionStuck { name, node, seconds, is_missing: false } => {
+                write!(f, "the projection {name} lags by {seconds} s on {node}")
             }
             Self::DeadLetters { letters } => {
                 let noun = if *letters == 1 { "message" } else { "messages" };

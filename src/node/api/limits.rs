@@ -43,10 +43,10 @@ impl Admin<'_> {
         done
     }
 
-    /// Gives a limit its declared size again.
+    /// Gives a limit its declared size again. That also works for a limit that a deploy has removed.
     ///
     /// # Errors
-    /// This node declares no such limit, or the voters have no majority. Repeating the call is safe.
+    /// This node declares no such limit and it has no size, or the voters have no majority. Repeating the call is safe.
     pub async fn reset_limit(self, name: &str) -> Result<()> {
         let done = self.store_size(name, None).await;
         audit::record_program_call(self.node.name(), &format!("reset the limit {name}"), &done);
@@ -73,7 +73,9 @@ impl Admin<'_> {
     }
 
     async fn store_size(self, name: &str, size: Option<Resized>) -> Result<()> {
-        if self.node.runtime().lease_guard().overseer().limits().named(name).is_none() {
+        let is_declared = self.node.runtime().lease_guard().overseer().limits().named(name).is_some();
+        let resets_removed = size.is_none() && self.limits().undeclared.iter().any(|it| it == name);
+        if !is_declared && !resets_removed {
             return Err(Error::NotFound(format!("there is no limit {name:?}; `tumen limits` lists them")));
         }
         if let Some(Resized { concurrent, per_tenant }) = size {

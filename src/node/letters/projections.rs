@@ -26,6 +26,7 @@ pub struct ProjectionStatus {
     /// Number of those whose last attempt has failed.
     pub failing: u64,
     /// Age of the oldest unread change, in milliseconds. For an entity that keeps emitting it can be up to twice that age.
+    /// While a primary lacks the projection, it is at least the time since which that is so.
     pub lag_ms: u64,
     /// Why it has not started in all partitions.
     pub reason: Option<String>,
@@ -56,14 +57,22 @@ impl Letters {
 
         let now = self.partitions.runtime().lease_guard().clock().unix();
         let obstacle = Requirement::PROJECTIONS.obstacle(&members);
+        let all_missing = self.entities.entity_kinds().hosting.backlogs.missing();
         let status = |name: &str| {
-            let total = Lag::total(name, lags.iter().copied());
+            let missing = all_missing.iter().filter(|it| it.name == name).min_by_key(|it| it.since);
+            let mut total = Lag::total(name, lags.iter().copied());
+            total.oldest = total.oldest.into_iter().chain(missing.map(|it| it.since)).min();
+
+            let lacking =
+                missing.map(|it| format!("{} lacks it or has not enabled it; finish the deploy", it.node));
             let running = lags.iter().filter(|lag| lag.name == name).count();
             let reason = match &obstacle {
                 _ if total.started as usize == partitions.len() => None,
                 Some(obstacle) => Some(&**obstacle),
                 None if replies.len() < partitions.len() => Some("some partitions did not answer"),
-                None if running < partitions.len() => Some("some primaries don't run it; finish the deploy"),
+                None if running < partitions.len() => {
+                    lacking.as_deref().or(Some("some primaries don't run it; finish the deploy"))
+                }
                 None => Some("it is starting over"),
             };
             ProjectionStatus {

@@ -23,7 +23,8 @@ const ADVICE: [(Trouble, &str); 11] = [
     ),
     (
         Trouble::Overloaded,
-        "Send less to this actor, or make its handlers faster. If many actors are overloaded, their node may be full. Otherwise check a pool or service that they share, and declare a limit for it if it has none. `tumen top` shows their load.",
+        "Send less to this actor, or make its handlers faster. If many actors are overloaded, their node may be full. Otherwise check a pool or service that they share, and declare a limit for it if it has none. `tumen top` shows their load. \
+         If handlers call it after a change, as in a transfer, its refusals leave their work half done: name a limit on those handlers, or let them send it a message.",
     ),
     (
         Trouble::FailsToStart,
@@ -56,4 +57,15 @@ pub(super) fn findings(survey: &Survey) -> Vec<Finding> {
         }
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overloaded_actor_gets_both_remedies_for_half_done_work() {
+        let (_, advice) = ADVICE.iter().find(|(trouble, _)| *trouble == Trouble::Overloaded).unwrap();
+        assert!(advice.contains("name a limit on those handlers, or let them send it a message"), "{advice}");
+    }
 }

@@ -34,6 +34,11 @@ pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>
             advice,
         ));
     }
+    for reason in health::reasons(client, "projection_stuck")? {
+        let advice = "If it fails, `tumen messages failing` shows why. If a node lacks it, finish the deploy, and check what `enabled` reads on that node.";
+        let what = format!("A read model is out of date: {}.", reason.message);
+        found.push(Finding { code: "projection_stuck", node: reason.node, what, advice });
+    }
     if can_answer {
         found.extend(failing(client));
     }
