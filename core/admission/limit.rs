@@ -7,6 +7,7 @@
 //!
 //! A permit can't be taken back, so taking turns is not enough: attempts that hang would soon have all. Therefore effects leave a
 //! part to calls, and rebuilds a part to other effects. Handlers and effects wait in two *lines*, so that one can pass the other.
+//! Rules 3 and 4 count each line by itself, because a tenant's steady calls would otherwise take all turns of its effects.
 //!
 //! All holders may be waiting for nested calls that need a permit too, on any node and of any limit. So a nested call also
 //! gets a permit beyond the size if no call of its depth holds one. The deepest waiting call therefore never waits for ever.
@@ -129,7 +130,7 @@ struct Turn {
     priority: Priority,
     running: u32,
     number: u64,
-    /// It orders the two lines of one tenant.
+    /// The request that it is for.
     first: Ticket,
 }
 
@@ -150,8 +151,8 @@ struct Share<T> {
     permits: Permits,
     /// For each line, the requests with the times at which they were made.
     queues: [BTreeMap<Ticket, (T, Moment)>; 2],
-    /// The limit's number at the tenant's last turn.
-    served_at: u64,
+    /// For each line, the limit's number at the tenant's last turn.
+    served_at: [u64; 2],
     /// Its keys among the turns.
     turns: [Option<Turn>; 2],
 }
@@ -199,7 +200,7 @@ impl<T> Limit<T> {
         let share = self.tenants.entry(request.tenant.clone()).or_insert_with(|| Share {
             permits: Permits::default(),
             queues: Default::default(),
-            served_at: ticket.number,
+            served_at: [ticket.number; 2],
             turns: [None; 2],
         });
         share.queues[line].insert(ticket, (item, now));
@@ -227,7 +228,7 @@ impl<T> Limit<T> {
         let share = self.tenants.get_mut(&tenant)?;
         let (item, asked_at) = share.queues[ticket.line].remove(&ticket)?;
         self.number += 1;
-        share.served_at = self.number;
+        share.served_at[ticket.line] = self.number;
         share.permits.add(ticket);
         self.permits.add(ticket);
 
@@ -326,16 +327,17 @@ impl<T> Limit<T> {
         let size = self.size.of_tenant();
         // No call has the tenant `Background`.
         let for_effects = if self.has_calls && *tenant != Tenant::Background { most_of(size) } else { size };
-        let running = share.permits.running;
+        let Permits { running, effects, .. } = share.permits;
 
-        for line in [HANDLERS, EFFECTS] {
+        for (line, held) in [(HANDLERS, running - effects), (EFFECTS, effects)] {
             if let Some(turn) = share.turns[line].take() {
                 self.turns[line].remove(&turn);
             }
             if let Some((&first, _)) = share.queues[line].first_key_value()
                 && share.permits.has_room(first, size, for_effects)
             {
-                let turn = Turn { priority: first.priority, running, number: share.served_at, first };
+                let turn =
+                    Turn { priority: first.priority, running: held, number: share.served_at[line], first };
                 share.turns[line] = Some(turn);
                 self.turns[line].insert(turn, tenant.clone());
             }

@@ -187,7 +187,7 @@ async fn a_tenant_with_time_to_spare_loses_no_call_to_shedding() {
 /// The test above has only one seed unless it runs long.
 #[tokio::test]
 async fn background_work_takes_turns() {
-    for seed in [4, 6, 12] {
+    for seed in [4, 6, 12, 19, 65] {
         let mut workload = Workload::draw(seed);
         workload.tenants.clear();
         let (_, jobs) = workload.run(seed, true).await;

@@ -58,10 +58,26 @@ fn effects_leave_permits_to_calls_and_rebuilds_to_both() {
     assert_eq!(grant(Sort::Rebuild, "rebuild"), ["rebuild"; 2]);
     assert_eq!(grant(Sort::Effect, "effect"), ["effect"]);
     assert_eq!(grant(Sort::Handler, "call"), ["call"]);
+}
 
-    // The oldest live request is next, so calls don't starve effects either.
-    limit.release(at(0), &Request { sort: Sort::Rebuild, ..of("a") }, SECOND);
-    assert_eq!(granted(&mut limit), ["effect"]);
+#[test]
+fn a_tenants_calls_cost_its_effects_no_turn() {
+    let effect_of = |tenant| Request { sort: Sort::Effect, ..of(tenant) };
+    let mut limit = limit(2, None);
+    limit.expect_calls();
+    limit.push(at(0), &effect_of("b"), "b");
+    assert_eq!(granted(&mut limit), ["b"]);
+
+    limit.push(at(0), &effect_of("b"), "b");
+    limit.push(at(0), &effect_of("a"), "a");
+    limit.release(at(0), &effect_of("b"), SECOND);
+    limit.push(at(0), &effect_of("b"), "b");
+    assert_eq!(granted(&mut limit), ["b"]);
+    limit.push(at(0), &of("a"), "call");
+    assert_eq!(granted(&mut limit), ["call"]);
+
+    limit.release(at(0), &effect_of("b"), SECOND);
+    assert_eq!(granted(&mut limit), ["a"]);
 }
 
 #[test]
