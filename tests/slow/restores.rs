@@ -405,7 +405,8 @@ async fn an_abandoned_restore_lets_the_application_run_on_what_was_written() {
     assert_eq!(restore.try_write(&records, ENTITIES, "payee").await.0, 409);
     sleep(SECOND).await;
     assert_eq!(cluster.node(2).entity::<Account>("payee-7").query(Balance).await.unwrap(), 1);
-    assert_eq!(cluster.node(2).health().status, Status::Healthy);
+    let health = cluster.node(2).health();
+    assert_eq!(health.reasons.iter().map(|it| it.code()).collect::<Vec<_>>(), ["restore_abandoned"]);
 }
 
 #[tokio::test]

@@ -41,7 +41,7 @@ const RELEASE_CHECK_EVERY: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(crate) struct Effects {
     /// One for each kind of the ledger, at the same index.
-    mailboxes: Vec<Queue>,
+    queues: Vec<Queue>,
     running: FuturesUnordered<BoxFuture<'static, Ended>>,
     /// The running attempts that finish in place.
     detachable: FuturesUnordered<Detachable>,
@@ -84,14 +84,14 @@ impl Effects {
         // While the log refuses results, further effects would only add results that a failover loses.
         self.is_blocked = has_work && (!may_begin || !self.unlogged.is_empty());
         if self.is_blocked || !has_work {
-            return self.mailboxes.iter_mut().for_each(Queue::stop_asking);
+            return self.queues.iter_mut().for_each(Queue::stop_asking);
         }
 
         self.end_cancelled(partition, messages);
-        for kind in 0..self.mailboxes.len() {
-            if partition.lease_guard.restore_pause().holds_effect(self.mailboxes[kind].is_projection()) {
+        for kind in 0..self.queues.len() {
+            if partition.lease_guard.restore_pause().holds_effect(self.queues[kind].is_projection()) {
                 alarm.set_for_upkeep(RELEASE_CHECK_EVERY);
-                self.mailboxes[kind].stop_asking();
+                self.queues[kind].stop_asking();
                 continue;
             }
             for rank in Rank::ALL {
@@ -103,12 +103,12 @@ impl Effects {
     /// Adds the queues of new kinds, and ends pauses. Returns whether an effect may be ready.
     fn follow_ledger(&mut self, partition: &Partition, messages: &MessageStore) -> bool {
         let mut ledger = messages.shared.effects();
-        while let Some((entity_kind, name)) = ledger.kind(self.mailboxes.len()) {
+        while let Some((entity_kind, name)) = ledger.kind(self.queues.len()) {
             let queue = Queue::new(partition.records.kinds(), entity_kind, name);
             let limit = queue.limit(partition.watched.overseer().limits());
             let tenants = limit.map(|limit| Arc::clone(limit) as Arc<dyn Tenants>);
-            ledger.set_policy(self.mailboxes.len(), &queue.policy(), tenants);
-            self.mailboxes.push(queue);
+            ledger.set_policy(self.queues.len(), &queue.policy(), tenants);
+            self.queues.push(queue);
         }
         if ledger.next_at().is_some() {
             ledger.handle_time(partition.unix());
@@ -120,7 +120,7 @@ impl Effects {
         for _ in 0..STEPS_AT_ONCE {
             let Some(effect) = messages.shared.effects().next_cancelled().cloned() else { break };
             messages.shared.effects().set_running(effect.number);
-            let kind = self.mailboxes[effect.kind].kind();
+            let kind = self.queues[effect.kind].kind();
             self.unlogged.push_back(outcome::of_cancellation(partition, messages, kind, &effect));
         }
         self.unlogged.extend(messages.shared.effects().spent().take(STEPS_AT_ONCE).map(Step::removing));
@@ -136,7 +136,7 @@ impl Effects {
         rank: Rank,
     ) {
         for _ in 0..STEPS_AT_ONCE {
-            let queue = &mut self.mailboxes[kind];
+            let queue = &mut self.queues[kind];
             let limits = partition.watched.overseer().limits();
             let polled =
                 queue.poll_turn(&mut messages.shared.effects(), kind, rank, limits, &alarm.context());

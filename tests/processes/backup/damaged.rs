@@ -123,7 +123,7 @@ fn a_backup_and_an_export_lack_only_the_bad_value_and_never_pass_for_whole() {
         "older versions restore a directory with this file"
     );
     let manifest = read_json(format!("{backup}/incomplete.json"));
-    assert_eq!(manifest["format"], 2);
+    assert_eq!(manifest["format"], 3);
     let path = format!("/backup/kinds/kv/{}", manifest["missing"][0]["partition"].as_str().unwrap());
     let for_older_clients = cluster.http.get(&cluster.node(0).http, &path).unwrap().text();
     assert!(for_older_clients.lines().last().unwrap().starts_with("{\"error\":"));

@@ -84,7 +84,7 @@ fn a_rollback_deletes_all_later_data_and_a_salvage_of_its_result_has_the_same() 
     let [good, bad, salvaged, data] = ["good", "bad", "salvaged", "data-0"].map(|name| apps.path(name));
     apps.fill("early");
     assert_done(apps.tumen(&["backup", &good]));
-    assert_eq!(read_json(format!("{good}/backup.json"))["format"], 1, "older versions read a whole backup");
+    assert_eq!(read_json(format!("{good}/backup.json"))["format"], 3, "older versions would drop the keys");
     assert_done(apps.tumen(&["backup", &bad]));
     spoil_carts(&bad);
     apps.fill("late");

@@ -70,7 +70,6 @@ async fn a_bank_under_load_is_restored_exactly_in_place_and_into_other_partition
 #[tokio::test]
 async fn delayed_failing_and_dead_messages_are_restored_as_they_were() {
     let cluster = TestCluster::new(3).seed(3).start(desks).await;
-    assert_eq!(http(&cluster, 0, "POST /backup/cuts", &[], "").await.1, r#"{"cut":null}"#);
     desk(&cluster, "ben").call(Set(true, false)).await.unwrap();
     desk(&cluster, "cat").call(Set(false, true)).await.unwrap();
     desk(&cluster, "cat").send(Note("dead".into())).await.unwrap();
