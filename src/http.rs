@@ -57,6 +57,7 @@ mod own_routes;
 mod parameters;
 mod process;
 mod purge;
+mod query;
 mod recovery;
 mod registry;
 mod responses;

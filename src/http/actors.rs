@@ -8,9 +8,9 @@ use axum::http::Uri;
 use tumen_core::cluster::feature::Feature;
 
 use super::app::AppState;
-use super::entities::query;
 use super::error_response::ErrorResponse;
 use super::json_body;
+use super::query;
 use super::shapes::{ActorRestarted, TroubledActors};
 use crate::supervision::{ClusterTop, ClusterTree};
 
@@ -24,12 +24,12 @@ pub(super) async fn list(State(app): State<AppState>) -> Json<TroubledActors> {
 }
 
 pub(super) async fn tree(State(app): State<AppState>, uri: Uri) -> Result<Json<ClusterTree>, ErrorResponse> {
-    let query = query(&uri)?;
+    let query = query::fields(&uri)?;
     Ok(Json(app.node.admin().tree(query).await?))
 }
 
 pub(super) async fn top(State(app): State<AppState>, uri: Uri) -> Result<Json<ClusterTop>, ErrorResponse> {
-    let query = query(&uri)?;
+    let query = query::fields(&uri)?;
     Ok(Json(app.node.admin().top(query).await?))
 }
 

@@ -65,6 +65,7 @@ use super::app::{AppState, no_snapshot};
 use super::error_response::ErrorResponse;
 use super::json_body::{self, Parser};
 use super::messages::segment;
+use super::query;
 use super::restore;
 use super::shapes::{
     self, BackupCut, Cleared, CompleteBackup, EndOfRecords, ErrorBody, Gaps, KeptByKind, LastBackup, Restored,
@@ -142,19 +143,6 @@ fn can_replace(app: &AppState) -> bool {
     app.node.snapshot().is_some_and(|snapshot| snapshot.has_tables() && snapshot.all_have(Feature::Repairs))
 }
 
-/// Returns the value of a parameter that needs no decoding.
-pub(super) fn parameter<'a>(uri: &'a Uri, name: &str) -> Option<&'a str> {
-    uri.query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
-}
-
-/// Returns the value of a parameter that is `true` or `false`.
-pub(super) fn flag(uri: &Uri, name: &str) -> Result<bool, ErrorResponse> {
-    // A client that sends `?check` alone does not mean `false`.
-    let is_bare = uri.query().unwrap_or_default().split('&').any(|pair| pair == name);
-    let value = parameter(uri, name).unwrap_or(if is_bare { "" } else { "false" }).parse();
-    value.map_err(|_| ErrorResponse::bad_request(format!("{name} must be true or false")))
-}
-
 pub(super) async fn stored_example(
     State(app): State<AppState>,
     kind: Result<Path<String>, PathRejection>,
@@ -180,7 +168,7 @@ pub(super) async fn take_cut(
     uri: Uri,
 ) -> Result<Json<BackupCut>, ErrorResponse> {
     app.node.partition_client().check_not_restoring()?;
-    let without = parse_partitions(&app.node, parameter(&uri, "without").unwrap_or_default())?;
+    let without = parse_partitions(&app.node, &query::text(&uri, "without")?.unwrap_or_default())?;
     let is_one_moment = app.node.cuts().are_possible();
     let mut places =
         if is_one_moment { app.node.cuts().places() } else { Selection::All.of_users(&app.node) };
@@ -299,7 +287,7 @@ pub(super) async fn read_kind(
     let Path((kind, partition)) = path.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
     let kind = find_kind(&app, &kind)?;
     let partition = user_partition(&app.node, &partition)?;
-    let subject = match parameter(&uri, "cut").map(cut_id).transpose()? {
+    let subject = match query::text(&uri, "cut")?.as_deref().map(cut_id).transpose()? {
         Some(cut) if kind.as_str() == WORKER_KIND && !app.node.cuts().are_possible() => {
             Subject::Messages(cut, partition.id)
         }
@@ -360,7 +348,7 @@ pub(super) async fn restore_state(
 
 fn target<'a>(app: &'a AppState, kind: Kind, uri: &Uri) -> Result<Target<'a>, ErrorResponse> {
     restore::check_piece(app, uri, Stage::Data)?;
-    let forgets_keys = flag(uri, "forget_keys")?;
+    let forgets_keys = query::flag(uri, "forget_keys")?;
     if forgets_keys {
         restore::require_cuts(app)?;
     }
@@ -369,7 +357,7 @@ fn target<'a>(app: &'a AppState, kind: Kind, uri: &Uri) -> Result<Target<'a>, Er
         node: &app.node,
         kind,
         selection: Selection::of(&app.node, uri)?,
-        is_check: flag(uri, "check")?,
+        is_check: query::flag(uri, "check")?,
     })
 }
 
@@ -400,19 +388,13 @@ pub(super) async fn restore_subject(
     body: Body,
 ) -> Result<Json<Restored>, ErrorResponse> {
     let subject = find_subject(subject)?;
-    let existing =
-        match uri.query().unwrap_or_default().split('&').find(|pair| {
-            !pair.is_empty() && !pair.starts_with("restore=") && !pair.starts_with("partitions=")
-        }) {
-            Some("existing=count") => Existing::Count,
-            None | Some("existing=keep") => Existing::Keep,
-            Some("existing=replace") => Existing::Replace,
-            Some("existing=remove") => Existing::Remove,
-            Some(other) => {
-                let message = format!("expected existing=count, keep, replace or remove, not {other}");
-                return Err(ErrorResponse::bad_request(message));
-            }
-        };
+    let existing = match query::text(&uri, "existing")?.as_deref() {
+        Some("count") => Existing::Count,
+        None | Some("keep") => Existing::Keep,
+        Some("replace") => Existing::Replace,
+        Some("remove") => Existing::Remove,
+        Some(_) => return Err(ErrorResponse::bad_request("existing must be count, keep, replace or remove")),
+    };
 
     let (lines, _permit) = json_body::read(&app, body, RECORDS_LEN_MAX, "this part of the backup").await?;
     match (existing, &subject) {
@@ -470,14 +452,14 @@ struct Source {
 
 impl Source {
     fn new(app: AppState, subject: Subject, uri: &Uri) -> Result<Self, ErrorResponse> {
-        let cut = parameter(uri, "cut").map(cut_id).transpose()?;
-        let without = parse_partitions(&app.node, parameter(uri, "without").unwrap_or_default())?;
+        let cut = query::text(uri, "cut")?.as_deref().map(cut_id).transpose()?;
+        let without = parse_partitions(&app.node, &query::text(uri, "without")?.unwrap_or_default())?;
         Ok(Self {
             app,
             subject,
             cut,
             without: without.into_iter().collect(),
-            accepts_gaps: flag(uri, "gaps")?,
+            accepts_gaps: query::flag(uri, "gaps")?,
         })
     }
 

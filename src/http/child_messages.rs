@@ -12,7 +12,7 @@ use tumen_core::supervision::{ActorName, Role};
 use tumen_core::wire::stable_hash;
 
 use super::error_response::ErrorResponse;
-use super::kv::percent_decoded;
+use super::query;
 use crate::error::{Error, Result};
 use crate::json::{JsonRoute, Receiver};
 use crate::node::{Address, Node, knowledge};
@@ -37,23 +37,14 @@ pub(super) fn shard_address(route: &JsonRoute, uri: &Uri) -> Result<Option<Shard
         return Ok(None);
     }
 
-    let mut chosen = None;
-    for pair in uri.query().unwrap_or_default().split('&') {
-        let address = match pair.split_once('=') {
-            // A key may be any bytes.
-            Some(("shard_key", key)) => percent_decoded(key.as_bytes(), true)
-                .map(|key| ShardAddress { target: Target::Key(stable_hash(&key)), key: Some(key) }),
-            Some(("shard_index", index)) => {
-                index.parse().ok().map(|index| ShardAddress { target: Target::Index(index), key: None })
-            }
-            _ => continue,
-        };
-        if address.is_none() || chosen.is_some() {
-            return Err(ErrorResponse::bad_request(CHOOSE_SHARD));
+    match (query::bytes(uri, "shard_key")?, query::parsed(uri, "shard_index", "a whole number")?) {
+        (None, None) => Ok(None),
+        (Some(key), None) => {
+            Ok(Some(ShardAddress { target: Target::Key(stable_hash(&key)), key: Some(key) }))
         }
-        chosen = address;
+        (None, Some(index)) => Ok(Some(ShardAddress { target: Target::Index(index), key: None })),
+        (Some(_), Some(_)) => Err(ErrorResponse::bad_request(CHOOSE_SHARD)),
     }
-    Ok(chosen)
 }
 
 /// Calls the child with this name, or a shard of the set with this name, if it has the route's kind.

@@ -29,6 +29,7 @@ use super::error_response::ErrorResponse;
 use super::events::{event_stream, reserve_slot};
 use super::json_body;
 use super::kv;
+use super::query;
 use super::responses::{contains_tag, tagged_by_content};
 use super::settings;
 use super::shapes::{self, ConfigNews};
@@ -166,32 +167,17 @@ async fn compare_and_set(
 
 /// Returns the key, which is the path after the prefix. `%XX` is decoded.
 fn key(uri: &Uri) -> Result<String, ErrorResponse> {
-    decode_text(uri.path().strip_prefix(PREFIX).unwrap_or_default(), false)
-}
-
-fn decode_text(encoded: &str, query: bool) -> Result<String, ErrorResponse> {
-    let bytes = kv::percent_decoded(encoded.as_bytes(), query).ok_or_else(|| {
-        ErrorResponse::bad_request("the key or prefix contains a % without two hexadecimal digits after it")
+    let encoded = uri.path().strip_prefix(PREFIX).unwrap_or_default();
+    let bytes = query::percent_decoded(encoded.as_bytes(), false).ok_or_else(|| {
+        ErrorResponse::bad_request("the key contains a % without two hexadecimal digits after it")
     })?;
-    String::from_utf8(bytes.to_vec())
-        .map_err(|_| ErrorResponse::bad_request("the key or prefix must be UTF-8 text"))
+    String::from_utf8(bytes.to_vec()).map_err(|_| ErrorResponse::bad_request("the key must be UTF-8 text"))
 }
 
 /// Returns the prefix of the requested keys, and whether to watch them. `None` if the query does not ask for keys.
 fn requested_keys(uri: &Uri) -> Result<Option<(String, bool)>, ErrorResponse> {
-    let mut prefix = None;
-    let mut watches = false;
-    for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-        match pair.split_once('=').unwrap_or((pair, "")) {
-            ("prefix", encoded) => prefix = Some(decode_text(encoded, true)?),
-            ("watch", "true") => watches = true,
-            ("watch", "false") => watches = false,
-            (other, value) => {
-                let message = format!("expected prefix=P or watch=true, not {other}={value}");
-                return Err(ErrorResponse::bad_request(message));
-            }
-        }
-    }
+    let prefix = query::text(uri, "prefix")?;
+    let watches = query::flag(uri, "watch")?;
     Ok(if watches { Some((prefix.unwrap_or_default(), true)) } else { prefix.map(|prefix| (prefix, false)) })
 }
 
@@ -296,6 +282,6 @@ mod tests {
         assert_eq!(wanted("/config?prefix="), Some(Some((String::new(), false))));
         assert_eq!(wanted("/config?prefix=a%2Fb&watch=true"), Some(Some(("a/b".into(), true))));
         assert_eq!(wanted("/config?watch=true"), Some(Some((String::new(), true))));
-        assert_eq!(wanted("/config?pretty"), None);
+        assert_eq!(wanted("/config?watch"), None);
     }
 }

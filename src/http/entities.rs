@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::Uri;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
@@ -16,12 +16,13 @@ use super::app::AppState;
 use super::entity_events::with_event_id;
 use super::error_response::ErrorResponse;
 use super::messages::{json_response, segment};
+use super::query;
 use super::registry::{LIMIT, LIMIT_MAX};
 use crate::collections::READ_LEN_MAX;
 use crate::json::WriteState;
 
 #[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 struct KeysQuery {
     prefix: String,
     after: String,
@@ -29,13 +30,13 @@ struct KeysQuery {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 struct PrefixQuery {
     prefix: String,
 }
 
 pub(super) async fn kinds(State(app): State<AppState>, uri: Uri) -> Result<Json<Value>, ErrorResponse> {
-    let PrefixQuery { prefix } = query(&uri)?;
+    let PrefixQuery { prefix } = query::fields(&uri)?;
     let mut kinds = Vec::new();
     for kind in app.node.json().states.keys() {
         let count = app.node.entity_client().count_entities(kind, &prefix).await?;
@@ -46,7 +47,7 @@ pub(super) async fn kinds(State(app): State<AppState>, uri: Uri) -> Result<Json<
 
 pub(super) async fn keys(State(app): State<AppState>, uri: Uri) -> Result<Json<Value>, ErrorResponse> {
     let (kind, _) = find_kind(&app, &uri, 1)?;
-    let KeysQuery { prefix, after, limit } = query(&uri)?;
+    let KeysQuery { prefix, after, limit } = query::fields(&uri)?;
     let limit = limit.unwrap_or(LIMIT);
     if !(1..=LIMIT_MAX).contains(&limit) {
         return Err(ErrorResponse::bad_request(format!(
@@ -72,7 +73,7 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
 /// error, so a client notices a partial export.
 pub(super) async fn export(State(app): State<AppState>, uri: Uri) -> Result<Response, ErrorResponse> {
     let (kind, write_state) = find_kind(&app, &uri, 2)?;
-    let PrefixQuery { prefix } = query(&uri)?;
+    let PrefixQuery { prefix } = query::fields(&uri)?;
 
     let lines = stream::unfold(
         Some((app.node.entity_client().entity_records(&kind, &prefix), 0_u64, 0_u64)),
@@ -101,10 +102,6 @@ pub(super) async fn export(State(app): State<AppState>, uri: Uri) -> Result<Resp
     );
 
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response())
-}
-
-pub(super) fn query<T: serde::de::DeserializeOwned>(uri: &Uri) -> Result<T, ErrorResponse> {
-    Ok(Query::try_from_uri(uri).map_err(|why| ErrorResponse::bad_request(why.body_text()))?.0)
 }
 
 fn find_kind(app: &AppState, uri: &Uri, nth: usize) -> Result<(String, WriteState), ErrorResponse> {

@@ -16,10 +16,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::app::AppState;
-use super::entities::query;
 use super::error_response::ErrorResponse;
 use super::events::event_stream;
 use super::messages::segment;
+use super::query;
 use super::routes::wrong_method;
 use super::server::Limits;
 use super::shapes::ErrorBody;
@@ -76,7 +76,7 @@ pub(super) async fn watch(
     app.node.entity_client().check_entity(&kind, &key)?;
 
     let resumed = headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
-    let after = resumed.filter(|id| !id.is_empty()).or(query::<WatchQuery>(&uri)?.after);
+    let after = resumed.filter(|id| !id.is_empty()).or(query::fields::<WatchQuery>(&uri)?.after);
     let after: Option<EventId> =
         after.map(|id| id.parse().map_err(|why| ErrorResponse::bad_request(format!("{why}")))).transpose()?;
 

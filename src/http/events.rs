@@ -25,6 +25,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::app::AppState;
 use super::error_response::ErrorResponse;
 use super::name_events::{self, NameSubscription};
+use super::query;
 use super::shapes;
 use crate::node::{EventKind, NotStored};
 
@@ -102,9 +103,8 @@ pub(super) fn event_stream(
 /// Returns the number in `from=N` or `from=BOOT-N`, if the query has one. The inner value is `None` if the number is from
 /// another run.
 fn requested_start(uri: &Uri, boot: &str) -> Result<Option<Option<u64>>, ErrorResponse> {
-    let mut pairs = uri.query().unwrap_or_default().split('&');
-    let Some(text) = pairs.find_map(|pair| pair.strip_prefix("from=")) else { return Ok(None) };
-    let (of, number) = text.split_once('-').unwrap_or((boot, text));
+    let Some(text) = query::text(uri, "from")? else { return Ok(None) };
+    let (of, number) = text.split_once('-').unwrap_or((boot, &text));
     let number = number.parse().map_err(|_| {
         ErrorResponse::bad_request(format!(
             "from={text} is not an event number; expected N or the id of an event"

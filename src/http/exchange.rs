@@ -12,6 +12,7 @@ use tumen_core::sorting::CollectOrdered;
 use super::app::AppState;
 use super::error_response::ErrorResponse;
 use super::json_body;
+use super::query;
 use super::registry::{decode_bytes, name_in_path};
 use super::responses::tagged_by_content;
 use super::shapes;
@@ -53,28 +54,14 @@ pub(super) async fn publish(
 
 /// Returns the topic, which is the second segment of the path.
 fn topic_in_path(uri: &Uri) -> Result<String, ErrorResponse> {
-    let bytes = decode_bytes(uri.path().split('/').nth(2).unwrap_or_default(), false)?;
+    let bytes = decode_bytes(uri.path().split('/').nth(2).unwrap_or_default())?;
     String::from_utf8(bytes.to_vec())
         .map_err(|_| ErrorResponse::bad_request("the name of a topic must be UTF-8 text"))
 }
 
 /// Reads the receivers of a message from the query: `?retain=true`, `?local=true`.
 fn publish_scope(uri: &Uri) -> Result<PublishScope, ErrorResponse> {
-    let mut retain = false;
-    let mut local = false;
-    for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-        match pair {
-            "retain=true" => retain = true,
-            "retain=false" => retain = false,
-            "local=true" => local = true,
-            "local=false" => local = false,
-            other => {
-                let message = format!("expected retain=true or local=true, not {other}");
-                return Err(ErrorResponse::bad_request(message));
-            }
-        }
-    }
-    match (retain, local) {
+    match (query::flag(uri, "retain")?, query::flag(uri, "local")?) {
         (true, true) => {
             Err(ErrorResponse::bad_request("a retained message is sent to all nodes; omit local=true"))
         }
@@ -125,6 +112,6 @@ mod tests {
         assert_eq!(scope("/topics/a?retain=true"), Some(PublishScope::Retained));
         assert_eq!(scope("/topics/a?local=true&retain=false"), Some(PublishScope::Local));
         assert_eq!(scope("/topics/a?local=true&retain=true"), None);
-        assert_eq!(scope("/topics/a?loud"), None);
+        assert_eq!(scope("/topics/a?local=yes"), None);
     }
 }

@@ -1,10 +1,32 @@
-//! Access control: clients on this machine, or clients with a token of the required role.
+//! Decides whether a request may reach one of tumen's routes.
 //!
-//! Without a token the node listens only on this machine. That does not protect it from web pages, because a browser on the
-//! machine lets them send requests to `http://127.0.0.1`. The node therefore rejects requests from pages of another origin.
-//! It also rejects requests for a host name that an attacker may have pointed to this machine.
+//! # Problem
+//! A developer wants to use a new node without any setup, so a node without a token trusts its own machine. But not all that
+//! comes from that machine is its user's wish. A browser lets any web page send requests to `http://127.0.0.1`, and a proxy or a
+//! sidecar makes the whole network look local. A node with an authorize hook serves strangers on purpose.
 //!
-//! A node with a hook serves users, usually through a proxy on its machine. Being on that machine therefore permits nothing.
+//! # Example
+//! `DELETE /kv/a` arrives from 127.0.0.1, at the node's own port:
+//!
+//! | The node has | The request has | Result |
+//! |---|---|---|
+//! | no token | `Host: localhost` | admitted, as `operate` |
+//! | no token | also `Origin: http://other.example` | 403 `foreign`: a page of another site has sent it |
+//! | no token | `Host: other.example` | 403 `foreign`: someone has pointed that name to this machine |
+//! | a hook, and no token | anything | 403 `forbidden`: the machine's proxy forwards everybody |
+//! | tokens | none, or a wrong one | 401, wherever it comes from |
+//! | tokens | that of the role `read` | 403 `wrong_role` |
+//!
+//! # Rule
+//! The dashboard's files, `/health` and `/ready` are open. On the application's messages, events and lookups its hook decides, if
+//! it has one (`browsers`). Each other request needs TLS if the node requires that, and one of its route's roles. The first of
+//! these gives it a role:
+//!
+//! 1. the middleware of the application's own server;
+//! 2. its token, if the node has tokens;
+//! 3. `operate`, if it certainly comes from a program on this machine.
+//!
+//! Only then are its parameters checked, so that a stranger learns nothing from their errors. Each refusal is logged, within a limit.
 
 mod browsers;
 mod found_entities;

@@ -2,8 +2,8 @@
 //! `GET /cluster/views`: the results of other nodes too.
 
 use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
+use axum::http::Uri;
 use tumen_core::GroupId;
 use tumen_core::cluster::health::{About, Assessment, NodeHealth, PartitionHealth, Status};
 use tumen_core::cluster::local_view::LocalView;
@@ -11,6 +11,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 
 use super::app::AppState;
 use super::error_response::ErrorResponse;
+use super::query;
 use super::shapes;
 use crate::node::health::{reason_shape, two_clusters};
 use crate::node::partition::partition_name;
@@ -44,9 +45,9 @@ pub(super) async fn nodes(State(app): State<AppState>) -> Json<shapes::NodesHeal
 
 pub(super) async fn partitions(
     State(app): State<AppState>,
-    query: Result<Query<shapes::PartitionsQuery>, QueryRejection>,
+    uri: Uri,
 ) -> Result<Json<shapes::PartitionsHealth>, ErrorResponse> {
-    let Query(query) = query.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let query: shapes::PartitionsQuery = query::fields(&uri)?;
     let health = app.node.health();
     let snapshot = app.node.snapshot();
     let wanted = |one: &&PartitionHealth| !query.lost || one.status() == Status::Critical;

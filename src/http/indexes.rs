@@ -13,11 +13,11 @@ use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::Reply;
 
 use super::app::AppState;
-use super::entities::query;
 use super::error_response::ErrorResponse;
 use super::guard::AdmittedByHook;
 use super::handlers::get;
 use super::messages::{json_response, segment};
+use super::query;
 use crate::error::Error;
 use crate::index::{Cursor, EncodedQuery, Found, JsonLookup, Lookup, PAGE_LEN_DEFAULT, Replies};
 use crate::json::JsonRoute;
@@ -127,7 +127,7 @@ pub(super) fn values(uri: &Uri) -> Result<Vec<Option<String>>, ErrorResponse> {
     };
     let mut values = Vec::new();
     let mut places = BTreeSet::new();
-    for (name, text) in query::<Vec<(String, String)>>(uri)? {
+    for (name, text) in query::fields::<Vec<(String, String)>>(uri)? {
         if name == "value" {
             values.push(Some(text));
         } else if name == "none" && !text.parse().is_ok_and(|place: usize| places.insert(place)) {
@@ -192,10 +192,10 @@ fn for_client(error: Error, request: &Request) -> Error {
 }
 
 impl Parameters {
-    /// Refuses unknown parameters, because a lookup that ignores one finds too much.
+    /// Refuses each unknown word, because it may be a condition, and a lookup that ignores one finds too much.
     fn of(uri: &Uri) -> Result<Self, ErrorResponse> {
         let mut all = Self::default();
-        for (name, text) in query::<Vec<(String, String)>>(uri)? {
+        for (name, text) in query::fields::<Vec<(String, String)>>(uri)? {
             match name.as_str() {
                 "value" | "none" => {}
                 "arguments" => set_once(&mut all.arguments, &name, &text)?,
@@ -205,6 +205,7 @@ impl Parameters {
                 "after" => set_once(&mut all.after, &name, &text)?,
                 "limit" => set_once(&mut all.limit, &name, &text)?,
                 "descending" => set_once(&mut all.descending, &name, &text)?,
+                _ if !name.starts_with(char::is_alphabetic) => {}
                 _ => {
                     return Err(ErrorResponse::bad_request(format!(
                         "a lookup has no parameter {name:?}; use value, none, prefix, from, to, after, limit, descending or arguments"

@@ -20,7 +20,6 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::StreamExt;
-use percent_encoding::percent_decode;
 use tokio::sync::OwnedSemaphorePermit;
 use tumen_actors::partitions::router::{CallOptions, IdempotencyKey, key_of_client};
 use tumen_core::Epoch;
@@ -29,6 +28,7 @@ use super::app::AppState;
 use super::body_buffer::BodyBuffer;
 use super::condition::Condition;
 use super::error_response::ErrorResponse;
+use super::query::{self, percent_decoded};
 use super::responses;
 use crate::message::check_key;
 use crate::node::WithPosition;
@@ -148,27 +148,13 @@ fn position_headers(epoch: Epoch, sequence: u64) -> HeaderMap {
 /// Returns the maximum age of the response if any replica may send it: `?read=replica&max_age_ms=200`. Without `max_age_ms`
 /// every age is accepted.
 fn max_age(uri: &Uri) -> Result<Option<Duration>, ErrorResponse> {
-    let mut replica = false;
-    let mut max_age = None;
-    for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-        match pair.split_once('=').unwrap_or((pair, "")) {
-            ("read", "replica") => replica = true,
-            ("read", "primary") => replica = false,
-            ("max_age_ms", text) => {
-                let millis = text.parse().map_err(|_| {
-                    ErrorResponse::bad_request(
-                        "max_age_ms must be a whole number of milliseconds, such as 200",
-                    )
-                })?;
-                max_age = Some(Duration::from_millis(millis));
-            }
-            (name, value) => {
-                let message =
-                    format!("expected read=primary, read=replica or max_age_ms=N, not {name}={value}");
-                return Err(ErrorResponse::bad_request(message));
-            }
-        }
-    }
+    let replica = match query::text(uri, "read")?.as_deref() {
+        None | Some("primary") => false,
+        Some("replica") => true,
+        Some(_) => return Err(ErrorResponse::bad_request("read must be primary or replica")),
+    };
+    let max_age = query::parsed(uri, "max_age_ms", "a whole number of milliseconds, such as 200")?;
+    let max_age = max_age.map(Duration::from_millis);
 
     if max_age.is_some() && !replica {
         return Err(ErrorResponse::bad_request(
@@ -256,25 +242,6 @@ fn key_in_path(app: &AppState, uri: &Uri) -> Result<Bytes, ErrorResponse> {
     Ok(key)
 }
 
-/// Decodes `%XX`, and in queries also `+`. Returns `None` if a `%` has no two digits after it.
-pub(super) fn percent_decoded(encoded: &[u8], query: bool) -> Option<Bytes> {
-    // The library would keep such a `%`, so two spellings would name one key.
-    let has_digits =
-        |rest: &[u8]| rest.get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
-    if !encoded.split(|byte| *byte == b'%').skip(1).all(has_digits) {
-        return None;
-    }
-
-    let mut decoded = Vec::with_capacity(encoded.len());
-    for (nth, word) in encoded.split(|byte| query && *byte == b'+').enumerate() {
-        if nth > 0 {
-            decoded.push(b' ');
-        }
-        decoded.extend(percent_decode(word));
-    }
-    Some(decoded.into())
-}
-
 fn requested_content_type(headers: &HeaderMap) -> Result<String, ErrorResponse> {
     let Some(given) = headers.get(CONTENT_TYPE) else { return Ok(CONTENT_TYPE_DEFAULT.to_owned()) };
     match given.to_str() {
@@ -321,22 +288,4 @@ pub(super) async fn read_body(
         ErrorResponse::new(StatusCode::REQUEST_TIMEOUT, "timeout", "the body did not arrive in time; retry")
     };
     tokio::time::timeout(BODY_WITHIN, reading).await.map_err(|_| timeout_error())?
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_are_decoded_byte_by_byte() {
-        let path = |text: &str| percent_decoded(text.as_bytes(), false).map(|bytes| bytes.to_vec());
-        assert_eq!(path("user:1001").unwrap(), b"user:1001");
-        assert_eq!(path("a%2Fb/c%2f+%25%00%FF").unwrap(), b"a/b/c/+%\0\xff");
-        assert_eq!(path("%E2%82%AC").unwrap(), "€".as_bytes());
-        assert_eq!(path("").unwrap(), b"");
-        for bad in ["%", "%1", "%zz", "a%+1", "%%20"] {
-            assert_eq!(path(bad), None, "{bad}");
-        }
-        assert_eq!(percent_decoded(b"a+b%2B", true).unwrap(), "a b+");
-    }
 }

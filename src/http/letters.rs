@@ -9,23 +9,22 @@ use serde_json::{Value, json};
 use tumen_core::cluster::restore::Note;
 
 use super::app::AppState;
-use super::backup::flag;
-use super::entities::query;
 use super::error_response::ErrorResponse;
 use super::messages::segment;
+use super::query;
 use super::registry::{LIMIT, LIMIT_MAX};
 use super::shapes::UndeliveredMessages;
 use crate::node::{MessageBacklog, MessageCheck};
 
 #[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 struct ListQuery {
     after: String,
     limit: Option<usize>,
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 struct SearchQuery {
     entity: Option<String>,
     after: String,
@@ -60,13 +59,13 @@ pub(super) async fn delayed(
     State(app): State<AppState>,
     uri: Uri,
 ) -> Result<Json<UndeliveredMessages>, ErrorResponse> {
-    let SearchQuery { entity, after, limit } = query(&uri)?;
+    let SearchQuery { entity, after, limit } = query::fields(&uri)?;
     let messages = app.node.admin().delayed_messages(entity.as_deref(), &after, checked(limit)?).await?;
     Ok(Json(UndeliveredMessages { messages }))
 }
 
 pub(super) async fn effects(State(app): State<AppState>, uri: Uri) -> Result<Json<Value>, ErrorResponse> {
-    let SearchQuery { entity, after, limit } = query(&uri)?;
+    let SearchQuery { entity, after, limit } = query::fields(&uri)?;
     let effects = app.node.admin().effects(entity.as_deref(), &after, checked(limit)?).await?;
     Ok(Json(json!({ "effects": effects })))
 }
@@ -85,7 +84,7 @@ pub(super) async fn held(State(app): State<AppState>) -> Json<Value> {
 }
 
 pub(super) async fn hold(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
-    if flag(&uri, "all")? {
+    if query::flag(&uri, "all")? {
         app.node.admin().hold_all_work().await?;
     } else {
         app.node.admin().hold_effects().await?;
@@ -94,7 +93,7 @@ pub(super) async fn hold(State(app): State<AppState>, uri: Uri) -> Result<Status
 }
 
 pub(super) async fn release(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
-    if flag(&uri, "projections")? {
+    if query::flag(&uri, "projections")? {
         app.node.admin().release_projections().await?;
     } else {
         app.node.admin().release_effects().await?;
@@ -118,7 +117,7 @@ pub(super) async fn discard(State(app): State<AppState>, uri: Uri) -> Result<Sta
 }
 
 fn page(uri: &Uri) -> Result<(String, usize), ErrorResponse> {
-    let ListQuery { after, limit } = query(uri)?;
+    let ListQuery { after, limit } = query::fields(uri)?;
     Ok((after, checked(limit)?))
 }
 

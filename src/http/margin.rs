@@ -1,13 +1,14 @@
 //! `GET /cluster/margin` and `GET /cluster/ok-to-stop`: what the cluster can lose.
 
 use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
+use axum::http::Uri;
 use serde::Deserialize;
 use tumen_core::cluster::margin::{Margin, StopCheck};
 
 use super::app::{AppState, node_name};
 use super::error_response::ErrorResponse;
+use super::query;
 
 /// Query of `GET /cluster/ok-to-stop`.
 #[derive(Deserialize)]
@@ -23,9 +24,9 @@ pub(super) async fn show(State(app): State<AppState>) -> Result<Json<Margin>, Er
 
 pub(super) async fn ok_to_stop(
     State(app): State<AppState>,
-    query: Result<Query<StopQuery>, QueryRejection>,
+    uri: Uri,
 ) -> Result<Json<StopCheck>, ErrorResponse> {
-    let Query(query) = query.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let query: StopQuery = query::fields(&uri)?;
     match (query.nodes, query.zone) {
         (Some(nodes), None) => {
             let nodes = nodes.split(',').map(node_name).collect::<Result<Vec<_>, _>>()?;

@@ -19,9 +19,9 @@ use tumen_core::partitions::request::{BODY_LEN_MAX, Reply};
 use tumen_core::supervision::{ActorName, Role};
 
 use super::app::AppState;
-use super::entities::query;
 use super::entity_events::{too_many_watchers, with_event_id};
 use super::error_response::ErrorResponse;
+use super::query;
 use super::role::MayChange;
 use super::streams::{StreamSlot, answer_reconnect, opening_for};
 use super::{child_messages, kv, waits};
@@ -209,7 +209,6 @@ pub(super) fn respond(
 
 /// Returns the delay if the message is to be stored, and not to be called.
 pub(super) fn sending_delay(route: &JsonRoute, uri: &Uri) -> Result<Option<Duration>, ErrorResponse> {
-    /// Other parameters have always been ignored.
     #[derive(Default, Deserialize)]
     #[serde(default)]
     struct SendQuery {
@@ -219,7 +218,7 @@ pub(super) fn sending_delay(route: &JsonRoute, uri: &Uri) -> Result<Option<Durat
     if uri.query().is_none() {
         return Ok(None);
     }
-    match query(uri)? {
+    match query::fields(uri)? {
         SendQuery { send: false, delay_ms: None } => Ok(None),
         _ if route.is_stream => Err(ErrorResponse::bad_request(
             "a sent message has no reply, so it can't open a stream; omit send and delay_ms",
@@ -264,8 +263,8 @@ pub(super) fn borrow_segment(uri: &Uri, nth: usize) -> Result<Cow<'_, str>, Erro
     if !encoded.contains('%') {
         return Ok(Cow::Borrowed(encoded));
     }
-    let text =
-        kv::percent_decoded(encoded.as_bytes(), false).and_then(|bytes| String::from_utf8(bytes.into()).ok());
+    let text = query::percent_decoded(encoded.as_bytes(), false)
+        .and_then(|bytes| String::from_utf8(bytes.into()).ok());
     text.map(Cow::Owned).ok_or_else(|| {
         ErrorResponse::bad_request("the path must be UTF-8, with two hexadecimal digits after each %")
     })

@@ -10,7 +10,7 @@ use tumen_core::names::Name;
 use tumen_core::names::directory::DirectoryEvent;
 
 use super::error_response::ErrorResponse;
-use super::registry::decode_bytes;
+use super::query;
 use crate::node::{EventKind, Node};
 
 /// The events of all names with a prefix, from the time of the request.
@@ -22,22 +22,8 @@ pub(super) struct NameSubscription {
 
 /// Returns the prefix of the requested names, if any are requested: `?names=true&prefix=P`.
 pub(super) fn requested_prefix(uri: &Uri) -> Result<Option<Bytes>, ErrorResponse> {
-    let mut names = false;
-    let mut prefix = None;
-    for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-        match pair.split_once('=').unwrap_or((pair, "")) {
-            // Another function reads this parameter.
-            ("from", _) => {}
-            ("names", "true") => names = true,
-            ("names", "false") => names = false,
-            ("prefix", encoded) => prefix = Some(decode_bytes(encoded, true)?),
-            (other, value) => {
-                let message =
-                    format!("expected from=N, names=true, names=false or prefix=P, not {other}={value}");
-                return Err(ErrorResponse::bad_request(message));
-            }
-        }
-    }
+    let names = query::flag(uri, "names")?;
+    let prefix = query::bytes(uri, "prefix")?;
     if prefix.is_some() && !names {
         return Err(ErrorResponse::bad_request("prefix requires names=true"));
     }
@@ -112,7 +98,7 @@ mod tests {
         assert_eq!((of("").unwrap(), of("?names=false").unwrap()), (None, None));
         assert_eq!(of("?names=true").unwrap(), Some(Bytes::new()));
         assert_eq!(of("?names=true&prefix=shop%2F").unwrap(), Some(Bytes::from_static(b"shop/")));
-        for bad in ["?prefix=a", "?names", "?names=true&prefix=%", "?what=1"] {
+        for bad in ["?prefix=a", "?names", "?names=true&prefix=%"] {
             assert!(of(bad).is_err(), "{bad}");
         }
     }

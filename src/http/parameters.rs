@@ -9,8 +9,8 @@ use axum::http::{HeaderValue, Method, Uri};
 
 use super::error_response::ErrorResponse;
 use super::json_body::{fields_of, without_mark};
-use super::kv::percent_decoded;
 use super::operations::{MESSAGE_PARAMETERS, Operation};
+use super::query::{self, Parameter};
 use super::spelling::{Spelling, use_instead};
 
 /// The parameter in which libraries for `EventSource` send the header `Last-Event-ID`.
@@ -22,18 +22,18 @@ const UNUSED_BODY_WITHIN: Duration = Duration::from_secs(5);
 /// Checks the parameters of a request, and moves [`LAST_EVENT_ID`] into its header.
 pub(super) fn check(request: &mut Request) -> Result<(), ErrorResponse> {
     let uri = request.uri();
-    let Some(query) = uri.query() else { return Ok(()) };
+    if uri.query().is_none() {
+        return Ok(());
+    }
     let Some(operation) = Operation::find(request.method(), uri.path()) else { return Ok(()) };
 
     let mut last_event = None;
     let mut others = Vec::new();
-    for pair in query.split('&') {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+    for Parameter { name, encoded, pair } in query::all(uri) {
         if name == LAST_EVENT_ID && operation.parameters.contains("Last-Event-ID") {
-            last_event = Some(decoded(value));
+            last_event = Some(query::decoded_lossy(encoded));
             continue;
         }
-        let name = decoded(name);
         if let Some(advice) = advice_on(&name, &operation) {
             return Err(ErrorResponse::bad_request(format!(
                 "this route has no parameter {name:?}; {advice}"
@@ -86,11 +86,6 @@ pub(super) async fn check_unused_body(
 
 fn is_header(name: &str) -> bool {
     name.starts_with(char::is_uppercase)
-}
-
-fn decoded(text: &str) -> String {
-    String::from_utf8_lossy(percent_decoded(text.as_bytes(), true).as_deref().unwrap_or(text.as_bytes()))
-        .into_owned()
 }
 
 /// Returns what to write instead of a near miss.

@@ -2,7 +2,7 @@
 //! consists of any bytes; `%XX` stands for those that a URL cannot contain.
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use tumen_core::names::Name;
 
 use super::app::AppState;
 use super::error_response::ErrorResponse;
-use super::kv;
+use super::query;
 use super::responses::tagged_by_content;
 use super::shapes;
 use crate::error::Error;
@@ -27,7 +27,7 @@ pub(super) async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
-    if uri.query().unwrap_or_default().split('&').any(|pair| pair.starts_with("partition=")) {
+    if ["partition", "epoch", "id"].iter().any(|name| query::has(&uri, name)) {
         return Ok(tagged_by_content(&headers, &workers(&app, &uri).await?));
     }
     let (prefix, limit) = list_query(&uri)?;
@@ -45,14 +45,18 @@ pub(super) async fn list(
 /// Returns the workers that match `?partition=P&epoch=N&id=KIND`. The last two are optional.
 async fn workers(app: &AppState, uri: &Uri) -> Result<shapes::Workers, ErrorResponse> {
     #[derive(serde::Deserialize)]
-    #[serde(deny_unknown_fields)]
     struct WorkerKey {
         partition: String,
         epoch: Option<u64>,
         id: Option<String>,
     }
-    let Query(key) =
-        Query::<WorkerKey>::try_from_uri(uri).map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    if query::has(uri, "prefix") || query::has(uri, "limit") {
+        return Err(ErrorResponse::bad_request(
+            "prefix and limit are for names, not for the workers of a partition",
+        ));
+    }
+
+    let key: WorkerKey = query::fields(uri)?;
     let partition = app.node.admin().partition(&key.partition)?;
     let workers = app.node.admin().registered_workers(partition.id).await?.into_iter().map(|worker| {
         shapes::RegisteredWorker {
@@ -104,35 +108,24 @@ fn registration_shape(found: Registration) -> shapes::Registered {
 /// Returns the name, which is the second segment of the path. `%XX` is decoded.
 pub(super) fn name_in_path(uri: &Uri) -> Result<Name, ErrorResponse> {
     let encoded = uri.path().split('/').nth(2).unwrap_or_default();
-    let bytes = decode_bytes(encoded, false)?;
+    let bytes = decode_bytes(encoded)?;
     Name::new(&bytes).map_err(|why| Error::BadName(why).into())
 }
 
 /// Returns the prefix of the requested names and the maximum number of results: `?prefix=P&limit=N`.
 pub(super) fn list_query(uri: &Uri) -> Result<(Bytes, usize), ErrorResponse> {
-    let mut prefix = Bytes::new();
-    let mut limit = LIMIT;
-    for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-        match pair.split_once('=').unwrap_or((pair, "")) {
-            ("prefix", encoded) => prefix = decode_bytes(encoded, true)?,
-            ("limit", text) => {
-                let parsed = text.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
-                limit = parsed.ok_or_else(|| {
-                    ErrorResponse::bad_request(format!("limit must be a whole number from 1 to {LIMIT_MAX}"))
-                })?;
-            }
-            (other, value) => {
-                let message = format!("expected prefix=P or limit=N, not {other}={value}");
-                return Err(ErrorResponse::bad_request(message));
-            }
-        }
+    let expected = format!("a whole number from 1 to {LIMIT_MAX}");
+    let limit = query::parsed(uri, "limit", &expected)?.unwrap_or(LIMIT);
+    if !(1..=LIMIT_MAX).contains(&limit) {
+        return Err(ErrorResponse::bad_request(format!("limit must be {expected}")));
     }
-    Ok((prefix, limit))
+    Ok((query::bytes(uri, "prefix")?.unwrap_or_default(), limit))
 }
 
-pub(super) fn decode_bytes(encoded: &str, query: bool) -> Result<Bytes, ErrorResponse> {
-    kv::percent_decoded(encoded.as_bytes(), query).ok_or_else(|| {
-        ErrorResponse::bad_request("the name or prefix contains a % without two hexadecimal digits after it")
+/// Decodes a name in a path.
+pub(super) fn decode_bytes(encoded: &str) -> Result<Bytes, ErrorResponse> {
+    query::percent_decoded(encoded.as_bytes(), false).ok_or_else(|| {
+        ErrorResponse::bad_request("the name contains a % without two hexadecimal digits after it")
     })
 }
 
@@ -156,7 +149,7 @@ mod tests {
         let of = |query: &str| list_query(&format!("/registry{query}").parse().unwrap());
         assert_eq!(of("").unwrap(), (Bytes::new(), LIMIT));
         assert_eq!(of("?prefix=a%2F&limit=10000").unwrap(), (Bytes::from_static(b"a/"), 10_000));
-        for bad in ["?limit=0", "?limit=10001", "?limit=x", "?prefix=%", "?what=1"] {
+        for bad in ["?limit=0", "?limit=10001", "?limit=x", "?prefix=%"] {
             assert!(of(bad).is_err(), "{bad}");
         }
     }

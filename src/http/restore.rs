@@ -15,9 +15,9 @@ use tumen_core::cluster::release::Release;
 use tumen_core::cluster::restore::{Note, Restore, Stage};
 
 use super::app::{AppState, no_snapshot};
-use super::backup::parameter;
 use super::error_response::ErrorResponse;
 use super::json_body;
+use super::query;
 use super::shapes::{BeginRestore, RestoreMissing, RestoreStatus, UnfinishedRestore};
 
 /// Body of `GET /restore`.
@@ -169,10 +169,9 @@ pub(super) fn require_writing(app: &AppState, uri: &Uri) -> Result<ConfigVersion
 
 /// Returns the restore that the parameter `restore` names.
 pub(super) fn requested(app: &AppState, uri: &Uri) -> Result<Option<Restore>, ErrorResponse> {
-    let Some(id) = parameter(uri, "restore") else { return Ok(None) };
-    let id = id
-        .parse()
-        .map_err(|_| ErrorResponse::bad_request("restore must be the id that POST /restore returned"))?;
+    let Some(id) = query::parsed(uri, "restore", "the id that POST /restore returned")? else {
+        return Ok(None);
+    };
     app.node
         .restores()
         .restore()

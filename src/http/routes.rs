@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use axum::extract::rejection::{PathRejection, QueryRejection};
-use axum::extract::{Path, Query, State};
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::Response;
@@ -17,6 +17,7 @@ use super::app::{AppState, no_member, no_snapshot, node_name};
 use super::error_response::ErrorResponse;
 use super::guard::{Guard, cors, guard};
 use super::handlers::{delete, get, post, put};
+use super::query;
 use super::responses::{self, count, tagged_by_content, tagged_by_view};
 use super::{
     actors, backup, caveats, children, cluster_config, console, draining, entities, entity_events, events,
@@ -235,11 +236,8 @@ struct ReadyQuery {
     arbiter: Option<String>,
 }
 
-async fn ready(
-    State(app): State<AppState>,
-    query: Result<Query<ReadyQuery>, QueryRejection>,
-) -> Result<Json<shapes::Ready>, ErrorResponse> {
-    let Query(query) = query.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+async fn ready(State(app): State<AppState>, uri: Uri) -> Result<Json<shapes::Ready>, ErrorResponse> {
+    let query: ReadyQuery = query::fields(&uri)?;
     let is_set = |name: &str, given: Option<&str>, only: &str| match given {
         Some(value) if value != only => Err(format!("the only value of `{name}` is `{only}`")),
         _ => Ok(given.is_some()),
@@ -278,11 +276,8 @@ async fn cluster(State(app): State<AppState>, headers: HeaderMap) -> Response {
     tagged_by_content(&headers, &ClusterResponse { cluster, departed, labels })
 }
 
-async fn plan(
-    State(app): State<AppState>,
-    query: Result<Query<shapes::PlanQuery>, QueryRejection>,
-) -> Result<Json<shapes::Plan>, ErrorResponse> {
-    let Query(query) = query.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+async fn plan(State(app): State<AppState>, uri: Uri) -> Result<Json<shapes::Plan>, ErrorResponse> {
+    let query: shapes::PlanQuery = query::fields(&uri)?;
     let remove = query.remove.as_deref().map(node_name).transpose()?;
     let preview = app.node.admin().preview(query.add.unwrap_or(0), remove.into_iter().collect()).await?;
     let spec = app.node.snapshot().map(|snapshot| snapshot.users().spec.clone());
@@ -303,10 +298,10 @@ async fn invariants(State(app): State<AppState>) -> Json<shapes::Invariants> {
 
 async fn partitions(
     State(app): State<AppState>,
-    query: Result<Query<shapes::PartitionsQuery>, QueryRejection>,
+    uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
-    let Query(query) = query.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    let query: shapes::PartitionsQuery = query::fields(&uri)?;
     let known = app.node.cluster().view();
     let lost = app.node.runtime().lost_partitions();
     let view = known.as_ref().map(|known| known.view());
@@ -339,13 +334,9 @@ async fn partition_for_key(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
-    let pairs = uri.query().unwrap_or_default().split('&');
-    let Some(encoded) = pairs.filter_map(|pair| pair.strip_prefix("key=")).next() else {
+    let Some(key) = query::bytes(&uri, "key")? else {
         return Err(ErrorResponse::bad_request("the key is missing; use /partitions/key?key=KEY"));
     };
-    let key = kv::percent_decoded(encoded.as_bytes(), true).ok_or_else(|| {
-        ErrorResponse::bad_request("the key contains a % without two hexadecimal digits after it")
-    })?;
     check_key(&key)?;
     let known = app.node.cluster().view().ok_or_else(no_snapshot)?;
     let partition = Partition::for_key(known.view(), &key)?;

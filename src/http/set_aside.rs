@@ -9,9 +9,9 @@ use axum::http::{StatusCode, Uri};
 use tumen_actors::replication::offline::RestoreMark;
 
 use super::app::{AppState, no_snapshot, node_name};
-use super::backup::flag;
 use super::error_response::ErrorResponse;
 use super::messages::segment;
+use super::query;
 use super::shapes::SetAsideList;
 use crate::reports::set_aside::SetAsideRemoval;
 
@@ -26,7 +26,7 @@ pub(super) async fn mark_restored(
     let node = node_name(&segment(&uri, 2)?)?;
     let name = segment(&uri, 3)?;
     let snapshot = app.node.snapshot().ok_or_else(no_snapshot)?;
-    let mark = RestoreMark::new(&snapshot, flag(&uri, "older_rows")?);
+    let mark = RestoreMark::new(&snapshot, query::flag(&uri, "older_rows")?);
     app.node.inquiries().set_aside.mark(&node, name.clone(), mark).await.map_err(|why| {
         let message = format!("{node} may not have marked {name:?} as restored: {why}");
         ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_marked", message).after_partial_change()

@@ -7,10 +7,9 @@ use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 
 use super::app::AppState;
-use super::backup::flag;
 use super::error_response::ErrorResponse;
 use super::json_body::{self, Parser};
-use super::kv::percent_decoded;
+use super::query;
 use super::shapes::{Gaps, Import};
 use crate::error::Error;
 use crate::state::{ClusterState, FailedImport, Imported, KvState, user_partition};
@@ -41,17 +40,10 @@ pub(super) async fn page(
     uri: Uri,
 ) -> Result<Json<KvPage>, ErrorResponse> {
     let Path(name) = name.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
-    let mut pairs = uri.query().unwrap_or_default().split('&');
-    let after = pairs.find_map(|pair| pair.strip_prefix("after="));
-    let after = after.map(|encoded| {
-        percent_decoded(encoded.as_bytes(), true).ok_or_else(|| {
-            ErrorResponse::bad_request("after contains a % without two hexadecimal digits after it")
-        })
-    });
     let partition = user_partition(&app.node, &name)?;
-    let after = after.transpose()?;
+    let after = query::bytes(&uri, "after")?;
     let mut gaps = Gaps::default();
-    let page = if flag(&uri, "gaps")? {
+    let page = if query::flag(&uri, "gaps")? {
         app.node.kv_data().scan_readable(partition.id, after.unwrap_or_default(), &mut gaps).await?
     } else {
         app.node.kv_data().scan(partition.id, after).await?

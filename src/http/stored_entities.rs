@@ -8,9 +8,9 @@ use serde_json::json;
 use tumen_core::entities::EntityRecord;
 
 use super::app::AppState;
-use super::entities::query;
 use super::error_response::ErrorResponse;
 use super::messages::{json_response, segment};
+use super::query;
 use crate::collections::READ_LEN_MAX;
 use crate::json::untyped;
 
@@ -18,7 +18,7 @@ use crate::json::untyped;
 const EFFECTS_SHOWN: usize = 100;
 
 #[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 struct DeleteQuery {
     force: bool,
 }
@@ -57,7 +57,7 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
 }
 
 pub(super) async fn delete(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
-    let DeleteQuery { force } = query(&uri)?;
+    let DeleteQuery { force } = query::fields(&uri)?;
     let record = find(&app, &uri).await?;
     if !force && app.node.entity_client().check_readable(&record).is_ok() {
         let message = "this entity can be read, so the application may need it; to delete it anyway, use --force \

@@ -106,3 +106,17 @@ async fn a_byte_order_mark_is_no_part_of_the_json() {
     http.send("PUT /kv/a", "\u{feff}1").await;
     assert_eq!(http.send("GET /kv/a", "").await.1, "\u{feff}1", "a value of kv is bytes");
 }
+
+#[tokio::test]
+async fn each_route_ignores_the_parameter_that_defeats_a_cache() {
+    let (_cluster, http) = start().await;
+    let api: Value = serde_json::from_str(&http.send("GET /openapi.json", "").await.1).unwrap();
+    let mut answered = 0;
+    for (path, _) in api["paths"].as_object().unwrap().iter().filter(|(_, it)| it["get"].is_object()) {
+        let path = path.replace("{kind}", "kv").replace("{partition}", "partition-0").replace(['{', '}'], "");
+        let status = http.open(&format!("GET {path}"), &[], "").await.status();
+        assert_eq!(http.open(&format!("GET {path}?_=1"), &[], "").await.status(), status, "{path}");
+        answered += usize::from(status.is_success());
+    }
+    assert!(answered > 30, "{answered}");
+}

@@ -199,7 +199,7 @@ fn bad_input_gets_an_answer_that_says_what_is_wrong() {
         ("/registry/%zz", 400),
         ("/registry?limit=10001", 400),
         ("/children/two", 404),
-        ("/children?what=1", 400),
+        ("/children?prefx=a", 400),
         ("/partitions?group=nobody", 400),
         (&*format!("/registry/{long}"), 400),
     ] {

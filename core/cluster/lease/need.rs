@@ -1,4 +1,21 @@
-//! Finds the lease that a node needs, from the round trips of its requests and from its lapses. Safety never depends on it.
+//! Finds the length of lease that a node needs. The leader chooses the cluster's from the needs of all.
+//!
+//! # Problem
+//! A short lease makes failovers quick, because the successor waits for its end. But a node that can't renew it in time pauses all
+//! its actors, which is called a *lapse*. Slow links and overloaded machines therefore need a longer lease. A single freeze or
+//! a lost packet is no reason for one: it would slow down each failover for nothing.
+//!
+//! # Example
+//! The lease is 600 ms long, and a node's last four requests were answered after 900, 40, 30 and 35 ms. The fastest counts, so it
+//! needs 4 × 30 = 120 ms, and nothing changes. Then its link gets slow: 250, 260, 240 and 270 ms. Now it needs 960 ms.
+//!
+//! Another node has quick round trips, but its threads are so full that it has three short lapses within a minute. No measurement
+//! says how much would be enough. So it asks for the next of two fixed lengths, for ten minutes.
+//!
+//! # Rule
+//! The need is four times the fastest of the last round trips, or the fixed length after repeated lapses if that is longer. A
+//! lapse counts only if nothing else explains it, such as an election, a slow link or an outage. Safety never depends on any of
+//! this.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,9 +49,11 @@ pub struct Need {
     round_trips: VecDeque<Duration>,
     /// The term of the newest grant.
     term: Term,
+    /// Set while the node has no lease.
     lapse: Option<Lapse>,
     /// Ends of the recent lapses.
     lapses: Vec<Moment>,
+    /// The length that repeated lapses have asked for. It holds until `overloaded_until`.
     for_overload: Duration,
     overloaded_until: Moment,
 }
@@ -61,9 +80,10 @@ impl Need {
     /// A request was answered. `granted_in` is the term of a grant.
     pub fn handle_reply(&mut self, now: Moment, number: u64, granted_in: Option<Term>) {
         self.term = granted_in.unwrap_or(self.term);
-        if let Some(timed) =
-            self.timed.take_if(|timed| timed.number <= number).filter(|timed| timed.number == number)
-        {
+
+        // The reply to a later request shows that the timed one was lost.
+        let timed = self.timed.take_if(|timed| timed.number <= number);
+        if let Some(timed) = timed.filter(|timed| timed.number == number) {
             self.round_trips.push_front(now.since(timed.sent));
             self.round_trips.truncate(SLOW_IN_A_ROW);
         }
@@ -77,12 +97,14 @@ impl Need {
     /// The node has a lease again. The cluster's leases have this `length`.
     pub fn handle_resume(&mut self, now: Moment, length: Duration) {
         let Some(lapse) = self.lapse.take() else { return };
-        let has_other_cause =
-            (lapse.term != self.term && !lapse.was_stalled) || self.for_round_trips(SLOW_IN_A_ROW) > length;
+        let was_election = lapse.term != self.term && !lapse.was_stalled;
+        let is_link_slow = self.for_round_trips(SLOW_IN_A_ROW) > length;
+        let was_outage = now.since(lapse.since) > LAPSE_MAX;
         let is_repeat = self.lapses.last().is_some_and(|last| now.since(*last) < LAPSES_APART);
-        if has_other_cause || is_repeat || now.since(lapse.since) > LAPSE_MAX {
+        if was_election || is_link_slow || was_outage || is_repeat {
             return;
         }
+
         self.lapses.retain(|at| now.since(*at) < LAPSES_WITHIN);
         self.lapses.push(now);
         if self.lapses.len() >= LAPSES_MAX {

@@ -1,4 +1,28 @@
 //! Handles the packets that membership receives over its sessions.
+//!
+//! # Problem
+//! Reports about a node arrive late, twice and in any order, and some are about a process that has ended long ago. All nodes must
+//! still reach the same list. foca decides that for one identity, but it searches its whole list for each update, and knows neither
+//! restarts nor a limit on the number of nodes.
+//!
+//! # Example
+//! This node knows B as alive, with boot 7, revival 0 and incarnation 2. These updates arrive:
+//!
+//! | Update | Result |
+//! |---|---|
+//! | suspected, incarnation 1 | dropped: B has refuted that already, by taking incarnation 2 |
+//! | suspected, incarnation 2 | applied. B is told at once, and answers with incarnation 3 |
+//! | down | applied, and final for this identity |
+//! | alive, incarnation 3 | dropped. B learns that it counts as down, and takes revival 1 |
+//! | alive, revival 1 | applied, because it is a later identity |
+//! | down, boot 6 | dropped: it is about B's former process |
+//!
+//! # Rule
+//! Each packet passes three steps. Its sender must be within its rate, and speak in its own name. Then only the updates that are
+//! *new* remain: a later boot or revival wins, and within one identity SWIM's order decides. At last foca applies these, and each
+//! node that has something to refute is told.
+//!
+//! A hello also compares the two lists by their hashes. A newcomer gets the whole list at once, so that it need not wait for gossip.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,9 +62,11 @@ impl Membership {
         hello: &Hello<'_>,
     ) -> Result<(), PacketError> {
         self.check_sender(from, &hello.identity)?;
+        let is_newcomer = hello.known_count <= 1;
         let is_unknown = self.known_nodes.get(from).is_none_or(|known| {
-            let newer_boot = known.identity.boot() < hello.identity.boot;
-            newer_boot || known.identity.revival() < hello.identity.revival && hello.known_count <= 1
+            let has_restarted = known.identity.boot() < hello.identity.boot;
+            let has_revived = known.identity.revival() < hello.identity.revival;
+            has_restarted || (has_revived && is_newcomer)
         });
 
         let update = Update::alive(hello.identity, hello.incarnation);
@@ -64,20 +90,17 @@ impl Membership {
 
         // The first node that a newcomer contacts sends it the whole list, and announces the newcomer to all others. If the
         // newcomer knows as much as others do, another node has introduced it and announces it.
-        if is_unknown && hello.known_count <= 1 {
+        if is_unknown && is_newcomer {
             self.schedule_update(now, from.clone());
         }
-        if hello.known_count <= 1 && hello.digest != self.digest.hash {
+        let has_other_list = hello.digest != self.digest.hash;
+        if is_newcomer && has_other_list {
             self.send_list(now, from, false);
         }
 
         // Two clusters met, or the newcomer was introduced a moment ago and will have received the rest by then.
         let behind = u64::from(hello.known_count) * 2 < u64::from(self.digest.count);
-        if hello.known_count > 1
-            && hello.digest != self.digest.hash
-            && (is_unknown || behind)
-            && !self.compare_scheduled
-        {
+        if !is_newcomer && has_other_list && (is_unknown || behind) && !self.compare_scheduled {
             self.compare_scheduled = true;
             self.schedule(now + self.config.gossip_interval, Timer::CompareLists { with: from.clone() });
         }

@@ -1,12 +1,36 @@
-//! Keeps the unknown data of a state that a log of changes modifies.
+//! Keeps the unknown data of a replicated worker, whose state a log of changes modifies.
+//!
+//! # Problem
+//! During a deploy or after a rollback, an older program applies changes that a newer one has written. serde drops the fields that
+//! its types lack, so its next snapshot would lose them for good. An entity is read and written as a whole, so its two versions
+//! can be compared. But only the application's `apply` knows where a change puts its values.
+//!
+//! # Example
+//! The state is a map of carts. The newer program has given `Cart` the field `coupon`.
 //!
 //! ```text
-//!  every replica   last stored state + changes since ─ `merge` ─▶ the present state, with their unknown data
-//!  primary         change ─ `complete` ─▶ the change, with the unknown data of the values that it replaces
+//!  log, from the newer program    Put("ann", Cart { items: 2, coupon: "X" })
+//!  the older program's state      { "ann": Cart { items: 2 } }
+//!  `merge` stores                 { "ann": Cart { items: 2, coupon: "X" } }
+//!
+//!  the older program commits      Put("ann", Cart { items: 3 })
+//!  `complete` logs                Put("ann", Cart { items: 3, coupon: "X" })
 //! ```
 //!
-//! Only the application knows where a change puts its values. So a value of a change is looked up in the state: under the
-//! keys that the change contains, by the names of its fields, or by its content if it is a variant or lies in a list.
+//! For the snapshot, `merge` needs the place of the change's cart. The change has the text `"ann"` beside a struct with the field
+//! `items`, and the state has such a struct under that key. So the coupon goes there.
+//!
+//! The second change would remove the coupon on each replica that runs the newer program. So `complete` finds the cart that it
+//! replaces in the same way, and copies the coupon into the change before that is logged.
+//!
+//! # Rule
+//! A value of a change belongs to the value of the state that has the same *place*. A place has two parts:
+//!
+//! - The *path* has the keys of the maps around the value. The keys beside a value in its change are the candidates.
+//! - The *signature* has the names of a struct's fields. For a variant, and for anything in a list, it has the whole content.
+//!
+//! Each replica keeps the last stored state and the changes since, as bytes. For each place the latest of them counts. If a place
+//! is not certain, `merge` reports that, and `complete` refuses the change.
 
 mod unknown_parts;
 mod whole_lists;
@@ -49,7 +73,7 @@ pub struct KeptData {
     state_len: usize,
     /// On the primary: the values of `state`, and of the changes that have replaced them.
     places: Option<Places>,
-    /// Paths whose values a change since `state` may have removed.
+    /// Paths whose values a change since `state` may have removed, as `Remove("ann")` does. `places` may be wrong about them.
     touched: BTreeSet<u64>,
 }
 
@@ -115,6 +139,8 @@ impl KeptData {
         if !self.changes.is_empty() {
             places.add(state, 0, false);
         }
+
+        // A value takes only its first note, so the sources come from the latest to the oldest.
         for change in self.changes.iter().rev() {
             let known = (types.change)(change)?;
             let change = find_unknown(change, &known, types.change)?.map_or_else(|| parse(&known), Ok)?;
@@ -124,12 +150,17 @@ impl KeptData {
                 carrier.note_doubt("a change has a field or is a variant that this version doesn't know");
             }
         }
-        if let Some(stored) = &self.state
-            && let Some(known) = find_unknown(stored, &(types.state)(stored)?, types.state)?
-        {
+
+        if let Some(known) = self.stored_with_notes(types)? {
             carrier.carry(&known, state);
         }
         Ok(carrier.finish().err())
+    }
+
+    /// Returns the earlier state as this program reads it, with notes on what that lacks.
+    fn stored_with_notes(&self, types: Rewrites) -> Result<Option<Arc<Value>>, Error> {
+        let Some(stored) = &self.state else { return Ok(None) };
+        find_unknown(stored, &(types.state)(stored)?, types.state)
     }
 
     /// Returns a change of the primary with the unknown data of the values that it replaces. `state` encodes the present
@@ -145,6 +176,8 @@ impl KeptData {
         types: Rewrites,
     ) -> Result<Vec<u8>, Error> {
         let tree = parse(change)?;
+
+        // A new cart must not inherit the coupon of one that was removed. Only the present state shows whether it was.
         let is_outdated = match &mut self.places {
             None => true,
             Some(places) => {
@@ -156,9 +189,7 @@ impl KeptData {
         if is_outdated {
             self.merge(state()?, types);
             let mut places = Places::default();
-            if let Some(stored) = &self.state
-                && let Some(known) = find_unknown(stored, &(types.state)(stored)?, types.state)?
-            {
+            if let Some(known) = self.stored_with_notes(types)? {
                 places.add(&known, 0, false);
             }
             self.places = Some(places);
@@ -186,6 +217,8 @@ impl KeptData {
         }
 
         let completed = encode_checked(&tree, change.to_vec(), types.change)?;
+
+        // `places` follows the change, so that the next one needs no pass over the whole state.
         if replaced.is_empty() {
             self.touched.extend(Keys::all_paths_in(&tree));
         }
@@ -199,6 +232,7 @@ impl KeptData {
 }
 
 impl Places {
+    /// Adds a value of the state, and all values within it.
     fn add(&mut self, value: &Arc<Value>, path: u64, is_in_list: bool) {
         if let Some(signature) = signature(value, is_in_list) {
             self.values.entry(PlaceKey { path, signature }).or_default().push(Arc::clone(value));
@@ -246,6 +280,7 @@ impl Places {
             }
         }
 
+        // The value itself is not stored, as `Put` is not. Those within it may be.
         let is_variant = matches!(value.form, Form::Variant(_));
         let placed =
             keys.children_of(value).filter(|(child, keys)| self.place(child, keys, is_variant, carrier));
@@ -268,6 +303,7 @@ impl Places {
         }
     }
 
+    /// Returns whether a value at this place has unknown data.
     fn holds_kept(&self, key: PlaceKey) -> bool {
         self.values[&key].iter().any(|value| value.holds_kept())
     }

@@ -7,8 +7,9 @@ use tumen_core::PartitionId;
 use tumen_core::names::{Name, directory_of};
 use tumen_core::partitions::routing::RouteError;
 
-use super::parameter;
 use crate::error::Result;
+use crate::http::error_response::ErrorResponse;
+use crate::http::query;
 use crate::node::{Node, Partition};
 
 /// The value of the parameter `partitions`.
@@ -18,9 +19,9 @@ pub(super) enum Selection {
 }
 
 impl Selection {
-    pub(super) fn of(node: &Node, uri: &Uri) -> Result<Self> {
-        let Some(names) = parameter(uri, "partitions") else { return Ok(Self::All) };
-        Ok(Self::Only(parse_partitions(node, names)?))
+    pub(super) fn of(node: &Node, uri: &Uri) -> Result<Self, ErrorResponse> {
+        let Some(names) = query::text(uri, "partitions")? else { return Ok(Self::All) };
+        Ok(Self::Only(parse_partitions(node, &names)?))
     }
 
     pub(super) fn has(&self, partition: PartitionId) -> bool {
