@@ -15,7 +15,15 @@ from page.section import Run, Section, median, median_and_range, table
 
 COMPARE = Path(__file__).resolve().parents[1]
 STEADY_PERCENT = 15
-REMOTE_CASTS = "casts/s to a worker on another node: by default; with [`stream_casts`](docs/reference/casts.md)"
+# The rows of the README: title, place and load.
+HEADLINES = [
+    ("calls/s to a local worker, one at a time", "local", "calls-1"),
+    ("calls/s to a local worker, 64 at once", "local", "calls-64"),
+    ("calls/s to a worker on another node, one at a time", "remote", "calls-1"),
+    ("calls/s to a worker on another node, 64 at once", "remote", "calls-64"),
+    ("casts/s to a worker on another node", "remote", "casts"),
+    ("the same with [`stream_casts`](docs/reference/casts.md)", "remote", "streamed-casts"),
+]
 OVERLOAD_SETTING = """\
 The plot and the first four tables show one actor whose handler takes 10 ms, and a second, quiet actor beside it.
 Their calls have 1 s. The other tables spread the calls over many actors, while probes request `/ready`.
@@ -39,17 +47,8 @@ def rates(run: Run) -> Section:
             f" and the farthest differed by {100 * max(deviations):.0f} %."
         )
 
-    calls = ["calls-1", "calls-64"]
-    return Section(
-        table(["messages a second", *ACTORS], rows),
-        conditions,
-        [
-            headline("calls/s to a worker on another node: one at a time; 64 at once", figures, "remote", calls),
-            headline(REMOTE_CASTS, figures, "remote", ["casts", "streamed-casts"]),
-            headline("calls/s to a local worker: one at a time; 64 at once", figures, "local", calls),
-            headline("casts/s to a local worker", figures, "local", ["casts"]),
-        ],
-    )
+    headlines = [headline(title, figures, place, load) for title, place, load in HEADLINES]
+    return Section(table(["messages a second", *ACTORS], rows), conditions, headlines)
 
 
 def memory(run: Run) -> Section:
@@ -103,9 +102,7 @@ def with_ratio(values: list[float], reference: list[float]) -> str:
     return f"{median(values)} ({statistics.median(values) / statistics.median(reference):.2f})"
 
 
-def headline(title: str, figures: Figures, place: str, loads: list[str]) -> list[str]:
-    ours = "; ".join(median(figures.of(place, load, "worker")) for load in loads)
-    # Erlang has only one way to cast.
-    references = [figures.of(place, load, REFERENCE) for load in loads]
-    theirs = "; ".join(median(values) for values in references if values)
-    return [title, ours, f"Erlang's `gen_server`: {theirs}"]
+def headline(title: str, figures: Figures, place: str, load: str) -> list[str]:
+    # The others have only one way to cast.
+    others = [figures.of(place, load.removeprefix("streamed-"), actor) for actor in (REFERENCE, "ractor", "kameo")]
+    return [title, median(figures.of(place, load, "worker")), *(median(values) if values else "" for values in others)]

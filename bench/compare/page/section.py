@@ -61,7 +61,7 @@ class Run:
 class Section:
     tables: str
     conditions: str
-    # Rows of the README's table: title, tumen's figure, and that of another system.
+    # Rows of the README's table: title, tumen's figure, and those of other systems.
     headlines: list[list[str]] = field(default_factory=list)
     # The content of each plot, by its path in the repository.
     plots: dict[str, str] = field(default_factory=dict)
