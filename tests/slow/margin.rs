@@ -1,6 +1,7 @@
 //! What a cluster can lose: its answers about that, and what keeps the margin through deploys, stops and drains.
 
 mod storm;
+mod wave_storm;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -40,7 +40,7 @@ async fn run(seed: u64) {
     let builder = if has_disks { builder.disks() } else { builder };
     let cluster = builder.start(move |node| setup(node).partitions(PARTITIONS).mode(mode)).await;
 
-    let keys = key_of_each_partition(&cluster.any_node());
+    let keys = key_of_each_partition(&cluster.any_node(), PARTITIONS);
     assert_eq!(failing_writes(&cluster, &keys, 1).await, 0);
     for _ in 0..STEPS {
         take_step(&cluster, &zones, &mut random).await;
@@ -125,9 +125,9 @@ fn predicted_failures(check: &StopCheck) -> usize {
     failures.sum::<usize>().min(PARTITIONS as usize)
 }
 
-fn key_of_each_partition(node: &Node) -> Vec<u64> {
+pub(super) fn key_of_each_partition(node: &Node, partitions: u32) -> Vec<u64> {
     let index_of = |key: &u64| node.partition_for_key(key.to_string()).unwrap().id.index;
-    (0..PARTITIONS).map(|index| (0..10_000).find(|key| index_of(key) == index).unwrap()).collect()
+    (0..partitions).map(|index| (0..10_000).find(|key| index_of(key) == index).unwrap()).collect()
 }
 
 /// Adds 1 to each key, and returns the number of failures. The other keys must reach `sum`.
