@@ -338,6 +338,9 @@ impl Replication {
         // The floors come before the primaries receive the snapshot, because those may request a change at once (Q4).
         self.parts.floors.update_floors();
 
+        let urgent = self.parts.local.departures().urgent_copies(snapshot);
+        self.parts.transfers.set_urgent(now, urgent);
+
         let leaving = self.parts.local.departures().leaving(snapshot);
         let mut unneeded = Vec::new();
         let index = snapshot.member_index(self.parts.local.me.as_str()).map(|at| at as u32);

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tumen_core::cluster::margin::Exit;
 use tumen_core::ids::NodeBoot;
 use tumen_core::sorting::SharedSort;
 
@@ -49,6 +51,8 @@ pub(super) struct Lifecycle {
     pub(super) stop_within: Duration,
     /// Time for which the node keeps its place after a graceful stop.
     pub(super) rejoin_grace: Duration,
+    /// What the end of this node does to its partitions, as its stop last saw it.
+    pub(super) exit: Mutex<Exit>,
     supervisor: OnceLock<NodeSupervisor>,
     /// The application's runtime. Background tasks run there, even if a control thread starts them.
     runtime: Handle,
@@ -74,6 +78,7 @@ impl Lifecycle {
             worker_table,
             stop_within,
             rejoin_grace,
+            exit: Mutex::default(),
             supervisor: OnceLock::new(),
             runtime: Handle::current(),
             tasks: TaskTracker::new(),

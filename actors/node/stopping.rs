@@ -1,6 +1,6 @@
 //! Stops a node gracefully. It hands over its partitions, then its children, its vote and its leadership; after that it
-//! runs the hooks of the children, workers and entities that remain, waits until its replicas are replaced, returns its
-//! lease and ends its sessions.
+//! runs the hooks of the children, workers and entities that remain, waits until the others can do without its replicas,
+//! returns its lease and ends its sessions.
 //!
 //! ```text
 //!  departure, committed ─▶ partitions served and writable elsewhere ─▶ children ─▶ vote ─▶ leadership ─▶ hooks ─▶ casts ─▶ replicas ─▶ close
@@ -10,13 +10,13 @@
 //! Handlers of workers and entities may run for 80 % of the time, and hooks for 95 %. A step that only waits for other nodes
 //! gets half of the remaining time, so that the last one has some too.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tumen_core::cluster::arbiter::has_outsiders;
 use tumen_core::cluster::coordinator::Departure;
-use tumen_core::cluster::departures::Departures;
-use tumen_core::cluster::floor::Floor;
+use tumen_core::cluster::margin::{Exit, Facts};
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::Status;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
@@ -25,8 +25,10 @@ use tumen_core::cluster::voters;
 use tumen_core::ids::{GroupId, NodeBoot, NodeName, Version};
 use tumen_core::names::directories;
 use tumen_core::partitions::reconcile::local_assignments;
+use tumen_core::sorting::CollectOrdered;
 
 use super::arbitration;
+use super::leader_requests::LeaderRequestError;
 use super::parts::NodeParts;
 use super::raft_events::{LEADERSHIP_WITHIN, StoreIds};
 use crate::names::Names;
@@ -133,6 +135,12 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
         tracing::warn!(within = ?for_children, "children did not stop in time, their node stops");
     }
 
+    // If all replicas of a partition stop, its workers serve here until another node has a copy.
+    let until_copied = || sleep(time_until(deadlines.handovers));
+    if parts.view.snapshots.newest().is_some_and(|it| !local_assignments(&parts.id, &it).is_empty()) {
+        while_others_stay(parts, until_copied(), wait_for_replicas(parts)).await;
+    }
+
     // Casts may be for the workers that remain on this node.
     let mut for_casts = time_until(deadlines.hooks) / 2;
     if !is_alone {
@@ -148,8 +156,10 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     names.handle_hooks_ended();
 
     // This comes last, because a large copy takes all the time that it gets. The copies have been running meanwhile.
-    while_others_stay(parts, sleep(time_until(deadlines.handovers)), wait_for_replacements(parts)).await;
+    while_others_stay(parts, until_copied(), wait_for_replicas(parts)).await;
     if successors(parts).is_empty() {
+        // No node is left that would miss the partitions.
+        *parts.lifecycle.exit.lock() = Exit::default();
         warn_of_losses(parts);
         let _ = tokio::time::timeout_at(deadlines.handlers, wait_for_stopping_peers(parts)).await;
     }
@@ -284,7 +294,7 @@ async fn while_others_stay<T>(
         () = patience => {
             tracing::warn!(
                 within = ?begun.elapsed(),
-                "hand-over incomplete at its deadline, stopping; other nodes take over the rest"
+                "hand-over incomplete, the stop continues with its next step"
             );
             None
         }
@@ -352,33 +362,42 @@ async fn hand_over_partitions(parts: &NodeParts) {
     let departure = Departure::Stop { grace: parts.lifecycle.rejoin_grace };
     let request = ClusterRequest::Depart { node: parts.id.node.clone(), departure };
     if let Err(error) = parts.leader_requests.send_to_leader(request, parts.lifecycle.stop_within).await {
-        tracing::warn!(%error, "partitions not handed over, other nodes take them over once this node has stopped");
+        tracing::warn!(%error, "hand-over of partitions not confirmed, the stop continues with its next step");
     }
 }
 
-/// Waits until the replicas that this node doesn't return with no longer count (M9). Without a leader none is replaced.
-async fn wait_for_replacements(parts: &NodeParts) {
-    let is_counted = |snapshot: &Snapshot| {
-        let Some(configuration) = parts.configuration.of(snapshot.cluster) else { return false };
-        Departures::of(&configuration).awaits_replacement(
-            snapshot,
-            &parts.id.node,
-            &Floor::of(&configuration),
-        )
-    };
-    if !parts.view.snapshots.newest().is_some_and(|snapshot| is_counted(&snapshot)) {
+/// Waits until the partitions can do without this node's replicas (M9). Without a leader no replica changes.
+async fn wait_for_replicas(parts: &NodeParts) {
+    if !parts.view.snapshots.newest().is_some_and(|snapshot| judge_exit(parts, snapshot)) {
         return;
     }
 
     // Between two snapshots only voters learn which replicas count.
     loop {
         let request = ClusterRequest::PullSnapshot { known: Version::ZERO };
-        match parts.leader_requests.send_to_leader(request, REPLICAS_WITHIN).await {
-            Ok(ClusterReply::NewerSnapshot(Some(snapshot))) if is_counted(&snapshot) => {}
-            Ok(_) | Err(_) => return,
+        let is_early = match parts.leader_requests.send_to_leader(request, REPLICAS_WITHIN).await {
+            Ok(ClusterReply::NewerSnapshot(Some(snapshot))) => judge_exit(parts, snapshot),
+            // The leader may have been one of the nodes that stop.
+            Err(LeaderRequestError::Timeout) => true,
+            Ok(_) | Err(_) => false,
+        };
+        if !is_early {
+            return;
         }
         sleep(CHECK_REPLICAS_EVERY).await;
     }
+}
+
+/// Notes what an exit under this snapshot would do, for the last log line. Returns whether the node should stay.
+fn judge_exit(parts: &NodeParts, snapshot: Arc<Snapshot>) -> bool {
+    let Some(configuration) = parts.configuration.of(snapshot.cluster) else { return false };
+    let reached = parts.transport.sessions().into_iter().map(|session| session.peer).collect_set();
+    let lagging = parts.view.lagging.lock().clone();
+    let exit = Exit::of(&Facts::of_replicas(snapshot, reached, lagging, &configuration), &parts.id.node);
+
+    let is_early = exit.is_early();
+    *parts.lifecycle.exit.lock() = exit;
+    is_early
 }
 
 /// Waits until the children of this node run elsewhere, if they can.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tumen_core::cluster::capacity::LeftOut;
+use tumen_core::cluster::member::{Member, Status};
 use tumen_core::cluster::snapshot::{Assignment, Snapshot};
 use tumen_core::ids::{NodeName, PartitionId};
 
@@ -133,5 +134,19 @@ fn wanted_and_gone(snapshot: &Snapshot, assignment: &Assignment) -> Placement {
     let lost = lost.map(|member| member.name().clone());
     let former_members = assignment.members.iter().map(|replica| replica.node.clone());
     let former_members = former_members.filter(|node| snapshot.member(node.as_str()).is_none());
-    Placement { wanted, gone: lost.chain(former_members).collect() }
+    let gone = lost.chain(former_members).chain(exited_too_early(snapshot, assignment));
+    Placement { wanted, gone: gone.collect() }
+}
+
+/// The nodes that have stopped before the others were enough for a write quorum. The primary retires their replicas, as far
+/// as the floor allows, although a further one is on its way (M6). No failure is a reason for that.
+fn exited_too_early(snapshot: &Snapshot, assignment: &Assignment) -> Vec<NodeName> {
+    let counted = assignment.members.iter().filter_map(|replica| snapshot.member(replica.node.as_str()));
+    let (away, others): (Vec<&Member>, Vec<&Member>) = counted.partition(|it| it.status == Status::Away);
+
+    let are_others_up = others.iter().all(|it| it.status == Status::Up && !snapshot.is_silent(it));
+    if away.is_empty() || !are_others_up || !(1..assignment.record().write_quorum()).contains(&others.len()) {
+        return Vec::new();
+    }
+    away.into_iter().map(|member| member.name().clone()).collect()
 }

@@ -215,6 +215,10 @@ impl<P: Perform> OutgoingTransfer<P> {
             return;
         }
 
+        if this.transfers.must_yield(this.local.now(), &self.handover) {
+            return self.retry_later().await;
+        }
+
         let partition = self.handover.partition;
         let to = self.handover.to.clone();
         let sent = match this.request_admission(&to, self.header).await {

@@ -19,7 +19,7 @@
 //! |---|---|
 //! | May this node decide? | `Leadership` |
 //! | Which nodes are members? | `KnownNodes`, `Probes`, `Silence`, `Window` and `DepartureTracker`, combined in `members` |
-//! | Where do replicas go, and which one leads? | `Strategies`, `Primaries`, `RebalanceFollowUp` |
+//! | Where do replicas go, and which one leads? | `Strategies`, `further_replicas`, `Primaries`, `RebalanceFollowUp` |
 //! | May a partition move yet? | `FirstMove`, `Grantor`, `PendingDraft`, `LateReleases` |
 //! | What else changes with a snapshot? | `PendingLosses`, `SettingChange`, `LeaseChange`, `FormatSwitch`, `KindRecords` |
 //! | What is being committed? | `Proposals` |
@@ -29,12 +29,12 @@ mod config;
 mod departure_tracker;
 mod displaced;
 mod drafting;
-mod expected_returns;
 mod failback;
 mod first_move;
 mod fitness;
 mod follow_up;
 mod former_replicas;
+mod further_replicas;
 mod grace;
 #[cfg(feature = "self-checks")]
 mod invariants;
@@ -69,6 +69,7 @@ pub use self::config::{Config, CrashDetection, CreatePolicy, RebalancePolicy};
 use self::departure_tracker::DepartureTracker;
 use self::first_move::FirstMove;
 use self::follow_up::RebalanceFollowUp;
+pub(crate) use self::further_replicas::takers;
 use self::kinds::KindRecords;
 pub use self::known_nodes::{Departure, WindowConfig};
 use self::known_nodes::{KnownNodes, Window};

@@ -14,12 +14,11 @@ use std::time::Duration;
 
 use super::configuration::{Configuration, Json, Key};
 use super::coordinator::Departure;
-use super::floor::Floor;
-use super::member::Member;
+use super::member::{Member, Status};
 use super::reserved_keys;
-use super::snapshot::{Assignment, Snapshot};
+use super::snapshot::Snapshot;
 use crate::SortedMap;
-use crate::ids::{Boot, NodeBoot, NodeName};
+use crate::ids::{Boot, NodeBoot, NodeName, PartitionId};
 
 /// The committed departures by node, each with the boot id and the kind of departure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,10 +53,14 @@ impl Departures {
 
     /// Returns the nodes that stop or leave according to this snapshot, sorted. A newer boot of a node cancels its
     /// departure.
+    ///
+    /// A member that is still up doesn't count, because the snapshot lacks the replicas that replace its own. A primary
+    /// would retire them meanwhile, and might keep one whose node has exited.
     pub fn leaving(&self, snapshot: &Snapshot) -> Vec<NodeName> {
         let is_leaving = |(node, boot): (&NodeName, Boot)| {
+            let member = snapshot.member(node.as_str());
             self.stops_or_leaves(node)
-                && snapshot.member(node.as_str()).is_none_or(|member| member.info.boot() <= boot)
+                && member.is_none_or(|it| it.info.boot() <= boot && it.status != Status::Up)
         };
         self.iter()
             .filter(|(node, boot, _)| is_leaving((*node, *boot)))
@@ -65,70 +68,24 @@ impl Departures {
             .collect()
     }
 
-    /// Returns whether this node may exit. Each partition that it replicates must keep enough in-sync replicas for a write
-    /// quorum. If no node stays, or the floor keeps the replica and no node can replace it, there is nothing to wait for.
-    pub fn may_exit(&self, snapshot: &Snapshot, node: &NodeName, floor: &Floor) -> bool {
-        let leaving = self.leaving(snapshot);
-        let stays = |member: &Member| {
-            member.name() != node
-                && member.status.may_serve()
-                && leaving.binary_search(member.name()).is_err()
-        };
-        let staying: BTreeSet<&NodeName> =
-            snapshot.members.iter().filter(|m| stays(m)).map(Member::name).collect();
+    /// Returns the copies that partitions need to serve without the nodes that stop, each with the node that receives it.
+    pub fn urgent_copies(&self, snapshot: &Snapshot) -> BTreeSet<(PartitionId, NodeName)> {
+        let stops = |member: &Member| matches!(self.get(member.id()), Some(Departure::Stop { .. }));
+        let stays = |member: &&Member| member.status.may_serve() && !stops(member);
 
-        let keeps_quorum = |assignment: &Assignment| {
-            let remaining =
-                assignment.members.iter().filter(|replica| staying.contains(&replica.node)).count();
-            !assignment.is_in_sync(node) || remaining >= assignment.record().write_quorum()
-        };
-        let must_stall = |assignment: &Assignment, floor: u32| {
-            let mut wanted = assignment.copies.iter().map(|at| snapshot.members[*at as usize].name());
-            let is_joining = |name: &NodeName| staying.contains(name) && !assignment.is_in_sync(name);
-            assignment.record().is_at_floor(floor) && !wanted.any(is_joining)
-        };
-
-        staying.is_empty()
-            || snapshot.groups.iter().all(|group| {
-                let floor = floor.in_group(snapshot, group.id);
-                group
-                    .assignments
-                    .iter()
-                    .all(|assignment| keeps_quorum(assignment) || must_stall(assignment, floor))
-            })
-    }
-
-    /// Returns whether a replica on a stopping node still counts, and is about to be replaced or retired. If the node exits
-    /// before that, its partition can't spare a further replica (M9).
-    ///
-    /// The replicas of a node that is expected back are still wanted, so it waits for none of them.
-    pub fn awaits_replacement(&self, snapshot: &Snapshot, node: &NodeName, floor: &Floor) -> bool {
-        let leaving = self.leaving(snapshot);
-        let stays = |member: &Member| {
-            member.status.may_serve() && !snapshot.is_silent(member) && !leaving.contains(member.name())
-        };
-
-        let is_being_replaced = |assignment: &Assignment, floor: u32| {
-            let mut wanted = assignment.copies.iter().map(|at| &snapshot.members[*at as usize]);
-            if !assignment.is_in_sync(node) || wanted.clone().any(|member| member.name() == node) {
-                return false;
+        let mut copies = BTreeSet::new();
+        for (partition, assignment) in snapshot.partitions().filter(|_| !self.0.is_empty()) {
+            let counted = assignment.members.iter().filter_map(|it| snapshot.member(it.node.as_str()));
+            if !counted.clone().any(stops) {
+                continue;
             }
 
-            // Only a primary that has the partition's data changes its replicas.
-            let primary = snapshot.primary(assignment);
-            if !primary.is_some_and(|it| stays(it) && assignment.is_in_sync(it.name())) {
-                return false;
-            }
-
-            let is_surplus = assignment.members.len() > assignment.copies.len();
-            wanted.any(|member| stays(member) && !assignment.is_in_sync(member.name()))
-                || (is_surplus && !assignment.record().is_at_floor(floor))
-        };
-
-        snapshot.groups.iter().any(|group| {
-            let floor = floor.in_group(snapshot, group.id);
-            group.assignments.iter().any(|assignment| is_being_replaced(assignment, floor))
-        })
+            let missing = assignment.record().write_quorum().saturating_sub(counted.filter(stays).count());
+            let wanted = assignment.copies.iter().map(|at| &snapshot.members[*at as usize]);
+            let joining = wanted.filter(stays).filter(|member| !assignment.is_in_sync(member.name()));
+            copies.extend(joining.take(missing).map(|member| (partition, member.name().clone())));
+        }
+        copies
     }
 
     /// All departures, sorted by node.

@@ -6,6 +6,8 @@
 //!    └────▶ the best placement on these nodes, now and before a loss ──────────────────────────────────┴▶ Margin
 //! ```
 //!
+//! [`Exit`] applies the needs of the partitions to a node that stops.
+//!
 //! All answers judge the placement as it is, whatever made it. They assume that the nodes end at the same moment and
 //! without a handover. Prior art: Ceph's `ok-to-stop`, Consul's failure tolerance, CockroachDB's critical localities.
 
@@ -15,6 +17,6 @@ mod report;
 mod watch;
 
 pub use self::facts::Facts;
-pub use self::needs::Needs;
+pub use self::needs::{Exit, Needs};
 pub use self::report::{Consequence, ConsequenceKind, Margin, Shortfall, StopCheck, Tolerance};
 pub use self::watch::Watch;

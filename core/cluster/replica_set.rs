@@ -136,11 +136,13 @@ impl Record {
         next.write_quorum() >= self.write_quorum().min(floor as usize)
     }
 
-    /// True if `floor` forbids that a member is retired.
-    pub fn is_at_floor(&self, floor: u32) -> bool {
-        let retired =
-            self.members.first().and_then(|member| self.changed(&Change::Retire(member.clone())).ok());
-        retired.is_some_and(|next| !self.keeps_floor(&next, floor))
+    /// The write quorums after one member, two members and so on are retired, as far as `floor` allows that.
+    pub fn quorums_after_retirements(&self, floor: u32) -> impl Iterator<Item = usize> {
+        let retire = move |record: &Self| {
+            let next = record.changed(&Change::Retire(record.members.first()?.clone())).ok()?;
+            record.keeps_floor(&next, floor).then_some(next)
+        };
+        std::iter::successors(retire(self), retire).map(|record| record.write_quorum())
     }
 
     /// True if no entry was ever acknowledged in the partition, or an operator accepted the loss of all of them.

@@ -1,7 +1,11 @@
-//! The last log line of a stop, with the totals of what it has dropped. The lines about single actors have a rate limit.
+//! The last log line of a stop, with the totals of what it has dropped, and the partitions that can't serve without the node.
+//! The lines about single actors have a rate limit.
 
 use tumen_actors::node::Runtime;
 use tumen_actors::supervision::Count;
+
+/// Maximum number of partitions that a field of the line names.
+const NAMED_MAX: usize = 64;
 
 /// What a node has dropped since its start.
 #[derive(Default)]
@@ -37,9 +41,22 @@ pub(super) fn log(runtime: &Runtime, before: &Dropped, cut_connections: usize) {
     let lost_handovers = after.handovers - before.handovers;
 
     let node = runtime.id();
-    if dropped_casts == 0 && aborted == 0 && cut_connections == 0 && lost_handovers == 0 {
+    let exit = runtime.exit();
+    if !exit.stalled.is_empty() || !exit.lost.is_empty() {
+        tracing::warn!(
+            %node, stalled = list(&exit.stalled), lost = list(&exit.lost), dropped_casts, aborted, cut_connections, lost_handovers,
+            "node stopped, partitions stall or are lost without it; start it again with its data"
+        );
+    } else if dropped_casts == 0 && aborted == 0 && cut_connections == 0 && lost_handovers == 0 {
         tracing::info!(%node, "node stopped");
     } else {
         tracing::warn!(%node, dropped_casts, aborted, cut_connections, lost_handovers, "node stopped, unfinished work was dropped");
     }
+}
+
+/// Names the first partitions, and counts the others. `None`: there are none.
+fn list(partitions: &[String]) -> Option<String> {
+    let (named, others) = partitions.split_at(partitions.len().min(NAMED_MAX));
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    (!named.is_empty()).then(|| named.join(", ") + &more)
 }

@@ -1,5 +1,7 @@
 //! The margin on real processes: its commands, votes that move to other zones, and a crash right after a stop.
 
+mod waves;
+
 use tumen_harness::node::bare;
 use tumen_harness::writes::missing;
 use tumen_harness::{Cluster, Options, PATIENCE, check, quick_or_long, wait_until};

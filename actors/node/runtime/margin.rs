@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use tumen_core::cluster::departures::Departures;
-use tumen_core::cluster::floor::Floor;
 use tumen_core::cluster::health::Reason;
-use tumen_core::cluster::margin::Facts;
+use tumen_core::cluster::margin::{Exit, Facts};
 use tumen_core::cluster::voters::Voters;
 use tumen_core::sorting::CollectOrdered;
 
@@ -40,15 +38,16 @@ impl Runtime {
         }
 
         Some(Facts {
-            snapshot,
             voters,
             active_voters,
-            reached,
             cut_links,
-            lagging,
-            departures: Departures::of(view.configuration()),
-            floor: Floor::of(view.configuration()),
             each_side_serves: parts.identity.each_side_serves(),
+            ..Facts::of_replicas(snapshot, reached, lagging, view.configuration())
         })
+    }
+
+    /// Returns what this node's stop has left behind, once it has ended.
+    pub fn exit(&self) -> Exit {
+        self.parts.lifecycle.exit.lock().clone()
     }
 }

@@ -7,15 +7,16 @@
 //! ```
 //!
 //! Each node applies its own limits, as sender and as receiver; no component counts for the whole cluster. A state is
-//! serialised only once both nodes have room, so the limits also bound the number of states in memory.
+//! serialised only once both nodes have room, so the limits also bound the number of states in memory. No other transfer
+//! begins on a node while a stopping node waits for one there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, broadcast};
-use tumen_core::ids::NodeName;
+use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::replication::wire::StateSnapshotHeader;
 use tumen_core::partitions::transfers::messages::{Shown, TransferDecision};
 use tumen_core::partitions::transfers::progress::Meters;
@@ -31,6 +32,8 @@ use crate::transport::CHUNK_LEN_MAX;
 
 /// Time for which a place is reserved for a state that was admitted and has not arrived yet.
 const RESERVED_FOR: Duration = Duration::from_secs(5);
+/// Time for which places are kept free for an urgent transfer that is about to be requested, or to be tried again.
+const KEPT_FREE_FOR: Duration = Duration::from_millis(200);
 /// Number of events that are kept for a slow listener.
 const EVENTS_MAX: usize = 1024;
 /// Maximum number of bytes that leave together after a pause.
@@ -96,6 +99,21 @@ struct IncomingTransfers {
     reserved: BTreeMap<Handover, Moment>,
 }
 
+/// The transfers that stopping nodes wait for.
+#[derive(Debug, Default)]
+struct UrgentTransfers {
+    /// Each with its receiver.
+    copies: BTreeSet<(PartitionId, NodeName)>,
+    /// No other transfer begins before this time.
+    expected_until: Moment,
+}
+
+impl UrgentTransfers {
+    fn contains(&self, handover: &Handover) -> bool {
+        self.copies.contains(&(handover.partition, handover.to.clone()))
+    }
+}
+
 /// All transfers of this node. No task waits for anything while it holds one of the locks.
 #[derive(Debug)]
 pub(crate) struct Transfers {
@@ -103,6 +121,8 @@ pub(crate) struct Transfers {
     pace: Pace,
     sending: Mutex<OutgoingTransfers>,
     receiving: Mutex<IncomingTransfers>,
+    /// Its lock comes after those two.
+    urgent: Mutex<UrgentTransfers>,
     bucket: Mutex<TokenBucket>,
     meters: Mutex<Meters>,
     events: broadcast::Sender<TransferEvent>,
@@ -130,6 +150,7 @@ impl Transfers {
                 scheduler: TransferQueue::new(incoming),
                 reserved: BTreeMap::new(),
             }),
+            urgent: Mutex::default(),
             bucket: Mutex::new(TokenBucket::new(now, pace.bytes_per_second, burst)),
             meters: Mutex::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
@@ -168,6 +189,25 @@ impl Transfers {
 
         let outgoing = Limits { from_node_max: share.from_node_max, ..UNBOUNDED };
         self.sending.lock().scheduler.handle_limits(now, outgoing)
+    }
+
+    /// Replaces the copies that go first.
+    pub(crate) fn set_urgent(&self, now: Moment, copies: BTreeSet<(PartitionId, NodeName)>) {
+        let mut urgent = self.urgent.lock();
+        if !copies.is_subset(&urgent.copies) {
+            urgent.expected_until = now + KEPT_FREE_FOR;
+        }
+        urgent.copies = copies;
+    }
+
+    /// Returns whether an outgoing transfer has to leave its place to an urgent one.
+    pub(super) fn must_yield(&self, now: Moment, handover: &Handover) -> bool {
+        let sending = self.sending.lock();
+        let urgent = self.urgent.lock();
+        if urgent.copies.is_empty() || urgent.contains(handover) {
+            return false;
+        }
+        now < urgent.expected_until || sending.requested.keys().any(|other| urgent.contains(other))
     }
 
     /// Adds an outgoing transfer. Returns the transfers that may begin.
@@ -290,10 +330,19 @@ impl Transfers {
             // The first answer was lost.
             return TransferDecision::Admitted;
         }
+
+        let mut urgent = self.urgent.lock();
+        if !urgent.contains(&handover) && now < urgent.expected_until {
+            return TransferDecision::Busy;
+        }
         if scheduler.handle_requested(now, handover.clone()).contains(&handover) {
             reserved.insert(handover, now);
             return TransferDecision::Admitted;
         }
+        if urgent.contains(&handover) {
+            urgent.expected_until = now + KEPT_FREE_FOR;
+        }
+
         // The sender asks again. A request that stayed queued would later take a place that never expires.
         if !scheduler.is_running(&handover) {
             scheduler.handle_ended(now, &handover);
@@ -387,7 +436,7 @@ pub(super) fn millis(time: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use tumen_core::ids::{Epoch, Generation, Life, PartitionId};
+    use tumen_core::ids::{Epoch, Generation, Life};
     use tumen_core::partitions::fence::Fence;
     use tumen_core::partitions::identity::LogPosition;
 
@@ -449,6 +498,36 @@ mod tests {
         assert_eq!(transfers.list(at(1)).len(), 2, "what runs looks for itself");
         let next = transfers.handle_send_ended(at(2), &first[0], &header(1, 1), false);
         assert_eq!(next[0].partition, PartitionId::user(3));
+    }
+
+    #[test]
+    fn a_sender_begins_no_other_transfer_while_it_has_an_urgent_one() {
+        let transfers = new_transfers(1);
+        let other = transfers.handle_requested(at(0), node(2), header(1, 1)).remove(0);
+        transfers.set_urgent(at(0), [(PartitionId::user(2), node(3))].into());
+        assert!(transfers.must_yield(at(1), &other), "the urgent one is about to be requested");
+
+        transfers.handle_requested(at(2), node(3), header(2, 1));
+        let urgent = transfers.handle_send_ended(at(3), &other, &header(1, 1), true).remove(0);
+        assert!(!transfers.must_yield(at(3), &urgent));
+        assert!(transfers.must_yield(at(9000), &other));
+
+        transfers.handle_send_ended(at(9001), &urgent, &header(2, 1), false);
+        assert!(!transfers.must_yield(at(9002), &other));
+    }
+
+    #[test]
+    fn a_receiver_keeps_its_next_place_for_an_urgent_transfer() {
+        let transfers = new_transfers(1);
+        let admit = |now, partition| transfers.admit(at(now), node(2), &header(partition, 1));
+        assert_eq!(admit(0, 1), TransferDecision::Admitted);
+        transfers.set_urgent(at(0), [(PartitionId::user(2), node(1))].into());
+        assert_eq!(admit(1000, 2), TransferDecision::Busy);
+
+        let first = Handover { partition: PartitionId::user(1), from: node(2), to: node(1) };
+        transfers.handle_receive_ended(at(1010), &first);
+        assert_eq!(admit(1020, 3), TransferDecision::Busy);
+        assert_eq!(admit(1050, 2), TransferDecision::Admitted);
     }
 
     #[test]

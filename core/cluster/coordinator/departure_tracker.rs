@@ -10,7 +10,6 @@ use crate::SortedMap;
 use crate::cluster::configuration::{Configuration, ExpectedVersion, Key, Write};
 use crate::cluster::control::{Command, Outcome};
 use crate::cluster::departures::{self, Departures};
-use crate::cluster::floor::Floor;
 use crate::cluster::member::{Member, Status};
 use crate::cluster::snapshot::{Assignment, Snapshot};
 use crate::ids::{Boot, ConfigVersion, NodeBoot, NodeName, Term};
@@ -216,11 +215,6 @@ impl DepartureTracker {
             && self.get(member.id()) == Some(Departure::Drain { leave: true })
             && self.without_children.as_ref().is_none_or(|members| members.contains(member.id()))
             && holds_nothing(snapshot, member)
-    }
-
-    /// Returns whether the others can hold writes without the replicas of a member that stops.
-    pub(super) fn may_exit(&self, snapshot: &Snapshot, member: &Member, floor: &Floor) -> bool {
-        member.status != Status::Up && self.committed.may_exit(snapshot, member.name(), floor)
     }
 
     /// Time at which a member that is gone is removed.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::ask_error::AskError;
 use super::config::{CreatePolicy, RebalancePolicy};
-use super::expected_returns::stop_expecting_returns;
+use super::further_replicas::add_further_replicas;
 use super::grace::Silence;
 use super::members::{
     have_same_servers, joining_nodes, next_members, obsolete_weights, with_changed_presence,
@@ -43,7 +43,6 @@ impl Coordinator {
         if let Some(snapshot) = self.control.snapshot.clone()
             && now.moment >= self.proposals.paused_until()
         {
-            stop_expecting_returns(&mut self.departures, &snapshot);
             self.departures.schedule_removals(now.moment, &self.config, &snapshot, &self.known_nodes);
             let obsolete = obsolete_weights(&self.known_nodes, &self.weights);
             effects.extend(self.departures.propose(now.moment, term, &self.control.configuration, obsolete));
@@ -338,6 +337,13 @@ impl Coordinator {
                 self.primaries.promote(&mut draft, snapshot, |_| true);
             }
         }
+        add_further_replicas(
+            &mut draft,
+            snapshot,
+            &self.control.configuration,
+            &self.departures,
+            &self.primaries,
+        );
         if draft.matches(snapshot) {
             self.rebalance_requested = false;
             return Vec::new();
@@ -377,7 +383,7 @@ impl Coordinator {
             let interim =
                 pending.interim_draft(now.moment, snapshot, &self.grantor, &self.losses, &self.primaries);
             self.pending_draft = Some(pending);
-            return interim.map_or_else(Vec::new, |draft| self.propose_draft(now, term, snapshot, &draft));
+            return interim.map_or_else(Vec::new, |draft| self.propose_draft(now, term, snapshot, draft));
         }
 
         let are_optional = pending.lacks_only_optional_releases();
@@ -409,7 +415,7 @@ impl Coordinator {
         {
             return Vec::new();
         }
-        self.propose_draft(now, term, snapshot, &pending.finish(now.moment))
+        self.propose_draft(now, term, snapshot, pending.finish(now.moment))
     }
 
     /// Promotes replicas of lost primaries, and starts new epochs for released partitions. Waits for no release.
@@ -435,10 +441,19 @@ impl Coordinator {
 
         let blocked = still_serving(now.moment, &self.grantor, draft.handovers(snapshot));
         blocked.iter().for_each(|handover| draft.keep_partition(snapshot, handover.partition));
-        self.propose_draft(now, term, snapshot, &draft)
+        self.propose_draft(now, term, snapshot, draft)
     }
 
-    fn propose_draft(&mut self, now: Now, term: Term, snapshot: &Snapshot, draft: &Draft) -> Vec<Effect> {
+    fn propose_draft(&mut self, now: Now, term: Term, snapshot: &Snapshot, mut draft: Draft) -> Vec<Effect> {
+        // A lost member, or a partition that was left as it was, must not delay a stopping node's copies.
+        add_further_replicas(
+            &mut draft,
+            snapshot,
+            &self.control.configuration,
+            &self.departures,
+            &self.primaries,
+        );
+
         let released = released_partitions(snapshot, &self.grantor, &self.losses);
         let mut next = Snapshot {
             version: snapshot.version.next(),

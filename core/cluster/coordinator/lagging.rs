@@ -41,6 +41,11 @@ impl Lagging {
         has_progressed
     }
 
+    /// Returns the reports that have arrived.
+    pub(super) fn reports(&self) -> LaggingReplicas {
+        self.reports.clone().unwrap_or_default()
+    }
+
     /// Removes the replicas that lag on `members` from `promotable`, a copy of `snapshot`, unless a partition has no others.
     pub(super) fn remove_from<'a>(
         &self,

@@ -270,13 +270,16 @@ impl Primaries {
     pub(super) fn pinned(&self, snapshot: &Snapshot, members: &[Member]) -> PinnedPrimaries {
         let waits = self.failbacks.waiting_filter(members);
         PinnedPrimaries::new(&self.pins, snapshot, members, &|member| {
-            let is_impaired =
-                self.full_nodes.contains(member.name()) || self.stalled_disks.contains(member.name());
             member.status == Status::Up
                 && member.presence() == Presence::Present
-                && !is_impaired
+                && !self.is_impaired(member.name())
                 && !waits(member)
         })
+    }
+
+    /// Returns whether a node is full, or its disk is stalled.
+    pub(super) fn is_impaired(&self, node: &NodeName) -> bool {
+        self.full_nodes.contains(node) || self.stalled_disks.contains(node)
     }
 
     /// Puts the pinned primaries first in a draft. [`Self::promote`] then checks their replicas.

@@ -160,15 +160,9 @@ pub(super) fn replace_replicas(
         let without_vote = without_directories(departures, voters, snapshot, group, spec, members);
         let mut left_out = left_out(departures, group.id, spec, members, Some(&layout_of(snapshot, group)));
         left_out.extend(&without_vote);
-        let receivers: Vec<&Member> =
-            members.iter().filter(can_receive).filter(|member| !left_out.contains(&member.name())).collect();
-        let mut load: SortedMap<&NodeName, u64> =
-            receivers.iter().map(|receiver| (receiver.name(), 0)).collect();
-        for name in rows.iter().flatten() {
-            if let Some(load) = load.get_mut(name) {
-                *load += 1;
-            }
-        }
+        let receivers =
+            members.iter().filter(can_receive).filter(|member| !left_out.contains(&member.name()));
+        let mut receivers = Receivers::new(members, receivers.collect(), rows);
 
         for (row, old) in rows.iter_mut().zip(&group.assignments) {
             let wanted = spec.replication as usize;
@@ -177,33 +171,52 @@ pub(super) fn replace_replicas(
             row.retain(|name| !leaving.contains(&name) && !without_vote.contains(&name));
             row.truncate(wanted);
 
-            while row.len() < enough {
-                let zone_of = |name: &NodeName| {
-                    let member = members.binary_search_by(|member| member.name().cmp(name)).ok()?;
-                    members[member].info.zone.as_ref()
-                };
-                let same_zone_count = |receiver: &Member| {
-                    let zone = receiver.info.zone.as_ref();
-                    row.iter().filter(|name| zone.is_some() && zone_of(name) == zone).count()
-                };
-                // Lowest load relative to the weight, without fractions.
-                let load_of =
-                    |receiver: &Member| load[receiver.name()] * 1_000_000 / u64::from(receiver.info.weight);
-
-                let free = receivers.iter().filter(|receiver| !row.contains(receiver.name()));
-                let Some(best) = free
-                    .min_by_key(|receiver| (same_zone_count(receiver), load_of(receiver), receiver.name()))
-                else {
-                    break;
-                };
-                if let Some(load) = load.get_mut(best.name()) {
-                    *load += 1;
-                }
-                row.push(best.name().clone());
+            for _ in row.len()..enough {
+                receivers.add_to(row, |_| Some(()));
             }
-
             keep_drained_replicas(row, enough, snapshot, old, &drained);
         }
+    }
+}
+
+/// The members that may get replicas of one group, and how many they have.
+pub(super) struct Receivers<'a> {
+    members: &'a [Member],
+    receivers: Vec<&'a Member>,
+    load: SortedMap<&'a NodeName, u64>,
+}
+
+impl<'a> Receivers<'a> {
+    pub(super) fn new(members: &'a [Member], receivers: Vec<&'a Member>, rows: &[Row]) -> Self {
+        let mut load: SortedMap<&NodeName, u64> = receivers.iter().map(|it| (it.name(), 0)).collect();
+        for name in rows.iter().flatten() {
+            if let Some(load) = load.get_mut(name) {
+                *load += 1;
+            }
+        }
+        Self { members, receivers, load }
+    }
+
+    /// Adds the receiver with the lowest `rank` to a row, if any has one. Zones and then loads decide between equals.
+    pub(super) fn add_to<R: Ord>(&mut self, row: &mut Row, rank: impl Fn(&Member) -> Option<R>) {
+        let zone_of = |name: &NodeName| {
+            let member = self.members.binary_search_by(|member| member.name().cmp(name)).ok()?;
+            self.members[member].info.zone.as_ref()
+        };
+        let same_zone_count = |receiver: &Member| {
+            let zone = receiver.info.zone.as_ref();
+            row.iter().filter(|name| zone.is_some() && zone_of(name) == zone).count()
+        };
+        // Lowest load relative to the weight, without fractions.
+        let load_of = |it: &Member| self.load[it.name()] * 1_000_000 / u64::from(it.info.weight);
+
+        let free = self.receivers.iter().filter(|receiver| !row.contains(receiver.name()));
+        let ranked = free.filter_map(|it| Some((rank(it)?, same_zone_count(it), load_of(it), it.name())));
+        let Some((.., best)) = ranked.min() else { return };
+        if let Some(load) = self.load.get_mut(best) {
+            *load += 1;
+        }
+        row.push(best.clone());
     }
 }
 

@@ -1,5 +1,6 @@
 //! Requests of operators and primaries to the leader, and their outcomes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::ask_error::AskError;
@@ -8,8 +9,8 @@ use super::losses::LossOutcome;
 use super::strategies::Preview;
 use super::{Coordinator, Effect, Now};
 use crate::cluster::control::InSyncUpdate;
-use crate::cluster::floor::Floor;
-use crate::cluster::member::Member;
+use crate::cluster::margin::{Exit, Facts};
+use crate::cluster::member::{Member, Status};
 use crate::cluster::replica_set::{LossNotAccepted, SealProgress};
 use crate::cluster::settings::ClusterSetting;
 use crate::ids::{Epoch, NodeName, PartitionId, Term};
@@ -42,15 +43,20 @@ impl Coordinator {
         // If no other node can serve, there is nothing to wait for.
         let leads =
             snapshot.members.iter().any(can_take_over) && snapshot.partitions().any(|(_, a)| leads(a));
-        let stops = self.departures.is_stopping(member);
-        let done = match stops {
-            true => {
-                self.is_idle()
-                    && self.departures.may_exit(snapshot, member, &Floor::of(&self.control.configuration))
-            }
-            false => self.are_needed_moves_done(),
-        };
-        done && !leads
+        if leads {
+            return false;
+        }
+        if !self.departures.is_stopping(member) {
+            return self.are_needed_moves_done();
+        }
+        if !self.is_idle() || member.status == Status::Up {
+            return false;
+        }
+
+        let reached = snapshot.members.iter().map(|member| member.id().clone()).collect();
+        let lagging = self.primaries.lagging().reports();
+        let facts = Facts::of_replicas(Arc::clone(snapshot), reached, lagging, &self.control.configuration);
+        !Exit::of(&facts, node).awaits_quorum
     }
 
     /// Creates the partitions on request. If they exist already, nothing changes. Also returns whether this request is the

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::report::Tolerance;
 use crate::cluster::arbiter::has_outsiders;
+use crate::cluster::configuration::Configuration;
 use crate::cluster::coordinator::{Departure, LaggingReplicas};
 use crate::cluster::departures::Departures;
 use crate::cluster::floor::Floor;
@@ -40,6 +41,26 @@ pub struct Facts {
 }
 
 impl Facts {
+    /// Returns the facts that concern replicas. They have no voters and no cut links.
+    pub fn of_replicas(
+        snapshot: Arc<Snapshot>,
+        reached: BTreeSet<NodeBoot>,
+        lagging: LaggingReplicas,
+        configuration: &Configuration,
+    ) -> Self {
+        Self {
+            snapshot,
+            voters: Voters::new(),
+            active_voters: BTreeSet::new(),
+            reached,
+            cut_links: BTreeSet::new(),
+            lagging,
+            departures: Departures::of(configuration),
+            floor: Floor::of(configuration),
+            each_side_serves: false,
+        }
+    }
+
     /// Returns whether the cluster can rely on a member.
     pub(super) fn is_present(&self, member: &Member) -> bool {
         member.status.may_serve()

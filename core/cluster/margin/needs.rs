@@ -1,7 +1,10 @@
 //! What the cluster needs of its nodes. Each need is "so many of these nodes", so one rule answers for all of them.
 
+mod exit;
+
 use std::sync::Arc;
 
+pub use self::exit::Exit;
 use super::facts::Facts;
 use super::report::{Consequence, ConsequenceKind, StopCheck, Tolerance};
 use crate::SortedMap;

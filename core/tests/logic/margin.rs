@@ -9,7 +9,7 @@ use tumen_core::cluster::departures::Departures;
 use tumen_core::cluster::floor::Floor;
 use tumen_core::cluster::labels::Labels;
 use tumen_core::cluster::margin::ConsequenceKind::{self, *};
-use tumen_core::cluster::margin::{Facts, Margin, Needs, Watch};
+use tumen_core::cluster::margin::{Exit, Facts, Margin, Needs, Watch};
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::{Announcement, Status};
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
@@ -127,6 +127,53 @@ fn a_replica_counts_only_with_its_data_and_on_a_node_that_stays() {
         assert_eq!(without(facts, &[2]), [PartitionsStalled], "case {case}");
         assert_eq!(margin(facts).survives.nodes, 0, "case {case}");
     }
+}
+
+/// Commits the departures of these nodes, which are expected back. The snapshot doesn't show them yet.
+fn stop(facts: &mut Facts, nodes: &[usize]) {
+    let stop = Departure::Stop { grace: std::time::Duration::from_secs(60) };
+    facts.departures = nodes.iter().map(|number| (name(*number), (Boot(1), stop))).collect();
+}
+
+#[test]
+fn a_stopping_node_waits_for_a_replica_that_is_not_assigned_yet() {
+    let mut facts = one_partition(&[0, 1]);
+    edit(&mut facts).groups[0].spec.mode = Mode::Strong;
+    stop(&mut facts, &[1, 4]);
+    let exit = Exit::of(&facts, &name(1));
+    assert!(exit.awaits_quorum);
+    assert_eq!(exit.stalled, ["partition-0"]);
+    assert_eq!(Exit::of(&facts, &name(4)), Exit::default());
+
+    // No member could take one.
+    stop(&mut facts, &[1, 2, 3, 4]);
+    let exit = Exit::of(&facts, &name(1));
+    assert!(!exit.is_early());
+    assert_eq!(exit.stalled, ["partition-0"]);
+}
+
+#[test]
+fn a_single_restart_waits_for_no_copy() {
+    let mut facts = one_partition(&[0, 1, 2]);
+    stop(&mut facts, &[0]);
+    assert_eq!(Exit::of(&facts, &name(0)), Exit::default());
+
+    edit(&mut facts).groups[0].assignments = vec![assignment(&[0])];
+    let exit = Exit::of(&facts, &name(0));
+    assert!(!exit.is_early());
+    assert_eq!(exit.lost, ["partition-0"]);
+}
+
+#[test]
+fn only_the_copies_that_complete_a_write_quorum_are_urgent() {
+    let mut facts = one_partition(&[0, 1, 2]);
+    edit(&mut facts).groups[0].assignments[0].copies = vec![0, 3, 4];
+    stop(&mut facts, &[1]);
+    assert_eq!(facts.departures.urgent_copies(&facts.snapshot), BTreeSet::new());
+    assert!(Exit::of(&facts, &name(1)).awaits_replacement);
+
+    stop(&mut facts, &[1, 2]);
+    assert_eq!(facts.departures.urgent_copies(&facts.snapshot), [(PartitionId::user(0), name(3))].into());
 }
 
 #[test]

@@ -106,7 +106,7 @@ fn no_partition_stalls_in_a_wave_that_has_time_for_its_copies() {
         let wave = Wave::draw(seed);
         eprintln!("{wave:?}");
         let outcome = wave.run_on_own_runtime();
-        eprintln!("seed {seed}: {outcome:.1?}");
+        eprintln!("seed {seed}: {outcome:?}");
 
         if !outcome.unnamed.is_empty() || (outcome.has_time && !outcome.failed.is_empty()) {
             failing_seeds.push(seed);
@@ -119,6 +119,41 @@ fn no_partition_stalls_in_a_wave_that_has_time_for_its_copies() {
 
     eprintln!("{copies:.0} copies in the waves that had time, and at least {least_copies} were needed");
     assert_eq!(failing_seeds, Vec::<u64>::new());
+}
+
+/// Three of six nodes have all replicas of some partitions, and no copy can end in time.
+#[test]
+fn nodes_whose_copies_are_too_slow_use_their_time_and_name_the_partitions() {
+    let wave = Wave {
+        seed: 1,
+        nodes: 6,
+        zones: 0,
+        mode: Mode::Strong,
+        has_disks: true,
+        stops: [0, 1, 2].map(|number| (number, Duration::ZERO)).into(),
+        copy_time: 50 * SECOND,
+    };
+    let outcome = wave.run_on_own_runtime();
+    assert!(!outcome.failed.is_empty());
+    assert_eq!(outcome.unnamed, BTreeSet::new());
+    assert_eq!(outcome.took.as_secs(), STOP_DEADLINE.as_secs() * 9 / 10);
+}
+
+/// `min-replicas` is 1 in this mode.
+#[test]
+fn in_sync_the_last_replica_continues_if_copies_are_too_slow() {
+    let wave = Wave {
+        seed: 1,
+        nodes: 4,
+        zones: 0,
+        mode: Mode::Sync,
+        has_disks: true,
+        stops: [0, 1].map(|number| (number, Duration::ZERO)).into(),
+        copy_time: 50 * SECOND,
+    };
+    let outcome = wave.run_on_own_runtime();
+    assert_eq!(outcome.failed, BTreeSet::new());
+    assert_eq!(outcome.took.as_secs(), STOP_DEADLINE.as_secs() * 9 / 10);
 }
 
 impl Wave {
