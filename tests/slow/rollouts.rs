@@ -205,3 +205,24 @@ async fn a_canary_tries_a_singleton_that_the_eldest_node_does_not_run() {
     cluster.deploy(move |node| release(node).register::<Job>().singleton::<Job>("mail", ()));
     assert_canary_is_named(&cluster, &["acme".to_owned()]).await;
 }
+
+#[tokio::test]
+async fn a_canary_tries_only_children_that_are_not_pinned() {
+    let cluster = start(RebalancePolicy::default()).await;
+    let old = cluster.node(1);
+    let pinned = ["acme", "billing", "pinned-1", "pinned-2", "pinned-3", "pinned-4"];
+    for name in pinned[2..].iter().chain(&["free"]) {
+        old.start_child::<Tenant>(name, ()).await.unwrap();
+    }
+    for name in pinned {
+        old.admin().move_child_to(name, old.name()).await.unwrap();
+    }
+
+    cluster.deploy(setup);
+    let canary = cluster.add_node().await;
+    probe(&cluster, canary, MANIFEST, 30).await.unwrap();
+
+    let host = |name: &str| cluster.number_of(&old.lookup(name).unwrap().node.node);
+    assert_eq!(pinned.map(host), [1; 6]);
+    assert_eq!(["free", "mail"].map(host), [canary; 2]);
+}

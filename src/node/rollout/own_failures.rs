@@ -25,7 +25,7 @@ pub(in crate::node) async fn report_own_failures(node: Node) {
         upkeep::pause(CHECK_EVERY).await;
         let mut failing = node.runtime().lease_guard().overseer().own_starts().failing();
         // After an outage, an only child has failed on all nodes but one.
-        failing.retain(|family| running_in(&node, family, 2, |_| true).len() > 1);
+        failing.retain(|family| running_in(&node, family, 2, |_, _| true).len() > 1);
 
         // The former reports end last, so that their age stays.
         let next = failing.iter().filter_map(|family| report(&node, family)).collect();

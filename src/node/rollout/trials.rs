@@ -6,7 +6,8 @@
 //! ```
 //!
 //! A release is tried once. A set, a kind or a singleton passes without a move if it runs on a node with this release, or if the
-//! oldest node has this release. Only a start that has failed here is repeated in any case.
+//! oldest node has this release. Only a start that has failed here is repeated in any case. No trial moves a child that an
+//! operator has pinned.
 
 use std::time::Duration;
 
@@ -118,7 +119,12 @@ impl Trial {
             return None;
         }
 
-        let first = self.subject.find(node, |child| can_be_tried(snapshot, &child.spec))?;
+        let pins = node.names().mover().pins();
+        let may_move = |name: &[u8], child: &Child| {
+            let is_pinned = child.status.holder().is_some_and(|it| pins.holds_child(name, &it.node));
+            can_be_tried(snapshot, &child.spec) && !is_pinned
+        };
+        let first = self.subject.find(node, may_move)?;
         let hosts = hosts_of(node, snapshot, &first.spec);
         let eldest_host = eldest(hosts.iter().copied())?;
         if !hosts.iter().any(|host| host.id() == node.id()) {
@@ -132,25 +138,31 @@ impl Trial {
         // Children with other needs have other hosts.
         let needs = first.spec.needs();
         let fits = |child: &Child| can_be_tried(snapshot, &child.spec) && child.spec.needs() == needs;
+        let fits_and_may_move = |name: &[u8], child: &Child| fits(child) && may_move(name, child);
         let has_tried = |host: &NodeBoot| is_established || alike.contains(&host);
-        let is_tried =
-            |child: &Child| fits(child) && child.status.holder().is_some_and(|it| has_tried(&it.node));
+        let is_tried = |_: &[u8], child: &Child| {
+            fits(child) && child.status.holder().is_some_and(|it| has_tried(&it.node))
+        };
         // A node that has started after this one may be trying the child itself.
         let keeps_child =
             |host: &NodeBoot| is_costly || host.boot > node.id().boot || !snapshot.all_have(Feature::Mover);
         let is_new = |host: &NodeBoot| has_tried(host) || (host != eldest_host && keeps_child(host));
         let runs_on_new =
-            |child: &Child| fits(child) && child.status.holder().is_some_and(|it| is_new(&it.node));
+            |_: &[u8], child: &Child| fits(child) && child.status.holder().is_some_and(|it| is_new(&it.node));
 
         let mut own = None;
         if !is_costly && eldest_host != node.id() {
-            own = self.pick_own(node, snapshot, self.subject.find(node, is_tried).is_some(), fits);
+            own =
+                self.pick_own(node, snapshot, self.subject.find(node, is_tried).is_some(), fits_and_may_move);
         }
         if own.is_none() && self.subject.find(node, runs_on_new).is_some() {
             return None;
         }
 
-        let running = || self.subject.find(node, |child| fits(child) && child.status.holder().is_some());
+        let running = || {
+            self.subject
+                .find(node, |name, child| fits_and_may_move(name, child) && child.status.holder().is_some())
+        };
         let child = own.or_else(running).unwrap_or(first);
         let Some(holder) = child.stage.holder() else {
             // A child that fails to start tries all its hosts in turn.
@@ -174,7 +186,7 @@ impl Trial {
         node: &Node,
         snapshot: &Snapshot,
         is_tried: bool,
-        fits: impl Fn(&Child) -> bool,
+        fits: impl Fn(&[u8], &Child) -> bool,
     ) -> Option<KnownChild> {
         let Subject::Family(family) = &self.subject else { return None };
         let can_arrive = snapshot.all_have(Feature::Mover) && self.misses <= OFFERS_MAX + MISSED_MOVES_MAX;
@@ -246,12 +258,15 @@ impl Trial {
 }
 
 impl Subject {
-    fn find(&self, node: &Node, is_wanted: impl Fn(&Child) -> bool) -> Option<KnownChild> {
+    fn find(&self, node: &Node, is_wanted: impl Fn(&[u8], &Child) -> bool) -> Option<KnownChild> {
         let (name, claim) = match self {
             Self::Singleton(name) => {
                 let name = node.names().aliases().get(name).unwrap_or_else(|| name.clone());
-                let claim =
-                    node.names().table().claim(&name).filter(|it| it.child().is_some_and(is_wanted))?;
+                let claim = node
+                    .names()
+                    .table()
+                    .claim(&name)
+                    .filter(|it| it.child().is_some_and(|child| is_wanted(name.as_bytes(), child)))?;
                 (name, claim)
             }
             Self::Family(family) => select(node, family, 1, &is_wanted).pop()?,
@@ -278,9 +293,10 @@ pub(super) fn running_in(
     node: &Node,
     family: &Family,
     limit: usize,
-    is_wanted: impl Fn(&Child) -> bool,
+    is_wanted: impl Fn(&[u8], &Child) -> bool,
 ) -> Vec<Name> {
-    let running = select(node, family, limit, &|child| child.status.holder().is_some() && is_wanted(child));
+    let running =
+        select(node, family, limit, &|name, child| child.status.holder().is_some() && is_wanted(name, child));
     running.into_iter().map(|(name, _)| name).collect()
 }
 
@@ -289,13 +305,15 @@ fn select(
     node: &Node,
     family: &Family,
     limit: usize,
-    is_wanted: &dyn Fn(&Child) -> bool,
+    is_wanted: &dyn Fn(&[u8], &Child) -> bool,
 ) -> Vec<(Name, Claim)> {
     let prefix: &[u8] = if let Family::Set(set) = family { set.as_bytes() } else { &[] };
     let declarations = &node.inquiries().declarations;
     node.names().table().select(prefix, limit, |name, entry| {
         let Some(child) = entry.child() else { return false };
-        Family::of(&child.spec.kind, name) == *family && is_wanted(child) && !declarations.is_own(name)
+        Family::of(&child.spec.kind, name) == *family
+            && is_wanted(name.as_bytes(), child)
+            && !declarations.is_own(name)
     })
 }
 
