@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Results go to stdout and everything else to stderr. The exit code is 0 on success, 1 if the command failed and 2 for
-//! wrong usage. `health`, `doctor` and `ok-to-stop` report their findings through it.
+//! wrong usage. `ready`, `health`, `doctor` and `ok-to-stop` report their findings through it.
 
 mod actors;
 mod archive;
@@ -47,6 +47,7 @@ mod paths;
 mod process;
 mod projections;
 mod purge;
+mod ready;
 mod recover;
 mod restore;
 mod runtime;
@@ -92,6 +93,8 @@ enum Command {
     /// Run one of the processes that `bench calls` and `bench write` start.
     #[command(hide = true)]
     BenchChild(bench::ChildArgs),
+    /// Ask whether a node can take requests, as GET /ready does. Exit status 0: it can, 1: it can't, or doesn't answer.
+    Ready(ready::ReadyArgs),
     #[command(flatten)]
     Operator(Box<operator::OperatorCommand>),
     /// Check the data directory of a stopped node, or save what is readable in it.
@@ -121,6 +124,7 @@ pub fn main(allocations: fn() -> u64) -> ExitCode {
         Command::BenchChild(args) => bench::run_child(args),
         Command::Data(command) => exit_code(command.run().map(|()| ExitCode::SUCCESS)),
         Command::Certs(args) => certs::run(args),
+        Command::Ready(args) => exit_code(ready::run(&args)),
         Command::Operator(command) => exit_code(command.run()),
         Command::Completions(args) => exit_code(completions::run(&args, &Cli::command())),
     }

@@ -1,6 +1,8 @@
 //! The health of a cluster of real processes as reported by each node: over HTTP, in its log, and by the exit code of the
 //! command line.
 
+mod ready;
+
 use std::process::{Command, Output, Stdio};
 
 use serde_json::{Value as Json, json};

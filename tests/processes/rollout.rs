@@ -1,12 +1,13 @@
 //! The manual's commands stop the rollout of a broken release. The nodes are processes of this test binary.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tempfile::TempDir;
 use tumen::prelude::*;
+use tumen_harness::node::bare;
 use tumen_harness::{Http, check, own_process, ports, wait_until};
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -59,18 +60,19 @@ fn run_node(name: &str) {
     });
 }
 
-/// Repeats the command of the manual's loop. Returns false if the node keeps naming the broken kind instead.
+/// Repeats the manual's command, with a shorter wait. Returns false if the node keeps naming the broken kind instead.
 fn passes(address: &str, broken: &str) -> bool {
     let mut manual = include_str!("../../docs/operations/run.md").lines();
-    let line = manual.find(|line| line.starts_with("until curl") && line.contains("actors=")).unwrap();
-    let command = line["until ".len()..].split_once("; do").unwrap().0.replace("127.0.0.1:8101", address);
+    let line = manual.find(|line| line.starts_with("tumen ready") && line.contains("--actors")).unwrap();
+    let line = line.replace("127.0.0.1:8101", address).replace("--wait 10m", "--wait 1s");
 
     let mut named_at = None;
     wait_until("the node passes or stops the rollout", PATIENCE, || {
-        if Command::new("sh").args(["-c", &command]).output().unwrap().status.success() {
+        let output = bare().args(line.split(' ').skip(1)).output().unwrap();
+        if output.status.success() {
             return Ok(true);
         }
-        let why = Http::new().get(address, "/ready?actors=tried")?.text();
+        let why = String::from_utf8(output.stderr).unwrap();
         let has_stopped =
             why.contains(broken) && named_at.get_or_insert_with(Instant::now).elapsed() > STOPPED_AFTER;
         check(has_stopped, || why).map(|()| false)
