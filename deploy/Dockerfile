@@ -1,8 +1,18 @@
 # From the repository's root: docker build -f deploy/Dockerfile -t tumen .
+# The caches need BuildKit. Before Docker 23, set DOCKER_BUILDKIT=1.
+#
+# For your own program `shop`, which calls `Builder::env`, copy this file and Dockerfile.dockerignore into its repository:
+#   1. Change the line of Cargo to: cargo install --locked --path . --root /out
+#   2. Change /out/bin/tumen to /out/bin/shop, and ENTRYPOINT to ["shop"]. Delete CMD.
+#   3. To keep `tumen ready` as the health check, build this image first, and add to yours:
+#      COPY --from=tumen /usr/local/bin/tumen /usr/local/bin/
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo install --locked --profile fastest --path cli --features kubernetes,otlp,postgres --root /out
+# Cargo's downloads and results outlive the build, so the next one compiles only the crates that have changed.
+RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
+    --mount=type=cache,target=/src/target,sharing=locked \
+    cargo install --locked --profile fastest --path cli --features kubernetes,otlp,postgres --root /out
 
 FROM debian:bookworm-slim
 COPY --from=build /out/bin/tumen /usr/local/bin/

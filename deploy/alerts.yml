@@ -1,7 +1,14 @@
-# Alert rules for Prometheus. They expect the job name tumen, as in prometheus.yml.
+# Alert rules for Prometheus. They expect the job name tumen, as in prometheus.yml, and one cluster in that job.
+# After a change, run: promtool test rules alerts.test.yml
 groups:
   - name: tumen
     rules:
+      # The other critical rules need a node that answers. This one also fires if the targets have vanished.
+      - alert: TumenClusterDown
+        expr: absent(up{job="tumen"} == 1)
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "No node answers scrapes. Start the nodes, or repair the scrape configuration." }
       - alert: TumenPartitionsUnserved
         expr: tumen_partitions_unserved > 0
         for: 30s
