@@ -28,7 +28,6 @@ use tumen_core::partitions::reconcile::local_assignments;
 use tumen_core::sorting::CollectOrdered;
 
 use super::arbitration;
-use super::leader_requests::LeaderRequestError;
 use super::parts::NodeParts;
 use super::raft_events::{LEADERSHIP_WITHIN, StoreIds};
 use crate::names::Names;
@@ -366,25 +365,19 @@ async fn hand_over_partitions(parts: &NodeParts) {
     }
 }
 
-/// Waits until the partitions can do without this node's replicas (M9). Without a leader no replica changes.
+/// Waits until the partitions can do without this node's replicas (M9).
 async fn wait_for_replicas(parts: &NodeParts) {
-    if !parts.view.snapshots.newest().is_some_and(|snapshot| judge_exit(parts, snapshot)) {
-        return;
-    }
-
-    // Between two snapshots only voters learn which replicas count.
-    loop {
-        let request = ClusterRequest::PullSnapshot { known: Version::ZERO };
-        let is_early = match parts.leader_requests.send_to_leader(request, REPLICAS_WITHIN).await {
-            Ok(ClusterReply::NewerSnapshot(Some(snapshot))) => judge_exit(parts, snapshot),
-            // The leader may have been one of the nodes that stop.
-            Err(LeaderRequestError::Timeout) => true,
-            Ok(_) | Err(_) => false,
-        };
-        if !is_early {
-            return;
-        }
+    let mut snapshot = parts.view.snapshots.newest();
+    while snapshot.is_some_and(|snapshot| judge_exit(parts, snapshot)) {
         sleep(CHECK_REPLICAS_EVERY).await;
+
+        // Between two snapshots only voters learn which replicas count.
+        let request = ClusterRequest::PullSnapshot { known: Version::ZERO };
+        snapshot = match parts.leader_requests.send_to_leader(request, REPLICAS_WITHIN).await {
+            Ok(ClusterReply::NewerSnapshot(Some(snapshot))) => Some(snapshot),
+            // The copies continue during an election.
+            Ok(_) | Err(_) => parts.view.snapshots.newest(),
+        };
     }
 }
 

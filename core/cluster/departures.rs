@@ -80,7 +80,13 @@ impl Departures {
                 continue;
             }
 
-            let missing = assignment.record().write_quorum().saturating_sub(counted.filter(stays).count());
+            let mut missing =
+                assignment.record().write_quorum().saturating_sub(counted.filter(stays).count());
+            // A stopping primary hands over to the first complete replica, and a second copy would then start again (T5).
+            if snapshot.primary(assignment).is_some_and(stops) {
+                missing = missing.min(1);
+            }
+
             let wanted = assignment.copies.iter().map(|at| &snapshot.members[*at as usize]);
             let joining = wanted.filter(stays).filter(|member| !assignment.is_in_sync(member.name()));
             copies.extend(joining.take(missing).map(|member| (partition, member.name().clone())));

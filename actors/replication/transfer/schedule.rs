@@ -33,7 +33,7 @@ use crate::transport::CHUNK_LEN_MAX;
 /// Time for which a place is reserved for a state that was admitted and has not arrived yet.
 const RESERVED_FOR: Duration = Duration::from_secs(5);
 /// Time for which places are kept free for an urgent transfer that is about to be requested, or to be tried again.
-const KEPT_FREE_FOR: Duration = Duration::from_millis(200);
+const KEPT_FREE_FOR: Duration = Duration::from_millis(500);
 /// Number of events that are kept for a slow listener.
 const EVENTS_MAX: usize = 1024;
 /// Maximum number of bytes that leave together after a pause.

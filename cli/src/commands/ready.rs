@@ -11,6 +11,8 @@ use super::client::{CliError, Client, CommonArgs};
 use super::output::{ignore_broken_pipe, print_error, show};
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// Interval between two messages about the wait.
+const PRINT_EVERY: Duration = Duration::from_secs(5);
 
 /// Options of `tumen ready`.
 #[derive(Debug, Args)]
@@ -39,11 +41,11 @@ impl ReadyArgs {
     }
 }
 
-/// Succeeds once the node is ready. Meanwhile it prints each new reason why it isn't.
+/// Succeeds once the node is ready. Meanwhile it prints why it isn't.
 pub(super) fn run(args: &ReadyArgs) -> Result<ExitCode, CliError> {
     let client = Client::new(&args.common)?;
     let begun = Instant::now();
-    let mut printed = String::new();
+    let mut printed_at = begun;
 
     loop {
         let why = match client.get::<Ready>(&args.path()) {
@@ -55,10 +57,9 @@ pub(super) fn run(args: &ReadyArgs) -> Result<ExitCode, CliError> {
             Err(why) => return Err(why),
         };
 
-        let reason = format!("waiting: {why}");
-        if reason != printed {
-            print_error(&reason);
-            printed = reason;
+        if printed_at.elapsed() >= PRINT_EVERY {
+            print_error(&format!("waiting: {why}"));
+            printed_at = Instant::now();
         }
         std::thread::sleep(CHECK_EVERY);
     }

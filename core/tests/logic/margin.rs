@@ -174,6 +174,10 @@ fn only_the_copies_that_complete_a_write_quorum_are_urgent() {
 
     stop(&mut facts, &[1, 2]);
     assert_eq!(facts.departures.urgent_copies(&facts.snapshot), [(PartitionId::user(0), name(3))].into());
+
+    // The second copy follows from the next primary.
+    stop(&mut facts, &[0, 1, 2]);
+    assert_eq!(facts.departures.urgent_copies(&facts.snapshot), [(PartitionId::user(0), name(3))].into());
 }
 
 #[test]
