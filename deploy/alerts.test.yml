@@ -27,6 +27,7 @@ tests:
       - { series: 'tumen_messages_dead', values: 0x90 }
       - { series: 'tumen_fsync_seconds_bucket{le="0.25"}', values: 0+100x90 }
       - { series: 'tumen_fsync_seconds_bucket{le="+Inf"}', values: 0+100x90 }
+      - { series: 'tumen_backup_age_seconds', values: 93600x90 }
       - { series: 'tumen_certificate_expiry_timestamp_seconds', values: 2592000x90 }
     promql_expr_test:
       - expr: &firing 'group by (alertname, severity) (ALERTS{alertstate="firing"})'
@@ -209,6 +210,21 @@ tests:
         eval_time: 4m
         exp_samples:
           - { labels: '{alertname="TumenMessagesStuck", severity="warning"}', value: 1 }
+
+  - name: a nightly backup is missing, and then made up
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tumen_backup_age_seconds{instance="a"}', values: 93601+60x9 0+60x9 }
+      - { series: 'tumen_backup_age_seconds{instance="b"}', values: 93601+60x9 0+60x9 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="TumenBackupStale", severity="warning"}', value: 1 }
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
 
   - name: the certificate expires in 13 days
     interval: 1m

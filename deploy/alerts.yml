@@ -89,6 +89,12 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations: { summary: "Commits take longer than 250 ms, which delays failovers." }
+      # A cluster that never had a backup has no such series.
+      - alert: TumenBackupStale
+        expr: min without (instance) (tumen_backup_age_seconds) > 26 * 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The last complete backup is older than 26 hours. Check the nightly job." }
       - alert: TumenCertificateExpires
         expr: tumen_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 1h

@@ -693,6 +693,11 @@ impl fmt::Display for Reason {
             1 => one.first.to_string(),
             count => format!("{count} partitions (such as {})", one.first),
         };
+        // The loss of a node concerns both, so the count can exceed the cluster's number of partitions.
+        let of_both = |one: &Troubled| match one.partitions {
+            1 => one.first.to_string(),
+            count => format!("{count} partitions or name directories (such as {})", one.first),
+        };
         let are = |count: u64| if count == 1 { "is" } else { "are" };
 
         match self {
@@ -747,14 +752,14 @@ impl fmt::Display for Reason {
                 write!(f, "{} {are} not open yet: the primary waits for other replicas", of(one))
             }
             Self::CopiesMissing { troubled, copies, wanted } => {
-                write!(f, "{copies} of {wanted} replicas {} missing, in {}", are(*copies), of(troubled))
+                write!(f, "{copies} of {wanted} replicas {} missing, in {}", are(*copies), of_both(troubled))
             }
             Self::CopiesJoining { troubled, copies, wanted } => {
                 write!(
                     f,
                     "{copies} of {wanted} replicas {} not in sync yet, in {}",
                     are(*copies),
-                    of(troubled)
+                    of_both(troubled)
                 )
             }
             Self::CopiesBehind(Lag { troubled, entries, limit }) => {

@@ -189,8 +189,8 @@ fn a_node_that_is_lost_is_critical_and_the_cluster_degraded_until_it_is_back() {
     assert_eq!(changes[0].to_string(), "node-3 is critical, was healthy: node-3 is lost");
     assert_eq!(
         changes[1].to_string(),
-        "the cluster is degraded, was healthy: 12 of 36 replicas are missing, in 12 partitions (such as partition-0); \
-         node-3 is lost"
+        "the cluster is degraded, was healthy: 12 of 36 replicas are missing, in 12 partitions or name directories \
+         (such as partition-0); node-3 is lost"
     );
     assert_eq!(scene.look(at(2)).1, []);
     // The node is removed with its reasons. Then there are too few nodes for three replicas.

@@ -63,7 +63,8 @@ fn features_and_marks_keep_their_spelling() {
         +catch-up +kind-names +key-notes +restore-pause +movable-ids +tables +relays +table-files +repairs \
         +supervision +trees +lease-setting +singletons +effect-control +batches +grace +index-samples \
         +cast-runs +shards +kept-state +copy-parts +mover +optional-moves +call-ids +detached-attempts +topic-traces \
-        +shard-mappings +streams +tagged-fields +request-times +refused-ends +top +presence +pins +waits +projections";
+        +shard-mappings +streams +tagged-fields +request-times +refused-ends +top +presence +pins +waits +projections \
+        +cuts";
     assert_eq!(Feature::ALL.map(Feature::service).join(" "), features);
     for feature in Feature::ALL {
         assert!(node(&[&feature.service()]).has(feature));
