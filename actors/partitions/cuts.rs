@@ -82,7 +82,7 @@ impl Cuts {
         let done = |()| Bytes::new();
         match (step, known) {
             (Step::Hold { within }, None) => {
-                delivery.reply(self.hold(log, id, within.min(HELD_MAX)).map(done))
+                delivery.reply(self.hold(log, id, within.min(HELD_MAX)).map(done));
             }
             // A repetition must not hold the log again, because others may have been released.
             (Step::Hold { .. }, Some(_)) => delivery.reply(Ok(Bytes::new())),

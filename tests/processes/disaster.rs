@@ -87,9 +87,13 @@ fn a_consumer_counts_each_record_once_through_both_kinds_of_restore() {
     let cluster = Apps::consuming(1, 7, &queue, &[("TUMEN_AWAIT_RESTORE", "true"), ("TUMEN_MODE", "async")]);
     assert_has(&cluster.run(&["status"]), "runs nothing until its restore");
     cluster.refuse(&["restore", &backup], "--weaker-mode");
+    for part in [["--entity", "account/ann"], ["--partition", "partition-1"]] {
+        cluster.refuse(&[&["restore", &backup, "--yes"], &part[..]].concat(), "waits for a whole backup");
+    }
     let printed = cluster.run(&["restore", &backup, "--weaker-mode", "--hold-effects"]);
     assert_has(&printed, "partitions is 7 here, and was 4 in the backup");
     assert_has(&printed, "schedules, timers, tasks and effects are held");
+    assert_has(&cluster.run(&["status"]), "effects are held");
     assert!(cluster.ask("counted").parse::<usize>().unwrap() <= later);
 
     cluster.run(&["effects", "release"]);
@@ -134,6 +138,7 @@ fn a_backup_of_a_later_program_is_refused_before_anything_is_deleted() {
     });
     let backup = later.path("monday");
     later.ask("open ann");
+    later.ask("issue spring");
     later.run(&["backup", &backup]);
     assert_has(&later.run(&["restore", &backup, "--replace", "--dry-run"]), "the backup of the cluster shop");
 
@@ -141,6 +146,8 @@ fn a_backup_of_a_later_program_is_refused_before_anything_is_deleted() {
     cluster.ask("deposit ann early");
     cluster.refuse(&["restore", &backup, "--replace", "--dry-run"], "cannot read the entity \"account/ann\"");
     cluster.refuse(&["restore", &backup, "--replace", "--yes"], "--unreadable");
+    let printed = cluster.run(&["restore", &backup, "--replace", "--dry-run", "--unreadable"]);
+    assert_has(&printed, "the program lacks the entity coupon");
     assert_eq!(cluster.ask("show ann"), "1 with 0 lines");
     cluster.run(&["restore", &backup, "--replace", "--yes", "--unreadable"]);
 }
@@ -153,6 +160,7 @@ fn idle_data_gives_the_same_bytes_and_only_a_complete_backup_is_noted() {
     }
     let [first, second] = ["first", "second"].map(|name| cluster.path(name));
     cluster.refuse(&["backup", "s3://bucket/nightly"], "this is a URL");
+    cluster.refuse(&["backup", "s3:bucket/nightly"], "this is a URL");
     assert!(!Path::new("s3:").exists());
 
     cluster.run(&["backup", &first, "--record-later"]);

@@ -109,7 +109,7 @@ impl EntityHost {
                 (Ok(()), CUT) => self.cuts.handle(&self.partition, &mut self.messages, &self.reads, delivery),
                 (Ok(()), ORDER) => self.prefetch(delivery, orders::prefetch),
                 (Ok(()), LIST) => {
-                    dead_letters::handle_list(&self.partition, &self.messages, &self.reads, delivery)
+                    dead_letters::handle_list(&self.partition, &self.messages, &self.reads, delivery);
                 }
                 (Ok(()), LIST_DELAYED) => {
                     let body = delivery.body.clone();

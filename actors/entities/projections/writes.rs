@@ -192,7 +192,7 @@ impl Projections {
                 // Its cursor finds the new events.
                 None if follower.effect.is_some() => follower.hasten(entry.moves),
                 None if followed.is_owed(partition.records.table(), id)? => {
-                    followed.start_early(&follower, id, entry)
+                    followed.start_early(&follower, id, entry);
                 }
                 None => follower.begin(stored, entry.moves)?,
             }

@@ -148,12 +148,17 @@ pub(super) fn file_error(path: &Path) -> impl Fn(io::Error) -> CliError {
     move |why| CliError::File { path: path.to_owned(), why: why.to_string() }
 }
 
+/// restic writes these without slashes, as in `s3:bucket/nightly`.
+const RESTIC_SCHEMES: [&str; 8] = ["azure", "b2", "gs", "rclone", "rest", "s3", "sftp", "swift"];
+
 /// A URL would be taken for a local folder with a colon in its name.
 fn refuse_url(dir: &Path) -> Result<(), CliError> {
     let text = dir.to_string_lossy();
     let is_scheme =
         |scheme: &str| scheme.chars().all(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter));
-    if !text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme)) {
+    let is_url = text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme))
+        || text.split_once(':').is_some_and(|(scheme, _)| RESTIC_SCHEMES.contains(&scheme));
+    if !is_url {
         return Ok(());
     }
     let why = "this is a URL, and tumen reads and writes only local directories; nothing was done. Let restic or rclone \

@@ -22,6 +22,7 @@ use super::client::{CliError, Client, CommonArgs};
 use super::interrupt::on_interrupt;
 use super::missing::{Missing, missing_text};
 use super::output::{print_line, table};
+use super::restore::abandoning;
 
 /// Number of partitions that a backup reads in parallel, and of pieces that a restore writes in parallel.
 pub(super) const CONCURRENCY: usize = 4;
@@ -80,6 +81,10 @@ pub(super) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
             "warning: the cluster keeps data of {kind}, which its program no longer registers; the backup only names it. \
              `tumen data salvage` saves it from a stopped node"
         );
+    }
+
+    if let Ok(Some(missing)) = abandoning::missing(client) {
+        eprintln!("warning: after an abandoned restore the cluster lacks {missing}, and so does this backup");
     }
 
     let kinds: Vec<&str> = kinds.iter().map(|one| &*one.kind).collect();

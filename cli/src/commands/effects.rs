@@ -73,7 +73,7 @@ impl EffectsCommand {
             Self::List(args) => return list(client, args),
             Self::Hold { all, .. } => hold(client, *all)?,
             Self::Release { projections, .. } => {
-                client.delete(&format!("{HOLD}?projections={projections}"))?
+                client.delete(&format!("{HOLD}?projections={projections}"))?;
             }
         }
 

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use parking_lot::Mutex;
 use tumen::http::shapes::{MissingData, PartitionDetail};
 use tumen_core::PartitionId;
+use tumen_core::compat::failure::asks_for_cut;
+use tumen_core::partitions::refusal::CUT_LOST;
 
 use super::client::{CliError, Client};
 
@@ -95,7 +97,13 @@ impl<'a> Missing<'a> {
 
 /// Returns whether a request failed because of one partition.
 pub(super) fn is_unavailable(error: &CliError) -> bool {
-    matches!(error, CliError::Rejected(why) if UNAVAILABLE.contains(&&*why.code))
+    matches!(error, CliError::Rejected(why) if UNAVAILABLE.contains(&&*why.code)) && !needs_new_cut(error)
+}
+
+/// Returns whether a primary lacks the cut. If its predecessor has left the request unanswered, the error only quotes that refusal.
+pub(super) fn needs_new_cut(error: &CliError) -> bool {
+    let quoted = CUT_LOST.split_once(';').map_or(CUT_LOST, |(reason, _)| reason);
+    matches!(error, CliError::Rejected(why) if asks_for_cut(&why.message) || why.message.contains(quoted))
 }
 
 /// Formats gaps as indented lines, each after a line end.
@@ -103,4 +111,20 @@ pub(super) fn missing_text(missing: &[MissingData]) -> String {
     let lines = missing.iter().take(LISTED_MAX).map(|data| format!("\n  {}: {}", data.partition, data.what));
     let rest = missing.len().saturating_sub(LISTED_MAX);
     lines.chain((rest > 0).then(|| format!("\n  and {rest} more"))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tumen_core::partitions::refusal::Refusal;
+    use tumen_core::partitions::request::after_doubt;
+
+    use super::*;
+
+    #[test]
+    fn a_cut_that_a_failover_has_lost_is_no_gap() {
+        let message = after_doubt(Refusal::CutLost.error(CUT_LOST)).to_string();
+        let body = serde_json::json!({ "code": "worker_failed", "message": message });
+        let error = CliError::Rejected(serde_json::from_value(body).unwrap());
+        assert!(needs_new_cut(&error) && !is_unavailable(&error), "{error}");
+    }
 }

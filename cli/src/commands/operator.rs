@@ -420,6 +420,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         shedding: Option<String>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         resized_limits: Vec<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        held: Option<String>,
     }
 
     let response = client.get::<Cluster>("/cluster")?;
@@ -437,6 +439,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let margin = margin::of_cluster(client)?;
     let shedding = limits::shedding_off(client)?;
     let resized_limits = limits::resized(client)?;
+    let held = effects::held(client).ok().flatten();
     let arbiter = doctor::arbiter::reasons(client)?;
     let failback_paused = health::reasons(client, "failback_paused")?;
     let storage = storage::of_cluster(client)?;
@@ -469,6 +472,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             margin,
             shedding,
             resized_limits,
+            held,
             lost,
         };
         return Ok(print_line(serde_json::to_string(&status).map_err(io::Error::from)?)?);
@@ -495,6 +499,9 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     }
     for [label, value] in lines {
         print_line(format_args!("{label:<12}{value}"))?;
+    }
+    if let Some(held) = held {
+        print_line(format_args!("{:<12}{held}", "held"))?;
     }
 
     if let Some(margin) = &margin {

@@ -142,6 +142,9 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     check_without(&args.without, &Vec::from_iter(known))?;
 
     archive.check_all()?;
+    if args.entity.is_some() || !args.partition.is_empty() {
+        check_not_awaited(client)?;
+    }
     if let Some(id) = &args.entity {
         return entity::run(client, &archive, id, args);
     }
@@ -157,6 +160,12 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     if archive.manifest.is_one_moment && !scope.has_cuts {
         let why = "this backup needs 0.1.12 on all nodes, and the present data format. Nothing was changed. Upgrade first";
         return Err(CliError::Backup(why.into()));
+    }
+    if (args.replace || args.overwrite) && !scope.has_cuts {
+        eprintln!(
+            "warning: beside nodes before 0.1.12 the idempotency keys stay. A request that repeats one from after the backup \
+             gets its former reply, and changes nothing. Finish the upgrade first if you can"
+        );
     }
     let differences = settings::differences(client, &archive.manifest)?;
     differences.iter().for_each(|difference| eprintln!("warning: {difference}"));
@@ -175,13 +184,20 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
 
     if args.dry_run {
         let waiting = WaitingWork::of(&archive, &files)?;
+        let unknown_kinds = unknown_kinds(client, &waiting.entity_kinds)?;
+        for kind in &unknown_kinds {
+            eprintln!(
+                "warning: the program lacks the entity {kind}, so it has not read these states. They are restored, but \
+                 can't be called before a deploy"
+            );
+        }
         let wanted: Vec<FileInfo> = files.into_iter().cloned().collect();
         if args.common.json {
             let manifest = &archive.manifest;
             return Ok(print_line(serde_json::json!({
                 "restored": [], "dry_run": true, "effects": waiting.effects, "overdue_schedules": waiting.overdue_schedules,
                 "cluster": manifest.cluster, "age_ms": manifest.age().as_millis() as u64,
-                "is_one_moment": manifest.is_one_moment, "differences": differences,
+                "is_one_moment": manifest.is_one_moment, "differences": differences, "unknown_kinds": unknown_kinds,
             }))?);
         }
         print_line(file_table(&wanted))?;
@@ -189,7 +205,10 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
         let held = if args.hold_effects { Some(effects::HELD.to_owned()) } else { effects::held(client)? };
         waiting.lines(held.as_deref()).iter().try_for_each(print_line)?;
         if let Some(replacement) = &replacement {
-            print_line(format_args!("the restore would first delete the present data of {replacement}"))?;
+            let keys = if scope.forgets_keys { ", and their idempotency keys" } else { "" };
+            print_line(format_args!(
+                "the restore would first delete the present data of {replacement}{keys}"
+            ))?;
         }
         return Ok(print_line(
             "all checksums match, and the backup can be restored into this cluster; nothing was changed",
@@ -208,7 +227,8 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
 
     let counts = FileResults::default();
     let interrupted = Arc::clone(&counts);
-    on_interrupt(move || format!("interrupted: {}", interrupted_text(&interrupted)));
+    let replaces = args.replace;
+    on_interrupt(move || format!("interrupted: {}", interrupted_text(&interrupted, replaces)));
 
     let begin = serde_json::to_vec(&begin).map_err(std::io::Error::from)?;
     let begin = || client.post_bytes::<UnfinishedRestore>("/restore", &begin).map(|begun| begun.value);
@@ -228,10 +248,10 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
 
     written.map_err(|why| match unfinished(client) {
         Ok(None) => why,
-        Ok(Some(_)) => CliError::Backup(format!("{why}; {}", interrupted_text(&counts))),
+        Ok(Some(_)) => CliError::Backup(format!("{why}; {}", interrupted_text(&counts, replaces))),
         Err(_) => CliError::Backup(format!(
             "{why}; unless `tumen status` shows otherwise, {}",
-            interrupted_text(&counts)
+            interrupted_text(&counts, replaces)
         )),
     })?;
 
@@ -305,6 +325,8 @@ fn check_records(
             } else {
                 ""
             };
+            // A check changes nothing, whatever its error says of that.
+            let why = if let CliError::Rejected(why) = why { why.message } else { why.to_string() };
             CliError::Backup(format!(
                 "{} cannot be restored: {why}. The restore has not begun{advice}",
                 file.name
@@ -328,11 +350,12 @@ fn written_text(counts: &[FileResult]) -> String {
     if counts.is_empty() { "nothing".into() } else { counts.join(", ") }
 }
 
-fn interrupted_text(counts: &FileResults) -> String {
+fn interrupted_text(counts: &FileResults, replaces: bool) -> String {
     let counts = counts.lock();
     let written = written_text(&counts);
+    let deleted = if replaces { ". Some or all of the former data is DELETED already" } else { "" };
     format!(
-        "the restore is unfinished, with {written} written, and the application pauses; continue with the same command, or end it with `tumen restore --abandon`"
+        "the restore is unfinished, with {written} written, and the application pauses{deleted}; continue with the same command, or end it with `tumen restore --abandon`"
     )
 }
 
@@ -346,6 +369,30 @@ pub(super) fn unfinished(client: &Client) -> Result<Option<UnfinishedRestore>, C
     }
 }
 
+/// The end of any restore starts the application, and that of a part would start it without the rest.
+fn check_not_awaited(client: &Client) -> Result<(), CliError> {
+    if unfinished(client)?.is_some_and(|restore| restore.source == AWAITED) {
+        let why = "this cluster waits for a whole backup, and would start its application with only this part. Nothing \
+            was changed. Restore without --entity and --partition, and add --hold-effects for a drill";
+        return Err(CliError::Backup(why.into()));
+    }
+    Ok(())
+}
+
+/// Returns those of these kinds of entities that the cluster's program doesn't register.
+fn unknown_kinds<'a>(client: &Client, kinds: &'a BTreeSet<String>) -> Result<Vec<&'a str>, CliError> {
+    let mut unknown = Vec::new();
+    for kind in kinds {
+        match client.get::<serde_json::Value>(&format!("/entities/{}?limit=1", encoded(kind))) {
+            Err(CliError::Rejected(why)) if why.code == "not_found" => unknown.push(kind.as_str()),
+            // A paused cluster lists no keys, but it knows its kinds.
+            Ok(_) | Err(CliError::Rejected(_)) => {}
+            Err(why) => return Err(why),
+        }
+    }
+    Ok(unknown)
+}
+
 /// Returns whether this command continues an unfinished restore.
 ///
 /// # Errors
@@ -354,7 +401,7 @@ fn check_unfinished(client: &Client, begin: &BeginRestore) -> Result<bool, CliEr
     match client.get::<RestoreStatus>("/restore").map(|status| status.value.unfinished) {
         Ok(Some(other)) if other.backup != begin.backup && other.source != AWAITED && !begin.overwrite => {
             Err(CliError::Backup(format!(
-                "the restore of another backup, {}, is unfinished. Nothing was changed. Continue it, end it with --abandon, or write this backup over its data with --overwrite",
+                "the restore of another backup, {}, is unfinished, or one with other options. Nothing was changed. Continue it with its own options, end it with --abandon, or write this backup over its data with --overwrite",
                 other.source
             )))
         }

@@ -99,12 +99,23 @@ impl LaterAccount {
     }
 }
 
+/// Only the later program has it.
+#[derive(Default, Serialize, Deserialize)]
+struct Coupon(bool);
+
+#[tumen::entity("coupon")]
+impl Coupon {
+    fn issue(&mut self) {
+        self.0 = true;
+    }
+}
+
 pub(super) fn run() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let mut node = Node::builder("shop", "nameless").mode(Mode::Sync).set("lease", "5s").env();
         node = if std::env::var_os(IS_LATER).is_some() {
-            node.register::<LaterAccount>()
+            node.register::<LaterAccount>().register::<Coupon>()
         } else {
             node.register::<Account>()
         };
@@ -144,6 +155,7 @@ async fn answer(node: &Node, line: &str) -> Result<String> {
         }
         ["show", key] => account(key).show().await?,
         ["open", key] => format!("{:?}", node.entity::<LaterAccount>(key).open().await?),
+        ["issue", key] => format!("{:?}", node.entity::<Coupon>(key).issue().await?),
         ["counted"] => {
             let mut counted = 0;
             for user in 0..USERS {

@@ -8,14 +8,13 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use tumen::http::shapes::{BackupCut, EndOfRecords, ErrorBody, Gaps, MissingData};
 use tumen_core::PartitionId;
-use tumen_core::compat::failure::asks_for_cut;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::wire::stable_hash;
 
 use super::{CONCURRENCY, KEYS};
 use crate::commands::archive::{CHUNK_LEN, NewFile, next_line};
 use crate::commands::client::{CliError, Client, encoded};
-use crate::commands::missing::{Missing, is_unavailable};
+use crate::commands::missing::{Missing, is_unavailable, needs_new_cut};
 
 /// Number of cuts that a backup tries to read.
 const CUT_TRIES: u32 = 5;
@@ -52,7 +51,7 @@ impl Reader<'_> {
         for failures in 0..CUT_TRIES - 1 {
             match self.write_cut(targets) {
                 Err(why) if is_unavailable(&why) => self.missing.find_unserved(&why)?,
-                Err(CliError::Rejected(why)) if asks_for_cut(&why.message) => {}
+                Err(why) if needs_new_cut(&why) => {}
                 ended => return ended,
             }
             targets.iter().try_for_each(|target| target.file.clear())?;

@@ -19,9 +19,9 @@ const EFFECTS_NAMED_FROM: usize = 10;
 /// Partitions are asked only if they `can_answer`. Other findings explain why one doesn't.
 pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>, CliError> {
     let mut found = Vec::new();
-    if effects::held(client)?.is_some() {
+    if let Some(held) = effects::held(client)? {
         let advice = "`tumen effects list` shows them, and `tumen effects release` lets them run.";
-        found.push(Finding::new("effects_held", "An operator has put all effects on hold.".into(), advice));
+        found.push(Finding::new("effects_held", format!("By an operator's order, {held}."), advice));
     }
 
     if let Some(reason) = health::reasons(client, "messages_stuck")?.pop() {

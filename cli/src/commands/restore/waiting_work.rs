@@ -1,6 +1,6 @@
 //! Counts the work that a restore would let run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use tumen::http::salvage::part_in;
@@ -20,6 +20,8 @@ pub(super) struct WaitingWork {
     pub(super) effects: BTreeMap<String, u64>,
     /// Number of schedules of entities and children whose time has passed.
     pub(super) overdue_schedules: u64,
+    /// The kinds of its entities.
+    pub(super) entity_kinds: BTreeSet<String>,
 }
 
 /// A line in the file of metadata. Its texts keep printable bytes as they are.
@@ -58,6 +60,7 @@ impl WaitingWork {
     fn add_part(&mut self, part: &[u8], now_ms: u64) {
         match ExportPart::decode(part) {
             Some(ExportPart::Record(record)) => {
+                self.entity_kinds.insert(record.kind_and_key().0.to_owned());
                 self.overdue_schedules +=
                     record.reminders().iter().filter(|it| it.due.0 <= now_ms).count() as u64;
             }

@@ -182,7 +182,7 @@ impl World {
         let number = if self.is(Mutant::CountsAnewInEachEpoch) { counted } else { log.next_number() };
         let letter = Bytes::from(vec![change]);
         let rows = Moves { added: vec![(Tray::Outbox(LANE), letter.clone())], ..Moves::default() }
-            .changes(number)
+            .changes(number, false)
             .collect();
         if self.is(Mutant::SendsInAnotherEntry) {
             log.entries.extend([(None, rows), (Some(change), Vec::new())]);
