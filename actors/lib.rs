@@ -45,6 +45,8 @@ pub mod streams;
 mod striped;
 pub mod subscription;
 pub mod supervision;
+#[cfg(feature = "testing")]
+pub mod task;
 pub mod tasks;
 pub mod trace;
 pub mod transport;
@@ -52,6 +54,7 @@ pub mod upkeep;
 pub mod usage;
 
 pub use tumen_base::opaque;
+#[cfg(not(feature = "testing"))]
 pub use tumen_base::task;
 pub use tumen_base::{clock, codec, histogram, platform, private_files, self_checks, watch};
 pub use tumen_storage::{store, table};

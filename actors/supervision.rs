@@ -7,6 +7,8 @@
 //!                          └─▶ Watchdog, on the control threads ─▶ log, and the node's report for health
 //! ```
 
+#[cfg(feature = "testing")]
+mod explorer;
 mod failure;
 mod history;
 mod ledger;
@@ -23,6 +25,8 @@ mod tree;
 mod watchdog;
 mod watched;
 
+#[cfg(feature = "testing")]
+pub use self::explorer::{Choice, CodeMoment, Explorer, Loss};
 pub use self::failure::{Failure, Panic};
 pub use self::ledger::{Count, KindCount};
 pub(crate) use self::observed::{Counted, RuntimeActor, counted_message};

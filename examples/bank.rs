@@ -99,6 +99,10 @@ async fn total(node: Node) -> Result<Json<Value>> {
     Ok(Json(json!({ "total": total, "deposits_under_way": backlog.waiting + backlog.dead })))
 }
 
+fn application(node: tumen::Builder) -> tumen::Builder {
+    node.mode(Mode::Sync).register::<Account>()
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "info")?;
@@ -106,6 +110,10 @@ async fn main() -> Result<()> {
     tumen::telemetry::install_metrics()?;
 
     let routes = Router::new().route("/total", get(total));
-    let node = Node::builder("bank", "node-1").mode(Mode::Sync).env().register::<Account>();
+    let node = application(Node::builder("bank", "node-1")).env();
     node.routes_for(Role::Read, routes).start().await?.run_until_signal().await
 }
+
+#[cfg(test)]
+#[path = "tests/bank.rs"]
+mod tests;

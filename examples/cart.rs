@@ -77,10 +77,17 @@ impl Stock {
     }
 }
 
+fn application(node: tumen::Builder) -> tumen::Builder {
+    node.mode(Mode::Sync).register::<Cart>().register::<Stock>()
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     tumen::logs::init(tumen::config::LogFormat::Text, "info")?;
 
-    let node = Node::builder("shop", "node-1").mode(Mode::Sync).env().register::<Cart>().register::<Stock>();
-    node.start().await?.run_until_signal().await
+    application(Node::builder("shop", "node-1")).env().start().await?.run_until_signal().await
 }
+
+#[cfg(test)]
+#[path = "tests/cart.rs"]
+mod tests;

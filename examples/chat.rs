@@ -161,6 +161,10 @@ async fn answer(room: &EntityRef<Room>, Said { key, name, text }: Said) -> Optio
     }
 }
 
+fn application(node: tumen::Builder) -> tumen::Builder {
+    node.mode(Mode::Sync).register::<Room>()
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "info")?;
@@ -171,6 +175,10 @@ async fn main() -> Result<()> {
         .route("/page.js", get(script))
         .route("/rooms/{room}", get(enter));
 
-    let node = Node::builder("chat", "node-1").mode(Mode::Sync).env().register::<Room>().routes(routes);
+    let node = application(Node::builder("chat", "node-1")).env().routes(routes);
     node.start().await?.run_until_signal().await
 }
+
+#[cfg(test)]
+#[path = "tests/chat.rs"]
+mod tests;

@@ -276,11 +276,19 @@ impl Provider {
     }
 }
 
+fn application(node: tumen::Builder) -> tumen::Builder {
+    node.mode(Mode::Sync).register::<Order>().register::<Stock>()
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "info")?;
 
     let provider = Provider { url: std::env::var("PROVIDER_URL").ok() };
-    let node = Node::builder("checkout", "node-1").mode(Mode::Sync).env().provide(provider);
-    node.register::<Order>().register::<Stock>().start().await?.run_until_signal().await
+    let node = application(Node::builder("checkout", "node-1")).env().provide(provider);
+    node.start().await?.run_until_signal().await
 }
+
+#[cfg(test)]
+#[path = "tests/checkout.rs"]
+mod tests;

@@ -133,6 +133,11 @@ fn demonstrate(file: &Path, reader: &str) -> io::Result<()> {
     Ok(())
 }
 
+fn application(node: tumen::Builder) -> tumen::Builder {
+    let node = node.mode(Mode::Sync).register::<Tally>().register::<Consumer>();
+    node.shards::<Consumer>("files", FILE_COUNT, ())
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "info")?;
@@ -142,7 +147,10 @@ async fn main() -> Result<()> {
         node.entity::<Tally>(number).counts().await.map(Json)
     };
 
-    let node = Node::builder("consumer", "node-1").mode(Mode::Sync).env().provide(folder);
-    let node = node.register::<Tally>().register::<Consumer>().shards::<Consumer>("files", FILE_COUNT, ());
+    let node = application(Node::builder("consumer", "node-1")).env().provide(folder);
     node.routes(Router::new().route("/shards/{number}", get(counts))).start().await?.run_until_signal().await
 }
+
+#[cfg(test)]
+#[path = "tests/consumer.rs"]
+mod tests;

@@ -23,14 +23,17 @@ impl Counter {
     }
 }
 
+fn application(node: tumen::Builder) -> tumen::Builder {
+    node.mode(Mode::Sync).register::<Counter>()
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     let mut args = std::env::args().skip(1);
     let name = args.next().unwrap_or_else(|| "node-1".into());
     let listen = args.next().unwrap_or_else(|| "127.0.0.1:7101".into());
 
-    let node =
-        Node::builder("counters", name).listen(listen).join(args).register::<Counter>().start().await?;
+    let node = application(Node::builder("counters", name)).listen(listen).join(args).start().await?;
     node.ready().await?;
 
     let counting = async {
@@ -51,3 +54,7 @@ async fn main() -> Result<()> {
         () = counting => Ok(()),
     }
 }
+
+#[cfg(test)]
+#[path = "tests/counter.rs"]
+mod tests;

@@ -34,6 +34,10 @@ impl Counter {
     }
 }
 
+fn application(node: tumen::Builder) -> tumen::Builder {
+    node.mode(Mode::Sync).register::<Counter>()
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt()
@@ -41,8 +45,7 @@ async fn main() -> anyhow::Result<()> {
         .with_env_filter("info,openraft=off,ractor_cluster=error")
         .init();
 
-    let node =
-        Node::builder("service", "node-1").mode(Mode::Sync).env().register::<Counter>().start().await?;
+    let node = application(Node::builder("service", "node-1")).env().start().await?;
     node.ready().await?;
 
     // The node hands its partitions over even if the server has failed.
@@ -82,3 +85,7 @@ async fn serve(node: &Node) -> anyhow::Result<()> {
 async fn add(State(node): State<Node>, Path(key): Path<String>, Json(n): Json<u64>) -> Result<Json<u64>> {
     node.entity::<Counter>(key).add(n).await.map(Json)
 }
+
+#[cfg(test)]
+#[path = "tests/embedded.rs"]
+mod tests;

@@ -44,20 +44,19 @@ impl Store {
     }
 }
 
+fn application(node: tumen::Builder) -> tumen::Builder {
+    node.partitions(16).replication(3).min_nodes(3).mode(Mode::Sync).register::<Store>()
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     let mut args = std::env::args().skip(1);
     let name = args.next().unwrap_or_else(|| "node-1".into());
     let listen = args.next().unwrap_or_else(|| "127.0.0.1:7101".into());
 
-    let node = Node::builder("kv-store", name)
+    let node = application(Node::builder("kv-store", name))
         .listen(listen)
         .join(args)
-        .partitions(16)
-        .replication(3)
-        .min_nodes(3)
-        .mode(Mode::Sync)
-        .register::<Store>()
         .env() // TUMEN_MODE=strong TUMEN_DATA_DIR=/tmp/node-1, and every other setting
         .start()
         .await?;
@@ -120,3 +119,7 @@ fn typed() -> mpsc::Receiver<String> {
     });
     lines
 }
+
+#[cfg(test)]
+#[path = "tests/kv_store.rs"]
+mod tests;

@@ -111,10 +111,18 @@ fn nearest(pool: &Pool, name: &str, rating: u32, width: u32) -> Option<String> {
     if distance <= width.min(BAND) { Some(other.clone()) } else { None }
 }
 
+fn application(node: tumen::Builder) -> tumen::Builder {
+    let node = node.partitions(3000 / BAND).set("partitioner", "range:0..2999");
+    node.mode(Mode::Sync).register::<Pool>()
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     tumen::logs::init(tumen::config::LogFormat::Text, "info")?;
 
-    let node = Node::builder("matches", "node-1").partitions(3000 / BAND).set("partitioner", "range:0..2999");
-    node.mode(Mode::Sync).env().register::<Pool>().start().await?.run_until_signal().await
+    application(Node::builder("matches", "node-1")).env().start().await?.run_until_signal().await
 }
+
+#[cfg(test)]
+#[path = "tests/matchmaking.rs"]
+mod tests;

@@ -37,10 +37,17 @@ impl Scheduler {
     }
 }
 
+fn application(node: tumen::Builder) -> tumen::Builder {
+    node.mode(Mode::Sync).register::<Scheduler>().singleton::<Scheduler>("scheduler", ())
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "info")?;
 
-    let node = Node::builder("jobs", "node-1").mode(Mode::Sync).env().register::<Scheduler>();
-    node.singleton::<Scheduler>("scheduler", ()).start().await?.run_until_signal().await
+    application(Node::builder("jobs", "node-1")).env().start().await?.run_until_signal().await
 }
+
+#[cfg(test)]
+#[path = "tests/scheduler.rs"]
+mod tests;

@@ -48,3 +48,7 @@ async fn main() -> Result<()> {
 
     node.run_until_signal().await
 }
+
+#[cfg(test)]
+#[path = "tests/singleton.rs"]
+mod tests;

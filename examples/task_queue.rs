@@ -122,10 +122,17 @@ fn lease_name(id: u64, attempt: u32) -> String {
     format!("{id}.{attempt}")
 }
 
+fn application(node: tumen::Builder) -> tumen::Builder {
+    node.mode(Mode::Sync).register::<Queue>()
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "info")?;
 
-    let node = Node::builder("tasks", "node-1").mode(Mode::Sync).env().register::<Queue>();
-    node.start().await?.run_until_signal().await
+    application(Node::builder("tasks", "node-1")).env().start().await?.run_until_signal().await
 }
+
+#[cfg(test)]
+#[path = "tests/task_queue.rs"]
+mod tests;

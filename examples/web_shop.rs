@@ -104,8 +104,9 @@ async fn owns_cart(access: Access) -> Result<bool> {
     Ok(access.kind() == "cart" && user.as_deref() == Some(access.key()))
 }
 
-fn shop<S>(node: tumen::Builder<S>) -> tumen::Builder<S> {
-    node.register::<Cart>()
+fn shop(node: tumen::Builder) -> tumen::Builder {
+    node.mode(Mode::Sync)
+        .register::<Cart>()
         .register::<Session>()
         .allow_origins(["http://localhost:5173"])
         .authorize(owns_cart)
@@ -118,3 +119,7 @@ async fn main() -> Result<()> {
 
     shop(Node::builder("shop", "node-1").env()).start().await?.run_until_signal().await
 }
+
+#[cfg(test)]
+#[path = "tests/web_shop.rs"]
+mod tests;

@@ -6,6 +6,8 @@ mod settings;
 #[cfg(feature = "testing")]
 pub(crate) mod simulation;
 mod start;
+#[cfg(feature = "testing")]
+mod testing;
 
 use std::fmt;
 use std::future::Future;
@@ -437,18 +439,6 @@ impl<C> Builder<C> {
         create: impl FnOnce(&NodeName) -> T + Send + 'static,
     ) -> Self {
         self.application.providers.add(create);
-        self
-    }
-
-    #[cfg(feature = "testing")]
-    pub(crate) const fn running_handlers_twice(mut self, runs_twice: bool) -> Self {
-        self.application.runs_handlers_twice = runs_twice;
-        self
-    }
-
-    #[cfg(feature = "testing")]
-    pub(crate) fn simulated(mut self, simulation: simulation::Simulation) -> Self {
-        self.hooks.surroundings = Some(Box::new(|| simulation.into_surroundings()));
         self
     }
 

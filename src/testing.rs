@@ -1,5 +1,7 @@
 //! Whole clusters in one test, on a simulated network and virtual time. Needs the feature `testing`.
 //!
+//! Begin with [`explore`], which runs a test with many seeds and their faults. A [`TestCluster`] has only the faults that you cause:
+//!
 //! ```
 //! use tumen::prelude::*;
 //! use tumen::testing::TestCluster;
@@ -25,7 +27,9 @@ mod injection;
 mod recorder;
 
 pub use arbiter::TestArbiter;
-pub use cluster::{Injected, Operation, TestCluster, TestClusterBuilder};
+pub use cluster::{
+    Exploration, ExploredCluster, Injected, Operation, TestCluster, TestClusterBuilder, explore,
+};
 pub use injection::{Hook, Injection};
 pub use recorder::Recorder;
 pub use tumen_lab::history::{Call, HistorySummary, Reply, Violation};

@@ -14,6 +14,8 @@
 pub(crate) mod attempt;
 pub(crate) mod detachable;
 pub(crate) mod detached;
+#[cfg(feature = "testing")]
+mod explored;
 pub(crate) mod outcome;
 pub(crate) mod queue;
 pub(crate) mod runner;

@@ -19,6 +19,8 @@ pub(crate) mod call;
 mod casts;
 mod client_session;
 mod counting;
+#[cfg(feature = "testing")]
+mod explored;
 mod keyed_call;
 mod options;
 mod receiving;

@@ -70,12 +70,16 @@ struct Record {
     message: String,
     busy_since: Option<Instant>,
     last_error: Option<String>,
+    #[cfg(feature = "testing")]
+    node: Option<Arc<str>>,
 }
 
 impl RuntimeActor {
     /// Adds an actor to the node's tree, after those that are there.
     pub(crate) fn new(name: &'static str, overseer: &Overseer) -> Self {
         let actor = Self(Arc::new(Mutex::new(Record { name, ..Record::default() })));
+        #[cfg(feature = "testing")]
+        actor.0.lock().node.clone_from(&crate::task::node());
         overseer.0.runtime_actors.lock().push(actor.clone());
         actor
     }
@@ -108,6 +112,8 @@ impl RuntimeActor {
 
     fn handle_message(&self, message: &dyn fmt::Debug) {
         let mut record = self.0.lock();
+        #[cfg(feature = "testing")]
+        crate::task::set_node(record.node.clone());
         record.message.clear();
         write!(FirstWord(&mut record.message), "{message:?}").unwrap_or_default();
         record.busy_since = Some(Instant::now());

@@ -93,6 +93,8 @@ pub(super) struct OverseerRecords {
     pub(super) runtime_actors: Mutex<Vec<RuntimeActor>>,
     pub(super) reported: ReportedTroubles,
     pub(super) injector: OnceLock<Injector>,
+    #[cfg(feature = "testing")]
+    explorer: OnceLock<Arc<dyn super::Explorer>>,
 }
 
 impl Overseer {
@@ -120,6 +122,8 @@ impl Overseer {
             runtime_actors: Mutex::default(),
             reported: ReportedTroubles::default(),
             injector: OnceLock::new(),
+            #[cfg(feature = "testing")]
+            explorer: OnceLock::new(),
         }))
     }
 
@@ -407,6 +411,18 @@ impl Overseer {
     /// Returns whether a test may inject faults.
     pub fn has_injector(&self) -> bool {
         self.0.injector.get().is_some()
+    }
+
+    /// Lets a test explore. Only the first call has an effect.
+    #[cfg(feature = "testing")]
+    pub fn set_explorer(&self, explorer: Arc<dyn super::Explorer>) {
+        self.0.explorer.get_or_init(|| explorer);
+    }
+
+    /// The explorer, if a test has set one.
+    #[cfg(feature = "testing")]
+    pub fn explorer(&self) -> Option<&dyn super::Explorer> {
+        self.0.explorer.get().map(|explorer| &**explorer)
     }
 
     /// Wakes the handlers that wait for the lease, if it is valid now.

@@ -10,6 +10,9 @@
 //!
 //! The stop hook runs without a lease and after a replacement, because it frees what the instance holds on this node.
 
+#[cfg(feature = "testing")]
+mod explored;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -125,6 +128,8 @@ struct Guard<'a> {
     waiter: Option<usize>,
     timer: Option<Pin<Box<Sleep>>>,
     injected_wait: Option<BoxFuture<'static, ()>>,
+    #[cfg(feature = "testing")]
+    explored: explored::Explored,
 }
 
 /// What a run may do at one wake.
@@ -156,6 +161,8 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             waiter: None,
             timer: None,
             injected_wait: None,
+            #[cfg(feature = "testing")]
+            explored: explored::Explored::default(),
         };
         Self { future: Some(future), guard }
     }
@@ -224,6 +231,14 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
 
     #[inline]
     fn poll_guarded(&mut self, cx: &mut Context<'_>) -> Poll<Result<F::Output, Interrupted>> {
+        #[cfg(feature = "testing")]
+        if self.guard.is_frozen() {
+            let polled = self.poll_future(cx);
+            if polled.is_ready() || self.guard.is_frozen() {
+                return polled;
+            }
+        }
+
         let may_begin = self.guard.waiter.is_none() && self.guard.begin()?;
         let has_gate = self.guard.gate.is_some() || self.guard.watched.overseer().threads().are_full();
         let is_open = !has_gate || self.guard.pass_gate(cx)?;
@@ -245,6 +260,8 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
     #[inline]
     fn poll_future(&mut self, cx: &mut Context<'_>) -> Poll<Result<F::Output, Interrupted>> {
         let guard = &mut self.guard;
+        #[cfg(feature = "testing")]
+        guard.explore_step()?;
         if let Some(wait) = &mut guard.injected_wait {
             ready!(wait.poll_unpin(cx));
             guard.injected_wait = None;
@@ -261,6 +278,10 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         let polled = guard.watched.instance().polls.record(guard.activity, guard.entity, poll);
         if let Some((line, begun_at)) = timed {
             guard.record_step(line, begun_at.elapsed());
+        }
+        #[cfg(feature = "testing")]
+        if matches!(polled, Ok(Poll::Ready(_))) {
+            guard.explore_end()?;
         }
         match polled {
             Ok(polled) => polled.map(Ok),

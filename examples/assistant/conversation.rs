@@ -6,10 +6,10 @@ use tumen::EffectContextOf;
 use tumen::collections::List;
 use tumen::prelude::*;
 
-use crate::ANSWER_WITHIN;
-use crate::model::{Completion, Model};
-use crate::response::Ending;
-use crate::turn::{Answer, Turn};
+use super::ANSWER_WITHIN;
+use super::model::{Completion, Model};
+use super::response::Ending;
+use super::turn::{Answer, Turn};
 
 /// Number of turns that the model and a new page receive.
 const RECENT: usize = 20;
@@ -47,7 +47,7 @@ impl Conversation {
 
     /// Begins an answer.
     #[http]
-    async fn ask(&mut self, cx: &mut EntityContext<Self>, question: String) -> Result<()> {
+    pub(crate) async fn ask(&mut self, cx: &mut EntityContext<Self>, question: String) -> Result<()> {
         if self.open.is_some() {
             return Err(Error::rejected("an answer is under way; wait for it, or stop it"));
         }
@@ -66,7 +66,7 @@ impl Conversation {
 
     /// Returns the recent turns. One that is under way has no answer.
     #[http]
-    async fn history(&self) -> Result<Vec<Turn>> {
+    pub(crate) async fn history(&self) -> Result<Vec<Turn>> {
         let mut turns = self.turns.range(self.turns.len().saturating_sub(RECENT)..).await?;
         turns.extend(self.open.clone());
         Ok(turns)

@@ -29,6 +29,11 @@ use self::model::Model;
 /// Time limit of one answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 
+fn application(node: tumen::Builder) -> tumen::Builder {
+    // Effects get 80 % of a stop's time.
+    node.mode(Mode::Sync).stop_deadline(ANSWER_WITHIN * 5 / 4).register::<Conversation>()
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "info")?;
@@ -37,9 +42,10 @@ async fn main() -> Result<()> {
     let routes =
         Router::new().route("/", get(Html(include_str!("page.html")))).route("/page.js", get(script));
 
-    // Effects get 80 % of a stop's time.
-    let node =
-        Node::builder("assistant", "node-1").mode(Mode::Sync).stop_deadline(ANSWER_WITHIN * 5 / 4).env();
-    let node = node.provide(Model::from_env()?).register::<Conversation>().routes(routes);
-    node.start().await?.run_until_signal().await
+    let node = application(Node::builder("assistant", "node-1")).env();
+    node.provide(Model::from_env()?).routes(routes).start().await?.run_until_signal().await
 }
+
+#[cfg(test)]
+#[path = "../tests/assistant.rs"]
+mod tests;

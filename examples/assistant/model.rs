@@ -9,9 +9,9 @@ use tumen::prelude::*;
 use ureq::Agent;
 use ureq::tls::{PemItem, TlsConfig, parse_pem};
 
-use crate::response::{self, Ending, Piece};
-use crate::turn::Turn;
-use crate::{ANSWER_WITHIN, stand_in};
+use super::response::{self, Ending, Piece};
+use super::turn::Turn;
+use super::{ANSWER_WITHIN, stand_in};
 
 /// Number of pieces that may wait for their reader.
 const WAITING_MAX: usize = 256;

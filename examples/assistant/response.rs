@@ -10,7 +10,7 @@ use tumen::prelude::*;
 use ureq::Body;
 use ureq::http::{HeaderMap, Response};
 
-use crate::turn::ANSWER_LEN_MAX;
+use super::turn::ANSWER_LEN_MAX;
 
 /// Length of a response with its JSON, in bytes.
 const RESPONSE_LEN_MAX: u64 = 16 << 20;

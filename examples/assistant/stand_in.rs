@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::Sender;
 
-use crate::response::{Ending, Piece};
+use super::response::{Ending, Piece};
 
 const WORD_EVERY: Duration = Duration::from_millis(250);
 

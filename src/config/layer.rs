@@ -42,13 +42,14 @@ pub(super) struct Origin {
 pub(super) type Origins = BTreeMap<&'static str, Origin>;
 
 /// Environment variables that are used, but are not settings of a node.
-const OTHER_VARIABLES: [&str; 6] = [
+const OTHER_VARIABLES: [&str; 7] = [
     "TUMEN_CONFIG",
     "TUMEN_HTTP",
     "TUMEN_PROPTEST_CASES",
     "TUMEN_MODEL_DEPTH",
     "TUMEN_STORMS",
     "TUMEN_TEST_SEED",
+    "TUMEN_TEST_SEEDS",
 ];
 
 /// The settings of one source, with the problems that it has.

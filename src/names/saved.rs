@@ -7,6 +7,8 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::names::NameFailure;
+#[cfg(feature = "testing")]
+use tumen_actors::supervision::Loss;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding;
 use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
@@ -133,12 +135,27 @@ impl SavedState {
         let number = own_claim.map_or(self.number, |found| found.number);
         let saved = Saved { name: self.name.clone(), number, sequence, state: state.into() };
         let request = Request::Save { saved, holder: self.holder.clone() };
-        match names.send(request, self.node.config().call_deadline).await {
+        #[cfg(feature = "testing")]
+        self.explore(Loss::Request)?;
+        let sent = names.send(request, self.node.config().call_deadline).await;
+        #[cfg(feature = "testing")]
+        let sent = sent.and_then(|()| self.explore(Loss::Reply));
+        match sent {
             Err(NameFailure::Refused(Refused::NotFound(_))) => {
                 Err(self.refusal("this instance has been replaced"))
             }
             result => Ok(result?),
         }
+    }
+
+    /// Returns a timeout, if a test lets the save suffer this loss.
+    #[cfg(feature = "testing")]
+    fn explore(&self, loss: Loss) -> Result<(), NameFailure> {
+        let explorer = self.node.runtime().lease_guard().overseer().explorer();
+        if explorer.is_some_and(|explorer| explorer.loses(loss, &self.name.to_string(), "save")) {
+            return Err(NameFailure::Call(crate::CallError::Timeout { maybe_applied: true }));
+        }
+        Ok(())
     }
 
     fn refusal(&self, why: &str) -> Error {

@@ -26,6 +26,12 @@ impl Providers {
         self.0.insert(TypeId::of::<T>(), Box::new(|node| Arc::new(create(node))));
     }
 
+    /// Adds a resource that other nodes have too.
+    #[cfg(feature = "testing")]
+    pub(crate) fn share(&mut self, resource: Resource) {
+        self.0.insert((*resource).type_id(), Box::new(|_| resource));
+    }
+
     pub(crate) fn create(self, node: &NodeName) -> Resources {
         Resources(self.0.into_iter().map(|(id, create)| (id, create(node))).collect())
     }

@@ -1,5 +1,6 @@
 //! A simulated cluster: its start, its nodes, and the record of a run. The modules add the faults.
 
+mod exploration;
 mod indexes;
 mod injection;
 mod network;
@@ -27,6 +28,8 @@ use tumen_core::wire::stable_hash;
 use tumen_core::{NodeName, Version};
 use tumen_lab::network::{ALL_NODES, NetworkConditions, SimulatedNetwork};
 
+use self::exploration::Saboteur;
+pub use self::exploration::{Exploration, ExploredCluster, explore};
 pub use self::injection::Injected;
 use self::injection::Injections;
 pub use self::operations::Operation;
@@ -54,7 +57,7 @@ type Setup = Arc<dyn Fn(Builder) -> Builder + Send + Sync>;
 type OwnSettings = BTreeMap<(usize, &'static str), String>;
 
 /// Options of a [`TestCluster`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[must_use = "a cluster does nothing until it is started"]
 pub struct TestClusterBuilder {
     nodes: usize,
@@ -86,6 +89,8 @@ pub struct TestCluster {
     standstill_ended: Notify,
     injections: Injections,
     arbiter: Option<TestArbiter>,
+    /// Set if this is one seed of an exploration.
+    saboteur: Option<Arc<Saboteur>>,
     state: Mutex<State>,
 }
 
@@ -99,6 +104,8 @@ struct State {
     deploys: u32,
     own_settings: OwnSettings,
     members: Vec<Member>,
+    /// The caller node of an exploration. It has no number.
+    client: Option<Node>,
     /// Boots that were replaced.
     former: Vec<Node>,
     /// What the test did, with the time.
@@ -219,21 +226,25 @@ impl TestClusterBuilder {
     /// # Panics
     /// The runtime has several threads, unlike that of `#[tokio::test]`. A node doesn't start, or there is none.
     pub async fn start(self, setup: impl Fn(Builder) -> Builder + Send + Sync + 'static) -> TestCluster {
+        let cluster = self.start_nodes(Arc::new(setup), None).await;
+        cluster.settle().await;
+        cluster
+    }
+
+    async fn start_nodes(self, setup: Setup, saboteur: Option<Arc<Saboteur>>) -> TestCluster {
         assert!(self.nodes > 0, "a TestCluster needs at least one node");
         time::pause_clock().await;
 
-        let given = std::env::var(SEED_VARIABLE).ok();
-        let given =
-            given.map(|text| text.parse().unwrap_or_else(|_| panic!("{SEED_VARIABLE} must be a number")));
-        let seed = given.or(self.seed).unwrap_or_else(clock::random_u64);
+        let seed = number_in(SEED_VARIABLE).or(self.seed).unwrap_or_else(clock::random_u64);
         clock::seed_thread(Some(seed));
         CLUSTERS.set(CLUSTERS.get() + 1);
 
         let state = State {
-            setup: Arc::new(setup),
+            setup,
             deploys: 0,
             own_settings: self.own_settings,
             members: Vec::new(),
+            client: None,
             former: Vec::new(),
             faults: Vec::new(),
             last_fault_at: Instant::now(),
@@ -258,13 +269,13 @@ impl TestClusterBuilder {
             standstill_ended: Notify::new(),
             injections: Injections::default(),
             arbiter: self.has_arbiter.then(TestArbiter::default),
+            saboteur,
             state: Mutex::new(state),
         };
 
         for _ in 0..self.nodes {
             cluster.add_node().await;
         }
-        cluster.settle().await;
         cluster
     }
 }
@@ -343,7 +354,8 @@ impl TestCluster {
         self.state.lock().members[number].node.clone()
     }
 
-    /// Returns the first node that runs and is neither frozen nor cut off.
+    /// Returns the first node that runs and is neither frozen nor cut off. If an exploration has left none, it returns the
+    /// [client](ExploredCluster::client).
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -356,7 +368,8 @@ impl TestCluster {
     /// # Panics
     /// There is none.
     pub fn any_node(&self) -> Node {
-        self.reachable().into_iter().next().expect("no node of the TestCluster is running and reachable")
+        let node = self.reachable().into_iter().next().or_else(|| self.state.lock().client.clone());
+        node.expect("no node of the TestCluster is running and reachable")
     }
 
     /// Returns the number of the node that serves a key.
@@ -388,8 +401,21 @@ impl TestCluster {
             .expect("a node has this name")
     }
 
-    /// Returns new HTTP routes of a node. Only for the tests of tumen; it may change in every version.
-    #[doc(hidden)]
+    /// Returns the routes that the HTTP port of a node would serve: tumen's and [your own](Builder::routes), with the same
+    /// checks of access. Requests count as coming from the node's machine. After a restart, ask again.
+    ///
+    /// ```
+    /// use tower::ServiceExt;
+    /// use tumen::axum::{Router, body::Body, http::Request, routing::get};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    ///
+    /// let application = |node: tumen::Builder| node.routes(Router::new().route("/hello", get("hello")));
+    /// let cluster = tumen::testing::TestCluster::new(1).start(application).await;
+    /// let request = Request::get("/hello").header("host", "localhost").body(Body::empty())?;
+    /// assert_eq!(cluster.http_routes(0).oneshot(request).await?.status(), 200);
+    /// # Ok(()) }
+    /// ```
     pub fn http_routes(&self, number: usize) -> axum::Router {
         let node = self.node(number);
         node.http_routers().without_port(&node)
@@ -499,7 +525,8 @@ impl TestCluster {
             return Err(format!("{} is not ready: {why}", node.name()));
         }
         let snapshot = nodes.first().and_then(Node::snapshot).ok_or("no node is reachable")?;
-        let serving = snapshot.members.iter().filter(|member| member.status.may_serve()).count();
+        let others = snapshot.members.iter().filter(|member| member.name().as_str() != exploration::CLIENT);
+        let serving = others.filter(|member| member.status.may_serve()).count();
         if serving != nodes.len() {
             return Err(format!("{serving} members may serve, and {} are reachable", nodes.len()));
         }
@@ -514,6 +541,19 @@ impl TestCluster {
 
     async fn boot(&self, number: usize) -> Member {
         self.note(format_args!("start {number}"));
+        let (builder, simulation) = self.prepare_boot(number, format!("node-{number}"));
+        let disk = simulation.disk.clone();
+        let node = match &self.saboteur {
+            Some(saboteur) => saboteur.start(Some(number), builder, simulation).await,
+            None => builder.simulated(simulation).start().await,
+        };
+
+        let node = node.unwrap_or_else(|why| panic!("node-{number} did not start: {why}"));
+        self.install_injector(number, &node);
+        Member { node, is_running: true, is_isolated: false, is_removed: false, disk }
+    }
+
+    fn prepare_boot(&self, number: usize, name: String) -> (Builder, Simulation) {
         let (setup, count) = {
             let state = self.state.lock();
             (Arc::clone(&state.setup), state.members.len().max(self.founders))
@@ -533,12 +573,13 @@ impl TestCluster {
             address: address(number),
             seeds: if self.arbiter.is_some() { Vec::new() } else { seeds },
             founders: if self.arbiter.is_some() { 1 } else { founders },
-            disk: disk.clone(),
+            disk,
             always_uses_disk: self.has_disks,
             has_own_host: self.is_fleet,
         };
 
-        let builder = Node::builder("test", format!("node-{number}")).partitions(8).mode(Mode::Sync);
+        let builder = Node::builder("test", name).partitions(8);
+        let builder = if self.saboteur.is_some() { builder } else { builder.mode(Mode::Sync) };
         let builder = if self.is_fleet {
             builder.join([ALL_NODES]).bootstrap_expect(founders as u32)
         } else {
@@ -558,11 +599,7 @@ impl TestCluster {
                 builder = builder.set(setting, value);
             }
         }
-
-        let node = builder.simulated(simulation).start().await;
-        let node = node.unwrap_or_else(|why| panic!("node-{number} did not start: {why}"));
-        self.install_injector(number, &node);
-        Member { node, is_running: true, is_isolated: false, is_removed: false, disk }
+        (builder, simulation)
     }
 
     fn count(&self) -> usize {
@@ -589,8 +626,17 @@ impl TestCluster {
     }
 
     fn record(&self, step: fmt::Arguments<'_>) {
+        if let Some(saboteur) = &self.saboteur {
+            saboteur.journal.add_fault("cluster", step);
+        }
         self.state.lock().faults.push(format!("{:9.3} s  {step}", self.started_at.elapsed().as_secs_f64()));
     }
+}
+
+/// Returns the value of an environment variable, if it is set.
+fn number_in(variable: &str) -> Option<u64> {
+    let text = std::env::var(variable).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number")))
 }
 
 /// Watches whether a cluster is settled and keeps its snapshot.
@@ -625,12 +671,15 @@ impl Drop for TestCluster {
         }
         let trace_hash = self.trace_hash();
         let state = self.state.lock();
-        // A test harness shows this only for a test that failed, whether by a panic or by an error.
-        eprintln!(
-            "TestCluster:\n{}\ntrace hash {trace_hash:016x}\nrepeat this run with {SEED_VARIABLE}={}",
-            state.faults.join("\n"),
-            self.seed
-        );
+        // A test harness shows this only for a test that failed, whether by a panic or by an error. An exploration
+        // has a report of its own.
+        if self.saboteur.is_none() {
+            eprintln!(
+                "TestCluster:\n{}\ntrace hash {trace_hash:016x}\nrepeat this run with {SEED_VARIABLE}={}",
+                state.faults.join("\n"),
+                self.seed
+            );
+        }
         // The runtime may go on to another cluster.
         for member in state.members.iter().filter(|member| member.is_running) {
             let ending = member.node.kill();

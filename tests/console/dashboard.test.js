@@ -60,7 +60,7 @@ test("the buttons of the demonstration break and heal a cluster, and the page fo
   await Promise.all([page.locator("#moves path").first().waitFor({ state: "attached" }), press("Kill node-1")]);
   await matchesApi(page, witness, (led) => assert.equal(led("node-1"), 0));
   await shows(page, "reasons", /node-1 is lost\s+Start it again/);
-  await shows(page, "margin", /^One more failure would stop the cluster.*\nMargin: /);
+  await shows(page, "margin", /^One more failure would stop the cluster.*\nReason: the majority of 3 voters/);
   await shows(page, "timeline", /Failover of \d+ partitions from node-1/);
   await shows(page, "results", /(running\s+node-[23].*){3}/s);
   await audited();
@@ -212,6 +212,7 @@ async function openMadeUp(t, stream) {
     if (url.startsWith("/singletons")) return response.end('{"children": []}');
     if (url.startsWith("/cluster/tree")) return response.end(JSON.stringify(MADE_UP_TREE));
     if (url.startsWith("/cluster/margin")) return response.end('{"message": "any one zone may stop"}');
+    if (url.startsWith("/backup/last")) return response.end('{"age_ms": 7200000}');
     if (url.startsWith("/cluster/projections")) return response.end(JSON.stringify({ projections: [MADE_UP_PROJECTION] }));
     if (url.startsWith("/cluster/top")) return response.end(JSON.stringify(madeUpTop(url)));
     if (url !== "/console/stream") {
@@ -242,6 +243,7 @@ test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => 
   await shows(page, "legend", /[1-9]\d* replica offline/);
   assert.match(await page.innerText("#nodes tbody tr"), /^node-42\s+lost/);
   await shows(page, "margin", /^Margin: any one zone may stop\.$/);
+  await shows(page, "backup", /backup.* 2 h/);
   await shows(page, "projections-table", /cart.sales\s+2.5\s+1,200\s+3\s+60 of 64: it is starting over/);
   await shows(page, "reasons", /format is still 2.\s+run tumen cluster upgrade/);
   await shows(page, "tree", /node-42\s+no answer\s+it is unreachable/);

@@ -1,11 +1,35 @@
-//! The code of the examples `cart` and `task_queue` on a simulated cluster.
+//! The examples, each with its test from `examples/tests`. `cart` and `task_queue` also run their handlers twice here.
 
+#![expect(dead_code, reason = "the test kit replaces each `main`")]
+
+#[path = "../../examples/assistant/main.rs"]
+mod assistant;
+#[path = "../../examples/bank.rs"]
+mod bank;
 #[path = "../../examples/cart.rs"]
-#[expect(dead_code, reason = "the test kit replaces `main`")]
 mod cart;
+#[path = "../../examples/chat.rs"]
+mod chat;
+#[path = "../../examples/checkout.rs"]
+mod checkout;
+#[path = "../../examples/consumer.rs"]
+mod consumer;
+#[path = "../../examples/counter.rs"]
+mod counter;
+#[path = "../../examples/embedded.rs"]
+mod embedded;
+#[path = "../../examples/kv_store.rs"]
+mod kv_store;
+#[path = "../../examples/matchmaking.rs"]
+mod matchmaking;
+#[path = "../../examples/scheduler.rs"]
+mod scheduler;
+#[path = "../../examples/singleton.rs"]
+mod singleton;
 #[path = "../../examples/task_queue.rs"]
-#[expect(dead_code, reason = "the test kit replaces `main`")]
 mod task_queue;
+#[path = "../../examples/web_shop.rs"]
+mod web_shop;
 
 use std::cell::Cell;
 

@@ -193,7 +193,7 @@ fn it_is_read_and_changed_over_http_and_by_the_command_line() {
         assert_eq!((refused.status, refused.code().as_str()), (status, code), "{path}: {}", refused.text());
         assert_eq!(refused.json()["error"]["changed"], false);
     }
-    assert_eq!(cluster.http.get(http, "/config?all").unwrap().status, 400);
+    assert_eq!(cluster.http.get(http, "/config?prefx=a").unwrap().status, 400);
 
     // The same through the command line, at any node. A watcher first receives the current values.
     let run = |number, args: &[&str]| tumen(&cluster, number, args);

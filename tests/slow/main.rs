@@ -28,7 +28,6 @@ mod doubts;
 mod effects;
 mod entities;
 mod evolution;
-mod examples;
 mod failing_calls;
 mod failure_storm;
 mod fair_shares;

@@ -181,7 +181,10 @@ impl Attempt {
         }
 
         kind.attempts.fetch_add(1, Ordering::Relaxed);
+        #[cfg(not(feature = "testing"))]
         let mut code = kind.code.run(letter, info);
+        #[cfg(feature = "testing")]
+        let mut code = super::explored::code_of(kind, &self.effect, info, watched.overseer());
         let activity = work.activity;
         let noted = poll_fn(move |cx| {
             let _holding = permits.declared.as_ref().map(Permit::hold);
@@ -201,9 +204,12 @@ impl Attempt {
         };
         // Nothing waits behind an effect, so it isn't stuck within its limit.
         let policy = entity.supervision.stuck_after(Duration::MAX).restart_after(kind.policy.within);
+        let run = watched.run(activity, noted).of_entity(&oversight.id, &policy);
+        #[cfg(feature = "testing")]
+        let run = run.of_attempt();
         let ended = tokio::select! {
             biased;
-            ended = watched.run(activity, noted).of_entity(&oversight.id, &policy) => ended,
+            ended = run => ended,
             () = oversight.wait_for_kill() => Err(Interrupted::Killed),
         };
 

@@ -236,7 +236,7 @@ impl Router {
 
     /// Returns the name of a call's receiver, for an error.
     #[cold]
-    fn actor_of(&self, call: &Call<'_>) -> Option<String> {
+    pub(super) fn actor_of(&self, call: &Call<'_>) -> Option<String> {
         if [CALL, QUERY].contains(&call.message) {
             return Some(Envelope::decode(&call.body)?.id.to_owned());
         }
@@ -273,6 +273,11 @@ impl Router {
             return rejected(refused(format!(
                 "a message has at most {BODY_LEN_MAX} bytes, this one has {len}"
             )));
+        }
+
+        #[cfg(feature = "testing")]
+        if let Some(error) = self.explore_call(call, crate::supervision::Loss::Request) {
+            return rejected(error);
         }
 
         let Some(duplicates) = self.shared.kinds.of(call.group()).known_handling(call.message) else {
@@ -322,6 +327,9 @@ impl Router {
             }
         };
 
+        #[cfg(feature = "testing")]
+        let reply = reply
+            .and_then(|body| self.explore_call(call, crate::supervision::Loss::Reply).map_or(Ok(body), Err));
         if call.is_from_application() {
             self.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
         }

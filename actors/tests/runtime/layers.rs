@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 const CORE_ORDER: &str = "self_checks sorting sorted_map text wire fields encoding time ids random backoff admission partitioner trace_context \
                           storage assignment table cluster partitions entities supervision crashes names backup load call_chain call_header exchange";
 
-const ACTORS_ORDER: &str = "striped actor_port upkeep log_limit subscription restore_pause node_supervisor crashes trace caller admission call_chain \
+const ACTORS_ORDER: &str = "task striped actor_port upkeep log_limit subscription restore_pause node_supervisor crashes trace caller admission call_chain \
                             usage supervision transport cluster alarm tasks streams calls replication partitions entities names exchange node";
 
 const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \

@@ -14,12 +14,14 @@ export async function refreshMargin() {
   const margin = await json("cluster/margin").catch(() => null);
   nextAt = performance.now() + PAUSE_MS;
 
-  const text = margin?.shortfall?.message ?? margin?.message ?? "unknown";
-  const details = `Margin: ${[text, ...(margin?.zone_mistakes ?? [])].join("; ")}.`;
+  const mistakes = margin?.zone_mistakes ?? [];
   if (margin?.shortfall && margin.survives.nodes === 0) {
-    show("margin", element("b", {}, LAST_FAILURE), element("br", {}), element("span", { class: "muted" }, details));
+    // The message gives its reason after the first colon.
+    const reason = margin.message.slice(margin.message.indexOf(":") + 1).trim();
+    const details = element("span", { class: "muted" }, `Reason: ${[reason, ...mistakes].join("; ")}.`);
+    show("margin", element("b", {}, LAST_FAILURE), element("br", {}), details);
   } else {
-    show("margin", details);
+    show("margin", `Margin: ${[margin?.shortfall?.message ?? margin?.message ?? "unknown", ...mistakes].join("; ")}.`);
   }
   byId("margin").className = margin?.shortfall ? "degraded" : "muted";
 }

@@ -451,6 +451,8 @@ impl Driver {
 
     fn handle_reply(&mut self, run: ScheduledRun, reply: Reply) {
         match reply {
+            #[cfg(feature = "testing")]
+            Ok(_) if self.loses_success(&run) => {}
             Ok(_) => {
                 self.failing.remove(run.schedule());
                 self.succeeded.push(run);
@@ -466,6 +468,22 @@ impl Driver {
                 }
             }
         }
+    }
+
+    /// Lets a test end the instance before the end of a run's first attempt is stored, as a crash does.
+    #[cfg(feature = "testing")]
+    fn loses_success(&mut self, run: &ScheduledRun) -> bool {
+        let overseer = self.lease_guard().overseer().clone();
+        let Some(explorer) = overseer.explorer() else { return false };
+        let Some(actor) = self.own_actor() else { return false };
+
+        let work = format!("schedule {}", run.schedule());
+        let is_lost = run.attempt() == 1
+            && explorer.loses(tumen_actors::supervision::Loss::Success, &actor.to_string(), &work);
+        if is_lost {
+            overseer.restart(|running| *running == actor);
+        }
+        is_lost
     }
 
     fn report(&self, actor: ActorName, detail: String) -> Reported {

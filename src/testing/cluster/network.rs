@@ -31,6 +31,7 @@ impl TestCluster {
         for (number, member) in state.members.iter().enumerate() {
             sides[usize::from(numbers.contains(&number))].push(member.node.name().clone());
         }
+        sides[0].extend(state.client.iter().map(|client| client.name().clone()));
         self.network.cut(&sides[0], &sides[1]);
     }
 

@@ -44,6 +44,10 @@ impl TestCluster {
     /// ```
     pub async fn advance(&self, duration: Duration) {
         self.record(format_args!("advance by {duration:?}"));
+        self.skip(duration).await;
+    }
+
+    pub(super) async fn skip(&self, duration: Duration) {
         let end = Instant::now() + duration;
         let mut stability = Stability::new();
         while Instant::now() + UPKEEP_AT_END < end {

@@ -1,5 +1,7 @@
 //! A node with the tutorial's consumer, and accounts. It answers the lines of its test.
 
+#![allow(clippy::print_stdout, reason = "the parent test reads the output")]
+
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::BufRead;
 use std::time::Duration;

@@ -80,7 +80,7 @@ fn the_nightly_job_stores_a_backup_that_restores() {
     host.run("/usr/bin/restic tag --set kept").unwrap();
     host.run_job().unwrap();
     let changed = host.stored_bytes();
-    println!("first backup {first} bytes, idle +{}, after 1 % changed +{}", idle - first, changed - idle);
+    eprintln!("first backup {first} bytes, idle +{}, after 1 % changed +{}", idle - first, changed - idle);
 
     let fetched = original.path("fetched");
     host.run(&format!("/usr/bin/restic restore latest --tag tumen --target {fetched}")).unwrap();

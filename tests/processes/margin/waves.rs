@@ -55,7 +55,7 @@ fn stop_together(cluster: &mut Cluster, wave: &[usize]) -> Duration {
     for key in keys.keys() {
         let value = cluster.http.get(&asked.http, &format!("/kv/{key}")).unwrap();
         assert_eq!(value.status, 200, "{key}: {}", value.text());
-        let put = cluster.http.put(&asked.http, &format!("/kv/{key}"), &value.text()).unwrap();
+        let put = cluster.http.put(&asked.http, &format!("/kv/{key}"), value.text()).unwrap();
         assert_eq!(put.status, 204, "{key}: {}", put.text());
     }
     took

@@ -1,0 +1,32 @@
+//! Lets a test's [`Explorer`](crate::supervision::Explorer) lose the request or the reply of a call.
+
+use tumen_core::entities::requests::{CALL, Envelope, QUERY};
+use tumen_core::partitions::request::CallError;
+
+use super::Router;
+use super::call::{Call, Target};
+use crate::supervision::Loss;
+
+impl Router {
+    /// Returns the error of a call of the application that suffers this loss. Its caller can't tell the losses apart.
+    pub(super) fn explore_call(&self, call: &Call<'_>, loss: Loss) -> Option<CallError> {
+        let overseer = self.shared.lease_guard.overseer();
+        let explorer = overseer.explorer()?;
+        let is_exposed = match call.target {
+            Target::Key(_) | Target::SentKey(_) => call.is_from_application(),
+            Target::Partition(_) => overseer.is_application_method(call.message),
+            Target::Cast(_) => false,
+        };
+        if !is_exposed {
+            return None;
+        }
+
+        let envelope =
+            if [CALL, QUERY].contains(&call.message) { Envelope::decode(&call.body) } else { None };
+        let work = format!("call {}", overseer.message_name(envelope.map_or(call.message, |it| it.message)));
+        let actor = self.actor_of(call)?;
+        explorer
+            .loses(loss, &actor, &work)
+            .then(|| CallError::Timeout { maybe_applied: self.may_change(call) })
+    }
+}

@@ -1,0 +1,78 @@
+//! Asks a test's [`Explorer`](crate::supervision::Explorer) before each step of the application's code, and at its end.
+
+use tumen_core::supervision::{Activity, Role};
+
+use super::{Guard, Interrupted, Run};
+use crate::supervision::explorer::{Choice, CodeMoment};
+use crate::supervision::part::Part;
+use crate::task;
+
+/// The state of a run under an explorer.
+#[derive(Default)]
+pub(super) struct Explored {
+    steps: u32,
+    /// True if the injected wait is a freeze.
+    freezes: bool,
+    is_attempt: bool,
+}
+
+impl<F> Run<'_, F> {
+    /// Makes it the attempt of an effect. Attempts are counted, so `effects/explored.rs` decides which of them fail.
+    pub(crate) const fn of_attempt(mut self) -> Self {
+        self.guard.explored.is_attempt = true;
+        self
+    }
+}
+
+impl Guard<'_> {
+    /// Returns whether the next step has passed its checks already.
+    pub(super) const fn is_frozen(&self) -> bool {
+        self.explored.freezes && self.injected_wait.is_some()
+    }
+
+    pub(super) fn explore_step(&mut self) -> Result<(), Interrupted> {
+        if self.injected_wait.is_some() {
+            return Ok(());
+        }
+
+        self.explored.steps = self.explored.steps.saturating_add(1);
+        let choice = self.ask_explorer(Some(self.explored.steps));
+        self.explored.freezes = matches!(choice, Some(Choice::Freeze(_)));
+        match choice {
+            Some(Choice::Drop) => return Err(Interrupted::LeaseLost),
+            Some(Choice::Wait(wait) | Choice::Freeze(wait)) => self.injected_wait = Some(wait),
+            None => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn explore_end(&self) -> Result<(), Interrupted> {
+        match self.ask_explorer(None) {
+            Some(Choice::Drop) => Err(Interrupted::LeaseLost),
+            Some(Choice::Wait(_) | Choice::Freeze(_)) | None => Ok(()),
+        }
+    }
+
+    fn ask_explorer(&self, step: Option<u32>) -> Option<Choice> {
+        let overseer = self.watched.overseer();
+        let explorer = overseer.explorer()?;
+        let instance = self.watched.instance();
+        let actor = instance.name_of(self.entity);
+        // The run of a hosted actor only waits for code that runs elsewhere.
+        if matches!(actor.role, Role::Hosted | Role::Callback) {
+            return None;
+        }
+
+        task::set_node(Some(explorer.node()));
+        if actor.is_built_in() {
+            return None;
+        }
+
+        let work = match instance.link.as_ref().map(|link| &link.part) {
+            Some(Part::Task { name, .. }) if self.activity == Activity::Other => format!("task {name}"),
+            _ => overseer.describe(self.activity),
+        };
+        let may_fail = self.needs_lease && !self.explored.is_attempt;
+        explorer.choose(&CodeMoment { actor: &actor, work: &work, step, may_fail })
+    }
+}

@@ -1,0 +1,87 @@
+//! What tests change in a builder.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use super::simulation::Simulation;
+use super::{Builder, Settings};
+use crate::config::Config;
+
+/// # Tests
+impl<C> Builder<C> {
+    /// Removes a kind of entity, worker or child, so that a test can register a stand-in with the same `KIND`. The application's
+    /// calls then reach the stand-in's methods of the same names. Singletons and sets of that kind stay declared. Needs the
+    /// feature `testing`.
+    ///
+    /// [`Builder::start`] reports a kind that is not registered.
+    ///
+    /// ```
+    /// # use tumen::prelude::*;
+    /// # fn application(node: tumen::Builder) -> tumen::Builder { node }
+    /// #[derive(Default)]
+    /// struct FixedRates;
+    ///
+    /// #[tumen::worker("rates")]
+    /// impl FixedRates {
+    ///     fn cents_per_euro(&self, currency: String) -> u64 { 100 }
+    /// }
+    ///
+    /// let setup = |node| application(node).without_kind("rates").register::<FixedRates>();
+    /// ```
+    #[doc(alias("mock", "stand-in"))]
+    pub fn without_kind(mut self, kind: &str) -> Self {
+        let count = self.count_kinds();
+        self.kinds.retain(|worker| !worker.as_ref().is_ok_and(|worker| worker.name.as_str() == kind));
+        self.children.kinds.retain(|child| !child.as_ref().is_ok_and(|child| child.kind.as_str() == kind));
+        self.application.entities.retain(|entity| entity.name != kind);
+        if self.count_kinds() == count {
+            let problem =
+                format!("the kind {kind} can't be removed, because it is not registered; register it first");
+            self.application.problems.push(problem);
+        }
+
+        let json = &mut self.application.json;
+        json.routes.retain(|route| route.kind != kind);
+        json.states.remove(kind);
+        json.events.remove(kind);
+        self.application
+            .limited
+            .retain(|(method, _)| method.rsplit_once('.').is_none_or(|(of, _)| of != kind));
+        self
+    }
+
+    fn count_kinds(&self) -> usize {
+        self.kinds.len() + self.children.kinds.len() + self.application.entities.len()
+    }
+
+    pub(crate) const fn running_handlers_twice(mut self, runs_twice: bool) -> Self {
+        self.application.runs_handlers_twice = runs_twice;
+        self
+    }
+
+    pub(crate) fn simulated(mut self, simulation: Simulation) -> Self {
+        self.hooks.surroundings = Some(Box::new(|| simulation.into_surroundings()));
+        self
+    }
+
+    /// Provides a resource that other nodes have too.
+    pub(crate) fn sharing(mut self, resource: Arc<dyn Any + Send + Sync>) -> Self {
+        self.application.providers.share(resource);
+        self
+    }
+}
+
+impl Builder {
+    /// Makes it a caller node that declares nothing, so that no deploy has to wait for it.
+    pub(crate) fn into_client(mut self) -> Self {
+        self.children.singletons.clear();
+        self.children.sets.clear();
+        self.caller(true)
+    }
+
+    /// Returns the settings with which it would start, if they are valid.
+    pub(crate) fn peek_config(&self) -> Option<Config> {
+        let Settings { code, others } = &self.config;
+        Config::resolve(std::iter::once(code).chain(others).cloned()).ok()
+    }
+}

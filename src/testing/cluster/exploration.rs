@@ -1,0 +1,239 @@
+//! Runs a test with many seeds, each with faults of its own.
+//!
+//! ```text
+//!  explore ─ for each seed ─▶ a thread and a runtime ─▶ ExploredCluster ─┬─ the test
+//!     ▲                                                                  └─ faults of nodes, one at a time
+//!     └─ Journal ◀─ Saboteur ◀─ each step of the application's code, each call, save and attempt
+//! ```
+
+mod cluster;
+mod journal;
+mod node_faults;
+mod saboteur;
+
+use std::any::Any;
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use tumen_actors::upkeep;
+
+pub use self::cluster::ExploredCluster;
+use self::journal::Journal;
+pub(super) use self::saboteur::Saboteur;
+use super::{SEED_VARIABLE, Setup, TestCluster, TestClusterBuilder, number_in};
+use crate::node::Builder;
+
+/// Name of the node through which the test calls.
+pub(super) const CLIENT: &str = "client";
+/// Environment variable that sets the number of seeds.
+const SEEDS_VARIABLE: &str = "TUMEN_TEST_SEEDS";
+const SEEDS: u64 = 30;
+/// Virtual time that one seed may take by default.
+const WITHIN: Duration = Duration::from_secs(300);
+/// Real time for which the virtual time may stand still.
+const STANDS_STILL_MAX: Duration = Duration::from_secs(60);
+/// As much as a main thread has. The futures of a debug build are large.
+const STACK_LEN: usize = 8 << 20;
+
+type Test = Arc<dyn for<'a> Fn(&'a ExploredCluster) -> LocalBoxFuture<'a, ()> + Send + Sync>;
+type Resource = Arc<dyn Any + Send + Sync>;
+
+/// A test that [`explore`] has prepared. Its methods set options, and `.await` runs it.
+#[derive(Clone)]
+#[must_use = "an exploration does nothing until it is awaited"]
+pub struct Exploration {
+    application: Setup,
+    test: Test,
+    cluster: TestClusterBuilder,
+    resources: Vec<Arc<dyn Fn() -> Resource + Send + Sync>>,
+    allows_panics: bool,
+    allows_dead_letters: bool,
+    within: Duration,
+}
+
+/// Runs a test with 30 seeds, each on a new cluster of three nodes that suffers what the guarantees allow: nodes crash and
+/// freeze, calls time out, and work is interrupted, repeated or late. The nodes have the mode `async`, as real ones do, unless
+/// `application` sets another.
+///
+/// `TUMEN_TEST_SEEDS=200` in the environment sets the number of seeds, and `TUMEN_TEST_SEED=7` runs only that one.
+///
+/// ```
+/// use tumen::prelude::*;
+/// # #[derive(Default, Serialize, Deserialize)]
+/// # struct Counter(u64);
+/// # #[tumen::entity("counter")]
+/// # impl Counter { fn add(&mut self, n: u64) -> u64 { self.0 += n; self.0 } }
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() {
+///
+/// let application = |node: tumen::Builder| node.mode(Mode::Sync).register::<Counter>();
+/// tumen::testing::explore(application, async |cluster| {
+///     let counter = cluster.client().entity::<Counter>("ann");
+///     while counter.once_for("the first").unwrap().add(2).await.is_err() {}
+///
+///     cluster.end_faults().await;
+///     assert_eq!(counter.add(0).await.unwrap(), 2);
+/// })
+/// .await;
+/// # }
+/// ```
+///
+/// # Panics
+/// When it is awaited, at the first seed in which the test or the application panics, a message becomes a dead letter or keeps
+/// failing, or the [time](Exploration::within) runs out. The message has the seed, and the last faults and lines of the log.
+#[doc(alias("buggify", "fuzz", "simulation"))]
+pub fn explore(
+    application: impl Fn(Builder) -> Builder + Send + Sync + 'static,
+    test: impl AsyncFn(&ExploredCluster) + Send + Sync + 'static,
+) -> Exploration {
+    let test = Arc::new(test);
+    Exploration {
+        application: Arc::new(application),
+        test: Arc::new(move |cluster| {
+            let test = Arc::clone(&test);
+            Box::pin(async move { test(cluster).await })
+        }),
+        cluster: TestCluster::new(3),
+        resources: Vec::new(),
+        allows_panics: false,
+        allows_dead_letters: false,
+        within: WITHIN,
+    }
+}
+
+impl Exploration {
+    /// Creates a resource for each seed, such as the stand-in for a database. All nodes share it, it survives their crashes,
+    /// and it replaces the [application's](Builder::provide) of that type. The test reads it with [`ExploredCluster::get`].
+    pub fn provide<T: Send + Sync + 'static>(
+        mut self,
+        create: impl Fn() -> T + Send + Sync + 'static,
+    ) -> Self {
+        self.resources.push(Arc::new(move || Arc::new(create())));
+        self
+    }
+
+    /// Replaces the default, `TestCluster::new(3)`, for example to give nodes labels. If `cluster` has a
+    /// [seed](TestClusterBuilder::seed), only that one runs.
+    pub fn on(mut self, cluster: TestClusterBuilder) -> Self {
+        self.cluster = cluster;
+        self
+    }
+
+    /// Lets the application panic. A panic of the test itself still fails it, but not one of a task that it has spawned.
+    pub const fn allow_panics(mut self) -> Self {
+        self.allows_panics = true;
+        self
+    }
+
+    /// Lets the test end with dead letters, and with messages, effects and projections that don't finish.
+    pub const fn allow_dead_letters(mut self) -> Self {
+        self.allows_dead_letters = true;
+        self
+    }
+
+    /// Sets the virtual time that each seed may take, without what [`TestCluster::advance`] skips. Default 5 minutes.
+    ///
+    /// A seed also fails if its virtual time stands still for one to two real minutes. `Duration::MAX` turns both limits off, as a
+    /// debugger needs it.
+    pub const fn within(mut self, limit: Duration) -> Self {
+        self.within = limit;
+        self
+    }
+
+    /// Seeds run one after the other, because they share the program's statics.
+    fn run(&self) {
+        let seeds = match number_in(SEED_VARIABLE).or(self.cluster.seed) {
+            Some(seed) => seed..=seed,
+            None => {
+                let last = number_in(SEEDS_VARIABLE).unwrap_or(SEEDS).checked_sub(1);
+                0..=last.unwrap_or_else(|| panic!("{SEEDS_VARIABLE} must be at least 1"))
+            }
+        };
+
+        for seed in seeds {
+            let journal = Arc::new(Journal::default());
+            if let Err(why) = self.run_on_thread(seed, &journal) {
+                panic!(
+                    "seed {seed} has failed: {why}\n\n{journal}\nrepeat this run with {SEED_VARIABLE}={seed}"
+                );
+            }
+        }
+    }
+
+    /// With a thread and a runtime of its own, a seed runs the same after other seeds as alone.
+    fn run_on_thread(&self, seed: u64, journal: &Arc<Journal>) -> Result<(), String> {
+        let (done, outcome) = mpsc::channel();
+        let exploration = self.clone();
+        let own_journal = Arc::clone(journal);
+        let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK_LEN);
+        let started = thread.spawn(move || drop(done.send(exploration.run_seed(seed, &own_journal))));
+        started.map_err(|why| format!("its thread did not start: {why}"))?;
+
+        let mut reached = None;
+        loop {
+            match outcome.recv_timeout(STANDS_STILL_MAX) {
+                Ok(outcome) => return outcome,
+                Err(RecvTimeoutError::Disconnected) => return Err("its thread has panicked".to_owned()),
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            if reached.replace(journal.time()) == reached && self.within != Duration::MAX {
+                let why = "the virtual time stands still; a loop never sleeps, or code blocks the thread";
+                journal.fail(why.to_owned());
+                return Err(why.to_owned());
+            }
+        }
+    }
+
+    fn run_seed(&self, seed: u64, journal: &Arc<Journal>) -> Result<(), String> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+        let runtime = runtime.map_err(|why| format!("its runtime did not start: {why}"))?;
+
+        let _watching = journal.watch_thread(self.allows_panics);
+        let ended = catch_unwind(AssertUnwindSafe(|| runtime.block_on(self.run_cluster(seed, journal))));
+        if ended.is_err() {
+            journal.fail_with_last_panic();
+        }
+        journal.close()
+    }
+
+    async fn run_cluster(&self, seed: u64, journal: &Arc<Journal>) {
+        journal.begin();
+        let cluster = ExploredCluster::start(self, seed, journal).await;
+        let test = async {
+            (self.test)(&cluster).await;
+            cluster.check_end().await;
+        };
+
+        tokio::select! {
+            biased;
+            () = journal.wait_for_failure() => {}
+            () = upkeep::sleep(self.within) => journal.fail(format!(
+                "it has not ended after {:?} of virtual time, so it waits for something that doesn't come; if it needs \
+                 more time, set `within`",
+                self.within
+            )),
+            () = test => {}
+            () = cluster.cause_node_faults() => {}
+        }
+    }
+}
+
+impl IntoFuture for Exploration {
+    type Output = ();
+    type IntoFuture = futures_util::future::BoxFuture<'static, ()>;
+
+    /// The future blocks its thread until the last seed has ended.
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move { self.run() })
+    }
+}
+
+impl fmt::Debug for Exploration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Exploration").field("cluster", &self.cluster).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,273 @@
+//! The cluster of one seed, as its test sees it: the client, and the beginning and the end of the faults.
+
+use std::any::type_name;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tumen_actors::watch;
+use tumen_core::cluster::snapshot::Mode;
+use tumen_core::entities::effects::is_effect;
+use tumen_lab::network::NetworkConditions;
+
+use super::journal::Journal;
+use super::saboteur::Saboteur;
+use super::{CLIENT, Exploration};
+use crate::UndeliveredMessage;
+use crate::error::Result;
+use crate::node::Node;
+use crate::testing::cluster::{CHECK_EVERY, Operation, SETTLE_WITHIN, TestCluster};
+
+/// The number from which the client's address follows. No other node reaches it.
+const CLIENT_NUMBER: usize = 50_000;
+/// Longest interval at which a wait for stored work asks again.
+const ASK_EVERY_MAX: Duration = Duration::from_secs(30);
+/// Time that stored work has after the faults. It exceeds the longest default pause between two attempts.
+const STORED_WORK_WITHIN: Duration = Duration::from_secs(600);
+/// Number of undelivered messages that a failure lists.
+const LISTED_MAX: usize = 5;
+
+/// The cluster of one seed of [`explore`](super::explore). It suffers faults from the test's first line on, so each call can fail.
+///
+/// It has all methods of a [`TestCluster`]. Call [`Self::end_faults`] before those that cause faults of their own, because the
+/// cluster may not survive two at a time.
+pub struct ExploredCluster {
+    cluster: TestCluster,
+    pub(super) saboteur: Arc<Saboteur>,
+    /// Held during each fault of a node, and each operation.
+    pub(super) turn: tokio::sync::Mutex<()>,
+    phase: watch::Sender<Phase>,
+    allows_dead_letters: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Faults,
+    /// The last fault of a node is still under way.
+    Ending,
+    Calm,
+}
+
+impl ExploredCluster {
+    pub(super) async fn start(exploration: &Exploration, seed: u64, journal: &Arc<Journal>) -> Self {
+        let resources = exploration.resources.iter().map(|create| create()).collect();
+        let saboteur = Arc::new(Saboteur::new(seed, Arc::clone(journal), resources));
+
+        let setup = Arc::clone(&exploration.application);
+        let config = setup(Node::builder("test", "node-0")).peek_config();
+        let may_have_disks = config.is_some_and(|config| !config.consistency.is_available());
+        let mut builder = exploration.cluster.clone().seed(seed);
+        builder.has_disks |= may_have_disks && saboteur.fixed("disks", 2) == 0;
+
+        let cluster = builder.start_nodes(setup, Some(Arc::clone(&saboteur))).await;
+        let cluster = Self {
+            cluster,
+            saboteur,
+            turn: Default::default(),
+            phase: watch::Sender::new(Phase::Calm),
+            allows_dead_letters: exploration.allows_dead_letters,
+        };
+        journal.set_title(cluster.describe());
+        cluster.start_client().await;
+        cluster.wait_until_ready().await;
+
+        // Messages on different connections overtake each other.
+        if cluster.saboteur.fixed("latency", 2) == 0 {
+            let latency = Duration::from_millis(1)..Duration::from_millis(4);
+            cluster.network.set_conditions(NetworkConditions { latency, ..NetworkConditions::default() });
+        }
+        cluster.begin_faults();
+        cluster
+    }
+
+    /// Returns a caller node that never fails, and runs no actor. Its calls can still time out.
+    ///
+    /// The handle of any other node becomes useless when that node crashes.
+    pub fn client(&self) -> Node {
+        self.state.lock().client.clone().expect("the client starts before the test")
+    }
+
+    /// Returns the resource of this type that the test has [provided](Exploration::provide).
+    ///
+    /// # Panics
+    /// There is none.
+    #[track_caller]
+    pub fn get<T: Send + Sync + 'static>(&self) -> Arc<T> {
+        let Ok(resource) = self.client().resource() else {
+            panic!("the test has no resource of the type {}: use `Exploration::provide`", type_name::<T>());
+        };
+        resource
+    }
+
+    /// Lets the seed finish its faults of nodes, and waits until the cluster has settled. It then waits for sent messages, effects
+    /// and projections, and lets late requests arrive. It doesn't wait for tasks, timers, schedules and delayed messages.
+    ///
+    /// # Panics
+    /// The cluster doesn't [settle](TestCluster::settle). Or that work is unfinished after 10 minutes of skipped time, and
+    /// [that isn't allowed](Exploration::allow_dead_letters).
+    pub async fn end_faults(&self) {
+        if self.phase() == Phase::Faults {
+            self.record(format_args!("end the faults, after those that are due"));
+            self.saboteur.set_on(false);
+            self.set_phase(Phase::Ending);
+        }
+        self.wait_for_phase(|phase| phase == Phase::Calm).await;
+        self.wait_until_ready().await;
+
+        // A late request does the most harm after all others.
+        self.wait_for_stored_work().await;
+        if self.saboteur.finish_late_steps().await {
+            self.wait_for_stored_work().await;
+        }
+        self.record(format_args!("the faults have ended"));
+    }
+
+    /// Lets the faults continue after [`Self::end_faults`], for example once the test has stored its first data.
+    pub fn begin_faults(&self) {
+        self.record(format_args!("begin the faults"));
+        self.saboteur.set_on(true);
+        self.set_phase(Phase::Faults);
+    }
+
+    /// As [`TestCluster::operate`]. It takes turns with the faults of nodes, and the other faults continue meanwhile.
+    ///
+    /// # Panics
+    /// As [`TestCluster::operate`].
+    pub async fn operate(&self, operation: Operation) {
+        let _turn = self.turn.lock().await;
+        self.cluster.operate(operation).await;
+    }
+
+    /// As [`TestCluster::random_operation`], in turns as [`Self::operate`].
+    ///
+    /// # Panics
+    /// As [`TestCluster::operate`].
+    pub async fn random_operation(&self) -> Operation {
+        let _turn = self.turn.lock().await;
+        self.cluster.random_operation().await
+    }
+
+    /// The checks that follow each test. A cluster that can't answer them fails too.
+    pub(super) async fn check_end(&self) {
+        self.end_faults().await;
+        self.assert_invariants();
+        if self.allows_dead_letters {
+            return;
+        }
+
+        let dead =
+            describe_all(self.any_node().admin().dead_letters("", LISTED_MAX).await, "is a dead letter");
+        assert!(dead.is_empty(), "{dead}If that is intended, use `allow_dead_letters`.");
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        *self.phase.borrow()
+    }
+
+    pub(super) fn set_phase(&self, phase: Phase) {
+        self.phase.send_replace(phase);
+    }
+
+    pub(super) async fn wait_for_phase(&self, is_wanted: fn(Phase) -> bool) {
+        // The sender outlives the wait.
+        drop(self.phase.subscribe().wait_for(|phase| is_wanted(*phase)).await);
+    }
+
+    /// `None`: the test has ended the faults first.
+    pub(super) async fn unless_ending<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            output = future => Some(output),
+            () = self.wait_for_phase(|phase| phase == Phase::Ending) => None,
+        }
+    }
+
+    async fn start_client(&self) {
+        let (builder, mut simulation) = self.prepare_boot(CLIENT_NUMBER, CLIENT.to_owned());
+        simulation.always_uses_disk = false;
+        let client = self.saboteur.start(None, builder.into_client(), simulation).await;
+        let client = client.unwrap_or_else(|why| panic!("the client did not start: {why}"));
+        self.state.lock().client = Some(client);
+    }
+
+    async fn wait_until_ready(&self) {
+        self.settle().await;
+        let begun = Instant::now();
+        while let Some(why) = self.client().not_ready() {
+            assert!(
+                begun.elapsed() < SETTLE_WITHIN,
+                "the client is not ready after {SETTLE_WITHIN:?}: {why}"
+            );
+            sleep(CHECK_EVERY).await;
+        }
+    }
+
+    /// Partitions answer at slightly different moments, so one count can miss a message on its way.
+    async fn wait_for_stored_work(&self) {
+        let begun = Instant::now();
+        let mut pause = CHECK_EVERY;
+        let mut was_idle = false;
+        while begun.elapsed() < STORED_WORK_WITHIN {
+            let backlog = self.any_node().admin().message_backlog().await;
+            let is_idle = backlog.is_ok_and(|backlog| backlog.waiting == 0);
+            if is_idle && was_idle {
+                return;
+            }
+
+            was_idle = is_idle;
+            pause = if is_idle { CHECK_EVERY } else { ASK_EVERY_MAX.min(2 * pause) };
+            self.skip(pause).await;
+        }
+
+        if !self.allows_dead_letters {
+            let failing = self.any_node().admin().failing_messages("", LISTED_MAX).await;
+            panic!(
+                "messages, effects or projections are unfinished {STORED_WORK_WITHIN:?} after the end of the faults\n{}If that \
+                 is intended, use `allow_dead_letters`.",
+                describe_all(failing, "still fails")
+            );
+        }
+    }
+
+    fn describe(&self) -> String {
+        let disks = if self.disk(0).is_some() { "with" } else { "without" };
+        let clocks = if self.saboteur.do_clocks_differ() { "differ" } else { "agree" };
+        let mode = match self.node(0).config().mode {
+            Mode::Async => "async, in which a failover can lose acknowledged writes",
+            Mode::Sync => "sync",
+            Mode::Strong => "strong",
+        };
+        format!("The nodes run {disks} disks, and their wall clocks {clocks}. The mode is {mode}.")
+    }
+}
+
+/// Returns one line for each message.
+fn describe_all(messages: Result<Vec<UndeliveredMessage>>, fate: &str) -> String {
+    let messages = messages.unwrap_or_else(|why| panic!("the undelivered messages can't be listed: {why}"));
+    let describe = |UndeliveredMessage { name, to, from, error, returned, .. }| match returned {
+        Some(why) => {
+            let from = from.unwrap_or_default();
+            format!(
+                "{name} from {to} {fate}: {from} has rejected it ({why}), and its return has failed: {error}\n"
+            )
+        }
+        None if is_effect(&to) => format!("{name} of {} {fate}: {error}\n", from.unwrap_or_default()),
+        None => format!("{name} to {to} {fate}: {error}\n"),
+    };
+    messages.into_iter().map(describe).collect()
+}
+
+impl Deref for ExploredCluster {
+    type Target = TestCluster;
+
+    fn deref(&self) -> &TestCluster {
+        &self.cluster
+    }
+}
+
+impl std::fmt::Debug for ExploredCluster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "ExploredCluster(seed {})", self.seed())
+    }
+}
