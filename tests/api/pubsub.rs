@@ -161,7 +161,7 @@ fn topics_and_groups_reach_other_processes_by_code_http_and_by_hand() {
         let local =
             tokio::task::block_in_place(|| post("/topics/prices?local=true", r#"{"item":"tea","cents":0}"#));
         assert_eq!(local.json(), json!({"local": 1, "remote": 0, "nodes": 0, "lost": 0}));
-        for (path, body) in [("/topics/prices", "{"), ("/topics/prices?loud=true", "1"), ("/topics/%FF", "1")]
+        for (path, body) in [("/topics/prices", "{"), ("/topics/prices?local=loud", "1"), ("/topics/%FF", "1")]
         {
             let refused = tokio::task::block_in_place(|| post(path, body));
             assert_eq!((refused.status, refused.refused()), (400, "bad_request".to_owned()), "{path}");

@@ -86,7 +86,8 @@ fn the_nightly_job_stores_a_backup_that_restores() {
     host.run(&format!("/usr/bin/restic restore latest --tag tumen --target {fetched}")).unwrap();
     let backup = format!("{fetched}{}", original.path("cache/nightly"));
     let cluster = Apps::start_with(1, 5, |_, _| {});
-    assert_has(&cluster.run(&["restore", &backup]), &ACCOUNTS.to_string());
+    // Each account has a record, and the items of its list.
+    assert_has(&cluster.run(&["restore", &backup]), "restored 200,000 of tumen.entities");
     assert_eq!(cluster.ask("show user-99900"), "2 with 2 lines");
     assert_eq!(cluster.ask("show user-99999"), "1 with 1 lines");
 }
