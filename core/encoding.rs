@@ -46,6 +46,14 @@ pub const NONE: &[u8] = &[tag::NONE];
 /// fits into the 2 MiB stack of a thread.
 pub const DEPTH_MAX: u16 = 512;
 
+/// True for the elements of a `Vec<u8>`, which serde passes one by one. They need not be `'static`, so only their name tells.
+/// It only selects the faster of two ways to the same result, and the compiler evaluates it.
+#[inline]
+fn is_byte<T>() -> bool {
+    let name = std::any::type_name::<T>();
+    name == std::any::type_name::<u8>() || name == std::any::type_name::<&u8>()
+}
+
 /// Encoding of a user's value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Encoding {

@@ -4,15 +4,17 @@
 //! Users compile each generic function here once for each of their types. So these functions only call the visitor, and
 //! leave the rest to functions without type parameters. They use `match`, because each closure is compiled anew too.
 
+mod byte_run;
 mod census;
 mod parse;
 
-use serde::de::value::{BorrowedStrDeserializer, SeqDeserializer};
+use serde::de::value::BorrowedStrDeserializer;
 use serde::de::{
     Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error as _, Expected, MapAccess, SeqAccess,
     Unexpected, VariantAccess, Visitor,
 };
 
+use self::byte_run::ByteRun;
 pub(super) use self::census::lost_names;
 pub(super) use self::parse::{parse, parse_sample};
 use super::known_names::KnownNames;
@@ -113,6 +115,11 @@ impl<'de> Head<'de> {
 #[cold]
 fn unexpected_end() -> Error {
     Error::new("it is truncated")
+}
+
+#[cold]
+fn too_many_elements(expected: usize) -> Error {
+    Error::new(format_args!("it has more than {expected} elements"))
 }
 
 impl<'de> Reader<'de> {
@@ -417,7 +424,7 @@ impl<'de> Reader<'de> {
         allow_surplus: bool,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        match head {
+        match self.with_byte_run(head) {
             Head::Seq(left) => {
                 self.enter()?;
                 let mut elements = Elements { reader: self, left, at: 0 };
@@ -426,15 +433,10 @@ impl<'de> Reader<'de> {
                 Ok(value)
             }
             Head::ByteSeq(bytes) | Head::Bytes(bytes) => {
-                let mut elements = SeqDeserializer::new(bytes.iter().copied());
+                let mut elements = ByteRun::new(self, bytes);
                 let value = visitor.visit_seq(&mut elements)?;
-                match elements.end() {
-                    Err(why) if !allow_surplus => Err(why),
-                    more => {
-                        self.has_skipped_fields |= more.is_err();
-                        Ok(value)
-                    }
-                }
+                elements.finish(allow_surplus)?;
+                Ok(value)
             }
             other => Err(Error::invalid_type(other.unexpected(), &visitor)),
         }
@@ -694,7 +696,7 @@ impl Elements<'_, '_> {
     fn finish(&mut self, allow_surplus: bool) -> Result<(), Error> {
         while self.reader.has_next(&mut self.left) {
             if !allow_surplus {
-                return Err(Error::new(format_args!("it has more than {} elements", self.at)));
+                return Err(too_many_elements(self.at));
             }
             self.reader.skip()?;
             self.reader.has_skipped_fields = true;

@@ -302,6 +302,81 @@ fn names_are_written_once_and_bytes_take_a_byte() {
 }
 
 #[test]
+fn bytes_are_written_as_other_small_numbers_and_each_type_reads_them() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Id(u64);
+
+    for len in [0, 15, 16, 127, 128, 1000] {
+        for highest in [127, 128, 255] {
+            let bytes: Vec<u8> = (0..=highest).rev().cycle().take(len).collect();
+            let ids: Vec<Id> = bytes.iter().map(|byte| Id((*byte).into())).collect();
+            let options: Vec<Option<i32>> = bytes.iter().map(|byte| Some((*byte).into())).collect();
+
+            // The number behind them shows that the reader continues at the right place.
+            let written = encode(&(&bytes, 7)).unwrap();
+            assert_eq!(encode(&(&ids, 7)).unwrap(), written);
+            assert_eq!(encode(&(&options, 7)).unwrap(), written);
+            assert_eq!(decode::<(Vec<u8>, u8)>(&written).unwrap(), (bytes, 7));
+            assert_eq!(decode::<(Vec<Id>, u8)>(&written).unwrap(), (ids, 7));
+            assert_eq!(decode::<(Vec<Option<i32>>, u8)>(&written).unwrap(), (options, 7));
+        }
+    }
+
+    let written = encode(&[[1_u8; 20], [200; 20]].concat()).unwrap();
+    assert!(decode::<Vec<i8>>(&written).unwrap_err().to_string().starts_with("element [20]: "));
+    assert_eq!(decode::<[u8; 32]>(&written).unwrap_err().to_string(), "it has more than 32 elements");
+}
+
+#[test]
+fn no_byte_of_a_long_sequence_passes_the_reader_of_numbers() {
+    /// Visits a sequence, and then each element, for which it returns 1 if the reader of numbers has brought it.
+    struct Counting;
+
+    impl<'de> serde::de::DeserializeSeed<'de> for Counting {
+        type Value = u8;
+
+        fn deserialize<D: serde::Deserializer<'de>>(self, from: D) -> Result<u8, D::Error> {
+            from.deserialize_any(self)
+        }
+    }
+
+    impl<'de> serde::de::Visitor<'de> for Counting {
+        type Value = u8;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("bytes")
+        }
+
+        fn visit_seq<A: serde::de::SeqAccess<'de>>(self, mut elements: A) -> Result<u8, A::Error> {
+            let mut count = 0;
+            while let Some(passed) = elements.next_element_seed(Self)? {
+                count += passed;
+            }
+            Ok(count)
+        }
+
+        fn visit_u8<E>(self, _: u8) -> Result<u8, E> {
+            Ok(0)
+        }
+
+        fn visit_u64<E>(self, _: u64) -> Result<u8, E> {
+            Ok(1)
+        }
+    }
+
+    struct Passed(u8);
+
+    impl<'de> Deserialize<'de> for Passed {
+        fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+            from.deserialize_seq(Counting).map(Self)
+        }
+    }
+
+    let passed = |bytes: &[u8]| decode::<Passed>(&encode(bytes).unwrap()).unwrap().0;
+    assert_eq!([passed(&[1; 15]), passed(&[1; 200]), passed(&[255; 200])], [15, 0, 0]);
+}
+
+#[test]
 fn an_error_names_the_field() {
     #[derive(Serialize)]
     struct Shop<T> {

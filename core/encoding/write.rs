@@ -1,9 +1,12 @@
 //! Writer of values with named fields.
 
+mod byte;
+
 use serde::ser::{self, Serialize, Serializer};
 
+use self::byte::Byte;
 use super::known_names::KnownNames;
-use super::{DEPTH_MAX, Error, tag};
+use super::{DEPTH_MAX, Error, is_byte, tag};
 
 /// Initial capacity in bytes, enough for most messages.
 const INITIAL_CAPACITY: usize = 128;
@@ -177,6 +180,30 @@ impl Elements<'_> {
             Some(_) => {}
         }
         self.writer.depth -= 1;
+        Ok(())
+    }
+
+    /// Writes all elements of a long sequence of bytes as [`Self::push`] and [`Self::finish`] would, in one copy.
+    #[inline]
+    fn finish_with_bytes(self, bytes: impl Iterator<Item: Serialize>) -> Result<(), Error> {
+        let Self { writer, at, first, declared_len, .. } = self;
+        let mut are_bytes = true;
+        writer
+            .out
+            .extend(bytes.map(|byte| byte.serialize(Byte).inspect_err(|_| are_bytes = false).unwrap_or(0)));
+        if !are_bytes {
+            return Err(Error::new("an element of its bytes is no byte"));
+        }
+
+        let written = &writer.out[first..];
+        if let Some(declared) = declared_len.filter(|declared| *declared != written.len()) {
+            return Err(count_mismatch("elements", declared, written.len()));
+        }
+        // A number below 128 is its own tag.
+        if !written.is_ascii() {
+            writer.out[at] = tag::BYTE_SEQ;
+        }
+        writer.depth -= 1;
         Ok(())
     }
 
@@ -411,6 +438,22 @@ impl<'a> Serializer for &'a mut Writer {
     #[inline]
     fn serialize_seq(self, len: Option<usize>) -> Result<Elements<'a>, Error> {
         self.start_elements(len)
+    }
+
+    #[inline]
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, values: I) -> Result<(), Error> {
+        let values = values.into_iter();
+        let (least, most) = values.size_hint();
+        let len = most.filter(|most| *most == least);
+        let mut elements = self.start_elements(len)?;
+        if is_byte::<I::Item>() && len.is_some_and(|len| len > tag::SMALL_LEN_MAX) {
+            return elements.finish_with_bytes(values);
+        }
+
+        for value in values {
+            elements.push(&value)?;
+        }
+        elements.finish()
     }
 
     #[inline]

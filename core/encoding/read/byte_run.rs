@@ -1,0 +1,87 @@
+//! Reads a sequence whose elements take one byte each.
+
+use serde::de::value::U8Deserializer;
+use serde::de::{DeserializeSeed, SeqAccess};
+
+use super::{Head, Reader, too_many_elements};
+use crate::encoding::{Error, is_byte, tag};
+
+/// Each byte with its tag.
+static TAGGED: [[u8; 2]; 256] = {
+    let mut tagged = [[tag::U8; 2]; 256];
+    let mut byte = 0;
+    while byte < tagged.len() {
+        tagged[byte][1] = byte as u8;
+        byte += 1;
+    }
+    tagged
+};
+
+impl<'de> Reader<'de> {
+    /// Takes the elements of a long sequence at once, if all are numbers below 128. Text in a `Vec<u8>` is written so.
+    #[inline]
+    pub(super) fn with_byte_run(&mut self, head: Head<'de>) -> Head<'de> {
+        if let Head::Seq(Some(len)) = head
+            && len > tag::SMALL_LEN_MAX
+            && let Some((run, rest)) = self.input.split_at_checked(len)
+            && run.is_ascii()
+        {
+            self.input = rest;
+            return Head::ByteSeq(run);
+        }
+        head
+    }
+}
+
+/// The elements of such a sequence.
+pub(super) struct ByteRun<'a, 'de> {
+    reader: &'a mut Reader<'de>,
+    len: usize,
+    left: std::slice::Iter<'de, u8>,
+}
+
+impl<'a, 'de> ByteRun<'a, 'de> {
+    #[inline]
+    pub(super) fn new(reader: &'a mut Reader<'de>, bytes: &'de [u8]) -> Self {
+        Self { reader, len: bytes.len(), left: bytes.iter() }
+    }
+
+    #[inline]
+    pub(super) fn finish(self, allow_surplus: bool) -> Result<(), Error> {
+        let surplus = self.left.len();
+        if surplus > 0 && !allow_surplus {
+            return Err(too_many_elements(self.len - surplus));
+        }
+        self.reader.has_skipped_fields |= surplus > 0;
+        Ok(())
+    }
+}
+
+impl<'de> SeqAccess<'de> for ByteRun<'_, 'de> {
+    type Error = Error;
+
+    #[inline]
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Error> {
+        let Some(&byte) = self.left.next() else { return Ok(None) };
+        let value = if is_byte::<T::Value>() {
+            seed.deserialize(U8Deserializer::new(byte))
+        } else {
+            // The number may be inside an option or a newtype, so the reader gets it as it would be written alone.
+            let alone = &TAGGED[usize::from(byte)][usize::from(byte <= tag::SMALL_MAX)..];
+            let rest = std::mem::replace(&mut self.reader.input, alone);
+            let value = seed.deserialize(&mut *self.reader);
+            self.reader.input = rest;
+            value
+        };
+
+        match value {
+            Ok(value) => Ok(Some(value)),
+            Err(why) => Err(why.in_element(self.len - self.left.len() - 1)),
+        }
+    }
+
+    #[inline]
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.left.len())
+    }
+}
