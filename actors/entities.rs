@@ -36,6 +36,7 @@ mod worker;
 
 pub use self::hosting::Hosting;
 pub use self::hosting::backlogs::Backlogs;
+pub use self::hosting::decoded_states::DecodedStates;
 pub use self::hosting::in_place::InPlace;
 pub use self::hosting::indexes::SharedIndexes;
 pub use self::hosting::message_budget::LetterBudget;

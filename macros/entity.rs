@@ -17,7 +17,7 @@ mod index;
 mod projection;
 mod returned;
 
-use proc_macro2::TokenStream;
+use proc_macro2::{TokenStream, TokenTree};
 use quote::quote_spanned;
 use syn::spanned::Spanned;
 use syn::{ImplItem, ImplItemConst, ImplItemFn, ItemImpl, Result, Visibility};
@@ -44,11 +44,33 @@ struct Parts {
     projections: Projections,
 }
 
-pub(crate) fn expand(kind: TokenStream, input: TokenStream) -> TokenStream {
-    block::expand(Actor::Entity, kind, input, expand_block)
+pub(crate) fn expand(attribute: TokenStream, input: TokenStream) -> TokenStream {
+    match &attribute.clone().into_iter().collect::<Vec<_>>()[..] {
+        [kind, TokenTree::Punct(comma), TokenTree::Ident(word)]
+            if comma.as_char() == ',' && word == "keep_decoded" =>
+        {
+            block::expand(Actor::Entity, kind.clone().into(), input, expand_kept_block)
+        }
+        _ => block::expand(Actor::Entity, attribute, input, expand_block),
+    }
 }
 
-fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -> TokenStream {
+fn expand_block(target: &Target, block: ItemImpl, mistakes: &mut Mistakes) -> TokenStream {
+    expand_with(target, block, &TokenStream::new(), mistakes)
+}
+
+fn expand_kept_block(target: &Target, block: ItemImpl, mistakes: &mut Mistakes) -> TokenStream {
+    let option = quote_spanned!(at(target.ty.span())=> .keep_decoded());
+    expand_with(target, block, &option, mistakes)
+}
+
+/// `options` has the calls of `EntityHandlers` that the attribute asks for.
+fn expand_with(
+    target: &Target,
+    mut block: ItemImpl,
+    options: &TokenStream,
+    mistakes: &mut Mistakes,
+) -> TokenStream {
     let mut parts = Parts { effects: Effects::find(target, &mut block.items, mistakes), ..Parts::default() };
     for item in std::mem::take(&mut block.items) {
         block.items.extend(parts.add(target, item, mistakes));
@@ -76,7 +98,7 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
                 #index_registrations
                 #projection_registrations
                 #events_route
-                handlers
+                handlers #options
             }
         }
 

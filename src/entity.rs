@@ -33,6 +33,7 @@
 mod address;
 mod handlers;
 pub(crate) mod indexes;
+mod kept_decoded;
 mod registration_error;
 mod state;
 mod traits;

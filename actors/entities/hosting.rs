@@ -3,15 +3,18 @@
 //! | File | Job |
 //! |---|---|
 //! | `backlogs` | figures about the letters of the partitions that the node leads |
+//! | `decoded_states` | the copies that queries share |
 //! | `message_budget` | the memory of those letters, by sender and name |
 //! | `in_place` | the attempts of effects that outlive a move |
 //! | `indexes` | the turns of builds and checks, and the indexes that the node distrusts |
 
 pub(crate) mod backlogs;
+pub(crate) mod decoded_states;
 pub(crate) mod in_place;
 pub(crate) mod indexes;
 pub(crate) mod message_budget;
 
+use self::decoded_states::DecodedStates;
 use self::indexes::SharedIndexes;
 use crate::entities::hosting::backlogs::Backlogs;
 use crate::entities::hosting::in_place::InPlace;
@@ -33,6 +36,8 @@ pub struct Hosting {
     pub runs_twice: bool,
     /// Estimate of the memory of the active entities, in bytes.
     pub active_len: AtomicU64,
+    /// The copies that queries share. They count as active entities.
+    pub decoded_states: DecodedStates,
     /// Number of watches and queries that wait in the partitions that the node leads.
     pub waits: AtomicU64,
     /// Estimate of their memory, in bytes.
@@ -47,7 +52,12 @@ impl Hosting {
     /// Memory for the waits in all partitions of a node, in bytes. Further ones are `Overloaded`.
     pub(crate) const WAITS_LEN_MAX: u64 = 128 << 20;
 
-    /// The used part of that memory.
+    /// Estimate of the memory of all entities that are objects, in bytes.
+    pub(crate) fn objects_len(&self) -> u64 {
+        self.active_len.load(Ordering::Relaxed) + self.decoded_states.len()
+    }
+
+    /// The used part of the memory for waits.
     pub(crate) fn waits_ratio(&self) -> f64 {
         self.waits_len.load(Ordering::Relaxed) as f64 / Self::WAITS_LEN_MAX as f64
     }

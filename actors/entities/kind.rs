@@ -32,6 +32,7 @@ use tumen_core::table::collections::ItemChanges;
 use self::effect::EffectKind;
 use self::state_errors::{ReadStateError, WriteStateError};
 use super::hosting::Hosting;
+use super::hosting::decoded_states::DecodedStates;
 use super::scope::EntityScope;
 use super::scope::index_values::IndexValues;
 use super::scope::timers::EntityTimers;
@@ -131,7 +132,13 @@ pub trait EntityType: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Box<dyn LiveEntity>, CallError>>;
 
     /// Answers a query from the stored state, or from that of a new entity.
-    fn query(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>, table: &Table) -> Reply;
+    fn query(
+        &self,
+        query: &Envelope<'_>,
+        stored: Option<&EntityRecord>,
+        table: &Table,
+        copies: &DecodedStates,
+    ) -> Reply;
 
     /// Returns whether a handler is registered for this type of message.
     fn handles(&self, message: MessageId) -> bool;

@@ -12,8 +12,8 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::call_chain;
 use tumen_actors::entities::{
-    EffectKind, EncodedState, EntityCounters, EntityKind, EntityScope, EntityTimers, EntityType, IndexValues,
-    LiveEntity, ReadStateError, Trigger, WriteStateError,
+    DecodedStates, EffectKind, EncodedState, EntityCounters, EntityKind, EntityScope, EntityTimers,
+    EntityType, IndexValues, LiveEntity, ReadStateError, Trigger, WriteStateError,
 };
 use tumen_actors::table::Table;
 use tumen_core::Kind;
@@ -29,6 +29,7 @@ use super::effects::projections::{self, Projection};
 use super::effects::{self, Effect};
 use super::events::{EntityEvents, event_as_json};
 use super::indexes::{Declared, check_declarations};
+use super::kept_decoded::{AnswerFromCopy, answer_from_copy};
 use super::registration_error::RegistrationError;
 use super::schedules;
 use super::sending::Returned;
@@ -82,6 +83,7 @@ pub struct EntityHandlers<E> {
     effects: Vec<fn(NodeCell) -> EffectKind>,
     projections: Vec<ProjectionInfo>,
     pub(crate) indexes: Vec<Declared<E>>,
+    from_copy: Option<AnswerFromCopy<E>>,
     entity: PhantomData<fn(&mut E)>,
 }
 
@@ -127,6 +129,20 @@ impl<E: Entity> EntityHandlers<E> {
     {
         self.routes.push(JsonRoute::of::<M>(Receiver::EntityQuery, E::KIND, name));
         self.queries::<M>()
+    }
+
+    /// Lets queries share a decoded copy of the state, so that a repeated query decodes nothing. The macro's form is
+    /// `#[tumen::entity("kind", keep_decoded)]`.
+    ///
+    /// No query may change the state through a `Mutex` or an atomic, because later queries would see that. A debug build
+    /// refuses a query that changes a stored field so. A state with a stored collection is decoded for each query.
+    #[must_use]
+    pub fn keep_decoded(mut self) -> Self
+    where
+        E: Sync,
+    {
+        self.from_copy = Some(answer_from_copy::<E>);
+        self
     }
 
     describe_route!(E);
@@ -197,10 +213,12 @@ pub(crate) fn register<E: Entity>(
         effects: Vec::new(),
         projections: Vec::new(),
         indexes: Vec::new(),
+        from_copy: None,
         entity: PhantomData,
     };
-    let EntityHandlers { handlers, queries, routes, events, effects, projections, indexes, .. } =
-        messages(E::register_methods(empty));
+    let EntityHandlers {
+        handlers, queries, routes, events, effects, projections, indexes, from_copy, ..
+    } = messages(E::register_methods(empty));
 
     let messages = Messages::register(application, &kind, handlers, queries)?;
     let mut index_infos = Vec::new();
@@ -216,7 +234,7 @@ pub(crate) fn register<E: Entity>(
     }
     let effects = effects::register(application, &effects)?;
     register_http(application, E::KIND, routes, events);
-    let code = Box::new(TypedKind { messages, indexes, node: application.node() });
+    let code = Box::new(TypedKind { messages, indexes, from_copy, node: application.node() });
     application.entities.push(Arc::new(EntityKind {
         name: E::KIND,
         state_version: E::STATE_VERSION,
@@ -319,6 +337,7 @@ fn empty_reply(result: Result<()>) -> Reply {
 struct TypedKind<E> {
     messages: Messages,
     indexes: Vec<Declared<E>>,
+    from_copy: Option<AnswerFromCopy<E>>,
     node: NodeCell,
 }
 
@@ -340,12 +359,23 @@ impl<E: Entity> EntityType for TypedKind<E> {
         })
     }
 
-    fn query(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>, table: &Table) -> Reply {
+    fn query(
+        &self,
+        query: &Envelope<'_>,
+        stored: Option<&EntityRecord>,
+        table: &Table,
+        copies: &DecodedStates,
+    ) -> Reply {
         let answer: AnswerQuery<E> = self.messages.query(E::KIND, query.message)?.get();
-        match stored {
-            Some(record) => answer(&state::read(record, table)?, query.body),
-            None => answer(&E::create(query.key), query.body),
+        let Some(record) = stored else { return answer(&E::create(query.key), query.body) };
+
+        // A collection reads the table of one moment, so it can't be kept.
+        if let Some(from_copy) = self.from_copy
+            && state::collections_of(record).next().is_none()
+        {
+            return from_copy(record, copies, &|state| answer(state, query.body));
         }
+        answer(&state::read(record, table)?, query.body)
     }
 
     fn handles(&self, message: MessageId) -> bool {

@@ -219,7 +219,7 @@ fn decode(slot: &mut dyn Slot, record: &EntityRecord) -> Result<Reading, ReadSta
 }
 
 /// The collections that the state of a record has.
-fn collections_of(record: &EntityRecord) -> impl Iterator<Item = CollectionId> {
+pub(super) fn collections_of(record: &EntityRecord) -> impl Iterator<Item = CollectionId> {
     record.collections().filter(|id| !holds_events(*id))
 }
 
@@ -243,7 +243,7 @@ fn decode_or_migrate(slot: &mut dyn Slot, record: &EntityRecord) -> Result<Readi
     }
 }
 
-fn unreadable(record: &EntityRecord, why: &ReadStateError) -> CallError {
+pub(super) fn unreadable(record: &EntityRecord, why: &ReadStateError) -> CallError {
     refusal::refused(format!(
         "the state of {:?} cannot be read: {why}; it stays stored; deploy a version that can read it, or show and \
          delete it with `tumen entity`",

@@ -1,7 +1,6 @@
 //! Activates entities, and picks the next handler of each.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
 use tumen_core::entities::EntityRecord;
@@ -246,7 +245,6 @@ impl EntityHost {
 
     fn has_too_many_active(&self) -> bool {
         self.active.len() > ACTIVE_KEPT
-            || self.partition.records.kinds().hosting.active_len.load(Ordering::Relaxed)
-                > self.partition.active_len_max
+            || self.partition.records.kinds().hosting.objects_len() > self.partition.active_len_max
     }
 }

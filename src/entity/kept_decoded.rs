@@ -1,0 +1,64 @@
+//! Answers queries from a decoded state that the node keeps.
+//!
+//! A query could change its state through a `Mutex`, even in a field that serde skips, and neither the compiler nor the bytes
+//! show that. So only a kind that [says so](super::EntityHandlers::keep_decoded) shares a copy.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+
+use tumen_actors::entities::DecodedStates;
+use tumen_core::encoding;
+use tumen_core::entities::EntityRecord;
+use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::request::Reply;
+
+use super::state;
+use super::traits::Entity;
+use crate::collections::binding;
+
+/// [`answer_from_copy`] for a type that is `Sync`.
+pub(super) type AnswerFromCopy<E> = fn(&EntityRecord, &DecodedStates, &dyn Fn(&E) -> Reply) -> Reply;
+
+/// Runs a query on the copy of a state without collections.
+pub(super) fn answer_from_copy<E: Entity + Sync>(
+    record: &EntityRecord,
+    copies: &DecodedStates,
+    answer: &dyn Fn(&E) -> Reply,
+) -> Reply {
+    let copy = match copies.get(record).and_then(|copy| copy.downcast::<E>().ok()) {
+        Some(copy) => copy,
+        None => {
+            let decoded = state::read_without_items::<E>(record);
+            let copy = Arc::new(decoded.map_err(|why| state::unreadable(record, &why))?);
+            copies.keep(record, Arc::<E>::clone(&copy));
+            copy
+        }
+    };
+
+    // A panic may leave a lock of the copy poisoned.
+    let checked = catch_unwind(AssertUnwindSafe(|| answer_unless_changed(&*copy, answer)));
+    if let Ok(Some(reply)) = checked {
+        return reply;
+    }
+
+    copies.remove(record.id());
+    if let Err(panic) = checked {
+        resume_unwind(panic);
+    }
+    Err(refused(format!(
+        "a query has changed the state of {:?}, which queries share; nothing was stored; remove `keep_decoded` from {}",
+        record.id(),
+        E::KIND
+    )))
+}
+
+/// The check for a change costs much of what the copy saves, so only tests and debug builds make it.
+fn answer_unless_changed<E: Entity>(state: &E, answer: &dyn Fn(&E) -> Reply) -> Option<Reply> {
+    if !cfg!(debug_assertions) {
+        return Some(answer(state));
+    }
+    let encode = || binding::unread(|| encoding::encode(state).ok());
+    let before = encode();
+    let reply = answer(state);
+    (encode() == before).then_some(reply)
+}
