@@ -49,7 +49,7 @@ pub(crate) struct Ended {
 pub(crate) enum End {
     /// The application's code has not run, because this node may no longer be the primary.
     FalseStart,
-    /// It was dropped, because its partition leaves this node or the lease has ended.
+    /// It was dropped, for example because its partition leaves this node or the lease has ended.
     Dropped,
     Returned {
         result: Result<Option<Bytes>, EffectError>,
@@ -88,10 +88,11 @@ impl Attempt {
         }
     }
 
-    /// As [`Self::run`], for a projection. Its host must poll it.
+    /// As [`Self::run`], for a projection. Its host must poll it. `is_counted`: the log has this attempt.
     pub(super) fn project(
         self,
         reader: Reader,
+        is_counted: bool,
         partition: &Partition,
         messages: SharedMessages,
     ) -> impl Future<Output = Ended> + Send + use<> {
@@ -114,6 +115,8 @@ impl Attempt {
             let may_run = present == Some(position) && may_run(quorum, &lease_guard, true).await;
             let end = match read {
                 _ if !may_run => End::FalseStart,
+                // Events are missing, so it starts over after all. The outcome counts this attempt, and the next one runs (J9).
+                Ok(batch) if !is_counted && !batch.has_only_events() => End::Dropped,
                 Ok(batch) => self.deliver(watched, batch, limit).await,
                 Err(why) => End::Returned {
                     result: Err(EffectError::Failed(why.to_string())),

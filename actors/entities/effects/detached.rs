@@ -105,7 +105,7 @@ impl Detached {
         effect.progress.attempts = from.attempt.saturating_sub(1);
         let queue = Queue::of(partition.records.kinds(), &effect.letter());
         let step = outcome::of_attempt(partition, messages, queue.kind(), &effect, end);
-        if step.is_some_and(|step| !step.log(partition, messages)) {
+        if step.is_some_and(|step| !outcome::log_first(&mut [step].into(), partition, messages)) {
             // The attempt's node keeps the outcome, so that a further move can't lose it.
             return delivery.reply(Err(CallError::NotReady));
         }

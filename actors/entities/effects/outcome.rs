@@ -1,5 +1,6 @@
 //! Decides what the log records about an effect: further progress, or its end.
 
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use super::attempt::End;
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::clock::random_u64;
 use crate::entities::messages::retries::{self, RETRY_REFUSED_FOR};
-use crate::entities::messages::store::MessageStore;
+use crate::entities::messages::store::{MOVED_AT_ONCE, MOVED_LEN, MessageStore};
 use crate::entities::partition::Partition;
 use crate::entities::projections::cursors;
 use crate::entities::scope::outgoing::after;
@@ -54,34 +55,69 @@ impl Step {
         let progress = Progress { detached_on: None, ..progress.clone() };
         Self { resume_at: Some(until), ..Self::ending(effect.number, rewriting(effect, &progress)) }
     }
+}
 
-    /// Returns whether the log has taken it.
-    pub(crate) fn log(&self, partition: &Partition, messages: &mut MessageStore) -> bool {
-        let effect = || messages.shared.effects().get(self.number).cloned();
-        let logged = match &self.plan {
-            Plan::Moves(moves) => {
-                let mut moves = (**moves).clone();
-                cursors::refresh(messages, &mut moves);
-                messages.log_moves(partition, moves, PREFIX)
-            }
-            Plan::Advance(delivered) => {
-                let moves =
-                    effect().map(|effect| cursors::advancing(partition, messages, &effect, *delivered));
-                messages.log_moves(partition, moves.unwrap_or_default(), PREFIX)
-            }
-            Plan::Abandon => {
-                let effect = effect();
-                cursors::log_abandoned(partition, messages, effect.as_slice())
-            }
-        };
-        if logged.is_err() {
-            return false;
+/// Logs the first of these steps and removes it, or returns `false`. Successes of projections that follow each other share an entry.
+pub(super) fn log_first(
+    steps: &mut VecDeque<Step>,
+    partition: &Partition,
+    messages: &mut MessageStore,
+) -> bool {
+    let Some(first) = steps.front() else { return true };
+    let mut count = 1;
+    let logged = match &first.plan {
+        Plan::Moves(moves) => {
+            let mut moves = (**moves).clone();
+            cursors::refresh(messages, &mut moves);
+            messages.log_moves(partition, moves, PREFIX)
         }
-        if let Some(until) = self.resume_at {
-            messages.shared.effects().pause(self.number, until);
+        Plan::Advance(_) => {
+            let moves;
+            (moves, count) = advancing_together(steps, partition, messages);
+            messages.log_moves(partition, moves, PREFIX)
         }
-        true
+        Plan::Abandon => {
+            let effect = messages.shared.effects().get(first.number).cloned();
+            cursors::log_abandoned(partition, messages, effect.as_slice())
+        }
+    };
+    if logged.is_err() {
+        return false;
     }
+
+    for step in steps.drain(..count) {
+        if let Some(until) = step.resume_at {
+            messages.shared.effects().pause(step.number, until);
+        }
+    }
+    true
+}
+
+/// Returns the moves of the first steps that advance cursors, and the number of these steps.
+fn advancing_together(
+    steps: &VecDeque<Step>,
+    partition: &Partition,
+    messages: &MessageStore,
+) -> (Moves, usize) {
+    let mut all = Moves::default();
+    let mut count = 0;
+    let mut len = 0;
+    for step in steps.iter().take(MOVED_AT_ONCE) {
+        let Plan::Advance(delivered) = step.plan else { break };
+        let effect = messages.shared.effects().get(step.number).cloned();
+        let moves = effect.map(|effect| cursors::advancing(partition, messages, &effect, delivered));
+        let moves = moves.unwrap_or_default();
+        len += moves.growth();
+        if len > MOVED_LEN && count > 0 {
+            break;
+        }
+
+        all.removed.extend(moves.removed);
+        all.rewritten.extend(moves.rewritten);
+        all.marks.position = all.marks.position.max(moves.marks.position);
+        count += 1;
+    }
+    (all, count)
 }
 
 fn rewriting(effect: &Effect, progress: &Progress) -> Moves {
@@ -120,7 +156,12 @@ pub(super) fn of_attempt(
     before: &Effect,
     end: End,
 ) -> Option<Step> {
-    let effect = messages.shared.effects().get(before.number)?.clone();
+    let mut effect = messages.shared.effects().get(before.number)?.clone();
+    // The first attempt of a projection is counted only now, and only if it has not succeeded.
+    if is_projection(effect.letter().name) {
+        effect.progress.attempts = effect.progress.attempts.max(1);
+    }
+
     let (result, next_pause, details) = match end {
         End::FalseStart => return Some(of_false_start(partition, before)),
         End::Dropped => return Some(of_interruption(&effect)),

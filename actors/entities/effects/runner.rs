@@ -170,17 +170,24 @@ impl Effects {
             return self.unlogged.push_back(outcome::of_exhaustion(partition, messages, &turn.kind, &effect));
         }
 
-        let mut moves = outcome::of_beginning(partition, &turn.kind, &effect);
+        let reader = cursors::reader_of(partition, &effect);
         // With this mark a restore asks before it drops letters, even if none waits at that moment.
-        moves.marks.has_sent = !messages.marks().has_sent;
-        if messages.log_moves(partition, moves, PREFIX).is_err() {
-            return self.unlogged.push_back(outcome::of_false_start(partition, &effect));
+        let needs_mark = !messages.marks().has_sent;
+        let is_counted =
+            needs_mark || reader.as_ref().is_none_or(|it| cursors::needs_count(&effect, &it.cursor));
+        if is_counted {
+            let mut moves = outcome::of_beginning(partition, &turn.kind, &effect);
+            moves.marks.has_sent = needs_mark;
+            if messages.log_moves(partition, moves, PREFIX).is_err() {
+                return self.unlogged.push_back(outcome::of_false_start(partition, &effect));
+            }
         }
 
         let attempt = Attempt { turn, effect, cancelled: StopSignal::default() };
         self.cancel_signals.insert(attempt.effect.number, attempt.cancelled.clone());
-        if let Some(reader) = cursors::reader_of(partition, &attempt.effect) {
-            self.running.push(attempt.project(reader, partition, messages.shared.clone()).boxed());
+        if let Some(reader) = reader {
+            self.running
+                .push(attempt.project(reader, is_counted, partition, messages.shared.clone()).boxed());
         } else if attempt.turn.kind.policy.finishes_in_place {
             self.detachable.push(Detachable::new(attempt, partition));
         } else {
@@ -202,11 +209,10 @@ impl Effects {
         }
         alarm.set(self.detached.handle_time(partition, messages, &mut self.unlogged));
 
-        while let Some(step) = self.unlogged.front() {
-            if !step.log(partition, messages) {
+        while !self.unlogged.is_empty() {
+            if !outcome::log_first(&mut self.unlogged, partition, messages) {
                 return alarm.set_for_upkeep(LEASE_CHECK_EVERY);
             }
-            self.unlogged.pop_front();
             // The entity's next effect may have its turn now.
             alarm.wake();
         }

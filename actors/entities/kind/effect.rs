@@ -16,7 +16,7 @@ use crate::admission::limits::ConcurrencyLimit;
 use crate::supervision::StopSignal;
 use crate::table::Table;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::projections::{Delivered, Unread};
+use tumen_core::entities::projections::{Change, Delivered, Unread};
 
 /// A kind of effect that a node runs.
 pub struct EffectKind {
@@ -121,5 +121,9 @@ impl Batch {
     pub(crate) fn delivered(&self, limit: u32) -> Delivered {
         let (position, number) = self.changes.last().map_or((0, 0), |last| (last.position, last.number));
         Delivered { position, number, limit }
+    }
+
+    pub(crate) fn has_only_events(&self) -> bool {
+        self.changes.iter().all(|unread| matches!(unread.change, Change::Event(_)))
     }
 }

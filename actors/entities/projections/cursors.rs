@@ -277,6 +277,14 @@ pub(crate) fn skipping(
     Ok(Some(moves))
 }
 
+/// Returns whether the log must count the next attempt before it runs (J9).
+///
+/// The usual attempt is the first at some new events, whose positions don't depend on its number. An inherited cursor is
+/// counted too, because its last attempt may have ended the process.
+pub(crate) fn needs_count(effect: &Effect, cursor: &Cursor) -> bool {
+    effect.progress.attempts > 0 || effect.is_inherited || cursor.starts_over || !cursor.held.is_empty()
+}
+
 /// `None`: the effect is no projection of this program.
 pub(crate) fn reader_of(partition: &Partition, effect: &Effect) -> Option<Reader> {
     let letter = effect.letter();

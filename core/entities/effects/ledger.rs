@@ -63,6 +63,8 @@ pub struct Effect {
     pub drops_result: bool,
     /// See [`Cursor::is_rebuild`].
     pub is_rebuild: bool,
+    /// True if another worker has logged it.
+    pub is_inherited: bool,
     bytes: Bytes,
     /// Its length without later progress, which counts towards the limits.
     len: usize,
@@ -155,6 +157,7 @@ impl Ledger {
             refused_since: None,
             drops_result: false,
             is_rebuild,
+            is_inherited,
             bytes: bytes.clone(),
             len: bytes.len(),
             is_full: false,

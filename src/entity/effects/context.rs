@@ -73,7 +73,8 @@ impl EffectContext {
         self.id
     }
 
-    /// Returns the number of this attempt, from 1. It includes the attempts on other nodes.
+    /// Returns the number of this attempt, from 1. It includes the attempts on other nodes. The first attempt of a
+    /// projection at new events is not counted if its node fails meanwhile.
     pub fn attempt(&self) -> u32 {
         self.info.id.attempt
     }
