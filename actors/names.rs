@@ -64,6 +64,7 @@ use dashmap::DashMap;
 use futures_util::future::BoxFuture;
 use ractor::ActorCell;
 use tokio::sync::broadcast;
+use tumen_core::call_chain::CallChain;
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
@@ -246,7 +247,7 @@ impl Names {
             table.clone(),
             actors.clone(),
             Arc::clone(&reclaims),
-            Arc::clone(router.outcomes()),
+            router.clone(),
             lease_guard.clone(),
             clock,
         );
@@ -733,8 +734,23 @@ impl Names {
         body: Bytes,
         options: CallOptions,
     ) -> BoxFuture<'a, Result<Reply, NameFailure>> {
+        self.call_for(CallChain::EMPTY, to, message, body, options)
+    }
+
+    /// As [`Self::call_to`], for the handlers that wait for this call.
+    ///
+    /// # Errors
+    /// As [`Self::call_with`].
+    pub fn call_for<'a>(
+        &'a self,
+        callers: CallChain,
+        to: Recipient<'a>,
+        message: MessageId,
+        body: Bytes,
+        options: CallOptions,
+    ) -> BoxFuture<'a, Result<Reply, NameFailure>> {
         let Some(former) = self.parts.aliases.get(to.name) else {
-            return boxed_in_place(|| self.parts.messenger.call(to, message, body, options));
+            return boxed_in_place(|| self.parts.messenger.call(to, message, body, callers, options));
         };
         Box::pin(async move {
             let deadline = Deadline::after(options.within).instant();
@@ -742,7 +758,7 @@ impl Names {
             let within = deadline.saturating_duration_since(tokio::time::Instant::now());
             self.parts
                 .messenger
-                .call(Recipient { name, ..to }, message, body, CallOptions { within, ..options })
+                .call(Recipient { name, ..to }, message, body, callers, CallOptions { within, ..options })
                 .await
         })
     }

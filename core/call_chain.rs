@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use smallvec::SmallVec;
 
 use crate::admission::Work;
 use crate::fields::{self, Field, FieldError, Unknown};
@@ -26,17 +27,21 @@ const IDENTITY: Field = Field::optional(4);
 const BEGUN: Field = Field::optional(5);
 const HOLDERS: Field = Field::optional(6);
 
+/// The beginnings of labels.
+const WORKER: &str = "worker ";
+const CHILD: &str = "child ";
+
 /// Readable name of an actor that runs one handler at a time. The label of an entity is its id.
 pub type ActorLabel = Arc<str>;
 
 /// Returns the label of a partition's worker.
 pub fn worker_label(kind: &Kind, partition: PartitionId) -> ActorLabel {
-    format!("worker {kind} of {partition}").into()
+    format!("{WORKER}{kind} of {partition}").into()
 }
 
 /// Returns the label of a child.
 pub fn child_label(name: &Name) -> ActorLabel {
-    format!("child {}", name.as_bytes().escape_ascii()).into()
+    format!("{CHILD}{}", name.as_bytes().escape_ascii()).into()
 }
 
 /// The actors whose handlers wait for a call, the outermost first, the call's trace and its client. Cheap to clone.
@@ -45,7 +50,8 @@ pub struct CallChain(Option<Arc<Contents>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Contents {
-    actors: Vec<ActorLabel>,
+    /// Most chains are short, and then need no allocation of their own.
+    actors: SmallVec<[ActorLabel; 2]>,
     trace: Option<TraceContext>,
     identity: Option<Arc<str>>,
     work: Work,
@@ -139,7 +145,32 @@ impl CallChain {
     /// # Errors
     /// `target` waits for this call. The error names the cycle.
     pub fn check(&self, target: &str) -> Result<(), CallError> {
-        match self.actors().iter().position(|actor| **actor == *target) {
+        self.check_with(|actor| actor == target)
+    }
+
+    /// As [`Self::check`] with a [`worker_label`], which is rarely created.
+    ///
+    /// # Errors
+    /// As [`Self::check`].
+    pub fn check_worker(&self, kind: &Kind, partition: PartitionId) -> Result<(), CallError> {
+        self.check_with(|actor| {
+            actor.strip_prefix(WORKER).is_some_and(|rest| rest.starts_with(kind.as_str()))
+                && *actor == *worker_label(kind, partition)
+        })
+    }
+
+    /// As [`Self::check`] with a [`child_label`], which is not created.
+    ///
+    /// # Errors
+    /// As [`Self::check`].
+    pub fn check_child(&self, name: &Name) -> Result<(), CallError> {
+        self.check_with(|actor| {
+            actor.strip_prefix(CHILD).is_some_and(|rest| rest.bytes().eq(name.as_bytes().escape_ascii()))
+        })
+    }
+
+    fn check_with(&self, is_target: impl Fn(&str) -> bool) -> Result<(), CallError> {
+        match self.actors().iter().position(|actor| is_target(actor)) {
             Some(first) => Err(cycle_error(&self.actors()[first..])),
             None => Ok(()),
         }
@@ -178,7 +209,7 @@ impl CallChain {
             fields::read(&mut bytes, [ACTORS, TRACE, TRACE_STATE, IDENTITY, BEGUN, HOLDERS])?;
 
         let mut labels = labels.unwrap_or_default();
-        let mut actors = Vec::new();
+        let mut actors = SmallVec::new();
         while !labels.is_empty() && actors.len() < CHAIN_LEN_MAX {
             actors.push(fields::text(fields::take_item(&mut labels)?)?.into());
         }

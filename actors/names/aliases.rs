@@ -1,7 +1,6 @@
 //! Leads this node's messages for a singleton to the name under which it runs until its rename.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -10,9 +9,6 @@ use tumen_core::names::Name;
 use tumen_core::names::tree::Stage;
 
 use super::table::NameTable;
-
-/// Interval at which a call checks whether the rename has ended.
-const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// The former names, by the names that this node's program uses.
 #[derive(Debug, Default)]
@@ -50,11 +46,18 @@ pub(super) async fn resolve<'a>(
     former: &'a Name,
     deadline: Instant,
 ) -> &'a Name {
+    let mut watch = table.watch(name);
+    let mut watch_of_former = table.watch(former);
     while table.claim(name).is_none() && Instant::now() < deadline {
         if table.claim(former).is_some_and(|claim| Stage::of(claim.child()) != Stage::Ending) {
             return former;
         }
-        tokio::time::sleep(CHECK_EVERY).await;
+        tokio::select! {
+            biased;
+            () = watch.changed() => {}
+            () = watch_of_former.changed() => {}
+            () = tokio::time::sleep_until(deadline) => {}
+        }
     }
     name
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use tumen_core::backoff::Backoff;
 use tumen_core::call_chain::child_label;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::child_kinds_of;
@@ -28,8 +29,8 @@ use super::table::{NameHolder, NameTable, NameWatch};
 use crate::call_chain::delays_stop_of;
 use crate::cluster::snapshots::Snapshots;
 
-/// Interval at which a name is checked without an event, because its holder may appear with a snapshot.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// Pauses between the requests for a new specification. A primary keeps that only in memory until the child has stopped.
+const RESPECIFY_PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// The children of the cluster, as one node controls them.
 #[derive(Clone)]
@@ -101,7 +102,7 @@ impl Children {
                 return Err(NameFailure::StartTimeout);
             }
 
-            let changed = self.link.urging(&self.table, name, wait_for_change(&mut watch));
+            let changed = self.link.urging(&self.table, name, watch.changed());
             match tokio::time::timeout_at(deadline, changed).await {
                 Ok(()) => {}
                 Err(_) => return Err(NameFailure::StartTimeout),
@@ -137,6 +138,7 @@ impl Children {
         let request =
             Request::Respecify { name: name.clone(), spec: Arc::new(spec.clone()), from: self.me.clone() };
         let mut watch = self.table.watch(name);
+        let mut pause = RESPECIFY_PAUSES.first;
         while self
             .table
             .claim(name)
@@ -146,7 +148,8 @@ impl Children {
                 return Err(NameFailure::StartTimeout);
             }
             self.directories.send(&request, deadline).await?;
-            wait_for_change(&mut watch).await;
+            drop(tokio::time::timeout_at(deadline.min(Instant::now() + pause), watch.changed()).await);
+            pause = RESPECIFY_PAUSES.next(pause);
         }
         Ok(())
     }
@@ -215,9 +218,7 @@ impl Children {
 
         let mut watch = self.table.watch(name);
         while self.table.claim(name).is_some_and(|claim| claim.number <= number) {
-            tokio::time::timeout_at(deadline, wait_for_change(&mut watch))
-                .await
-                .map_err(|_| NameFailure::NotVisible)?;
+            tokio::time::timeout_at(deadline, watch.changed()).await.map_err(|_| NameFailure::NotVisible)?;
         }
         Ok(())
     }
@@ -294,8 +295,4 @@ pub(super) fn keep_running_request(
     } else {
         Request::Start { name, spec, value }
     }
-}
-
-async fn wait_for_change(watch: &mut NameWatch) {
-    drop(tokio::time::timeout(CHECK_EVERY, watch.changed()).await);
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tumen_core::backoff::Backoff;
 use tumen_core::ids::{NodeBoot, PartitionId};
 use tumen_core::names::directory::Refused;
 use tumen_core::names::request::{DirectoryReply, EntryState, Request};
@@ -27,8 +28,8 @@ use crate::codec;
 use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
 
-/// Delay before a request is retried that the directory refused because its own snapshot does not list this node yet.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
+/// Pauses before a request is retried that the directory refused because its own snapshot does not list this node yet.
+const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 
 /// Sends requests to directories. Cheap to clone.
 #[derive(Clone)]
@@ -45,6 +46,7 @@ impl DirectoryClient {
         let directory = directory_of(request.name());
         let body = encode_body(request);
 
+        let mut pause = RETRY_PAUSES.first;
         loop {
             let left_count = self.reclaims.left_count();
             let position = Mutex::new(LogPosition::ZERO);
@@ -88,13 +90,14 @@ impl DirectoryClient {
                 Err(Refused::NoMember(node))
                     if node == self.me
                         && (self.table.is_member(&node) || !self.reclaims.has_arrived())
-                        && Instant::now() + RETRY_AFTER < deadline =>
+                        && Instant::now() + pause < deadline =>
                 {
                     tracing::debug!(
-                        name = %request.name(), %directory, retry_in = ?RETRY_AFTER,
+                        name = %request.name(), %directory, retry_in = ?pause,
                         "directory does not know this node as a member yet, retrying"
                     );
-                    tokio::time::sleep(RETRY_AFTER).await;
+                    tokio::time::sleep(pause).await;
+                    pause = RETRY_PAUSES.next(pause);
                 }
                 Err(refused) => return Err(refused.into()),
             }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::names::directory::VALUE_LEN_MAX;
 use tumen_core::names::handover::{HANDOVER_LEN_MAX, Record, key_of};
@@ -27,8 +27,6 @@ use crate::task;
 /// Number of fetches at a time, each with one piece under way. They share the data lane with calls.
 const FETCHES_MAX: usize = 4;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
-/// Interval at which a name is checked without an event.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Deadline for the removal of a record.
 const REMOVE_WITHIN: Duration = Duration::from_secs(2);
 /// Time for which health reports a loss, and for which the kind accepts no optional move.
@@ -162,7 +160,7 @@ impl Handovers {
         while let Some((present, status)) = table.child_status(&name)
             && (present == number || (status.holder().is_none() && is_recorded()))
         {
-            drop(timeout(CHECK_EVERY, watch.changed()).await);
+            watch.changed().await;
         }
 
         self.peers.handovers.lock().remove(&(name.clone(), number));

@@ -2,14 +2,9 @@
 
 pub mod hosted;
 
-use std::time::Duration;
-
 pub use tumen_core::names::queue::outbox::MAILBOX_LEN_MAX;
 
 use crate::cluster::LeaseGuard;
-
-/// Interval at which a cast checks whether its node has a lease again.
-const LEASE_CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// Waits until the node has a lease, and no restore blocks handlers. A cast waits so, because later messages in the mailbox could
 /// overtake one that was returned.
@@ -21,6 +16,6 @@ pub async fn wait_until_allowed(lease_guard: &LeaseGuard) {
         if lease_guard.is_open() {
             return;
         }
-        tokio::time::sleep(LEASE_CHECK_EVERY).await;
+        lease_guard.overseer().wait_for_lease().await;
     }
 }

@@ -28,6 +28,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::Moment;
+use tumen_core::backoff::Backoff;
+use tumen_core::call_chain::CallChain;
 use tumen_core::call_header::WITH_HEADER;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::snapshot::Snapshot;
@@ -66,6 +68,7 @@ use crate::calls::outcomes::{CallOutcomes, is_fault};
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::opaque::Opaque;
+use crate::partitions::Router;
 use crate::partitions::router::{CallOptions, call_error_of};
 use crate::task;
 use crate::transport::{Deadline, IncomingRequest, LaneError, Serve, ServeError, Service, Transport};
@@ -75,8 +78,8 @@ use crate::watch;
 const REPLY_GRACE: Duration = Duration::from_millis(20);
 /// With less time left, a message that its receiver found expired is not sent again.
 const RETRY_NEEDS: Duration = Duration::from_millis(50);
-/// Interval at which a message checks whether this node has claimed its name in the joined cluster.
-const RECLAIM_CHECK_EVERY: Duration = Duration::from_millis(20);
+/// Pauses between the checks whether a name that the table lacks may still return. Its return itself ends the pause.
+const RECLAIM_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 /// Interval at which a stopping node checks for casts that have not reached their mailboxes.
 const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(5);
 
@@ -95,6 +98,13 @@ impl<'a> From<&'a Name> for Recipient<'a> {
     }
 }
 
+/// What a call brings to its receiver. The chain is encoded only for another node or a queue.
+struct Content<'a> {
+    message: MessageId,
+    body: Bytes,
+    callers: &'a CallChain,
+}
+
 /// Sends messages to actors, and receives other nodes' messages to actors of this node. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Messenger {
@@ -107,6 +117,7 @@ struct MessengerParts {
     table: NameTable,
     actors: LocalActors,
     reclaims: Arc<PendingReclaims>,
+    router: Router,
     transport: Transport,
     lease_guard: LeaseGuard,
     clock: Clock,
@@ -131,7 +142,7 @@ impl Messenger {
         table: NameTable,
         actors: LocalActors,
         reclaims: Arc<PendingReclaims>,
-        outcomes: Arc<CallOutcomes>,
+        router: Router,
         lease_guard: LeaseGuard,
         clock: Clock,
     ) -> Self {
@@ -146,7 +157,8 @@ impl Messenger {
             table,
             actors,
             reclaims,
-            outcomes,
+            outcomes: Arc::clone(router.outcomes()),
+            router,
             transport,
             lease_guard,
             clock,
@@ -223,6 +235,7 @@ impl Messenger {
         to: Recipient<'_>,
         message: MessageId,
         body: Bytes,
+        callers: CallChain,
         options: CallOptions,
     ) -> Result<Reply, NameFailure> {
         let deadline = Deadline::after(options.within);
@@ -234,8 +247,15 @@ impl Messenger {
             Some(MessageRoute::Direct(in_flight, holder)) => {
                 let call = self.shared.call_ids.open(Some(&holder.node));
                 let timer = Some(&self.shared.timer);
-                let reply =
-                    self.try_call(&holder, Some(call.id), message, body.clone(), deadline, timer).await;
+                let reply = self
+                    .try_call(
+                        &holder,
+                        Some(call.id),
+                        Content { message, body: body.clone(), callers: &callers },
+                        deadline,
+                        timer,
+                    )
+                    .await;
                 call.finish();
                 let may_repeat = || options.idempotent && Instant::now() < deadline.instant();
                 match self.check_retry(reply, deadline.instant(), may_repeat) {
@@ -252,6 +272,7 @@ impl Messenger {
             None => return Err(not_registered(to.name)),
         };
 
+        let (message, body) = self.shared.router.with_chain(&callers, message, body);
         // The box keeps the future of all other calls small.
         let reply =
             Box::pin(self.call_next_holder(to, waiting, message, body, deadline.instant(), &options)).await;
@@ -454,7 +475,9 @@ impl Messenger {
     ) -> Reply {
         changes::add_call(false);
         let counted = self.count_hosted(Some(&holder.node.node), deadline);
-        let reply = self.try_call(holder, None, message, body, deadline, None).await;
+        let reply = self
+            .try_call(holder, None, Content { message, body, callers: &CallChain::EMPTY }, deadline, None)
+            .await;
         counted.end(reply.as_ref().is_err_and(|why| is_fault(why) && !self.has_ended(holder, why)));
 
         if let Err(error) = &reply {
@@ -471,8 +494,7 @@ impl Messenger {
         &self,
         holder: &ActorAddress,
         id: Option<CallId>,
-        mut message: MessageId,
-        mut body: Bytes,
+        Content { message, body, callers }: Content<'_>,
         deadline: Deadline,
         timer: Option<&SharedTimer>,
     ) -> Reply {
@@ -482,6 +504,7 @@ impl Messenger {
             // The block keeps the delivery out of the future.
             {
                 let mut delivery = Delivery::local(message, body, deadline.instant(), None, to);
+                delivery.callers = callers.clone();
                 delivery.call_id = id;
                 delivery.arrived_at = Some(deadline.begun_at());
                 self.deliver(holder.actor, Entry::Receive, delivery);
@@ -490,6 +513,7 @@ impl Messenger {
             return poll_fn(|cx| reply.poll(timer, deadline, cx)).await.into_reply();
         }
 
+        let (mut message, mut body) = self.shared.router.with_chain(callers, message, body);
         self.adapt_header(&holder.node, &mut message, &mut body);
         if let Some(link) = self.shared.links.for_call(holder) {
             let (to, reply) = oneshot::channel();
@@ -680,11 +704,14 @@ impl Messenger {
 
     /// Waits until a name that is being claimed is known in the table, or until the deadline.
     async fn wait_until_reclaimed(&self, name: &Name, deadline: Instant) {
+        let mut watch = self.shared.table.watch(name);
+        let mut pause = RECLAIM_PAUSES.first;
         while self.may_return(name)
             && self.shared.table.send_target(name).is_none()
             && Instant::now() < deadline
         {
-            tokio::time::sleep(RECLAIM_CHECK_EVERY).await;
+            drop(tokio::time::timeout_at(deadline.min(Instant::now() + pause), watch.changed()).await);
+            pause = RECLAIM_PAUSES.next(pause);
         }
     }
 

@@ -10,9 +10,7 @@ use super::directory_client::DirectoryClient;
 use super::table::NameWatch;
 use crate::upkeep;
 
-/// Interval at which a holder is checked that is stopping. Its end may cause no further event.
-const CHECK_STOP_EVERY: Duration = Duration::from_millis(50);
-/// Interval at which the name is checked. A directory that arrives whole may free it without an event.
+/// Interval at which a name without a claim is checked, until it is certain to be free. Nothing else announces that.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Time for the directory to confirm that a name is free.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
@@ -55,9 +53,7 @@ impl NameMonitor {
             let end = self.watch.end_after(self.seen);
 
             match end {
-                Some(end) if instance == Some(end.number) => {
-                    let _ = tokio::time::timeout(CHECK_STOP_EVERY, self.watch.changed()).await;
-                }
+                Some(end) if instance == Some(end.number) => self.watch.changed().await,
                 Some(end) => {
                     self.seen = end.nth;
                     self.is_over = is_free || !end.will_restart;
@@ -76,6 +72,10 @@ impl NameMonitor {
                     if !is_confirmed {
                         upkeep::timeout(CHECK_EVERY, self.watch.changed()).await;
                     }
+                }
+                None if claim.is_some() => {
+                    is_confirmed = false;
+                    self.watch.changed().await;
                 }
                 None => {
                     is_confirmed = false;

@@ -37,7 +37,7 @@ use crate::{call_chain, codec};
 /// Deadline for sending a message.
 const SEND_WITHIN: Duration = Duration::from_secs(2);
 /// Pauses between the reports that somebody waits for a child.
-const URGE_PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
+const URGE_PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// Maximum number of orders in one message.
 pub(super) const ORDERS_MAX: usize = 1024;
 /// The longest message, in bytes.
@@ -201,17 +201,20 @@ impl SupervisionLink {
         let urgency = if chain.actors().is_empty() { Urgency::Call } else { Urgency::Actor };
         let _loan = self.start_gate.lend(&chain);
 
+        let mut watch = None;
         let mut pause = URGE_PAUSES.first;
         while let Some(snapshot) = self.snapshots.newest()
             && snapshot.servers().any(|it| it.info.shows(Mark::LimitsStarts))
         {
+            let watch = watch.get_or_insert_with(|| table.watch(name));
             if let Some((_, ChildStatus::Starting { node })) = table.child_status(name)
                 && snapshot.member(node.node.as_str()).is_some_and(|it| it.info.shows(Mark::LimitsStarts))
             {
                 self.send(&node, SupervisionMessage::Awaited { name: name.clone(), urgency });
             }
-            tokio::time::sleep(pause).await;
-            pause = URGE_PAUSES.next(pause);
+            // After a change the report may reach the node before the command to start, so it is repeated soon.
+            let has_changed = tokio::time::timeout(pause, watch.changed()).await.is_ok();
+            pause = if has_changed { URGE_PAUSES.first } else { URGE_PAUSES.next(pause) };
         }
         std::future::pending().await
     }

@@ -301,7 +301,7 @@ impl NameTable {
         Some(self.shard(directory)?.position.subscribe())
     }
 
-    /// Subscribes to events about one name.
+    /// Subscribes to the changes of one name.
     pub(super) fn watch(&self, name: &Name) -> NameWatch {
         self.shared.watchers.watch(name)
     }
@@ -347,7 +347,7 @@ impl NameTable {
         for (name, claim) in &step.claims {
             self.put(&mut inner, name, claim.as_ref());
         }
-        self.shared.trees.handle_step(&inner, &step);
+        self.shared.trees.handle_step(&inner, &step, &self.shared.watchers);
         for (key, meta) in &step.meta {
             if fences::is_key(key) {
                 inner.fences = Fences::read(meta.as_ref());
@@ -424,7 +424,7 @@ impl NameTable {
         }
 
         let meta = contents.all_meta().map(|(key, meta)| (key.clone(), meta.clone())).collect();
-        self.shared.trees.replace(&mut inner, |shard| shard.meta = meta);
+        self.shared.trees.replace(&mut inner, &self.shared.watchers, |shard| shard.meta = meta);
         inner.index_sets();
         inner.last = contents.last_number();
         inner.fences = Fences::read(contents.meta(&fences::key_of(directory)));
@@ -467,6 +467,9 @@ impl NameTable {
     }
 
     fn put(&self, inner: &mut ShardState, name: &Name, claim: Option<&Claim>) {
+        // The watchers need the shard's lock, so they find the whole step and its events.
+        self.shared.watchers.wake(name);
+
         let Some(claim) = claim else {
             if let Some(queue) = inner.entries.remove(name).and_then(NameEntry::into_queue) {
                 queue.close(CloseReason::NameFree);
@@ -518,6 +521,8 @@ impl NameTable {
             peer.set_serves(members.get(&node.node) == Some(node));
             Arc::strong_count(peer) > 1
         });
+        drop(peers);
+        self.shared.watchers.wake_all();
     }
 
     fn is_silent(&self, node: &NodeBoot) -> bool {
@@ -552,7 +557,7 @@ impl NameTable {
     pub(super) fn clear(&self) {
         for shard in &self.shared.shards {
             let mut inner = shard.inner.write();
-            let former = self.shared.trees.replace(&mut inner, std::mem::take);
+            let former = self.shared.trees.replace(&mut inner, &self.shared.watchers, std::mem::take);
             for queue in former.entries.into_values().filter_map(NameEntry::into_queue) {
                 queue.close(CloseReason::LeftCluster);
             }
@@ -560,6 +565,7 @@ impl NameTable {
         }
         *self.shared.peers.lock() = Peers::default();
         self.shared.is_restored.store(false, Ordering::Relaxed);
+        self.shared.watchers.wake_all();
     }
 }
 

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tumen_core::SortedMap;
+use tumen_core::backoff::Backoff;
 use tumen_core::call_chain::child_label;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::ids::NodeName;
@@ -15,8 +16,8 @@ use tumen_core::names::directory::Refused;
 use tumen_core::names::ending::{self, Cause};
 use tumen_core::names::request::Request;
 use tumen_core::names::specification::is_same_child;
-use tumen_core::names::tree::{Action, DEPTH_MAX, Link, Order, Phase, Record, Rules, Stage};
-use tumen_core::names::{Claim, Name, Specification, directory_of};
+use tumen_core::names::tree::{Action, DEPTH_MAX, Forest, Link, Order, Phase, Record, Rules, Stage};
+use tumen_core::names::{ChildStatus, Claim, Name, Specification, directories, directory_of};
 
 use super::child::ChildStartInfo;
 use super::children::Children;
@@ -27,9 +28,10 @@ use super::table::NameTable;
 use crate::call_chain::delays_stop_of;
 use crate::clock::random_u64;
 use crate::restore_pause::RestorePause;
+use crate::task;
 
-/// Interval at which a child is checked that is about to end.
-const CHECK_EVERY: Duration = Duration::from_millis(10);
+/// Pauses between the orders that end the former holder of a name, while nothing changes.
+const ORDER_PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
 
 /// The trees of the cluster, as one node controls them.
 pub struct Trees {
@@ -102,6 +104,8 @@ impl Trees {
         }
 
         self.directories.catch_up(directory_of(name), deadline).await?;
+        let mut watch = self.table.watch(name);
+        let mut pause = ORDER_PAUSES.first;
         while let Some(entry) = self.table.tree_entry(name)
             && Instant::now() < deadline
         {
@@ -141,7 +145,8 @@ impl Trees {
                 break;
             }
 
-            tokio::time::sleep(CHECK_EVERY).await;
+            drop(timeout_at(deadline.min(Instant::now() + pause), watch.changed()).await);
+            pause = ORDER_PAUSES.next(pause);
         }
 
         self.start_linked(wanted, link, deadline).await
@@ -244,11 +249,12 @@ impl Trees {
 
         let reaches_suspended = self.older_member().is_none();
         for (name, id) in below {
+            let mut watch = self.table.watch(&name);
             while (self.table.tree_entry(&name).is_some_and(|it| Some(it.record.id) == id)
                 || (reaches_suspended && self.table.forest(|forest| forest.is_suspended(&name))))
                 && Instant::now() < deadline
             {
-                tokio::time::sleep(CHECK_EVERY).await;
+                drop(timeout_at(deadline, watch.changed()).await);
             }
         }
     }
@@ -280,12 +286,7 @@ impl Trees {
     ) -> Result<Link, TreeFailure> {
         self.wait_for_claim(owner, deadline).await?;
         // Otherwise a new child could get a state that is to end with the owner's predecessor.
-        while self.table.forest(|forest| forest.is_clearing(&owner.name)) && self.older_member().is_none() {
-            if Instant::now() >= deadline {
-                return Err(TreeFailure::Clearing);
-            }
-            tokio::time::sleep(CHECK_EVERY).await;
-        }
+        self.wait_until_cleared(&owner.name, deadline).await?;
 
         let claim = self.claim_of(owner).ok_or(TreeFailure::OwnerEnds)?;
         if self.table.tree_entry(&owner.name).is_none() {
@@ -302,6 +303,55 @@ impl Trees {
             return Err(TreeFailure::TooDeep);
         }
         Ok(Link { owner: record.name, owner_id: Some(record.id), depth, rules })
+    }
+
+    /// Waits until each child that is ending for good has ended, and each such end has reached the children below. Until then
+    /// they would delete the states that a restore writes. Returns a child that was not done in time.
+    ///
+    /// # Errors
+    /// A directory was unreachable.
+    pub async fn wait_for_all_ends(&self, within: Duration) -> Result<Option<Name>, NameFailure> {
+        let deadline = Instant::now() + within;
+        let caught_up = directories().map(|directory| self.directories.catch_up(directory, deadline));
+        task::join_all(caught_up).await.into_iter().collect::<Result<(), _>>()?;
+
+        // One end leads to those below it, so the search is repeated.
+        loop {
+            let mut ending = self.table.forest(Forest::clearing);
+            ending.extend(self.table.all_claims().into_iter().map(|(name, _)| name));
+            ending.retain(|name| self.is_ending(name));
+            if ending.is_empty() {
+                return Ok(None);
+            }
+
+            for name in ending {
+                let mut watch = self.table.watch(&name);
+                while self.is_ending(&name) {
+                    if timeout_at(deadline, watch.changed()).await.is_err() {
+                        return Ok(Some(name));
+                    }
+                }
+            }
+        }
+    }
+
+    fn is_ending(&self, name: &Name) -> bool {
+        let status = self.table.child_status(name);
+        matches!(status, Some((_, ChildStatus::Stopping { moves: false, .. }))) || self.is_clearing(name)
+    }
+
+    /// Beside an older member, an end may never reach all children.
+    fn is_clearing(&self, owner: &Name) -> bool {
+        self.table.forest(|forest| forest.is_clearing(owner)) && self.older_member().is_none()
+    }
+
+    /// Waits until the end of a former owner with this name has reached all its children.
+    async fn wait_until_cleared(&self, owner: &Name, deadline: Instant) -> Result<(), TreeFailure> {
+        let mut watch = self.table.watch(owner);
+        while self.is_clearing(owner) {
+            timeout_at(deadline, watch.changed()).await.map_err(|_| TreeFailure::Clearing)?;
+        }
+        Ok(())
     }
 
     /// The command to start an instance may arrive before its log entry.

@@ -73,6 +73,8 @@ pub(super) struct OverseerRecords {
     lease_end: Arc<AtomicU64>,
     /// True if a handler may be waiting for the lease.
     is_lease_awaited: AtomicBool,
+    /// Wakes the other work that waits for it.
+    lease_returned: tokio::sync::Notify,
     /// True if the newest snapshot has no other node that could take over.
     is_alone: AtomicBool,
     queue_budget: Arc<QueueBudget>,
@@ -105,6 +107,7 @@ impl Overseer {
             restore_pause: RestorePause::default(),
             lease_end,
             is_lease_awaited: AtomicBool::new(false),
+            lease_returned: tokio::sync::Notify::new(),
             is_alone: AtomicBool::new(false),
             queue_budget: Arc::default(),
             crashes: Crashes::default(),
@@ -429,6 +432,16 @@ impl Overseer {
     pub(crate) fn handle_lease_changed(&self) {
         if self.has_lease() && self.0.is_lease_awaited.swap(false, Ordering::SeqCst) {
             self.instances(Instance::is_busy).iter().for_each(|it| it.waiting.lock().wake());
+            self.0.lease_returned.notify_waiters();
+        }
+    }
+
+    /// Waits until the node has a lease. It may have ended again when the caller continues.
+    pub(crate) async fn wait_for_lease(&self) {
+        // This future exists before the lease is read, so it misses no return.
+        let returned = self.0.lease_returned.notified();
+        if !self.has_or_awaits_lease() {
+            returned.await;
         }
     }
 

@@ -14,7 +14,11 @@
 //! The input is the directory as its write quorum (W replicas) holds it, never the uncommitted state of the primary's
 //! worker. A new primary might otherwise assign a number that a node has already received. The rest of this state may
 //! be lost with the primary.
+//!
+//! A start may take minutes, and a node may have many thousands of them. So the pauses between the copies of a command grow,
+//! and a node gets no further copies until it has confirmed the last ones: see `audits`.
 
+mod audits;
 mod given_up_children;
 mod history;
 mod node_selection;
@@ -25,11 +29,11 @@ mod shard_placement;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::audits::Audit;
 use self::given_up_children::GivenUpChildren;
 use self::history::History;
 pub use self::node_selection::{allowed_hosts, fitting_hosts, missing_labels};
@@ -37,9 +41,10 @@ pub(crate) use self::reports::FAILURE_LEN_MAX;
 pub use self::restarts::ChildTrouble;
 use self::shard_placement::SetState;
 use crate::SortedMap;
+use crate::backoff::Backoff;
 use crate::cluster::labels::NodeTraits;
 use crate::ids::{Epoch, Kind, NodeBoot, PartitionId, Version};
-use crate::names::claim::{Child, ChildStatus, FencingToken, Owner, Reason};
+use crate::names::claim::{Child, ChildStatus, FencingToken, Reason};
 use crate::names::directory::{Change, Directory, restarts_without_node};
 use crate::names::name::Name;
 use crate::names::placement_registry::{PlacementError, PlacementRegistry};
@@ -52,8 +57,10 @@ use crate::time::Moment;
 /// Time limits and sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Time without a report after which a command is sent again. Default 200 ms.
-    pub retry_every: Duration,
+    /// Times without a report after which a command is sent again. Default 200 ms to 5 s.
+    pub command_pauses: Backoff,
+    /// Times without an answer after which an audit is sent again. Default 200 ms to 1 s.
+    pub audit_pauses: Backoff,
     /// Pause after a change could not be logged. Default 20 ms. The log may reject changes immediately and repeatedly
     /// while the primary waits for its lease.
     pub commit_retry_after: Duration,
@@ -72,7 +79,8 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            retry_every: Duration::from_millis(200),
+            command_pauses: Backoff::new(Duration::from_millis(200), Duration::from_secs(5)),
+            audit_pauses: Backoff::new(Duration::from_millis(200), Duration::from_secs(1)),
             commit_retry_after: Duration::from_millis(20),
             local_restarts: 2,
             batch_commands_max: 1024,
@@ -134,21 +142,12 @@ struct Task {
     since: Moment,
     /// Time of the next action.
     due: Moment,
+    /// Number of times that the command of this stage was sent.
+    sent_count: u32,
     /// True while a change is on its way to the log.
     has_pending_change: bool,
     /// True if no node could be selected. The next attempt follows when the task is due, or when the members change.
     is_unplaced: bool,
-}
-
-/// Progress of the audit of a node.
-#[derive(Clone, Debug)]
-struct Audit {
-    /// Time of the next request.
-    due: Moment,
-    /// Last name of the request that the node has not answered yet.
-    requested_through: Option<Name>,
-    /// Last name that the node has answered.
-    audited_through: Option<Name>,
 }
 
 /// State machine of a directory's primary for running children.
@@ -278,7 +277,9 @@ impl StartCommands {
                 let waiting: Vec<Name> = directory.waiting().cloned().collect();
                 waiting.iter().for_each(|name| self.update_task(now, directory, name));
             }
-            Change::Claimed { holder, .. } => self.schedule_audit(now, &holder.node),
+            Change::Claimed { holder, .. } => {
+                self.schedule_audit(now, &holder.node);
+            }
             Change::MetaPut { key, value } => {
                 // A child that has waited for its siblings may start.
                 if let Some(Record { name, .. }) = Record::decode(key, value)
@@ -389,7 +390,7 @@ impl StartCommands {
         self.audit(now, directory, &mut batches);
         effects.extend(self.send_batches(batches));
         let next =
-            self.due.first().map(|(due, _)| *due).into_iter().chain(self.audits.values().map(|it| it.due));
+            self.due.first().map(|(due, _)| *due).into_iter().chain(self.audits.values().map(Audit::next_at));
         let next = next.chain([self.paused_until]).chain(self.next_check_of_sets());
         let next = next.filter(|due| *due > now && *due < Moment::MAX);
         effects.extend(next.min().map(Effect::WakeAt));
@@ -401,6 +402,7 @@ impl StartCommands {
         self.due.first().is_none_or(|(due, _)| *due == Moment::MAX)
             && self.paused_until <= now
             && self.next_check_of_sets().is_none()
+            && !self.audits.values().any(Audit::holds_commands)
     }
 
     /// Removes nodes that are no longer members, which frees their names.
@@ -510,7 +512,8 @@ impl StartCommands {
         let serves = child.status.node().is_some_and(|node| self.serves(node));
         let is_left_to_set =
             child.status == ChildStatus::Waiting && self.leave_to_set(now, directory, name, &child.spec);
-        let mut next = Task { due: now + self.config.retry_every, is_unplaced: false, ..task };
+        let pause = self.config.command_pauses.after(task.sent_count.saturating_add(1));
+        let mut next = Task { due: now + pause, is_unplaced: false, ..task };
         match &child.status {
             ChildStatus::Waiting if directory.tree_record(name).is_some_and(|it| it.phase.delays_start()) => {
                 next.due = Moment::MAX;
@@ -527,17 +530,24 @@ impl StartCommands {
                     self.changed_troubles.insert(name.clone());
                 }
             },
+            ChildStatus::Starting { node } | ChildStatus::Stopping { node, .. }
+                if serves && task.sent_count > 0 && !self.admit_repetition(now, node, name) =>
+            {
+                next.due = Moment::MAX;
+            }
             ChildStatus::Starting { node } if serves && !self.lacks_labels(node, &child.spec) => {
                 let spec = child.spec.clone();
                 let handed = child.handed.clone();
                 let command = ChildCommand::Start { name: name.clone(), number, spec, handed };
                 batches.entry(node.clone()).or_default().push(command);
+                next.sent_count += 1;
             }
             ChildStatus::Stopping { node, moves } if serves => {
                 // A child that its tree restarts hands nothing over.
                 let moves = *moves && directory.tree_failure(name).is_none();
                 let command = ChildCommand::Stop { name: name.clone(), number, moves };
                 batches.entry(node.clone()).or_default().push(command);
+                next.sent_count += 1;
             }
             // The node was removed or lacks a label, and the change that follows from it is on its way to the log.
             ChildStatus::Starting { .. } | ChildStatus::Stopping { .. } => {}
@@ -577,69 +587,6 @@ impl StartCommands {
         self.tasks.get(name).is_none_or(|task| task.is_unplaced)
     }
 
-    /// Asks nodes which of their names and children they still have, a limited number of names at a time.
-    fn audit(
-        &mut self,
-        now: Moment,
-        directory: &Directory,
-        batches: &mut SortedMap<NodeBoot, Vec<ChildCommand>>,
-    ) {
-        self.audits.retain(|node, _| directory.count_on(node) > 0);
-        let due = self.audits.iter().filter(|(_, audit)| audit.due <= now).map(|(node, _)| node.clone());
-        for node in due.collect::<Vec<_>>() {
-            if !self.serves(&node) {
-                continue;
-            }
-            let Some(audit) = self.audits.get_mut(&node) else { continue };
-            let from =
-                audit.audited_through.as_ref().map_or(Bound::Unbounded, |done| Bound::Excluded(done.clone()));
-
-            let mut running = Vec::new();
-            let mut held = Vec::new();
-            let mut last = None;
-            for name in directory.on_node_from(&node, from).take(self.config.batch_commands_max.max(1)) {
-                last = Some(name.clone());
-                let Some(claim) = directory.get(name) else { continue };
-                match (&claim.owner, claim.holder()) {
-                    (Owner::Child(_), Some(_)) => running.push((name.clone(), claim.number)),
-                    (Owner::Actor(holder), _) => held.push((name.clone(), holder.actor)),
-                    (Owner::Child(_), None) => {}
-                }
-            }
-
-            audit.requested_through = last;
-            audit.due = now + self.config.retry_every;
-            batches.entry(node).or_default().push(ChildCommand::Audit { running, registered: held });
-        }
-    }
-
-    /// A node answered an audit request. The audit continues with the next names, or pauses after the last one.
-    fn handle_audited(&mut self, now: Moment, directory: &Directory, node: &NodeBoot) {
-        let every = self.config.audit_every;
-        let Some(audit) = self.audits.get_mut(node) else { return };
-        audit.audited_through = audit.requested_through.take();
-        let from = audit.audited_through.clone().map(Bound::Excluded);
-        let more = from.is_some_and(|from| directory.on_node_from(node, from).next().is_some());
-        audit.due = if more { now } else { now + every };
-        if !more {
-            audit.audited_through = None;
-        }
-    }
-
-    fn audit_all(&mut self, now: Moment, directory: &Directory) {
-        let audit = |node: &NodeBoot| {
-            (node.clone(), Audit { due: now, requested_through: None, audited_through: None })
-        };
-        self.audits = directory.nodes().map(audit).collect();
-    }
-
-    fn schedule_audit(&mut self, now: Moment, node: &NodeBoot) {
-        if !self.audits.contains_key(node) {
-            let due = now + self.config.audit_every;
-            self.audits.insert(node.clone(), Audit { due, requested_through: None, audited_through: None });
-        }
-    }
-
     fn send_batches(&mut self, batches: SortedMap<NodeBoot, Vec<ChildCommand>>) -> Vec<Effect> {
         let mut effects = Vec::new();
         for (to, mut commands) in batches {
@@ -676,7 +623,8 @@ impl StartCommands {
             ChildStatus::Starting { .. } | ChildStatus::Stopping { .. } => now,
             ChildStatus::Running { .. } => return self.drop_task(name),
         };
-        self.put_task(name, Task { since: now, due, has_pending_change: false, is_unplaced: false });
+        let task = Task { since: now, due, sent_count: 0, has_pending_change: false, is_unplaced: false };
+        self.put_task(name, task);
     }
 }
 

@@ -255,6 +255,9 @@ pub struct InstanceId {
 /// Maximum number of instances on one node.
 pub const INSTANCES_MAX: usize = 1 << 20;
 
+/// Most ticks between two copies of a report.
+const REPORT_PAUSE_MAX: u32 = 8;
+
 #[derive(Clone, Debug)]
 struct Instance {
     name: Name,
@@ -280,6 +283,8 @@ enum State {
 #[derive(Clone, Debug, Default)]
 pub struct RunningChildren {
     instances: SortedMap<InstanceId, Instance>,
+    /// The instances that have ended, each with the number of ticks since then. A tick removes those that are acknowledged.
+    ended: SortedMap<InstanceId, u32>,
     /// Instances that keep running without a directory, by name.
     orphans: SortedMap<Name, Orphan>,
     last_orphan: u64,
@@ -497,17 +502,23 @@ impl RunningChildren {
         }
         if let Some(instance) = self.instances.get_mut(&id) {
             instance.state = State::Ended(report.clone());
+            self.ended.insert(id, 0);
         }
         vec![Effect::Report { directory: id.directory, report }]
     }
 
-    /// Repeats all reports that a directory has not acknowledged.
-    pub fn handle_tick(&self) -> Vec<Effect> {
-        let repeat = |(id, instance): (&InstanceId, &Instance)| match &instance.state {
-            State::Ended(report) => Some(Effect::Report { directory: id.directory, report: report.clone() }),
-            State::Starting { .. } | State::Running { .. } | State::Stopping => None,
-        };
-        self.instances.iter().filter_map(repeat).collect()
+    /// Repeats the reports that a directory has not acknowledged, with pauses that double.
+    pub fn handle_tick(&mut self) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        self.ended.retain(|id, ticks| {
+            let Some(State::Ended(report)) = self.instances.get(id).map(|it| &it.state) else { return false };
+            *ticks = ticks.wrapping_add(1);
+            if ticks.is_power_of_two() || ticks.is_multiple_of(REPORT_PAUSE_MAX) {
+                effects.push(Effect::Report { directory: id.directory, report: report.clone() });
+            }
+            true
+        });
+        effects
     }
 
     /// Ids of all instances that run, start or end.

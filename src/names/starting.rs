@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_actors::names::NameFailure;
+use tumen_core::backoff::Backoff;
 use tumen_core::names::directory::Refused;
 use tumen_core::names::{ChildStatus, Name, Owner, Specification};
 
@@ -13,6 +14,9 @@ use super::{Child, ChildRef, ChildSpec};
 use crate::audit;
 use crate::error::{Error, Result};
 use crate::node::Node;
+
+/// Pauses between the requests for a name that is taken, or that a child is about to give up.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
 
 impl Node {
     /// Prefer [`Self::spawn_child`], which does the same and returns a reference with the child's methods.
@@ -53,6 +57,7 @@ impl Node {
 
     pub(super) async fn get_or_start(&self, name: &Name, spec: Specification, value: Bytes) -> Result<()> {
         let deadline = Instant::now() + self.config().start_deadline;
+        let mut pause = PAUSES.first;
         loop {
             let spec = match self.name_client().child_info(name).filter(|child| child.spec.kind == spec.kind)
             {
@@ -79,7 +84,8 @@ impl Node {
             }
 
             // Another node was faster, and this one learns of it in a moment.
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            tokio::time::sleep(pause).await;
+            pause = PAUSES.next(pause);
         }
     }
 

@@ -16,6 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_core::backoff::Backoff;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::split_id;
@@ -32,8 +33,8 @@ use crate::message::{decode, encode};
 /// Number of requests without a line that may wait at primaries. They count toward the limit of calls under way. Further
 /// readers ask again after a pause.
 const WAITING_MAX: usize = 4096;
-/// Pause after a request that failed, or that couldn't wait.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Pauses after requests that failed. The first also follows one that couldn't wait.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
 /// Time without an answer after which a reader gets an error.
 const SILENT_MAX: Duration = Duration::from_secs(30);
 
@@ -122,6 +123,7 @@ impl EventRequests {
     /// Repeats a request until it is answered.
     async fn next_page(&self, id: &str, after: Option<EventId>) -> Result<Arc<EventPage>> {
         let mut begun = Instant::now();
+        let mut pause = PAUSES.first;
         loop {
             let page = match after {
                 Some(after) => self.shared_request(id, after).await,
@@ -132,14 +134,20 @@ impl EventRequests {
             };
             match page {
                 Ok(Some(page)) => return Ok(page),
-                Ok(None) => begun = Instant::now(),
+                Ok(None) => {
+                    begun = Instant::now();
+                    pause = PAUSES.first;
+                }
                 Err(why) if begun.elapsed() >= SILENT_MAX => {
                     self.partitions.check_served(|| {
                         self.partitions.partition_of(split_id(id).unwrap_or_default().1.as_bytes())
                     })?;
                     return Err(why.into());
                 }
-                Err(_) => sleep(PAUSE).await,
+                Err(_) => {
+                    sleep(pause).await;
+                    pause = PAUSES.next(pause);
+                }
             }
         }
     }
@@ -175,7 +183,7 @@ impl EventRequests {
         let options = CallOptions { within: REQUEST_WITHIN, ..CallOptions::default() };
         let page = Box::pin(self.request_events(&watch, options)).await?;
         if !watch.waits && page.events.is_empty() {
-            sleep(PAUSE).await;
+            sleep(PAUSES.first).await;
         }
         Ok(Some(page))
     }

@@ -17,7 +17,7 @@ use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::task::boxed_in_place;
 use tumen_actors::trace::{self, Step};
 use tumen_actors::transport::Deadline;
-use tumen_core::call_chain::child_label;
+use tumen_core::call_chain::{CallChain, child_label};
 use tumen_core::compat::spec::Spec;
 use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Specification, shards};
 use tumen_core::partitions::request::{CallError, MessageId, PublicCallError, Reply};
@@ -236,9 +236,9 @@ impl NameClient {
                 Some(target) => self.shards.find_for_call(to.name, target, &mut options.within).await?,
                 None => None,
             };
-            let (id, body) = self.with_call_chain(shard.as_ref().unwrap_or(to.name), id, body)?;
+            let callers = callers_of(shard.as_ref().unwrap_or(to.name))?;
             changes::add_call(options.is_repeatable());
-            let result = match self.names().call_to(to, id, body, options).await {
+            let result = match self.names().call_for(callers, to, id, body, options).await {
                 Ok(Ok(body)) => Ok(Ok(body)),
                 Ok(Err(failure)) => self.explain(to, failure),
                 Err(NameFailure::Call(failure)) => self.explain(to, failure.into()),
@@ -326,19 +326,6 @@ impl NameClient {
         // The troubles of a former instance are reported for a while. They sort before those that prevent a start.
         let (trouble, case) = cases.max_by_key(|(trouble, _)| *trouble)?;
         Some((trouble, case.detail.clone()))
-    }
-
-    /// Rejects a call to a child that waits for it. Any other call from a handler gets its chain, if there is room for it.
-    fn with_call_chain(&self, name: &Name, id: MessageId, body: Bytes) -> Result<(MessageId, Bytes)> {
-        let mut callers = call_chain::current();
-        if callers.is_empty() {
-            return Ok((id, body));
-        }
-        callers.check(&child_label(name))?;
-        if changes::has_any() == Some(true) {
-            callers.set_begun();
-        }
-        Ok(self.runtime().router().with_chain(&callers, id, body))
     }
 
     pub(crate) fn cast<M: Message>(&self, to: Recipient<'_>, message: M) -> Result<()> {
@@ -447,6 +434,16 @@ fn call_error(failure: NameFailure) -> Error {
 pub(super) fn registration(name: Name, found: NameHolder) -> Registration {
     let NameHolder { fence, holder, kind, value, .. } = found;
     Registration { name, fence, node: holder.node, actor: holder.actor, kind, value }
+}
+
+/// Returns the chain for a call to this child, or rejects the call if the child waits for it.
+fn callers_of(name: &Name) -> Result<CallChain> {
+    let mut callers = call_chain::current();
+    callers.check_child(name)?;
+    if !callers.is_empty() && changes::has_any() == Some(true) {
+        callers.set_begun();
+    }
+    Ok(callers)
 }
 
 #[cfg(test)]

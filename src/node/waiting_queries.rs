@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
+use tumen_core::backoff::Backoff;
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding;
@@ -15,8 +16,8 @@ use super::lines::{Lines, Progress};
 use super::partition_client::{PartitionClient, is_transient};
 use crate::error::{Error, Result};
 
-/// Pause after a request that failed.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Pauses after requests that failed.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
 
 /// The part of a node that runs queries with `#[waits]`.
 pub(crate) struct WaitingQueries {
@@ -52,6 +53,7 @@ impl WaitingQueries {
     }
 
     async fn ask_until_answered(&self, question: &Question, progress: &mut Progress) -> Result<Reply> {
+        let mut pause = PAUSES.first;
         loop {
             let older = self.partitions.snapshot().map(|snapshot| snapshot.members_without(Feature::Waits));
             if let Some(older) = older.filter(|older| !older.is_empty()) {
@@ -60,14 +62,15 @@ impl WaitingQueries {
 
             match self.lines.ask(question, progress).await {
                 Ok(Some(reply)) => return Ok(Ok(reply)),
-                Ok(None) => {}
+                Ok(None) => pause = PAUSES.first,
                 // As for any call, a refusal is quick. A wait that has begun outlasts it.
                 Err(refusal @ (CallError::Overloaded | CallError::NoQuorum)) if !progress.was_parked => {
                     return Ok(Err(refusal));
                 }
                 Err(failure) if is_transient(&failure) => {
                     progress.failure = Some(failure);
-                    sleep(PAUSE).await;
+                    sleep(pause).await;
+                    pause = PAUSES.next(pause);
                 }
                 Err(failure) => return Ok(Err(failure)),
             }

@@ -20,8 +20,10 @@ const ORDER_WAIT_MAX: Duration = Duration::from_millis(100);
 pub(super) const CASTS_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Pauses between messages to an instance that has rejected one.
 const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
-/// Interval at which the queue is checked even without a notification.
+/// Interval at which a queue checks its holder's pauses and the record of its set, which send no notification.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// The longest sleep of any other queue. Its casts have no deadline.
+const SLEEP_MAX: Duration = Duration::from_secs(3600);
 /// Shortest time between two comparisons of a shard's queue with the record of its set.
 const REVIEW_EVERY: Duration = Duration::from_millis(10);
 /// Number of messages after which other tasks may run.
@@ -111,20 +113,21 @@ pub(super) async fn run_queue(messenger: Messenger, queue: Arc<NameQueue>) {
                     tokio::task::yield_now().await;
                 }
             }
-            (NextAction::Wait | NextAction::Send(..), _) => {
+            (NextAction::Wait | NextAction::Send(..), holder) => {
                 let (due, in_flight) = queue.progress();
                 if instance.is_some() && in_flight > 0 && blocked.is_none_or(|(_, known)| known != in_flight)
                 {
                     blocked = Some((now, in_flight));
                 }
 
-                let due = due.map(|due| now + clock.until(due).min(CHECK_EVERY));
+                let longest = if holder.is_some() || queue.set.is_some() { CHECK_EVERY } else { SLEEP_MAX };
+                let due = due.map(|due| now + clock.until(due).min(longest));
                 let settled = blocked.map(|(since, _)| since + ORDER_WAIT_MAX);
                 let wake_times = [due, settled, postponed_review, Some(retry_at)]
                     .into_iter()
                     .flatten()
                     .filter(|at| *at > now);
-                let wake_at = wake_times.min().unwrap_or(now + CHECK_EVERY).min(now + CHECK_EVERY);
+                let wake_at = wake_times.min().unwrap_or(now + longest).min(now + longest);
 
                 tokio::select! {
                     biased;

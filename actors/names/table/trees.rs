@@ -8,6 +8,7 @@ use tumen_core::names::tree::{self, Entry, Forest, NoteEntry, Record, Stage};
 use tumen_core::names::{Meta, Name, directories, schedules};
 use tumen_core::sorting::SharedSort;
 
+use super::watchers::Watchers;
 use super::{NameEntry, NameTable, ShardState, Step};
 use crate::watch;
 
@@ -20,7 +21,7 @@ pub(super) struct TreeIndex {
 
 impl TreeIndex {
     /// Follows a step. The shard has its claims already, but not its metadata.
-    pub(super) fn handle_step(&self, shard: &ShardState, step: &Step) {
+    pub(super) fn handle_step(&self, shard: &ShardState, step: &Step, watchers: &Watchers) {
         let is_indexed = |key| tree::is_key(key) || Register::of(key).is_some();
         if shard.tree_meta().next().is_none() && !step.meta.iter().any(|(key, _)| is_indexed(key)) {
             return;
@@ -30,9 +31,9 @@ impl TreeIndex {
                 // A step may change a key twice.
                 let last = step.meta.iter().rfind(|(other, _)| other == key).and_then(|(_, it)| it.as_ref());
                 if let Some(meta) = last {
-                    shard.index(forest, key, meta);
+                    shard.index(forest, key, meta, watchers);
                 } else if let Some(former) = shard.meta.get(key) {
-                    unindex(forest, key, former);
+                    unindex(forest, key, former, watchers);
                 }
             }
             for (name, _) in &step.claims {
@@ -42,12 +43,17 @@ impl TreeIndex {
     }
 
     /// Follows a replacement of the shard's contents, which readers of the forest see as one change.
-    pub(super) fn replace<T>(&self, shard: &mut ShardState, replace: impl FnOnce(&mut ShardState) -> T) -> T {
+    pub(super) fn replace<T>(
+        &self,
+        shard: &mut ShardState,
+        watchers: &Watchers,
+        replace: impl FnOnce(&mut ShardState) -> T,
+    ) -> T {
         let former: Vec<_> = shard.tree_meta().map(|(key, meta)| (key.clone(), meta.clone())).collect();
         let result = replace(shard);
         self.update(|forest| {
-            former.iter().for_each(|(key, meta)| unindex(forest, key, meta));
-            shard.tree_meta().for_each(|(key, meta)| shard.index(forest, key, meta));
+            former.iter().for_each(|(key, meta)| unindex(forest, key, meta, watchers));
+            shard.tree_meta().for_each(|(key, meta)| shard.index(forest, key, meta, watchers));
         });
         result
     }
@@ -61,10 +67,12 @@ impl TreeIndex {
     }
 }
 
-fn unindex(forest: &mut Forest, key: &Name, meta: &Meta) {
+fn unindex(forest: &mut Forest, key: &Name, meta: &Meta, watchers: &Watchers) {
     if let Some((register, note)) = Note::decode(key, &meta.value) {
+        watchers.wake(&note.child);
         forest.remove_note(register, &note.child);
     } else if let Some(record) = Record::decode(key, &meta.value) {
+        watchers.wake(&record.name);
         forest.remove(&record.name);
     }
 }
@@ -81,11 +89,13 @@ impl ShardState {
             .take_while(move |(key, _)| key.as_bytes().starts_with(prefix.as_bytes()))
     }
 
-    fn index(&self, forest: &mut Forest, key: &Name, meta: &Meta) {
+    fn index(&self, forest: &mut Forest, key: &Name, meta: &Meta, watchers: &Watchers) {
         let version = meta.number;
         if let Some((register, note)) = Note::decode(key, &meta.value) {
+            watchers.wake(&note.child);
             forest.insert_note(register, NoteEntry { stage: self.stage_of(&note.child), version, note });
         } else if let Some(record) = Record::decode(key, &meta.value) {
+            watchers.wake(&record.name);
             forest.insert(Entry { stage: self.stage_of(&record.name), version, record });
         }
     }

@@ -1,5 +1,7 @@
 //! Callers that wait for one name. An event wakes only the callers that watch its name. So the cost of starting a child
 //! doesn't grow with the number of concurrent starts.
+//!
+//! Everything that the table knows about a name wakes them, so none has to poll: its claim, its place in a tree, and the members.
 
 use std::sync::Arc;
 
@@ -29,7 +31,14 @@ struct Ends {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Watchers(Arc<DashMap<Name, Watched, foldhash::fast::RandomState>>);
+pub(super) struct Watchers(Arc<Channels>);
+
+#[derive(Default)]
+struct Channels {
+    by_name: DashMap<Name, Watched, foldhash::fast::RandomState>,
+    /// For changes that concern all names. Unlike a pass over the map, it wakes the callers in a fixed order.
+    of_all: watch::Sender<()>,
+}
 
 #[derive(Default)]
 struct Watched {
@@ -42,20 +51,33 @@ pub(in crate::names) struct NameWatch {
     watchers: Watchers,
     name: Name,
     ends: watch::Receiver<Ends>,
+    of_all: watch::Receiver<()>,
 }
 
 impl Watchers {
     pub(super) fn watch(&self, name: &Name) -> NameWatch {
-        let mut watched = self.0.entry(name.clone()).or_default();
+        let mut watched = self.0.by_name.entry(name.clone()).or_default();
         watched.count += 1;
-        NameWatch { watchers: self.clone(), name: name.clone(), ends: watched.ends.subscribe() }
+        let ends = watched.ends.subscribe();
+        NameWatch { watchers: self.clone(), name: name.clone(), ends, of_all: self.0.of_all.subscribe() }
+    }
+
+    /// Something about this name has changed, with or without an event.
+    pub(super) fn wake(&self, name: &Name) {
+        if let Some(watched) = self.0.by_name.get(name) {
+            watched.ends.send_modify(|_| {});
+        }
+    }
+
+    pub(super) fn wake_all(&self) {
+        self.0.of_all.send_replace(());
     }
 
     pub(super) fn handle_event(&self, event: &DirectoryEvent) {
         let (DirectoryEvent::Registered { name, .. }
         | DirectoryEvent::Updated { name, .. }
         | DirectoryEvent::Unregistered { name, .. }) = event;
-        let Some(watched) = self.0.get(name) else { return };
+        let Some(watched) = self.0.by_name.get(name) else { return };
         watched.ends.send_modify(|ends| {
             let DirectoryEvent::Unregistered { number, holder, reason, will_restart, .. } = event else {
                 return;
@@ -75,10 +97,14 @@ impl Watchers {
 }
 
 impl NameWatch {
-    /// Waits for an event about the name since the last call.
+    /// Waits for a change of the name or of the members since the last call.
     pub(in crate::names) async fn changed(&mut self) {
-        // The sender lives as long as this subscription.
-        let _ = self.ends.changed().await;
+        // The senders live as long as this subscription.
+        tokio::select! {
+            biased;
+            _ = self.ends.changed() => {}
+            _ = self.of_all.changed() => {}
+        }
     }
 
     /// Returns why a claim with at least this number has ended for good.
@@ -104,7 +130,7 @@ impl NameWatch {
 
 impl Drop for NameWatch {
     fn drop(&mut self) {
-        self.watchers.0.remove_if_mut(&self.name, |_, watched| {
+        self.watchers.0.by_name.remove_if_mut(&self.name, |_, watched| {
             watched.count -= 1;
             watched.count == 0
         });
@@ -140,6 +166,6 @@ mod tests {
         assert_eq!(second.exit_reason(Some(number)), Some(Reason::Ignored));
         assert_eq!(second.exit_reason(Some(FencingToken(4))), None, "an earlier child's end");
         drop((second, other));
-        assert!(watchers.0.is_empty());
+        assert!(watchers.0.by_name.is_empty());
     }
 }

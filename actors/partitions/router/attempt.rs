@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
-use tumen_core::call_chain::{CallChain, worker_label};
+use tumen_core::call_chain::CallChain;
 use tumen_core::call_header::{CallHeader, WITH_HEADER};
 use tumen_core::compat::call_header as old_header;
 use tumen_core::ids::{GroupId, NodeName, Version};
@@ -115,7 +115,7 @@ impl Router {
         }
         let kinds = &self.shared.kinds.users;
         let kind = kinds.index_for(header.message).and_then(|at| kinds.iter().nth(at));
-        kind.map_or(Ok(()), |kind| callers.check(&worker_label(&kind.name, header.fence.partition)))
+        kind.map_or(Ok(()), |kind| callers.check_worker(&kind.name, header.fence.partition))
     }
 
     fn send_local(

@@ -1,4 +1,5 @@
 mod commit_failures;
+mod repetitions;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -94,6 +94,8 @@ fn an_instance_that_is_stopped_while_it_starts_ends_as_soon_as_it_runs() {
     assert_eq!(children.handle_ended(id(1), Exit::Normal, handed), std::slice::from_ref(&ended));
     // The report is repeated until it is acknowledged.
     assert_eq!(children.handle_tick(), [ended]);
+    let repeating: Vec<u32> = (2..=32).filter(|_| !children.handle_tick().is_empty()).collect();
+    assert_eq!(repeating, [2, 4, 8, 16, 24, 32]);
     assert_eq!(
         send(&mut children, batch(1, 3, 1, vec![ChildCommand::Acknowledge { number: FencingToken(1) }])),
         []

@@ -216,6 +216,11 @@ impl Forest {
         self.notes.ended().contains_key(owner)
     }
 
+    /// Returns the owners whose ends have not reached all their children yet.
+    pub fn clearing(&self) -> Vec<Name> {
+        self.notes.ended().keys().cloned().collect()
+    }
+
     /// Returns whether a child is suspended, or is about to be.
     pub fn is_suspended(&self, name: &Name) -> bool {
         self.notes.suspended(name).is_some()

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_core::backoff::Backoff;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::effects::{EMIT, Emission, STARTER_DELETED};
 use tumen_core::entities::handlers::condition::Condition;
@@ -23,8 +24,8 @@ use crate::methods::advice::Emits;
 
 /// Deadline of one call. It outlasts a move or a failover, because an error would cost the whole attempt.
 const EMIT_WITHIN: Duration = Duration::from_secs(30);
-/// Pause after a call that has changed nothing.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Pauses after calls that have changed nothing.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// An [`EffectContext`] that knows its entity, and so can [emit](Self::emit) its events.
 pub struct EffectContextOf<E> {
@@ -109,6 +110,7 @@ impl EffectContext {
 
         let router = self.node_handle().runtime().router();
         let options = CallOptions { within: EMIT_WITHIN, ..CallOptions::default() };
+        let mut pause = PAUSES.first;
         // The time limit of the attempt ends this loop.
         loop {
             match router.call(self.key.as_bytes(), CALL, body.clone(), options).await {
@@ -121,7 +123,8 @@ impl EffectContext {
                 }
                 Err(why) => return Err(Error::from(why)),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(pause).await;
+            pause = PAUSES.next(pause);
         }
     }
 }

@@ -89,6 +89,7 @@ pub(super) async fn restore(
                 .iter()
                 .try_for_each(|record| check_mapping(node, record))
                 .map_err(|why| without_records(why.into()))?;
+            wait_for_ending_children(node, existing).await.map_err(|why| without_records(why.into()))?;
             write_each(records, |record| restore_meta(node, record, existing)).await
         }
         Subject::Children => {
@@ -99,6 +100,7 @@ pub(super) async fn restore(
                 }
             }
             records.retain(|record| selection.has_name(&record.name.0));
+            wait_for_ending_children(node, existing).await.map_err(|why| without_records(why.into()))?;
             write_each(records, |record| restore_child(node, record, existing)).await
         }
         Subject::Names | Subject::Keys | Subject::Worker(..) | Subject::Messages(..) => Err(without_records(
@@ -239,6 +241,20 @@ async fn restore_meta(
         node.names().put_meta(&key, value, node.config().call_deadline).await?;
     }
     Ok((text_of(key.as_bytes()), present, written))
+}
+
+/// A child that was terminated before the restore deletes its state, and those below it, only when it has stopped.
+async fn wait_for_ending_children(node: &Node, existing: Existing) -> Result<()> {
+    if existing == Existing::Count {
+        return Ok(());
+    }
+    match node.names().trees().wait_for_all_ends(node.config().start_deadline).await? {
+        None => Ok(()),
+        Some(child) => Err(Error::NotRunning(format!(
+            "the child {child} is still ending, and could delete restored state; these records were not written; repeat the \
+             restore when it has ended"
+        ))),
+    }
 }
 
 /// Refuses a set whose saved states would reach shards that own other keys.
