@@ -313,6 +313,57 @@ async fn a_backup_has_kept_state_with_its_owners() {
     assert_eq!(add(&cluster, "0/inner").await, [2, 2]);
 }
 
+/// Owns one such child less deep, and takes its time to stop.
+struct Lingering;
+
+#[tumen::child("lingering")]
+impl Lingering {
+    async fn start(depth: u8, cx: &mut ChildContext<Self>) -> Result<Self> {
+        if depth > 0 {
+            cx.start_child::<Self>(format!("level-{}", depth - 1), depth - 1).await?;
+        }
+        Ok(Self)
+    }
+
+    async fn add(&mut self, cx: &mut ChildContext<Self>) -> Result<u64> {
+        let count = cx.saved::<u64>()?.unwrap_or(0) + 1;
+        cx.save(&count).await?;
+        Ok(count)
+    }
+
+    async fn on_stop(&mut self) {
+        sleep(2 * SECOND).await;
+    }
+}
+
+#[tokio::test]
+async fn a_tree_that_is_still_ending_deletes_no_restored_state() {
+    // At each of these times another level is in its hook.
+    for delay in [1, 3, 5] {
+        let cluster = TestCluster::new(3).seed(6).start(|node| setup(node).register::<Lingering>()).await;
+        let node = cluster.node(0);
+        let add_to_all = async || {
+            let mut counts = Vec::new();
+            for depth in 0..3 {
+                counts.push(node.child::<Lingering>(format!("level-{depth}")).add().await.unwrap());
+            }
+            counts
+        };
+        node.start_child::<Lingering>("level-2", 2).await.unwrap();
+        assert_eq!(add_to_all().await, [1; 3]);
+        let backup = Backup::take(&cluster).await;
+
+        let restore = async {
+            sleep(delay * SECOND).await;
+            backup.restore(&cluster).await;
+        };
+        // The termination may time out, or find the restored tree.
+        let _ = tokio::join!(node.terminate_child("level-2"), restore);
+        sleep(10 * SECOND).await;
+        assert_eq!(add_to_all().await, [2; 3], "after {delay} s");
+    }
+}
+
 #[tokio::test]
 async fn the_arbiters_copy_has_kept_state_but_none_below_a_temporary_owner() {
     let cluster = TestCluster::new(1).seed(7).arbiter().start(with_set).await;

@@ -8,6 +8,7 @@
 mod common;
 
 mod admin;
+mod allocations;
 mod answers;
 mod arbiter;
 mod arbiter_settings;
@@ -17,6 +18,7 @@ mod children_on_demand;
 #[allow(dead_code, reason = "the program `slow` uses the rest")]
 mod clients;
 mod collections;
+mod costs;
 mod crowds;
 mod cycles;
 mod deadlines;
@@ -36,6 +38,7 @@ mod http_lookups;
 mod http_schemas;
 mod identities;
 mod indexes;
+mod kept_decoded;
 mod kept_state;
 mod later_replies;
 mod lease_interfaces;

@@ -1,5 +1,7 @@
 //! Data far beyond memory. `TUMEN_LARGE_MB` (default 5000) is the amount that the nodes store under a cap of 500 MB.
 
+use std::io::{ErrorKind, Read};
+use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -253,18 +255,32 @@ fn overwrites_and_deletions_leave_little_memory_and_disk() {
     assert_eq!([overwritten, deleted], [true; 2]);
 }
 
-/// The medians of the time from a follower's kill to a write of its key, and from its start until all nodes serve.
+/// Kills a node, and returns the time at which its sockets closed. The system first frees the process's memory, which takes
+/// longer with more of it, and until then no other node can know.
+fn kill_until_closed(cluster: &mut Cluster, victim: usize) -> Instant {
+    let mut connection = TcpStream::connect(&cluster.node(victim).http).unwrap();
+    connection.set_read_timeout(Some(PATIENCE)).unwrap();
+    let closing = thread::spawn(move || {
+        let read = connection.read(&mut [0]).map_err(|error| error.kind());
+        assert!(matches!(read, Ok(0) | Err(ErrorKind::ConnectionReset)), "{read:?}");
+        Instant::now()
+    });
+    cluster.kill9(victim);
+    closing.join().unwrap()
+}
+
+/// The medians of the time from the end of a follower's sockets to a write of its key, and from its start until all nodes serve.
 fn failover_and_restart(count: usize) -> [Duration; 2] {
     let mut cluster = fresh_cluster();
     Clients::of(&cluster).fill(count, LEN);
     let mut failovers = Vec::new();
     let mut restarts = Vec::new();
-    for round in 0..5 {
+    // The first few restarts also read the logs of the fill. The median is to show the cost of the stored data.
+    for round in 0..11 {
         wait_for_copies(&cluster);
         let victim = (cluster.leader(0) + 1 + round % 2) % 3;
         let key = cluster.key_of(victim);
-        let begun = Instant::now();
-        cluster.kill9(victim);
+        let begun = kill_until_closed(&mut cluster, victim);
         cluster.put((victim + 1) % 3, &key, "written");
         failovers.push(begun.elapsed());
         let begun = Instant::now();
