@@ -3,10 +3,18 @@
 use kameo::actor::Spawn;
 use serde::{Deserialize, Serialize};
 
+use crate::BYTES_LEN;
+
 /// A reference to such an actor.
 pub(crate) trait Adder: Clone + Send + Sync + 'static {
     /// Returns the new sum.
     fn call_add(&self, amount: u64) -> impl Future<Output = u64> + Send;
+}
+
+/// An actor that also takes bytes.
+pub(crate) trait BytesAdder: Adder {
+    /// Adds 1 if all bytes have arrived, and returns the new sum.
+    fn call_with_bytes(&self, bytes: Vec<u8>) -> impl Future<Output = u64> + Send;
 }
 
 /// An entity takes no casts.
@@ -22,6 +30,16 @@ impl InWorker {
     fn add(&mut self, amount: u64) -> u64 {
         self.0 += amount;
         self.0
+    }
+
+    fn add_bytes(&mut self, bytes: Vec<u8>) -> u64 {
+        self.add((bytes.len() == BYTES_LEN).into())
+    }
+}
+
+impl BytesAdder for tumen::WorkerRef<InWorker> {
+    async fn call_with_bytes(&self, bytes: Vec<u8>) -> u64 {
+        self.add_bytes(bytes).await.expect("the actor runs")
     }
 }
 
@@ -69,6 +87,16 @@ impl InChild {
         self.0 += amount;
         self.0
     }
+
+    fn add_bytes(&mut self, bytes: Vec<u8>) -> u64 {
+        self.add((bytes.len() == BYTES_LEN).into())
+    }
+}
+
+impl BytesAdder for tumen::ChildClient<InChild> {
+    async fn call_with_bytes(&self, bytes: Vec<u8>) -> u64 {
+        self.add_bytes(bytes).await.expect("the actor runs")
+    }
 }
 
 impl Adder for tumen::ChildClient<InChild> {
@@ -92,6 +120,16 @@ impl InEntity {
         self.0 += amount;
         self.0
     }
+
+    fn add_bytes(&mut self, bytes: Vec<u8>) -> u64 {
+        self.add((bytes.len() == BYTES_LEN).into())
+    }
+}
+
+impl BytesAdder for tumen::EntityRef<InEntity> {
+    async fn call_with_bytes(&self, bytes: Vec<u8>) -> u64 {
+        self.add_bytes(bytes).await.expect("the actor runs")
+    }
 }
 
 impl Adder for tumen::EntityRef<InEntity> {
@@ -108,7 +146,10 @@ impl InRactor {
     }
 }
 
-pub(crate) struct Add(u64, Option<ractor::RpcReplyPort<u64>>);
+pub(crate) enum Add {
+    Number(u64, Option<ractor::RpcReplyPort<u64>>),
+    Bytes(Vec<u8>, ractor::RpcReplyPort<u64>),
+}
 
 impl ractor::Message for Add {}
 
@@ -124,9 +165,13 @@ impl ractor::Actor for InRactor {
     async fn handle(
         &self,
         _: ractor::ActorRef<Add>,
-        Add(amount, reply): Add,
+        message: Add,
         sum: &mut u64,
     ) -> Result<(), ractor::ActorProcessingErr> {
+        let (amount, reply) = match message {
+            Add::Number(amount, reply) => (amount, reply),
+            Add::Bytes(bytes, reply) => ((bytes.len() == BYTES_LEN).into(), Some(reply)),
+        };
         *sum += amount;
         if let Some(reply) = reply {
             reply.send(*sum)?;
@@ -137,13 +182,22 @@ impl ractor::Actor for InRactor {
 
 impl Adder for ractor::ActorRef<Add> {
     async fn call_add(&self, amount: u64) -> u64 {
-        self.call(|reply| Add(amount, Some(reply)), None).await.expect("the actor runs").expect("it replies")
+        self.call(|reply| Add::Number(amount, Some(reply)), None)
+            .await
+            .expect("the actor runs")
+            .expect("it replies")
+    }
+}
+
+impl BytesAdder for ractor::ActorRef<Add> {
+    async fn call_with_bytes(&self, bytes: Vec<u8>) -> u64 {
+        self.call(|reply| Add::Bytes(bytes, reply), None).await.expect("the actor runs").expect("it replies")
     }
 }
 
 impl CastAdder for ractor::ActorRef<Add> {
     fn cast_add(&self, amount: u64) {
-        self.cast(Add(amount, None)).expect("the actor runs");
+        self.cast(Add::Number(amount, None)).expect("the actor runs");
     }
 }
 
@@ -170,6 +224,21 @@ impl kameo::message::Message<u64> for InKameo {
     async fn handle(&mut self, amount: u64, _: &mut kameo::message::Context<Self, u64>) -> u64 {
         self.0 += amount;
         self.0
+    }
+}
+
+impl kameo::message::Message<Vec<u8>> for InKameo {
+    type Reply = u64;
+
+    async fn handle(&mut self, bytes: Vec<u8>, _: &mut kameo::message::Context<Self, u64>) -> u64 {
+        self.0 += u64::from(bytes.len() == BYTES_LEN);
+        self.0
+    }
+}
+
+impl BytesAdder for kameo::actor::ActorRef<InKameo> {
+    async fn call_with_bytes(&self, bytes: Vec<u8>) -> u64 {
+        self.ask(bytes).send().await.expect("the actor runs")
     }
 }
 

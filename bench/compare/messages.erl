@@ -7,10 +7,12 @@
 
 -define(CALLS, 16).
 -define(CASTS, 1000).
+-define(BYTES_LEN, 100000).
 -define(REST_MS, 1500).
 
 main(["local", Millis]) ->
     measure(start(), list_to_integer(Millis)),
+    measure_local(start(), list_to_integer(Millis)),
     halt();
 main(["server"]) ->
     register(adder, start()),
@@ -26,6 +28,28 @@ measure(Adder, Millis) ->
     print("calls-1", rate(Adder, 1, Millis, fun calls/1)),
     print("calls-64", rate(Adder, 64, Millis, fun calls/1)),
     print("casts", rate(Adder, 1, Millis, fun casts/1)).
+
+measure_local(Adder, Millis) ->
+    Relay = start(),
+    Nested = fun(Target) -> gen_server:call(Relay, {relay, Target}) end,
+    print("nested-calls", rate(Adder, 1, Millis, Nested)),
+    Bytes = list_to_binary([Number rem 256 || Number <- lists:seq(1, ?BYTES_LEN)]),
+    print("byte-calls", rate(Adder, 1, Millis, fun(Target) -> send_bytes(Target, Bytes) end)),
+
+    Begun = erlang:monotonic_time(microsecond),
+    Lives = send_until(none, fun live/1, Begun + 1000 * Millis, 0),
+    print("lives", Lives * 1.0e6 / (erlang:monotonic_time(microsecond) - Begun)).
+
+%% The others make a new value for each call too. Erlang would otherwise only pass a reference.
+send_bytes(Adder, Bytes) ->
+    gen_server:call(Adder, binary:copy(Bytes)),
+    1.
+
+live(none) ->
+    Adder = start(),
+    1 = gen_server:call(Adder, 1),
+    ok = gen_server:stop(Adder),
+    1.
 
 print(Load, Figure) ->
     io:format("gen_server ~s ~f~n", [Load, Figure]).
@@ -87,7 +111,7 @@ resident_after_starting(Count) ->
     {match, [KiB]} = re:run(Status, "VmRSS:\\s*(\\d+)", [{capture, all_but_first, list}]),
     1024 * list_to_integer(KiB).
 
-%% The actor. Each message is a number to add.
+%% The actor. It adds a number, counts bytes as 1, and relays calls to another one.
 
 start() ->
     {ok, Adder} = gen_server:start(?MODULE, 0, []),
@@ -96,6 +120,10 @@ start() ->
 init(Sum) ->
     {ok, Sum}.
 
+handle_call({relay, Target}, _From, Sum) ->
+    {reply, calls(Target), Sum};
+handle_call(Bytes, _From, Sum) when byte_size(Bytes) =:= ?BYTES_LEN ->
+    {reply, Sum + 1, Sum + 1};
 handle_call(Amount, _From, Sum) ->
     {reply, Sum + Amount, Sum + Amount}.
 

@@ -37,6 +37,9 @@ RATES = [
     Row("same process, one call at a time", "local", "calls-1"),
     Row("same process, 64 calls at once", "local", "calls-64"),
     Row("same process, casts", "local", "casts"),
+    Row("same process, one call at a time from a handler", "local", "nested-calls"),
+    Row("same process, one call at a time with 100 kB of bytes", "local", "byte-calls"),
+    Row("same process, an actor's start, one call and its stop", "local", "lives"),
     Row("two processes, one call at a time", "remote", "calls-1"),
     Row("two processes, 64 calls at once", "remote", "calls-64"),
     Row("two processes, casts", "remote", "casts"),
@@ -166,8 +169,8 @@ def erlang_roles(erl: Path, build: Path, options: Namespace) -> Roles:
 
 
 def measure_rates(languages: list[Roles], options: Namespace, figures: Figures) -> None:
-    # No program measures more than 20 rates.
-    seconds = 60 + 20 * options.millis / 1000
+    # No program measures more than 30 rates.
+    seconds = 60 + 30 * options.millis / 1000
 
     # The systems take many short turns, so that a slow phase of the machine affects all of them.
     turns = Figures()

@@ -5,7 +5,9 @@
 
 mod adders;
 mod full_node;
+mod local_loads;
 mod overload;
+mod relays;
 
 use std::time::{Duration, Instant};
 
@@ -23,6 +25,8 @@ const USAGE: &str = "the arguments are `local MILLISECONDS`, `server PORT`, `cli
 const CALLS: u64 = 16;
 /// Number of casts before a call waits for them, so that no mailbox grows without limit.
 const CASTS: u64 = 1000;
+/// Length of a large message.
+const BYTES_LEN: usize = 100_000;
 /// Time for an allocator to return the memory that starts have freed.
 const REST: Duration = Duration::from_millis(1500);
 
@@ -53,12 +57,14 @@ fn main() -> Result {
 async fn local(turn: Duration) -> Result {
     let node = start_node(0, None).await?;
     measure_tumen(&node, turn).await?;
+    local_loads::measure_tumen(&node, turn).await?;
     // Its background work must not slow the others down.
     node.stop().await;
 
     measure_calls_and_casts("ractor", &InRactor::start().await, turn).await;
     measure_calls_and_casts("kameo", &InKameo::start(), turn).await;
-    Ok(())
+    local_loads::measure_ractor(turn).await?;
+    local_loads::measure_kameo(turn).await
 }
 
 async fn server(port: u16) -> Result {
@@ -110,6 +116,7 @@ async fn start_node(port: u16, server_port: Option<u16>) -> Result<Node> {
         .register::<InStreamingWorker>()
         .register::<InChild>()
         .register::<InEntity>()
+        .register::<relays::ChildRelay>()
         .start()
         .await?;
     node.ready().await?;
@@ -136,7 +143,7 @@ async fn measure_calls(actor: &str, adder: &impl Adder, turn: Duration) {
 }
 
 /// Returns the messages a second. `send` returns how many it has sent, and the actor must have counted as many.
-async fn rate<A, F>(adder: &A, senders: usize, turn: Duration, send: fn(A, Instant) -> F) -> f64
+async fn rate<A, F>(adder: &A, senders: usize, turn: Duration, send: impl Fn(A, Instant) -> F) -> f64
 where
     A: Adder,
     F: Future<Output = u64> + Send + 'static,
