@@ -9,6 +9,7 @@ use crate::nodes::sides::{cluster, have_merged, names_of, show, wait_until_merge
 use crate::nodes::{all_ready, call_all, kinds, until};
 use bytes::Bytes;
 use tumen_actors::calls::delivery::Delivery;
+use tumen_actors::clock::Clock;
 use tumen_actors::names::conflicts::{NameLost, Resolver};
 use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
@@ -165,10 +166,13 @@ async fn claim(node: &Runtime, holder: &ActorAddress, text: &str, value: &str) {
 /// Starts a cluster of four nodes that is split in halves, each of which serves.
 async fn halves(world: &SimulatedNetwork, resolver: impl Fn() -> Resolver) -> Vec<Runtime> {
     crate::nodes::show_logs();
+    // The wall clock decides conflicts, so it has to follow virtual time.
+    let clock = Clock::simulated();
     let mut nodes = Vec::new();
     for n in 1..=4 {
         let (seeds, min_nodes) = if n == 1 { (&[][..], 4) } else { (&[1][..], 1) };
         let mut settings = named(world, n, seeds, min_nodes);
+        settings.clock = clock;
         (settings.consistency, settings.resolver) = (SplitPolicy::Available, resolver());
         nodes.push(Runtime::start(settings, kinds()).await.unwrap());
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tumen_actors::clock::Clock;
 use tumen_actors::node::Runtime;
 use tumen_core::cluster::sides::SplitPolicy;
 use tumen_core::ids::NodeName;
@@ -12,17 +13,26 @@ use super::counting_child::named;
 use super::{all_ready, kinds, until};
 
 /// Starts a node with `consistency = "available"`.
-pub async fn start(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: usize) -> Runtime {
+async fn start(
+    world: &SimulatedNetwork,
+    clock: Clock,
+    n: usize,
+    seeds: &[usize],
+    min_nodes: usize,
+) -> Runtime {
     let mut settings = named(world, n, seeds, min_nodes);
+    settings.clock = clock;
     settings.consistency = SplitPolicy::Available;
     Runtime::start(settings, kinds()).await.unwrap()
 }
 
 pub async fn cluster(world: &SimulatedNetwork, n: usize) -> Vec<Runtime> {
     super::show_logs();
-    let mut nodes = vec![start(world, 1, &[], n).await];
+    // The wall clock decides conflicts, so it has to follow virtual time.
+    let clock = Clock::simulated();
+    let mut nodes = vec![start(world, clock, 1, &[], n).await];
     for at in 2..=n {
-        nodes.push(start(world, at, &[1], 1).await);
+        nodes.push(start(world, clock, at, &[1], 1).await);
     }
     all_ready(&nodes).await;
     nodes
